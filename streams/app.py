@@ -10,9 +10,9 @@ from ottla.client import Codec, ConfigError
 from ottla.client.durations import Duration
 
 from .arguments import check_name, duration_ms, duration_or_zero_ms
-from .dsl.graph import Resource, Topology
 from .dsl.stream import StoreOf, Stream, Table, keep_table, read_global_table, read_topic
 from .dsl.topic_codecs import TopicKind, codec_of_topic
+from .dsl.topology import Resource, Topology
 from .errors import OnError, check_on_error
 from .joins.global_table import GlobalTableSpec
 from .queries.in_process import Queries, QueryTime

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
-from ottla.log.environment.file_piece import FileRegion
+from ottla.log.environment.file_region import FileRegion
 
 log = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ import socket
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeAlias
 
-from ottla.log.environment.file_piece import FileRegion
+from ottla.log.environment.file_region import FileRegion
 
 from .tls import TlsTransport
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import structlog
 
 from ottla.broker.errors import ApiError
-from ottla.log.environment.file_piece import Content
+from ottla.log.environment.file_region import Content
 from ottla.log.model import TopicId
 from ottla.protocol.admin import (
     AlterConfigsRequest,

@@ -27,7 +27,7 @@ from collections.abc import Iterable, Sequence
 from operator import attrgetter
 from typing import TypeAlias
 
-from ottla.log.environment.file_piece import Content
+from ottla.log.environment.file_region import Content
 from ottla.log.errors import LogError
 from ottla.log.model import Offset, TopicId, TopicIdPartition, new_tuple
 from ottla.protocol.error_codes import ErrorCode

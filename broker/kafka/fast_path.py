@@ -8,7 +8,7 @@ apis/produce.py and apis/fetch.py show the fields.
 import struct
 from collections.abc import Callable
 
-from ottla.log.environment.file_piece import Content
+from ottla.log.environment.file_region import Content
 from ottla.protocol.primitives import topic_id_of, uvarint
 from ottla.protocol.produce import ACKS_ALL, ProducePartition, ProduceRequest, ProduceResponse
 from ottla.raft.metadata.security.state import Operation

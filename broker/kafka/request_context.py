@@ -7,7 +7,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
-from ottla.log.environment.file_piece import FileRegion
+from ottla.log.environment.file_region import FileRegion
 from ottla.log.model import BrokerId, TopicId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import MetadataResponse

@@ -14,7 +14,7 @@ from ottla.log.batch.markers import Marker
 from ottla.log.batch.rebuilding import in_epoch
 from ottla.log.batch.records import RecordBatch
 from ottla.log.environment.failpoints import failpoint
-from ottla.log.environment.file_piece import Content
+from ottla.log.environment.file_region import Content
 from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.errors import CorruptLog, LogError
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId, TopicPartition

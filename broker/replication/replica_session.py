@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 import structlog
 
 from ottla.log.environment.clock import Clock
-from ottla.log.environment.file_piece import Content
+from ottla.log.environment.file_region import Content
 from ottla.log.errors import LogError
 from ottla.log.model import BrokerEpoch, BrokerId, Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode

@@ -25,9 +25,9 @@ from ottla.raft.controller.voter_manager import VoterManager
 from ottla.raft.controller.voter_planner import VoterPolicy
 from ottla.raft.membership.bootstrap import BootstrapResult
 from ottla.raft.membership.identity import DowngradeGuard, founders_of, read_known_voters, save_known_voters
+from ottla.raft.membership.log_position import LogPosition
 from ottla.raft.membership.observer_snapshots import ObserverSnapshots
 from ottla.raft.membership.observer_transport import TailClient
-from ottla.raft.membership.place import LogPosition
 from ottla.raft.membership.quorum import MetadataQuorum, QuorumSettings
 from ottla.raft.membership.quorum_role import QuorumRole, find_removal
 from ottla.raft.metadata.events import Event, PartitionChanged

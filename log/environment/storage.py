@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Protocol, TypeAlias
 
-from .file_piece import Content, FileRegion
+from .file_region import Content, FileRegion
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
 

@@ -39,7 +39,7 @@ from ..batch.validation import validated, validated_from_leader
 from ..config import LogConfig
 from ..environment.clock import Clock
 from ..environment.failpoints import failpoint
-from ..environment.file_piece import Content, content_bytes
+from ..environment.file_region import Content, content_bytes
 from ..environment.storage import Buffer, File, Storage
 from ..errors import CorruptBatch, CorruptLog, OffsetOutOfRange, StorageFailed, StorageFull
 from ..model import LeaderEpoch, Offset, OffsetAndEpoch, ProducerEpoch, ProducerId, TopicId, TopicPartition, new_tuple

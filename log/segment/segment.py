@@ -9,7 +9,7 @@ from typing import NamedTuple
 from ..batch.batch_format import HEADER_SIZE, PREFIX_SIZE
 from ..batch.records import RecordBatch
 from ..batch.validation import check_stored
-from ..environment.file_piece import Content
+from ..environment.file_region import Content
 from ..environment.storage import Buffer, File, Storage
 from ..errors import CorruptBatch, CorruptLog
 from ..model import Offset, new_tuple

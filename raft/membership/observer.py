@@ -26,9 +26,9 @@ from ..consensus.voter_set import VoterEndpoint, VoterHistory, VoterRecord, Vote
 from ..consensus.wal import EntryId
 from ..peers.handshake import MAX_FRAME_BYTES, HandshakeRefused, PeerIdentity, accept
 from ..peers.session import PeerSession
+from .log_position import LogPosition
 from .observer_fetch import LeaderAndTerm, TailResponse
 from .observer_transport import TailClient, TailFailed
-from .place import LogPosition
 
 log = structlog.get_logger(__name__)
 

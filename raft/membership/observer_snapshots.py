@@ -23,7 +23,7 @@ from ..consensus.snapshot import (
 )
 from ..consensus.snapshot_manager import Captured
 from ..consensus.wal import EntryId
-from .place import LogPosition
+from .log_position import LogPosition
 
 log = structlog.get_logger(__name__)
 

@@ -41,9 +41,9 @@ from ..consensus.wal_format import MAX_COMMAND_BYTES
 from ..peers.handshake import PeerIdentity
 from ..peers.identity import Acknowledged
 from ..peers.session import PeerSession, PeerTls
+from .log_position import LogPosition
 from .observer_fetch import TAIL_PATH, LeaderAndTerm, TailResponse, handle_tail
 from .observer_transport import TailHandler
-from .place import LogPosition
 
 log = structlog.get_logger(__name__)
 

@@ -34,9 +34,9 @@ from ..consensus.snapshot import SnapshotDamaged
 from ..consensus.voter_set import VOTERS, VoterEndpoint, VoterRecord, VoterSet
 from ..consensus.wal import EntryId, WalFull
 from ..consensus.wal_format import WalDamaged
+from .log_position import LogPosition
 from .observer_fetch import Diverged, LeaderAndTerm
 from .observer_transport import TailClient, TailFailed
-from .place import LogPosition
 from .quorum import MetadataQuorum
 
 if TYPE_CHECKING:

@@ -65,9 +65,9 @@ from ..windows.step import (
 )
 from ..windows.top import pair_codec, ranking, window_of_final
 from .aggregates import Aggregate, Field, Top, aggregates_fold
-from .graph import REPARTITION_SUFFIX, SourceNode, Topology, TopologyNode
 from .options import UNKNOWN, Inferred, StepOptions, StreamTypes, inferred, on_error_with_store, step_maker, step_name
 from .topic_codecs import TopicKind, codec_of_topic, for_stores
+from .topology import REPARTITION_SUFFIX, SourceNode, Topology, TopologyNode
 
 K = TypeVar("K")
 V = TypeVar("V")

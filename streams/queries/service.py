@@ -16,7 +16,7 @@ from ottla.client import OttlaError, partition_for_key
 from ottla.client.cluster.worker_port import Peer, WorkerTls
 from ottla.client.records import TopicPartitionKey
 
-from ..dsl.graph import Topology
+from ..dsl.topology import Topology
 from ..registry.entries import RUNNING, STANDBY, WorkerEntry, is_loopback, this_network
 from ..registry.reader import WorkerRegistry
 from ..runtime.stateful_task import StatefulTask

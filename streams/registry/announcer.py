@@ -11,7 +11,7 @@ import msgspec
 
 from ottla.client import Client, GroupConsumer, OttlaError, Producer, TopicExists
 
-from ..dsl.graph import Topology
+from ..dsl.topology import Topology
 from ..runtime.engine import Engine
 from ..runtime.transactional_engine import TransactionalEngine
 from ..runtime.watermarks import MaxEventTime

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import msgspec
 
-from ..dsl.graph import REPARTITION_SUFFIX
+from ..dsl.topology import REPARTITION_SUFFIX
 
 SUFFIX = "-roster"
 STORE = b"store "

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping
 
 from ottla.client import Client, OttlaError
 
-from ..dsl.graph import Topology
+from ..dsl.topology import Topology
 from .entries import FORMAT, SubtopologyEntry, WorkerEntry
 from .reader import WorkerRegistry, read_snapshot
 

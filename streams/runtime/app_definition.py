@@ -2,7 +2,7 @@
 
 from typing import Any, Protocol
 
-from ..dsl.graph import Resource, Topology
+from ..dsl.topology import Resource, Topology
 from ..errors import OnError
 from ..queries.service import QueryService
 from ..steps.topic_limits import TopicLimits

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from ottla.client import Client, ConfigError, OttlaError, TopicExists
 from ottla.client.records import TopicPartitionKey
 
-from ..dsl.graph import Topology
+from ..dsl.topology import Topology
 from ..steps.topic_limits import NO_LIMIT_MS
 
 log = logging.getLogger("ottla.streams")

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from ottla.client import OttlaError
 
-from ..dsl.graph import Topology
+from ..dsl.topology import Topology
 from ..outputs import Outputs
 from ..rows import synthetic_rows
 from ..state.changelog import FEW_RECORDS, TIMES, Changelogs, StoreRestorer

@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 
-from ..dsl.graph import Topology
+from ..dsl.topology import Topology
 from ..rows import InputBatch, rows_of
 from ..steps.calls import CallStep
 from ..steps.send import SendStep

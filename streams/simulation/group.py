@@ -16,7 +16,7 @@ from typing import Any
 from ottla.client import OttlaError
 from ottla.client.records import TopicPartitionKey
 
-from ..dsl.graph import Resource
+from ..dsl.topology import Resource
 from ..queries.in_process import Queries
 from ..queries.service import QueryResult, QueryService, StoreQuery
 from ..runtime.app_definition import AppDefinition

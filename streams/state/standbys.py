@@ -16,7 +16,7 @@ from ottla.client import Client, OttlaError
 from ottla.client.cluster.streamed_responses import write_while_read
 from ottla.client.cluster.worker_port import Peer
 
-from ..dsl.graph import Topology
+from ..dsl.topology import Topology
 from ..registry.entries import RUNNING, STANDBY, WorkerEntry
 from ..registry.reader import WorkerRegistry
 from ..runtime.assignor import TaskKey, WorkerSubscription, evened

@@ -4,15 +4,19 @@ They change nothing. A worker raises the first refusal, and a plan shows all.
 """
 
 import asyncio
+import contextlib
 import logging
 import uuid
 from collections.abc import Iterator
 from typing import Any, Literal, NamedTuple
 
+import msgspec
+
 from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, TopicExists, TopicNotFound
 from ottla.client.administration.permissions import check_permission
 
-from ..dsl.graph import REPARTITION_SUFFIX, Topology
+from ..dsl.topology import REPARTITION_SUFFIX, Topology
+from ..registry.entries import STORE, SUFFIX
 from ..registry.reader import WorkerRegistry, read_snapshot
 from ..registry.topologies import Program, check_program
 from ..runtime.app_definition import AppDefinition
@@ -20,9 +24,57 @@ from ..runtime.internal_topics import internal_configs, layout_of
 from ..state.changelog import TIMES
 from ..state.store import StoreSpec
 from ..steps.topic_limits import broker_settings
-from .formats import changed_format, record_formats
 
 log = logging.getLogger("ottla.streams")
+
+
+# --- formats ----------------------------------------------------------------------------------------------------------
+# The formats of keys and values in internal topics, as the worker registry records them.
+#
+# The eight bytes of an int also decode as a float, and any bytes as bytes, so decoding does not reveal each change of a
+# type. The worker registry has the formats like the meaning of a store, under a name that no store can have. 0.1.0
+# recorded none.
+
+WRITE_S = 5.0
+
+
+def _entries(graph: Topology, topic: str) -> list[tuple[str, str, str]]:
+    """Return "keys" and "values", each with its name in the worker registry and its format in this release."""
+    formats = zip(("keys", "values"), graph.formats.get(topic, ()), strict=False)
+    return [(what, f"{what} of {topic}", present) for what, present in formats]
+
+
+def changed_format(graph: Topology, registry: WorkerRegistry, topic: str) -> str | None:
+    """Describe how this release would misread an internal topic, or return None."""
+    for what, name, present in _entries(graph, topic):
+        known = registry.stores.get(name)
+        if known and present and known != present:
+            return f"has {what} of type {known}, but this release needs {present}."
+    return None
+
+
+async def record_formats(client: Client, graph: Topology, registry: WorkerRegistry) -> None:
+    """Write the formats that the worker registry lacks.
+
+    Errors are only logged, since the tasks do not need the worker registry.
+    """
+    entries = (entry for topic in graph.formats for entry in _entries(graph, topic))
+    updates = {name: present for _, name, present in entries if registry.stores.get(name, "") != present}
+    if not updates:
+        return
+    topic = graph.app + SUFFIX
+    try:
+        async with asyncio.timeout(WRITE_S):
+            with contextlib.suppress(TopicExists):
+                await client.admin.create_topic(topic, partitions=1, config={"cleanup.policy": "compact"})
+            async with client.producer(linger_ms=0) as producer:
+                for name, present in updates.items():
+                    await producer.send(topic, msgspec.json.encode(present), key=STORE + name.encode())
+    except (OttlaError, TimeoutError) as error:
+        log.warning("The roster %s lacks the types of the stores, so a change of them is not noticed: %r", topic, error)
+
+
+# --- checks -----------------------------------------------------------------------------------------------------------
 
 CHANGED, MISSING, REFUSED = "changed", "missing", "refused"
 NO_INPUT = "the application reads no topic."

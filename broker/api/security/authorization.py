@@ -8,7 +8,7 @@ from typing import NamedTuple, get_args
 from msgspec.structs import replace
 
 from ottla.broker.security.authorizer import Filtered
-from ottla.log.environment.file_piece import Content
+from ottla.log.environment.file_region import Content
 from ottla.log.model import TopicId
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
 from ottla.protocol.dry_runs import ALL, CheckPermissionRequest

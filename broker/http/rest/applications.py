@@ -10,7 +10,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.streams.registry.entries import LOADING, SUFFIX, WorkerEntry
 from ottla.streams.registry.reader import WorkerRegistry
 
-from .cluster import NoQuery
+from .cluster import Nothing
 from .context import PartQuery, RestContext, part_of
 from .dead_letters import waiting_dead_letters
 
@@ -96,7 +96,7 @@ async def list_applications(context: RestContext, query: PartQuery) -> Applicati
     return ApplicationList(*part_of(rows, query, lambda row: row.application, ApplicationRow.__struct_fields__))
 
 
-async def show_application(context: RestContext, query: NoQuery, *, application: str) -> ApplicationState:
+async def show_application(context: RestContext, query: Nothing, *, application: str) -> ApplicationState:
     """Return a streams application with its workers, their tasks, and its topology."""
     await asyncio.to_thread(_load)
 

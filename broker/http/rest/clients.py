@@ -16,7 +16,7 @@ from ottla.protocol.nodes import (
     ReportingClient,
 )
 
-from .cluster import NoQuery
+from .cluster import Nothing
 from .cluster_metrics import ConnectionKey, TrafficSample
 from .context import PartQuery, RestContext, part_of, query_all_nodes
 from .documents import Unanswered
@@ -150,7 +150,7 @@ def _reporter_text(row: ReportingRow) -> str:
     return f"{row.client} {row.software} {row.user} {row.instance} n{row.node}"
 
 
-async def show_metrics(context: RestContext, query: NoQuery, *, instance: str) -> MetricsOfClient:
+async def show_metrics(context: RestContext, query: Nothing, *, instance: str) -> MetricsOfClient:
     """Return the metrics that a client has reported."""
     responses, _ = await query_all_nodes(context, ClientMetricsRequest(instance), ClientMetricsResponse)
     found = [(each.age_s, node, each) for node, response in responses.items() for each in response.clients]

@@ -17,11 +17,11 @@ from .documents import ClusterState, Done, Finding, NodeRow, PartitionCounts, Qu
 PROBLEMS_MAX = 50
 
 
-class NoQuery(msgspec.Struct, forbid_unknown_fields=True):
+class Nothing(msgspec.Struct, forbid_unknown_fields=True):
     """A request without parameters."""
 
 
-async def show_cluster(context: RestContext, query: NoQuery) -> ClusterState:
+async def show_cluster(context: RestContext, query: Nothing) -> ClusterState:
     """Return the state of the cluster as this node sees it."""
     around = context.around
     described, now = await (await context.admin()).describe_cluster(), await around.metrics.now()
@@ -116,13 +116,13 @@ def _problems(nodes: list[NodeRow], image: MetadataImage) -> Iterator[Finding]:
 NODE_MAX = (1 << 31) - 1
 
 
-async def drain(context: RestContext, query: NoQuery, *, node: str) -> Done:
+async def drain(context: RestContext, query: Nothing, *, node: str) -> Done:
     """Move all leaderships off a node, for example before it is stopped for long."""
     await (await context.admin()).drain_node(_number(node))
     return Done(True)
 
 
-async def undrain(context: RestContext, query: NoQuery, *, node: str) -> Done:
+async def undrain(context: RestContext, query: Nothing, *, node: str) -> Done:
     """Let a drained node lead again."""
     await (await context.admin()).undrain_node(_number(node))
     return Done(True)

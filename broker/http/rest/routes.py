@@ -12,7 +12,7 @@ from ..problem import problem
 from . import applications, clients, cluster, connectors, search, security, topics
 from .applications import ApplicationList, ApplicationState
 from .clients import ClientList, MetricsOfClient, ReportingList
-from .cluster import Figures, HistoryQuery, NoQuery
+from .cluster import Figures, HistoryQuery, Nothing
 from .connectors import ConnectorList, ConnectorQuery, ConnectorState, OfWorkers, SourcePositions
 from .context import ListQuery, PartQuery, RestContext
 from .documents import (
@@ -65,16 +65,16 @@ class Route(NamedTuple):
 
 TOPIC, GROUP, CONNECTOR = "/v1/topics/{topic}", "/v1/groups/{group}", "/v1/connectors/{connector}"
 TABLE: tuple[Route, ...] = (
-    Route("GET", "/v1/cluster", cluster.show_cluster, NoQuery, None, ClusterState),
+    Route("GET", "/v1/cluster", cluster.show_cluster, Nothing, None, ClusterState),
     Route("GET", "/v1/history", cluster.show_history, HistoryQuery, None, Figures),
-    Route("POST", "/v1/nodes/{node}/drain", cluster.drain, NoQuery, None, Done),
-    Route("POST", "/v1/nodes/{node}/undrain", cluster.undrain, NoQuery, None, Done),
+    Route("POST", "/v1/nodes/{node}/drain", cluster.drain, Nothing, None, Done),
+    Route("POST", "/v1/nodes/{node}/undrain", cluster.undrain, Nothing, None, Done),
     Route("GET", "/v1/topics", topics.list_topics, ListQuery, None, TopicList),
-    Route("POST", "/v1/topics", topics.create_topic, NoQuery, NewTopic, TopicState),
-    Route("GET", TOPIC, topics.show_topic, NoQuery, None, TopicState),
+    Route("POST", "/v1/topics", topics.create_topic, Nothing, NewTopic, TopicState),
+    Route("GET", TOPIC, topics.show_topic, Nothing, None, TopicState),
     Route("DELETE", TOPIC, topics.delete_topic, DryRun, None, Done),
     Route("PATCH", f"{TOPIC}/configs", topics.change_settings, DryRun, SettingChanges, Done),
-    Route("POST", f"{TOPIC}/partitions", topics.add_partitions, NoQuery, MorePartitions, TopicState),
+    Route("POST", f"{TOPIC}/partitions", topics.add_partitions, Nothing, MorePartitions, TopicState),
     Route("GET", f"{TOPIC}/search", search.search, SearchQuery, None, Found),
     Route("DELETE", GROUP, topics.delete_group, DryRun, None, Done),
     Route("POST", f"{GROUP}/offsets", topics.seek, DryRun, SeekTo, OffsetMoves),
@@ -87,28 +87,28 @@ TABLE: tuple[Route, ...] = (
     Route("POST", f"{CONNECTOR}/stop", connectors.stop, OfWorkers, None, Done),
     Route("POST", f"{CONNECTOR}/restart", connectors.restart, OfWorkers, None, Done),
     Route("GET", "/v1/streams", applications.list_applications, PartQuery, None, ApplicationList),
-    Route("GET", "/v1/streams/{application}", applications.show_application, NoQuery, None, ApplicationState),
+    Route("GET", "/v1/streams/{application}", applications.show_application, Nothing, None, ApplicationState),
     Route("GET", "/v1/clients", clients.list_clients, PartQuery, None, ClientList),
     Route("GET", "/v1/client-metrics", clients.list_reporting, PartQuery, None, ReportingList),
-    Route("GET", "/v1/client-metrics/{instance}", clients.show_metrics, NoQuery, None, MetricsOfClient),
-    Route("GET", "/v1/security", security.show_security, NoQuery, None, SecurityState),
-    Route("POST", "/v1/security", security.set_mode, NoQuery, Mode, Done),
-    Route("GET", "/v1/refusals", security.list_refusals, NoQuery, None, RefusalList),
-    Route("DELETE", "/v1/refusals", security.forget_refusals, NoQuery, None, Done),
+    Route("GET", "/v1/client-metrics/{instance}", clients.show_metrics, Nothing, None, MetricsOfClient),
+    Route("GET", "/v1/security", security.show_security, Nothing, None, SecurityState),
+    Route("POST", "/v1/security", security.set_mode, Nothing, Mode, Done),
+    Route("GET", "/v1/refusals", security.list_refusals, Nothing, None, RefusalList),
+    Route("DELETE", "/v1/refusals", security.forget_refusals, Nothing, None, Done),
     Route("GET", "/v1/users", security.list_users, PartQuery, None, UserList),
-    Route("POST", "/v1/users", security.add_user, NoQuery, NewUser, Done),
-    Route("PATCH", "/v1/users/{user}", security.change_user, NoQuery, UserChanges, Done),
-    Route("DELETE", "/v1/users/{user}", security.remove_user, NoQuery, None, Done),
+    Route("POST", "/v1/users", security.add_user, Nothing, NewUser, Done),
+    Route("PATCH", "/v1/users/{user}", security.change_user, Nothing, UserChanges, Done),
+    Route("DELETE", "/v1/users/{user}", security.remove_user, Nothing, None, Done),
     Route("GET", "/v1/tokens", security.list_tokens, PartQuery, None, TokenList),
-    Route("POST", "/v1/tokens", security.add_token, NoQuery, NewToken, NewSecret),
-    Route("DELETE", "/v1/tokens/{token}", security.remove_token, NoQuery, None, Done),
+    Route("POST", "/v1/tokens", security.add_token, Nothing, NewToken, NewSecret),
+    Route("DELETE", "/v1/tokens/{token}", security.remove_token, Nothing, None, Done),
     Route("GET", "/v1/acls", security.list_acls, security.AclQuery, None, AclList),
-    Route("POST", "/v1/acls", security.grant, NoQuery, NewAcls, Entries),
+    Route("POST", "/v1/acls", security.grant, Nothing, NewAcls, Entries),
     Route("DELETE", "/v1/acls", security.revoke, security.Revoked, None, Entries),
     Route("GET", "/v1/acls/test", security.test_acl, security.Question, None, AclDecision),
     Route("GET", "/v1/quotas", security.list_quotas, PartQuery, None, QuotaList),
-    Route("POST", "/v1/quotas", security.set_quota, NoQuery, QuotaLimits, Done),
-    Route("DELETE", "/v1/quotas", security.remove_quota, security.QuotaEntityQuery, None, Done),
+    Route("POST", "/v1/quotas", security.set_quota, Nothing, QuotaLimits, Done),
+    Route("DELETE", "/v1/quotas", security.remove_quota, security.OfWhom, None, Done),
 )
 BY_ROUTE = {(route.method, route.path): route for route in TABLE}
 

@@ -18,7 +18,7 @@ from ottla.raft.metadata.security.decisions import CLUSTER
 
 from ...security.access import is_private
 from ..authentication import TLS_REQUIRED, current_caller
-from .cluster import NoQuery
+from .cluster import Nothing
 from .context import PartQuery, RestContext, part_of
 from .documents import Done, Unanswered
 from .security_documents import (
@@ -45,7 +45,7 @@ from .security_documents import (
 )
 
 
-async def show_security(context: RestContext, query: NoQuery) -> SecurityState:
+async def show_security(context: RestContext, query: Nothing) -> SecurityState:
     """Return the security mode, and how many users and tokens there are."""
     admin = await context.admin()
     users, tokens = await admin.list_users(), await admin.list_tokens()
@@ -58,7 +58,7 @@ async def show_security(context: RestContext, query: NoQuery) -> SecurityState:
     )
 
 
-async def set_mode(context: RestContext, query: NoQuery, body: Mode) -> Done:
+async def set_mode(context: RestContext, query: Nothing, body: Mode) -> Done:
     """Set the security mode. Mode "on" is refused if it would refuse clients that are served now."""
     admin = await context.admin()
     if body.mode == "on" and not body.force:
@@ -69,7 +69,7 @@ async def set_mode(context: RestContext, query: NoQuery, body: Mode) -> Done:
     return Done(True)
 
 
-async def list_refusals(context: RestContext, query: NoQuery) -> RefusalList:
+async def list_refusals(context: RestContext, query: Nothing) -> RefusalList:
     """List the clients that mode "on" would refuse, as mode "trial" notes them."""
     found = await (await context.admin()).list_refusals()
     return RefusalList(
@@ -79,7 +79,7 @@ async def list_refusals(context: RestContext, query: NoQuery) -> RefusalList:
     )
 
 
-async def forget_refusals(context: RestContext, query: NoQuery) -> Done:
+async def forget_refusals(context: RestContext, query: Nothing) -> Done:
     """Clear the list of clients that mode "on" would refuse."""
     await (await context.admin()).list_refusals(forget=True)
     return Done(True)
@@ -140,7 +140,7 @@ async def list_acls(context: RestContext, query: AclQuery) -> AclList:
     return AclList(*part_of(rows, query, _acl_text, AclRow.__struct_fields__))
 
 
-async def grant(context: RestContext, query: NoQuery, body: NewAcls) -> Entries:
+async def grant(context: RestContext, query: Nothing, body: NewAcls) -> Entries:
     """Grant or deny permissions to a user, and return their ACL entries."""
     admin = await context.admin()
     entries = await admin.grant(
@@ -170,7 +170,7 @@ async def test_acl(context: RestContext, query: Question) -> AclDecision:
 # --- Quotas -----------------------------------------------------------------------------------------------------------
 
 
-class QuotaEntityQuery(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
+class OfWhom(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
     """The entity of a quota: a user, a client id, both, or an IP address."""
 
     user: str = ""
@@ -193,7 +193,7 @@ async def list_quotas(context: RestContext, query: PartQuery) -> QuotaList:
     return QuotaList(*part_of(rows, query, _quota_text, QuotaRow.__struct_fields__))
 
 
-async def set_quota(context: RestContext, query: NoQuery, body: QuotaLimits) -> Done:
+async def set_quota(context: RestContext, query: Nothing, body: QuotaLimits) -> Done:
     """Set or remove limits of a user, a client id, both, or an IP address."""
     limits = {name: limit for name in NAMES if (limit := getattr(body, name)) is not msgspec.UNSET}
     if not limits:
@@ -202,7 +202,7 @@ async def set_quota(context: RestContext, query: NoQuery, body: QuotaLimits) -> 
     return Done(True)
 
 
-async def remove_quota(context: RestContext, query: QuotaEntityQuery) -> Done:
+async def remove_quota(context: RestContext, query: OfWhom) -> Done:
     """Remove all limits of a user, a client id, both, or an IP address."""
     admin, wanted = await context.admin(), (query.user or None, query.client or None, query.ip or None)
     found = next((quota for quota in await admin.list_quotas() if (quota.user, quota.client, quota.ip) == wanted), None)
@@ -225,14 +225,14 @@ async def list_users(context: RestContext, query: PartQuery) -> UserList:
     return UserList(*part_of(rows, query, lambda row: row.user, ("user",)))
 
 
-async def add_user(context: RestContext, query: NoQuery, body: NewUser) -> Done:
+async def add_user(context: RestContext, query: Nothing, body: NewUser) -> Done:
     """Add a user."""
     _require_secure_transport()
     await (await context.admin()).add_user(body.user, body.password, is_super=body.is_super, check_length=True)
     return Done(True)
 
 
-async def change_user(context: RestContext, query: NoQuery, body: UserChanges, *, user: str) -> Done:
+async def change_user(context: RestContext, query: Nothing, body: UserChanges, *, user: str) -> Done:
     """Change a user's password, or whether it is a super user."""
     if body.password is None and body.is_super is None:
         raise ValueError("name a password, or whether the user is a super user")
@@ -243,7 +243,7 @@ async def change_user(context: RestContext, query: NoQuery, body: UserChanges, *
     return Done(True)
 
 
-async def remove_user(context: RestContext, query: NoQuery, *, user: str) -> Done:
+async def remove_user(context: RestContext, query: Nothing, *, user: str) -> Done:
     """Remove a user. The ACL entries for this name remain."""
     await (await context.admin()).remove_user(user)
     return Done(True)
@@ -262,14 +262,14 @@ async def list_tokens(context: RestContext, query: PartQuery) -> TokenList:
     return TokenList(*part_of(rows, query, lambda row: f"{row.user} {row.token}", ("user", "expires")))
 
 
-async def add_token(context: RestContext, query: NoQuery, body: NewToken) -> NewSecret:
+async def add_token(context: RestContext, query: Nothing, body: NewToken) -> NewSecret:
     """Create a token, and return it. It cannot be retrieved later."""
     _require_secure_transport()
     secret = await (await context.admin()).add_token(body.user, expires_s=body.expires_s)
     return NewSecret(secret, id_of_token(secret))
 
 
-async def remove_token(context: RestContext, query: NoQuery, *, token: str) -> Done:
+async def remove_token(context: RestContext, query: Nothing, *, token: str) -> Done:
     """Remove the token with this id."""
     await (await context.admin()).remove_token(token)
     return Done(True)

@@ -7,7 +7,7 @@ from ottla.client.administration.offset_targets import SetTo
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.raft.metadata.image import Topic
 
-from .cluster import NoQuery
+from .cluster import Nothing
 from .cluster_metrics import ClusterSample, TopicSample
 from .context import ListQuery, RestContext, part_of
 from .documents import (
@@ -87,7 +87,7 @@ def _groups(context: RestContext, found: TopicSample | None) -> list[GroupLag]:
     return [GroupLag(group, lag) for group, lag in lags if context.may_see("group", group)]
 
 
-async def show_topic(context: RestContext, query: NoQuery, *, topic: str) -> TopicState:
+async def show_topic(context: RestContext, query: Nothing, *, topic: str) -> TopicState:
     """Return one topic with its partitions, and its settings if the caller may see them."""
     admin = await context.admin()
     described = await admin.describe_topic(topic, current=True)
@@ -123,7 +123,7 @@ def _partition(described: PartitionDescription) -> PartitionRow:
     )
 
 
-async def create_topic(context: RestContext, query: NoQuery, body: NewTopic) -> TopicState:
+async def create_topic(context: RestContext, query: Nothing, body: NewTopic) -> TopicState:
     """Create a topic, and return it."""
     await (await context.admin()).create_topic(body.topic, body.partitions, body.replicas, body.configs)
     return await show_topic(context, query, topic=body.topic)
@@ -141,7 +141,7 @@ async def change_settings(context: RestContext, query: DryRun, body: SettingChan
     return Done(not query.dry_run)
 
 
-async def add_partitions(context: RestContext, query: NoQuery, body: MorePartitions, *, topic: str) -> TopicState:
+async def add_partitions(context: RestContext, query: Nothing, body: MorePartitions, *, topic: str) -> TopicState:
     """Raise the number of partitions. Keys map to other partitions from then on."""
     await (await context.admin()).grow_topic(topic, body.total)
     return await show_topic(context, query, topic=topic)

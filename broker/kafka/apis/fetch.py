@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from ottla.log.environment.file_piece import Content
+from ottla.log.environment.file_region import Content
 from ottla.log.model import Offset, TopicId, new_tuple
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import AbortedRange, FetchPartition, FetchRequest, FetchResponse, FetchResult

@@ -14,8 +14,8 @@ from ..configs import STATES, ConfigRecords, Configs, TargetState, created, remo
 from ..groups import ConnectorTaskId
 from ..overview import DecideConfigChange, change
 from ..properties import Properties, check_properties, is_sink
-from ..separately import separately
 from ..statuses import TOPIC, Status
+from ..subprocess_runner import separately
 from ..worker import ConnectWorker
 from .access import check_allowed
 from .problems import RestError, body_of, json_response, unknown

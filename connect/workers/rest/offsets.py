@@ -15,7 +15,7 @@ from ...tasks.encoding import position_value, unit_key
 from ...tasks.offset_store import change_positions, read_positions
 from ..configs import TargetState
 from ..properties import OF_KAFKA, full_class, is_sink, use_of
-from ..separately import separately
+from ..subprocess_runner import separately
 from ..worker import ConnectWorker
 from .connectors import ConnectorHandlers
 from .problems import RestError, body_of, json_response

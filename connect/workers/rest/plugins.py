@@ -12,7 +12,7 @@ from ...connector import Connector, Sink
 from ...secrets import Secret
 from ...settings import check_setting, describe_settings, normal_name, settings_of
 from ..properties import CLASS, CONVERTERS, OF_KAFKA, checked, full_class
-from ..separately import separately
+from ..subprocess_runner import separately
 from .problems import RestError, body_of, json_response
 
 TYPES = {int: "INT", float: "DOUBLE", bool: "BOOLEAN", list: "LIST", Secret: "PASSWORD"}

@@ -6,7 +6,7 @@ from ottla.log.batch.rebuilding import rebuilt
 from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.cleaning.scrub import check_read
 from ottla.log.config import LogConfig
-from ottla.log.environment.file_piece import content_bytes
+from ottla.log.environment.file_region import content_bytes
 from ottla.log.errors import CorruptBatch
 from ottla.log.partition.partition_log import PartitionLog
 

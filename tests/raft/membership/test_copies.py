@@ -8,8 +8,8 @@ from typing import Any
 from ottla.raft.consensus.snapshot_manager import Captured
 from ottla.raft.consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
 from ottla.raft.consensus.wal import EntryId
+from ottla.raft.membership.log_position import LogPosition
 from ottla.raft.membership.observer_snapshots import FILE, INTERVAL_S, ObserverSnapshots, read_copy
-from ottla.raft.membership.place import LogPosition
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut
 
 DIRECTORY = Path("/raft")

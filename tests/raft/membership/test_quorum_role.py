@@ -6,7 +6,7 @@ from typing import Any
 from ottla.log.environment.clock import SystemClock
 from ottla.raft.consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
 from ottla.raft.consensus.wal import EntryId
-from ottla.raft.membership.place import LogPosition
+from ottla.raft.membership.log_position import LogPosition
 from ottla.raft.membership.quorum_role import QuorumRole
 
 VOTERS = VoterSet({1: VoterEndpoint("h", 1)})

@@ -7,8 +7,8 @@ import pytest
 from ottla.raft.consensus.snapshot import SnapshotId
 from ottla.raft.consensus.voter_set import VOTERS, VoterEndpoint, VoterRecord, VoterSet
 from ottla.raft.consensus.wal import EntryId
+from ottla.raft.membership.log_position import LogPosition
 from ottla.raft.membership.observer_fetch import LeaderAndTerm, TailResponse
-from ottla.raft.membership.place import LogPosition
 from ottla.raft.membership.quorum_role import find_removal
 
 THREE = VoterSet({number: VoterEndpoint("h", number) for number in (1, 2, 3)})

@@ -29,10 +29,10 @@ from ottla.raft.controller.voter_planner import QuorumMember, SlowLearners, Vote
 from ottla.raft.membership.bootstrap import BootstrapHandler, BootstrapResult
 from ottla.raft.membership.generations import GenerationWatch
 from ottla.raft.membership.identity import DirectoryIdentity, LockedDirectory, Voter as Founder
+from ottla.raft.membership.log_position import LogPosition
 from ottla.raft.membership.observer import MetadataObserver
 from ottla.raft.membership.observer_fetch import TAIL_PATH
 from ottla.raft.membership.observer_transport import TailClient
-from ottla.raft.membership.place import LogPosition
 from ottla.raft.membership.quorum_role import QuorumRole, find_removal
 from ottla.raft.peers.handshake import PeerIdentity
 from ottla.raft.peers.identity import FIRST_GENERATION, Generation

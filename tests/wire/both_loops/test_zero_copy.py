@@ -12,7 +12,7 @@ from unittest import mock
 import pytest
 
 from ottla.broker.tls.contexts import load
-from ottla.log.environment.file_piece import FileRegion
+from ottla.log.environment.file_region import FileRegion
 from ottla.log.environment.storage import SystemFile, SystemStorage
 from ottla.wire.zero_copy import PROBE_BYTES, MessagePart, PartWriter
 from tests.certificates import node_files
