@@ -25,7 +25,7 @@ from ottla.raft.membership.generations import GenerationWatch
 from ottla.raft.membership.identity import DowngradeGuard
 from ottla.raft.membership.joining import JoinHandler
 from ottla.raft.membership.unsafe_recovery import RecoveryHandler
-from ottla.raft.metadata.security.state import Security
+from ottla.raft.metadata.image import Security
 from ottla.raft.peers.handshake import PeerIdentity
 from ottla.raft.peers.identity import FIRST_GENERATION, Generation
 from ottla.raft.peers.session import PeerSession
@@ -104,7 +104,7 @@ class Node:
         self.report: NodeReporter | None = None
         self.version = version
         self.failed: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
-        self._on_done = report
+        self._report = report
         self._set_log_level = set_log_level
         self._incarnation = new_id(self.rng)
         self._stack = contextlib.ExitStack()
@@ -192,7 +192,7 @@ class Node:
         self._spawn(
             components.watch_membership(), "quorum-seat"
         )  # the quorum may have removed this node while it was away
-        await catch_up(components, self._on_done)
+        await catch_up(components, self._report)
         run = self._run = RunRegistration(components, local, self.settings, self.storage, self._workers.run_for_logs)
         unclean = await run.recover()
         self.state = "registering"
@@ -284,7 +284,7 @@ class Node:
                 port=self.port,
                 session=session,
                 run_blocking=self._workers.run_for_raft,
-                report=lambda line: self._on_done(f"OTTLA-FORMING: {line}"),
+                report=lambda line: self._report(f"OTTLA-FORMING: {line}"),
             )
         except BootstrapRefused as refused:
             raise NodeStopped(refused.message, code=refused.code) from refused
@@ -299,7 +299,7 @@ class Node:
     ) -> Components:
         known = formed.voter
         if known is not None and len(formed.voters) > 1 and known.port != self.port:
-            self._on_done(
+            self._report(
                 f"OTTLA-ADDRESS-CHANGED: the cluster knows this node as {known.address}, but it listens on port "
                 f"{self.port}. The other nodes must be able to reach that port."
             )

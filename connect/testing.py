@@ -64,7 +64,7 @@ class MemoryOffsetStore:
 
 
 MemoryLedger = MemoryOffsetStore
-"""The former name."""
+"""The released name."""
 
 
 class MemorySourceOutputs:

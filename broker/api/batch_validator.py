@@ -33,7 +33,7 @@ from ottla.protocol.committed_offsets import TransactionOf
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import MAX_FRAME_BYTES
 from ottla.protocol.produce import ACKS_ALL, ProduceRequest
-from ottla.raft.metadata.security.state import Operation, ResourceType
+from ottla.raft.metadata.image import Operation, ResourceType
 
 from ..coordinator.transaction.add_partitions import AddPartitions, AddPartitionsManager, join_transaction
 from ..errors import ApiError

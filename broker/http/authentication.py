@@ -16,7 +16,7 @@ from ottla.protocol.errors import OttlaError
 from ottla.protocol.frames import STREAM_PATH
 from ottla.protocol.security.refusals import refusal_text
 from ottla.protocol.security.requests import CLUSTER
-from ottla.raft.metadata.security.state import Operation, ResourceType
+from ottla.raft.metadata.image import Operation, ResourceType
 from ottla.raft.peers.session import BodyTooLarge, read_body
 from ottla.wire.tls import certified_user
 

@@ -10,7 +10,7 @@ import msgspec
 from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
-from ottla.raft.metadata.security.state import CONSUME, PRODUCE
+from ottla.raft.metadata.image import CONSUME, PRODUCE
 
 from ..api.dispatch import Api
 from ..metrics.request_metrics import RequestMetrics, RequestTiming, current_timing, status_error

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from enum import Enum, auto
 from typing import NamedTuple
 
-from ottla.raft.metadata.security.state import Operation, ResourceType
+from ottla.raft.metadata.image import Operation, ResourceType
 
 
 class RouteProtection(Enum):

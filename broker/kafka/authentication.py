@@ -11,8 +11,7 @@ from ottla.log.environment.clock import Clock
 from ottla.log.environment.randomness import RandomSource
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.feature_levels import level_to_use
-from ottla.raft.metadata.image import MetadataImage
-from ottla.raft.metadata.security.state import Mechanism
+from ottla.raft.metadata.image import Mechanism, MetadataImage
 
 from ..security.access import ANONYMOUS, AccessControl, is_private
 from ..security.accounts import Accounts, Authentication, LoginFailed, SaslStep

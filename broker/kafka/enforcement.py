@@ -6,8 +6,8 @@ from typing import Any
 
 from ottla.broker.errors import ApiError
 from ottla.broker.security.authorizer import Filtered
+from ottla.raft.metadata.image import Operation, ResourceType
 from ottla.raft.metadata.security.decisions import CLUSTER
-from ottla.raft.metadata.security.state import Operation, ResourceType
 
 from .apis.configs import GROUP, TOPIC
 from .codec.errors import refused_element

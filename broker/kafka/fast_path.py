@@ -11,7 +11,7 @@ from collections.abc import Callable
 from ottla.log.environment.file_region import Content
 from ottla.protocol.primitives import topic_id_of, uvarint
 from ottla.protocol.produce import ACKS_ALL, ProducePartition, ProduceRequest, ProduceResponse
-from ottla.raft.metadata.security.state import Operation
+from ottla.raft.metadata.image import Operation
 
 from ..api.fetch import TURN
 from ..api.produce import DelayedProduce

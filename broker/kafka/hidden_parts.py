@@ -3,8 +3,8 @@
 from collections.abc import Callable, Iterator, Mapping
 
 from ottla.protocol.error_codes import ErrorCode
+from ottla.raft.metadata.image import ResourceType
 from ottla.raft.metadata.security.decisions import CLUSTER
-from ottla.raft.metadata.security.state import ResourceType
 
 from .codec.acls import OPERATIONS
 from .codec.messages import ResponseFields

@@ -63,18 +63,9 @@ class KafkaListener:
 
         ``secret`` is that of the cluster, if there is one. ``issued`` checks the tokens of another issuer.
         """
-        from .authentication import SaslAuthenticator
-        from .request_context import BrokerView
-        from .server import KafkaComponents
+        from .server import kafka_components
 
-        view = BrokerView(
-            components.api, components.node_id, lambda: components.manager.image, lambda: components.quorum.leader_id
-        )
-        session_ms_max = settings.connections_max_reauth_ms
-        logins = SaslAuthenticator(lambda: components.manager.image, secret, clock, rng, session_ms_max, issued)
-        self.server.serve(
-            KafkaComponents(view, lambda: components.logs.has_capacity, components.logs.wait_for_capacity, logins)
-        )
+        self.server.serve(kafka_components(components, settings, secret, clock, rng, issued))
         components.on_security.append(self.server.security_changed)
         components.api.clients.ports.append(self.server.connections)
 

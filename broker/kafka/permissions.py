@@ -9,7 +9,7 @@ from typing import Literal, NamedTuple
 
 from ottla.broker.security.authorizer import CheckedByHandler, Filtered, NoPermission
 from ottla.protocol.error_codes import ErrorCode
-from ottla.raft.metadata.security.state import Operation, ResourceType
+from ottla.raft.metadata.image import Operation, ResourceType
 
 from ..security.reauthorization import CHANGING
 from .versions import ApiKey

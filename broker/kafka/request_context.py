@@ -12,8 +12,7 @@ from ottla.log.model import BrokerId, TopicId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import MetadataResponse
 from ottla.protocol.requests import ErrorResponse, Request, Response
-from ottla.raft.metadata.image import KAFKA, MetadataImage
-from ottla.raft.metadata.security.state import Operation, ResourceType
+from ottla.raft.metadata.image import KAFKA, MetadataImage, Operation, ResourceType
 
 from ..api.batch_validator import BatchSource
 from ..api.dispatch import Api

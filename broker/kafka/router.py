@@ -12,6 +12,7 @@ from ottla.protocol.primitives import Malformed, TooLarge
 from .codec.errors import encode_error
 from .codec.frames import RequestHeader, response_header
 from .codec.messages import (
+    GROUP_ELEMENTS_MAX,
     LARGE_REQUEST_BYTES,
     HandlerResponse,
     KafkaMessage,
@@ -23,7 +24,6 @@ from .codec.messages import (
     is_loaded,
     load,
 )
-from .codec.schema_codec import GROUP_ELEMENTS_MAX
 from .request_context import BrokerView, CloseConnection, KafkaClient, KafkaHandler, ResponseBuffers
 from .versions import ApiKey
 

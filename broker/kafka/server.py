@@ -34,12 +34,13 @@ from typing import TYPE_CHECKING, TypeVar
 
 import structlog
 
+from ottla.log.environment.clock import Clock
+from ottla.log.environment.randomness import RandomSource
 from ottla.log.environment.scheduling import next_tick
 from ottla.log.errors import LogError
 from ottla.protocol.nodes import PlainClient
 from ottla.protocol.primitives import TooLarge
-from ottla.raft.metadata.image import KAFKA
-from ottla.raft.metadata.security.state import REQUESTS
+from ottla.raft.metadata.image import KAFKA, REQUESTS
 from ottla.wire.frames import SpareBuffer
 from ottla.wire.port import Port
 
@@ -52,6 +53,7 @@ from ..metrics.request_metrics import waiting_as
 from ..resources.file_budget import Budgets, ClientPortLimits
 from ..security.access import is_private
 from ..security.audit import acting
+from ..security.issuer.tokens import IssuedTokens
 from ..settings import Settings
 from .apis.api_versions import handle_api_versions
 from .apis.fetch import fetch
@@ -70,6 +72,9 @@ if TYPE_CHECKING:
     pass
 
 log = structlog.get_logger(__name__)
+
+if TYPE_CHECKING:
+    from ..server.components import Components
 
 T = TypeVar("T")
 
@@ -90,6 +95,21 @@ class KafkaComponents:
     has_capacity: Callable[[], bool]
     wait_for_capacity: Callable[[], Awaitable[None]]
     logins: SaslAuthenticator | None = None  # None: logins are not possible
+
+
+def kafka_components(
+    node: "Components",
+    settings: Settings,
+    secret: bytes | None,
+    clock: Clock,
+    rng: RandomSource,
+    issued: IssuedTokens | None,
+) -> KafkaComponents:
+    """Connect the server to the components of a node that is ready."""
+    view = BrokerView(node.api, node.node_id, lambda: node.manager.image, lambda: node.quorum.leader_id)
+    session_ms_max = settings.connections_max_reauth_ms
+    authenticator = SaslAuthenticator(lambda: node.manager.image, secret, clock, rng, session_ms_max, issued)
+    return KafkaComponents(view, lambda: node.logs.has_capacity, node.logs.wait_for_capacity, authenticator)
 
 
 class KafkaServer:

@@ -10,7 +10,7 @@ from typing import Any
 
 from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
-from ottla.raft.metadata.security.state import MUTATIONS, REQUESTS
+from ottla.raft.metadata.image import MUTATIONS, REQUESTS
 
 from ..security.quotas import CpuTime
 from .codec.frames import RequestHeader

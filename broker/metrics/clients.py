@@ -13,7 +13,7 @@ from typing import NamedTuple
 from ottla.log.environment.scheduling import in_turns
 from ottla.protocol.addresses import Address
 from ottla.protocol.nodes import ConnectedClient, ListClientsResponse, ReportedMetric, ReportingClient
-from ottla.raft.metadata.security.state import CONSUME, PRODUCE, REQUESTS
+from ottla.raft.metadata.image import CONSUME, PRODUCE, REQUESTS
 from ottla.wire.traffic import traffic_of
 
 from ..security.quotas import QuotaManager

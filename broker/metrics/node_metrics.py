@@ -15,8 +15,7 @@ from ottla.log.environment.scheduling import RunBlocking
 from ottla.protocol.security.requests import token_id_of
 from ottla.raft.consensus.wal import WriteAheadLog
 from ottla.raft.metadata.feature_levels import NEWEST, level_to_use
-from ottla.raft.metadata.image import MetadataImage
-from ottla.raft.metadata.security.state import Token
+from ottla.raft.metadata.image import MetadataImage, Token
 
 from .request_metrics import BUCKETS_S as BUCKETS_S, LatencyHistogram as LatencyHistogram, RequestMetrics
 

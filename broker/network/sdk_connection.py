@@ -41,7 +41,7 @@ from ottla.protocol.groups import GroupRequest
 from ottla.protocol.jobs import TakeJobsRequest
 from ottla.protocol.produce import ACKS_NONE, ProduceRequest, ProduceResponse
 from ottla.protocol.requests import ErrorResponse, Request
-from ottla.raft.metadata.security.state import CONSUME, MUTATIONS, PRODUCE, REQUESTS
+from ottla.raft.metadata.image import CONSUME, MUTATIONS, PRODUCE, REQUESTS
 from ottla.wire.frames import CloseCode, Payload
 from ottla.wire.stream import StreamEnded, WebSocketStream
 from ottla.wire.traffic import sent_bytes

@@ -11,8 +11,8 @@ from ottla.log.environment.storage import Storage
 from ottla.log.partition.checkpoint import write_atomically
 from ottla.protocol.errors import OttlaError
 from ottla.protocol.security.refusals import refused_permission
+from ottla.raft.metadata.image import NO_SECURITY, Mode, Operation, ResourceType, Security
 from ottla.raft.metadata.security.decisions import CLUSTER
-from ottla.raft.metadata.security.state import NO_SECURITY, Mode, Operation, ResourceType, Security
 
 from ..settings import is_loopback
 from .accounts import NO_ROLES, Accounts, Authentication

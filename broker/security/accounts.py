@@ -8,8 +8,8 @@ from typing import NamedTuple
 import msgspec
 
 from ottla.protocol.security.scram import ITERATIONS, SALT_BYTES, SECRET_OWNER, credential_for, password_of_secret
+from ottla.raft.metadata.image import ITERATIONS_MIN, Credential, Mechanism, Security
 from ottla.raft.metadata.security.decisions import RESERVED_NAMES
-from ottla.raft.metadata.security.state import ITERATIONS_MIN, Credential, Mechanism, Security
 
 HASHES: dict[Mechanism, str] = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
 

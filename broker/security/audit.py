@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from ottla.log.environment.clock import Clock
 from ottla.protocol.security.refusals import resource_text
-from ottla.raft.metadata.security.state import AclEntry, Mode
+from ottla.raft.metadata.image import AclEntry, Mode
 
 from .plain import FailedLogins, Hashing
 from .trial import NO_LOGIN, TEXT_MAX, MissingPermission, Trial, TrialSender

@@ -7,7 +7,7 @@ that allows, then the default.
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from ottla.raft.metadata.security.state import AclEntry, Operation, ResourceType, Security
+from ottla.raft.metadata.image import AclEntry, Operation, ResourceType, Security
 
 from .accounts import NO_ROLES
 

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.randomness import RandomSource
 from ottla.protocol.security.scram import SECRET_OWNER
-from ottla.raft.metadata.security.state import Security
+from ottla.raft.metadata.image import Security
 
 from .access import ANONYMOUS, AccessControl, Caller, is_private
 from .accounts import NO_ROLES, AccountsAndOwner, Authentication, LoginFailed, certified_login

@@ -16,7 +16,7 @@ from functools import partial
 from typing import NamedTuple, TypeVar
 
 from ottla.log.environment.backoff import exponential_s
-from ottla.raft.metadata.security.state import Credential
+from ottla.raft.metadata.image import Credential
 
 from .accounts import HASHES, Accounts, Authentication, LoginFailed, check_authzid
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from ottla.raft.metadata.security.state import ANY, CONNECTIONS, NO_QUOTAS, REQUESTS, QuotaEntity, Quotas
+from ottla.raft.metadata.image import ANY, CONNECTIONS, NO_QUOTAS, REQUESTS, QuotaEntity, Quotas
 
 # --- token bucket -----------------------------------------------------------------------------------------------------
 

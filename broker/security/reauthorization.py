@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from ottla.raft.metadata.security.state import Operation
+from ottla.raft.metadata.image import Operation
 
 CHANGING: frozenset[Operation] = frozenset({"write", "create", "delete", "alter", "alter-configs", "idempotent-write"})
 """A request that needs one of these operations changes something."""

@@ -14,7 +14,7 @@ import hmac
 import re
 from base64 import b64decode, b64encode
 
-from ottla.raft.metadata.security.state import Credential, Mechanism
+from ottla.raft.metadata.image import Credential, Mechanism
 
 from .accounts import HASHES, Accounts, Authentication, LoginFailed, SaslStep, check_authzid
 

@@ -7,25 +7,25 @@ from .components import Components
 from .shutdown import NO_QUORUM_S
 
 
-async def catch_up(components: Components, on_done: Callable[[str], None]) -> None:
+async def catch_up(components: Components, report: Callable[[str], None]) -> None:
     """Apply all metadata that was committed at the start, since it determines which logs belong to this node.
 
-    If this takes long, ``on_done`` gets the reason, and again when it changes.
+    If this takes long, ``report`` gets the reason, and again when it changes.
     """
-    reporting = asyncio.create_task(_report(components, on_done), name="report-waiting")
+    reporting = asyncio.create_task(_report(components, report), name="report-waiting")
     try:
         await components.wait_applied(await components.channel.commit_index())
     finally:
         reporting.cancel()
 
 
-async def _report(components: Components, on_done: Callable[[str], None]) -> None:
+async def _report(components: Components, report: Callable[[str], None]) -> None:
     reported = ""
     while True:
         await asyncio.sleep(NO_QUORUM_S)
         if (now := components.channel.refusal or _without_quorum(components)) != reported:
             reported = now
-            on_done(now)
+            report(now)
 
 
 def _without_quorum(components: Components) -> str:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from ottla.log.environment.clock import Clock
 from ottla.protocol.nodes import PlainClient, TlsDescription
 from ottla.raft.membership.identity import DirectoryIdentity
-from ottla.raft.metadata.security.state import Security
+from ottla.raft.metadata.image import Security
 
 from ..settings import Settings
 from ..tls.certificates import Certificates, ConfiguredFiles, OwnCertificate, names_of_this_machine

@@ -4,7 +4,7 @@ import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from ottla.raft.metadata.security.state import Security
+from ottla.raft.metadata.image import Security
 
 from .certificates import Certificates
 from .contexts import BadCertificate, LoadedCertificate

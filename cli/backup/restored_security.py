@@ -23,8 +23,7 @@ from ottla.protocol.security.requests import (
     UserChange,
     UsersAltered,
 )
-from ottla.raft.metadata.image import MetadataImage
-from ottla.raft.metadata.security.state import ANY as DEFAULT, AclEntry, QuotaEntity, Quotas, Security, User
+from ottla.raft.metadata.image import ANY as DEFAULT, AclEntry, MetadataImage, QuotaEntity, Quotas, Security, User
 
 from ..incomplete import some_of
 from ..output import counted, talk

@@ -26,8 +26,19 @@ import msgspec
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId
 
 from .feature_levels import NEWEST
-from .image import Broker, MetadataImage, ResultWindow, Topic
-from .security.state import NO_SECURITY, QuotaEntity, StoredSecurity, restored, restored_quotas, stored, stored_quotas
+from .image import (
+    NO_SECURITY,
+    Broker,
+    MetadataImage,
+    QuotaEntity,
+    ResultWindow,
+    StoredSecurity,
+    Topic,
+    restored,
+    restored_quotas,
+    stored,
+    stored_quotas,
+)
 
 TOPICS_PER_PIECE = 500
 

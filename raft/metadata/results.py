@@ -4,8 +4,7 @@ import msgspec
 
 from ottla.log.model import BrokerEpoch, BrokerId, TopicId
 
-from .image import Partition
-from .security.state import AclEntry
+from .image import AclEntry, Partition
 
 
 class Done(msgspec.Struct, frozen=True, tag="Done"):

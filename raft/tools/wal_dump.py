@@ -10,7 +10,7 @@ from ottla.log.environment.storage import Storage
 
 from ..consensus.wal_format import Append, FileStart, HardState, Reset, Truncate, WalDamaged, WalRecord, decode_file
 from ..metadata.commands import decode_command
-from ..metadata.security.state import HIDDEN, may_have_secrets, without_secrets
+from ..metadata.image import HIDDEN, may_have_secrets, without_secrets
 
 WalDumpRow = dict[str, Any]
 

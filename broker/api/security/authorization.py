@@ -24,9 +24,8 @@ from ottla.protocol.security.refusals import refusal_text
 from ottla.protocol.security.requests import AddTokenRequest, AlterUsersRequest, SecurityRequest
 from ottla.protocol.topic_patterns import BadPattern, matching
 from ottla.raft.metadata.feature_levels import level_to_use
-from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.image import MetadataImage, Operation, ResourceType
 from ottla.raft.metadata.security.decisions import CLUSTER
-from ottla.raft.metadata.security.state import Operation, ResourceType
 
 from ...errors import ApiError
 from ...security.access import ANONYMOUS, Caller

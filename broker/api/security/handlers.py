@@ -46,6 +46,19 @@ from ottla.protocol.security.requests import (
     UserFailure,
     UsersAltered,
 )
+from ottla.raft.metadata.image import (
+    NO_SECURITY,
+    AclEntry,
+    AclFilter,
+    Credential,
+    Mode,
+    QuotaChange,
+    Quotas,
+    Security,
+    User,
+    selected,
+    stored_quotas,
+)
 from ottla.raft.metadata.results import (
     AclsDeleted,
     QuotasAltered as QuorumQuotasAltered,
@@ -64,19 +77,6 @@ from ottla.raft.metadata.security.commands import (
     UserChange,
 )
 from ottla.raft.metadata.security.decisions import CLUSTER, acl_entry_error
-from ottla.raft.metadata.security.state import (
-    NO_SECURITY,
-    AclEntry,
-    AclFilter,
-    Credential,
-    Mode,
-    QuotaChange,
-    Quotas,
-    Security,
-    User,
-    selected,
-    stored_quotas,
-)
 
 from ...errors import ApiError
 from ...replication.replica_manager import ReplicaManager

@@ -47,9 +47,8 @@ from ottla.protocol.share_groups import (
     ShareGroupHeartbeatRequest,
 )
 from ottla.protocol.streams_groups import StreamsGroupDescribeRequest, StreamsGroupHeartbeatRequest
-from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.image import MetadataImage, Operation, ResourceType
 from ottla.raft.metadata.security.decisions import CLUSTER
-from ottla.raft.metadata.security.state import Operation, ResourceType
 
 from ...security.reauthorization import CHANGING
 

@@ -18,8 +18,7 @@ from ottla.protocol.errors import OttlaError
 from ottla.protocol.features import NODE_REQUESTS_LEVEL
 from ottla.protocol.requests import ErrorResponse, Request, Response
 from ottla.raft.metadata.feature_levels import level_to_use
-from ottla.raft.metadata.image import MetadataImage
-from ottla.raft.metadata.security.state import Operation, ResourceType
+from ottla.raft.metadata.image import MetadataImage, Operation, ResourceType
 
 from ..authentication import current_caller
 from .cluster_metrics import ClusterMetrics, TrafficSamples

@@ -17,7 +17,7 @@ from ottla.protocol.security.requests import (
     ListAclsRequest,
     ListAclsResponse,
 )
-from ottla.raft.metadata.security.state import selected
+from ottla.raft.metadata.image import selected
 
 from ...api.security.handlers import client_entry, stored_entry, stored_filter
 from ...errors import ApiError

@@ -16,7 +16,7 @@ from ottla.protocol.admin import (
     TopicChanged,
 )
 from ottla.protocol.error_codes import ErrorCode
-from ottla.raft.metadata.security.state import MUTATIONS
+from ottla.raft.metadata.image import MUTATIONS
 
 from ...errors import ApiError
 from ..codec.frames import RequestHeader

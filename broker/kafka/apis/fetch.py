@@ -34,15 +34,13 @@ from ottla.protocol.primitives import (
     uvarint,
     with_errors,
 )
-from ottla.raft.metadata.image import MetadataImage, Topic
-from ottla.raft.metadata.security.state import CONSUME
+from ottla.raft.metadata.image import CONSUME, MetadataImage, Topic
 
 from ...api.fetch import LongPolls
 from ...replication.replica_session import RESPONSE_BYTES_MAX
 from ..codec.errors import current_leader, node_endpoints
 from ..codec.frames import RequestHeader, response_header
-from ..codec.messages import LARGE_REQUEST_BYTES, RunInExecutor
-from ..codec.schema_codec import BoundedCursor
+from ..codec.messages import LARGE_REQUEST_BYTES, BoundedCursor, RunInExecutor
 from ..request_context import BrokerView, KafkaClient, ResponseBuffers
 from ..throttling import charge
 from ..versions import SUPPORTED_VERSIONS, ApiKey

@@ -38,8 +38,7 @@ from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.security.decisions import CLUSTER
 
 from ...errors import ApiError
-from ..codec.messages import LARGE_REQUEST_BYTES, LARGE_RESPONSE_ELEMENTS, RunInExecutor
-from ..codec.schema_codec import BoundedCursor
+from ..codec.messages import LARGE_REQUEST_BYTES, LARGE_RESPONSE_ELEMENTS, BoundedCursor, RunInExecutor
 from ..hidden_parts import allowed_operations
 from ..request_context import AdvertisedAddress, BrokerView, KafkaClient, advertised_controller
 from ..versions import ApiKey, is_flexible

@@ -17,14 +17,14 @@ from ottla.log.model import TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.primitives import INT32, INT64, NO_TAGS, Malformed, count, nullable_string, string, with_errors
 from ottla.protocol.produce import ACKS_NONE, ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
-from ottla.raft.metadata.security.state import PRODUCE
+from ottla.raft.metadata.image import PRODUCE
 
 from ...api.produce import WAIT_S_MAX, DelayedProduce, PendingProduce
 from ...metrics.request_metrics import errors_in
 from ..codec.errors import current_leader, node_endpoints
 from ..codec.frames import RequestHeader, response_header
+from ..codec.messages import BoundedCursor
 from ..codec.oversized_produce import omitted_size
-from ..codec.schema_codec import BoundedCursor
 from ..request_context import BrokerView, CloseConnection, KafkaClient, Postponed, ResponseBuffers
 from ..throttling import charge
 from ..versions import JOINS_SINCE, SUPPORTED_VERSIONS, ApiKey

@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ottla.log.model import BrokerId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
-from ottla.raft.metadata.image import MetadataImage
-from ottla.raft.metadata.security.state import CONSUME
+from ottla.raft.metadata.image import CONSUME, MetadataImage
 
 from ...errors import ApiError
 from ...peers.share_messages import SharePartitionKey

@@ -18,7 +18,7 @@ from ottla.protocol.security.requests import (
     UsersAltered,
 )
 from ottla.protocol.security.scram import credential_for_salted
-from ottla.raft.metadata.security.state import ITERATIONS_MAX, ITERATIONS_MIN, NAME_MAX
+from ottla.raft.metadata.image import ITERATIONS_MAX, ITERATIONS_MIN, NAME_MAX
 
 from ...errors import ApiError
 from ..codec.frames import RequestHeader

@@ -6,28 +6,375 @@ responses.py have the types. Schemas are loaded at first use, in a thread.
 """
 
 import asyncio
+import struct
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
-from datetime import timedelta
+from dataclasses import MISSING, fields
+from datetime import datetime, timedelta
 from functools import cache
 from itertools import islice
-from typing import Any, Protocol, TypeVar
+from types import NoneType, UnionType
+from typing import Any, Protocol, TypeVar, get_args, get_origin
 from uuid import UUID
 
 from ottla.log.model import TopicId
-from ottla.protocol.primitives import NO_TOPIC_ID, Malformed, TooLarge, topic_id_bytes, topic_id_of, with_errors
+from ottla.protocol.primitives import (
+    INT16,
+    NO_TAGS,
+    NO_TOPIC_ID,
+    Cursor,
+    Malformed,
+    TooLarge,
+    count,
+    nullable_string,
+    size,
+    topic_id_bytes,
+    topic_id_of,
+    uvarint,
+    with_errors,
+)
 
 from ..versions import OF_WHOLE_GROUPS, ApiKey
-from .schema_codec import (
-    ELEMENTS_MAX,
-    GROUP_ELEMENTS_MAX,
-    BoundedCursor,
-    EncodedResponse,
-    FieldReader,
-    FieldWriter,
-    reader_of,
-    writer_of,
-)
+
+# --- schema reader ----------------------------------------------------------------------------------------------------
+# Reads requests and writes responses according to kio's schemas, with limits for the number of elements.
+#
+# kio's own reader is native and fast, but trusts the lengths in a request: a count of four billion elements in ten
+# bytes ends the process. Here a request has at most ``ELEMENTS_MAX`` elements. Reading these takes a tenth of a second,
+# in which the event loop is blocked. Requests of whole groups may have more.
+
+ELEMENTS_MAX = 30_000
+"""Limit of the elements in all arrays of one request together."""
+
+GROUP_ELEMENTS_MAX = 300_000
+"""The same for a request that can name all partitions of the cluster, each in its own topic."""
+
+FieldReader = Callable[["BoundedCursor"], Any]
+
+
+class BoundedCursor(Cursor):
+    """A cursor that limits the number of array elements."""
+
+    def __init__(self, data: memoryview, position: int = 0, elements_max: int = ELEMENTS_MAX) -> None:
+        super().__init__(data, position)
+        self._elements_max = self._elements_left = elements_max
+
+    def counted(self, flexible: bool) -> int | None:
+        """Read the number of elements of an array. Returns None for a null array."""
+        count = self.uvarint() - 1 if flexible else self.int32()
+        if count < 0:
+            if count < -1:
+                raise Malformed(f"an array has {count} elements")
+            return None
+        self._elements_left -= count
+        if self._elements_left < 0:
+            raise TooLarge(f"the request has more than {self._elements_max} elements")
+        return count
+
+
+def reader_of(schema: Any) -> FieldReader:
+    """Return a function that reads an instance of this kio dataclass. It raises Malformed for bytes that do not fit."""
+    flexible: bool = schema.__flexible__
+    plain = [(each.name, _field_reader(each, flexible)) for each in fields(schema) if "tag" not in each.metadata]
+    tagged = {
+        int(each.metadata["tag"]): (each.name, _field_reader(each, flexible))
+        for each in fields(schema)
+        if "tag" in each.metadata
+    }
+    defaults = {each.name: each.default for each in fields(schema) if "tag" in each.metadata}
+
+    def read(cursor: BoundedCursor) -> Any:
+        values = {name: read_field(cursor) for name, read_field in plain}
+        if flexible:
+            values.update(defaults)
+            _read_tags(cursor, tagged, values)
+        return schema(**values)
+
+    return read
+
+
+def _read_tags(cursor: BoundedCursor, known: dict[int, tuple[str, FieldReader]], values: dict[str, Any]) -> None:
+    for _ in range(cursor.uvarint()):
+        tag, size = cursor.uvarint(), cursor.uvarint()
+        start = cursor.position
+        cursor.raw(size)
+        if tag in known:
+            name, read_field = known[tag]
+            end, cursor.position = cursor.position, start
+            values[name] = read_field(cursor)
+            if cursor.position != end:
+                raise Malformed(f"tag {tag} has {cursor.position - start} bytes, not {size}")
+
+
+def _field_reader(field: Any, flexible: bool) -> FieldReader:
+    annotation = field.type
+    optional = isinstance(annotation, UnionType)
+    if optional:
+        [annotation] = [each for each in get_args(annotation) if each is not NoneType]
+    is_array = get_origin(annotation) is tuple
+    if is_array:
+        inner = get_args(annotation)[0]
+        element = _entity_reader(inner) or _primitive_reader(field.metadata["kafka_type"], flexible, optional=False)
+        return _array_reader(element, flexible, optional)
+    entity = _entity_reader(annotation)
+    if entity is None:
+        return _primitive_reader(field.metadata["kafka_type"], flexible, optional)
+    return _nullable_reader(entity) if optional else entity
+
+
+def _entity_reader(annotation: Any) -> FieldReader | None:
+    return reader_of(annotation) if hasattr(annotation, "__dataclass_fields__") else None
+
+
+def _array_reader(element: FieldReader, flexible: bool, optional: bool) -> FieldReader:
+    def read(cursor: BoundedCursor) -> Any:
+        count = cursor.counted(flexible)
+        if count is None:
+            if not optional:
+                raise Malformed("an array is null, which is not allowed there")
+            return None
+        return tuple([element(cursor) for _ in range(count)])
+
+    return read
+
+
+def _nullable_reader(entity: FieldReader) -> FieldReader:
+    """Return a reader for a struct that may be null (KIP-893): one byte comes first, and -1 means null."""
+    return lambda cursor: None if cursor.raw(1)[0] == 0xFF else entity(cursor)
+
+
+_FIXED_READERS = {
+    "int8": struct.Struct(">b"),
+    "int16": struct.Struct(">h"),
+    "int32": struct.Struct(">i"),
+    "int64": struct.Struct(">q"),
+    "uint8": struct.Struct(">B"),
+    "uint16": struct.Struct(">H"),
+    "uint32": struct.Struct(">I"),
+    "float64": struct.Struct(">d"),
+    "bool": struct.Struct(">?"),
+    "error_code": struct.Struct(">h"),
+}
+_DURATION_STRUCTS = {"timedelta_i32": struct.Struct(">i"), "timedelta_i64": struct.Struct(">q")}
+
+
+def _primitive_reader(kind: str, flexible: bool, optional: bool) -> FieldReader:
+    if kind in _FIXED_READERS:
+        return _fixed(_FIXED_READERS[kind])
+    if kind in _DURATION_STRUCTS:
+        return _duration(_FIXED_READERS["int32" if kind.endswith("32") else "int64"])
+    if kind == "uuid":
+        return _read_uuid
+    if kind == "string":
+        return _required(lambda cursor: cursor.string(flexible), optional)
+    if kind in ("bytes", "records"):
+        return _required(lambda cursor: _bytes(cursor, flexible), optional)
+    raise NotImplementedError(f"fields of type {kind} are not supported")
+
+
+def _fixed(layout: struct.Struct) -> FieldReader:
+    size, unpack = layout.size, layout.unpack
+    return lambda cursor: unpack(cursor.raw(size))[0]
+
+
+def _duration(layout: struct.Struct) -> FieldReader:
+    number = _fixed(layout)
+
+    def read(cursor: BoundedCursor) -> timedelta:
+        try:
+            return timedelta(milliseconds=number(cursor))
+        except OverflowError as error:
+            raise Malformed("a duration is too large") from error
+
+    return read
+
+
+def _read_uuid(cursor: BoundedCursor) -> UUID | None:
+    raw = bytes(cursor.raw(16))
+    return None if raw == NO_TOPIC_ID else UUID(bytes=raw)
+
+
+def _bytes(cursor: BoundedCursor, flexible: bool) -> bytes | None:
+    found = cursor.bytes_(flexible)
+    return None if found is None else bytes(found)
+
+
+def _required(read: FieldReader, optional: bool) -> FieldReader:
+    if optional:
+        return read
+
+    def checked(cursor: BoundedCursor) -> Any:
+        value = read(cursor)
+        if value is None:
+            raise Malformed("a field is null, which is not allowed there")
+        return value
+
+    return checked
+
+
+# --- schema writer ----------------------------------------------------------------------------------------------------
+# Writes responses according to kio's schemas, straight from the handlers' mappings.
+#
+# kio's own writer needs an object for each element. Large responses would have so many that collecting the garbage
+# blocks the event loop. Here an array may also be a generator, whose elements exist one at a time.
+
+
+class EncodedResponse(bytearray):
+    """The bytes of a response, and the error codes that were written into them."""
+
+    def __init__(self) -> None:
+        self.errors: list[int] = []
+
+
+FieldWriter = Callable[[EncodedResponse, Any], None]
+"""Appends a value to a buffer."""
+
+
+def writer_of(schema: Any) -> FieldWriter:
+    """Return a function that writes a mapping as this kio dataclass.
+
+    It ignores fields that the schema lacks, and writes the defaults of those that are missing.
+    """
+    flexible: bool = schema.__flexible__
+    plain = [(each.name, each.default, _field(each, flexible)) for each in fields(schema) if "tag" not in each.metadata]
+    tagged = sorted(
+        (int(each.metadata["tag"]), each.name, each.default, _field(each, flexible))
+        for each in fields(schema)
+        if "tag" in each.metadata
+    )
+
+    def write(out: EncodedResponse, values: Mapping[str, Any]) -> None:
+        for name, default, write_field in plain:
+            value = values.get(name, default)
+            assert value is not MISSING, f"{schema.__name__} needs {name}"
+            write_field(out, value)
+        if tagged:
+            _write_tags(out, tagged, values)
+        elif flexible:
+            out += NO_TAGS
+
+    return write
+
+
+def _write_tags(
+    out: EncodedResponse, tagged: list[tuple[int, str, Any, FieldWriter]], values: Mapping[str, Any]
+) -> None:
+    found = [(tag, values[name], write) for tag, name, default, write in tagged if values.get(name, default) != default]
+    out += uvarint(len(found))
+    for tag, value, write in found:
+        start = len(out)
+        write(out, value)
+        out[start:start] = uvarint(tag) + uvarint(len(out) - start)
+
+
+def _field(field: Any, flexible: bool) -> FieldWriter:
+    if field.name.endswith("error_code"):  # some have the type int16
+        return _error_code
+    annotation = field.type
+    optional = isinstance(annotation, UnionType)
+    if optional:
+        [annotation] = [each for each in get_args(annotation) if each is not NoneType]
+    if get_origin(annotation) is tuple:
+        inner = get_args(annotation)[0]
+        return _array(_entity(inner) or _primitive(field.metadata["kafka_type"], flexible), flexible)
+    entity = _entity(annotation)
+    if entity is None:
+        return _primitive(field.metadata["kafka_type"], flexible)
+    return _nullable(entity) if optional and "tag" not in field.metadata else entity
+
+
+def _entity(annotation: Any) -> FieldWriter | None:
+    return writer_of(annotation) if hasattr(annotation, "__dataclass_fields__") else None
+
+
+def _array(write_element: FieldWriter, flexible: bool) -> FieldWriter:
+    null = b"\x00" if flexible else b"\xff\xff\xff\xff"
+
+    def write(out: EncodedResponse, values: Iterable[Any] | None) -> None:
+        if values is None:
+            out += null
+            return
+        start, number = len(out), 0
+        for value in values:
+            write_element(out, value)
+            number += 1
+        out[start:start] = count(number, flexible)
+
+    return write
+
+
+def _nullable(entity: FieldWriter) -> FieldWriter:
+    """Return a writer for a struct that may be null (KIP-893): one byte comes first, and -1 means null."""
+
+    def write(out: EncodedResponse, value: Any) -> None:
+        out += b"\xff" if value is None else b"\x01"
+        if value is not None:
+            entity(out, value)
+
+    return write
+
+
+_FIXED = {
+    "int8": ">b",
+    "int16": ">h",
+    "int32": ">i",
+    "int64": ">q",
+    "uint8": ">B",
+    "uint16": ">H",
+    "uint32": ">I",
+    "float64": ">d",
+    "bool": ">?",
+}
+_DURATIONS = {"timedelta_i32": ">i", "timedelta_i64": ">q"}
+_MILLISECOND = timedelta(milliseconds=1)
+
+
+def _time(timestamp: datetime | None) -> bytes:
+    """Encode a time in milliseconds since 1970. Kafka writes -1 for none."""
+    return struct.pack(">q", -1 if timestamp is None else round(timestamp.timestamp() * 1000))
+
+
+def _primitive(kind: str, flexible: bool) -> FieldWriter:
+    if kind == "datetime_i64":
+        return _packed(_time)
+    if kind in _FIXED:
+        return _packed(struct.Struct(_FIXED[kind]).pack)
+    if kind in _DURATIONS:
+        pack = struct.Struct(_DURATIONS[kind]).pack
+        return _packed(lambda value: pack(round(value / _MILLISECOND)))
+    if kind == "uuid":
+        return _packed(_uuid)
+    if kind == "string":
+        return _packed(lambda value: nullable_string(value, flexible))
+    if kind in ("bytes", "records"):
+        return _packed(lambda value: _nullable_bytes(value, flexible))
+    raise NotImplementedError(f"fields of type {kind} are not supported")
+
+
+def _error_code(out: EncodedResponse, error: int) -> None:
+    out += INT16.pack(error)
+    if error:
+        out.errors.append(error)
+
+
+def _packed(pack: Callable[[Any], bytes]) -> FieldWriter:
+    def write(out: EncodedResponse, value: Any) -> None:
+        out += pack(value)
+
+    return write
+
+
+def _uuid(value: UUID | None) -> bytes:
+    return NO_TOPIC_ID if value is None else value.bytes
+
+
+def _nullable_bytes(value: bytes | None, flexible: bool) -> bytes:
+    if value is None:
+        return b"\x00" if flexible else b"\xff\xff\xff\xff"
+    return size(len(value), flexible) + value
+
+
+# --- messages ---------------------------------------------------------------------------------------------------------
 
 KafkaMessage = Any
 """An instance of any of kio's classes, for code that serves all requests. Handlers use the types in requests.py."""

@@ -11,7 +11,7 @@ import msgspec
 
 from ottla.log.environment.clock import Clock
 from ottla.protocol.errors import ConfigError
-from ottla.raft.metadata.security.state import NAME_MAX
+from ottla.raft.metadata.image import NAME_MAX
 
 from ...settings import Settings
 from ..accounts import ISSUED, NO_ROLES, Authentication, LoginFailed, can_be_user

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import msgspec
 
-from .state import AclEntry, AclFilter, Credential, Mechanism, Mode, QuotaChange, TokenDigest, UserName
+from ..image import AclEntry, AclFilter, Credential, Mechanism, Mode, QuotaChange, TokenDigest, UserName
 
 AT_ONCE = 250
 """Limit for the users or ACL entries that one command changes. Even the longest ones then fit into a control frame."""

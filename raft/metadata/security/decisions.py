@@ -8,6 +8,7 @@ import re
 from itertools import islice
 
 from ..decision import Decision, DecisionContext, refuse
+from ..image import QUOTAS_MAX, AclEntry, Credential, QuotaEntity, Security, Token, User, selected, validation_error
 from ..results import AclsDeleted, Done, QuotaRefusal, QuotasAltered, UserRefusal, UsersAltered
 from .commands import (
     AT_ONCE,
@@ -23,7 +24,6 @@ from .commands import (
     UserChange,
 )
 from .events import AclsChanged, ModeChanged, QuotasChanged, SecurityEvent, TokensChanged, UsersChanged
-from .state import QUOTAS_MAX, AclEntry, Credential, QuotaEntity, Security, Token, User, selected, validation_error
 
 # --- ACLs -------------------------------------------------------------------------------------------------------------
 

@@ -3,7 +3,7 @@
 import msgspec
 from msgspec.structs import replace
 
-from .state import AclEntry, Mode, QuotaEntity, Quotas, Security, Token, User
+from ..image import AclEntry, Mode, QuotaEntity, Quotas, Security, Token, User
 
 
 class UsersChanged(msgspec.Struct, frozen=True, tag="UsersChanged/1"):

@@ -25,7 +25,7 @@ from ottla.protocol.security.requests import (
     UsersAltered,
 )
 from ottla.protocol.security.scram import credential_for
-from ottla.raft.metadata.security import state
+from ottla.raft.metadata import image
 
 from .fake_view import FakeView, handled
 from .kio_bytes import inner, request_class
@@ -64,7 +64,7 @@ def test_every_name_has_a_number_and_the_quorum_knows_the_same_names() -> None:
         ("Operation", OPERATIONS),
         ("Permission", PERMISSIONS),
     ):
-        assert set(numbers.values()) == set(get_args(getattr(messages, name))) == set(get_args(getattr(state, name)))
+        assert set(numbers.values()) == set(get_args(getattr(messages, name))) == set(get_args(getattr(image, name)))
 
 
 async def test_entries_are_created_one_by_one() -> None:

@@ -27,8 +27,7 @@ from ottla.broker.metrics.topic_traffic import MetricsHistory
 from ottla.cli.main import run
 from ottla.client.testing import cluster
 from ottla.raft.consensus.wal import WriteAheadLog
-from ottla.raft.metadata.image import Broker, empty_image
-from ottla.raft.metadata.security.state import Token
+from ottla.raft.metadata.image import Broker, Token, empty_image
 from tests.certificates import node_files
 
 DEADLINE_S = 60.0

@@ -4,7 +4,7 @@ import asyncio
 
 from ottla.broker.metrics.clients import ConnectedClients, OpenConnection
 from ottla.broker.security.quotas import QuotaManager
-from ottla.raft.metadata.security.state import PRODUCE
+from ottla.raft.metadata.image import PRODUCE
 
 
 async def test_a_client_over_its_quota_waits() -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from ottla.broker.security import quotas as meter_module
 from ottla.broker.security.quotas import BURST_S, IDLE_S, Allowance, QuotaManager, quota_of
-from ottla.raft.metadata.security.state import QuotaEntity
+from ottla.raft.metadata.image import QuotaEntity
 
 PRODUCE = "producer_byte_rate"
 

@@ -8,7 +8,7 @@ import msgspec
 
 from ottla.broker.security.accounts import Accounts
 from ottla.protocol.security.scram import credential_for
-from ottla.raft.metadata.security.state import Credential, Mechanism, Security, Token, User
+from ottla.raft.metadata.image import Credential, Mechanism, Security, Token, User
 
 KEY = b"k" * 32
 HASHES = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}

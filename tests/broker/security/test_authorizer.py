@@ -6,7 +6,7 @@ from itertools import product
 import pytest
 
 from ottla.broker.security.authorizer import AuthorizationResult, Authorizer
-from ottla.raft.metadata.security.state import AclEntry, Credential, Operation, Security, User
+from ottla.raft.metadata.image import AclEntry, Credential, Operation, Security, User
 
 OPERATIONS: tuple[Operation, ...] = (
     "read",

@@ -9,7 +9,7 @@ import pytest
 from ottla.broker.security import access as access_module, plain as failures_module
 from ottla.broker.security.access import AccessControl
 from ottla.broker.security.plain import FORGOTTEN_S, FailedLogins, TooManyLogins
-from ottla.raft.metadata.security.state import AclEntry, Mode, Security
+from ottla.raft.metadata.image import AclEntry, Mode, Security
 
 from .accounts import user
 

@@ -22,7 +22,7 @@ from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMeta
 from ottla.protocol.produce import ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
 from ottla.protocol.requests import ErrorResponse, Request
 from ottla.protocol.schemas import SchemasRequest
-from ottla.raft.metadata.security.state import AclEntry, Security
+from ottla.raft.metadata.image import AclEntry, Security
 
 from .accounts import Cluster
 

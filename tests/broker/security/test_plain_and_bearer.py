@@ -12,7 +12,7 @@ from ottla.broker.security import plain
 from ottla.broker.security.accounts import LoginFailed
 from ottla.broker.security.plain import REMEMBERED_S, Hashing, Password, Passwords, TooManyLogins, read_plain
 from ottla.broker.security.tokens import INVALID_TOKEN, BearerExchange, Tokens
-from ottla.raft.metadata.security.state import Credential, Token
+from ottla.raft.metadata.image import Credential, Token
 
 from .accounts import KEY, Cluster, user
 

@@ -33,7 +33,7 @@ from ottla.protocol.requests import ErrorResponse
 from ottla.raft.membership.bootstrap import BOOTSTRAP_PATH
 from ottla.raft.membership.joining import JoinHandler
 from ottla.raft.membership.unsafe_recovery import RecoveryHandler
-from ottla.raft.metadata.security.state import NO_SECURITY, Security
+from ottla.raft.metadata.image import NO_SECURITY, Security
 from ottla.wire.upgrade import open_stream
 from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw

@@ -10,7 +10,7 @@ import pytest
 from ottla.broker.security import accounts as accounts_module
 from ottla.broker.security.accounts import LoginFailed
 from ottla.broker.security.scram import ScramExchange
-from ottla.raft.metadata.security.state import Credential, User
+from ottla.raft.metadata.image import Credential, User
 
 from .accounts import Cluster, ScramClient, user
 

@@ -16,7 +16,7 @@ from ottla.client.cluster.connection import program
 from ottla.client.testing import LocalCluster, cluster
 from ottla.client.version import VERSION
 from ottla.protocol.security.requests import Refusal
-from ottla.raft.metadata.security.state import AclEntry, Security
+from ottla.raft.metadata.image import AclEntry, Security
 from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw
 

@@ -3,7 +3,7 @@
 import pytest
 
 from ottla.cli.backup.restored_security import _acls_to_add, _quotas_to_add
-from ottla.raft.metadata.security.state import AclEntry, Security, User
+from ottla.raft.metadata.image import AclEntry, Security, User
 
 ALL_READ = AclEntry("topic", "*", "literal", "User:*", "*", "read", "allow")
 ANN_DENIED = AclEntry("topic", "pay", "literal", "User:ann", "*", "read", "deny")

@@ -12,7 +12,23 @@ from ottla.log.environment.storage import SystemStorage
 from ottla.log.model import BrokerEpoch, BrokerId
 from ottla.raft.consensus.wal_format import Append, encode_file_header, encode_record
 from ottla.raft.metadata.commands import MAX_COMMAND_BYTES, Body, Command, Requester, encode_command
-from ottla.raft.metadata.image import MetadataImage, empty_image
+from ottla.raft.metadata.image import (
+    HOST_MAX,
+    PRINCIPAL_MAX,
+    RESOURCE_MAX,
+    AclEntry,
+    AclFilter,
+    Credential,
+    MetadataImage,
+    QuotaChange,
+    QuotaEntity,
+    Security,
+    Token,
+    User,
+    applies_to,
+    empty_image,
+    selected,
+)
 from ottla.raft.metadata.image_codec import decode_image, encode_image
 from ottla.raft.metadata.results import (
     AclsDeleted,
@@ -38,21 +54,6 @@ from ottla.raft.metadata.security.commands import (
     UserChange,
 )
 from ottla.raft.metadata.security.decisions import ACLS_MAX, TOKENS_MAX, USERS_MAX
-from ottla.raft.metadata.security.state import (
-    HOST_MAX,
-    PRINCIPAL_MAX,
-    RESOURCE_MAX,
-    AclEntry,
-    AclFilter,
-    Credential,
-    QuotaChange,
-    QuotaEntity,
-    Security,
-    Token,
-    User,
-    applies_to,
-    selected,
-)
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ottla.raft.tools.wal_dump import dump_wal
 
