@@ -201,8 +201,8 @@ class Components(QuorumComponents):
         self.scrubber = self._make_scrubber()
         self.backup_hold = BackupHold(environment.clock)
         metrics.add_gauges(self.backup_hold)
-        self.housekeeper = self._make_housekeeper()
-        metrics.add_gauges(self.housekeeper)
+        self.log_cleaner = self._make_log_cleaner()
+        metrics.add_gauges(self.log_cleaner)
         metrics.add_gauges(self.scrubber)
         self.fetchers = ReplicaFetcherManager(self._make_fetcher)
         self.offline_reporter = OfflineReporter(self.manager, self.channel)
@@ -310,7 +310,7 @@ class Components(QuorumComponents):
             interval_s=self._settings.log_scrub_interval_ms / 1000,
         )
 
-    def _make_housekeeper(self) -> LogCleaner:
+    def _make_log_cleaner(self) -> LogCleaner:
         settings, environment = self._settings, self._environment
         cleaner_backoff_s = settings.log_cleaner_backoff_ms / 1000
         removed = RemovedReplicas(

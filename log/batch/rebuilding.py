@@ -1,4 +1,4 @@
-"""Rewriting batches for compaction, recompression and restores. The results are valid forevery Kafka client.
+"""Rewriting batches for compaction, recompression and restores. The results are valid for every Kafka client.
 
 Offsets never change: a batch keeps its base and last offset, and its records keep their deltas, so that records are
 copied and not encoded again.

@@ -12,7 +12,7 @@ class Clock(Protocol):
         ...
 
     def monotonic(self) -> float:
-        """Return seconds that never go back. Use them forevery timeout and deadline."""
+        """Return seconds that never go back. Use them for every timeout and deadline."""
         ...
 
 

@@ -404,7 +404,7 @@ class Segment:
         self._unindexed_bytes += batch.size_bytes
 
     def reset_indexes(self) -> None:
-        """Clear the indexes of offsets and times, before a scan that calls ``note_batch`` forevery batch."""
+        """Clear the indexes of offsets and times, before a scan that calls ``note_batch`` for every batch."""
         self.index.reset()
         self.time_index.reset()
         self._largest, self._largest_is_known = None, True

@@ -107,7 +107,7 @@ class Segments:
         """Replace the current file by a copy. Blocks.
 
         After a failed sync, a kernel may keep the bytes in its cache as if they were on disk, and report success
-        forevery later sync (Rebello et al., "Can Applications Recover from fsync Failures?", 2020). An earlier run may
+        for every later sync (Rebello et al., "Can Applications Recover from fsync Failures?", 2020). An earlier run may
         have ended because of that, and its bytes look valid here. Only newly written bytes are certain to reach the
         disk.
         """

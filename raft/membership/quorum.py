@@ -51,12 +51,12 @@ log = structlog.get_logger(__name__)
 class MetadataQuorum:
     """One voter or learner of the metadata quorum. ``voters`` has the founders, who vote until a record replaces them.
 
-    ``apply(index, term, command)`` is called on the event loop forevery committed command in order. After each start it
-    begins with the first command that is in no snapshot. It must be deterministic and must not raise. ``state`` takes
-    and restores snapshots; without it there are none, and the log grows. ``on_fatal`` is called once if this node must
-    stop, because of a failed sync or a broken invariant. ``run_blocking`` runs one function at a time outside the event
-    loop. ``cluster_level`` returns the feature level that the other voters' releases must know. ``refused`` is that of
-    RaftTransport.
+    ``apply(index, term, command)`` is called on the event loop for every committed command in order. After each start
+    it begins with the first command that is in no snapshot. It must be deterministic and must not raise. ``state``
+    takes and restores snapshots; without it there are none, and the log grows. ``on_fatal`` is called once if this node
+    must stop, because of a failed sync or a broken invariant. ``run_blocking`` runs one function at a time outside the
+    event loop. ``cluster_level`` returns the feature level that the other voters' releases must know. ``refused`` is
+    that of RaftTransport.
     """
 
     def __init__(

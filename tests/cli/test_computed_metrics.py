@@ -60,9 +60,9 @@ def partition(number: int, leader: int | None, isr: tuple[int, ...]) -> Partitio
 
 
 def test_status_counts_what_is_in_trouble() -> None:
-    told = DescribeNodeResponse(1, "ready", "0.1.0", 1, 7, 10, 10, (), 2, 3, 100, 200, 1.25)  # type: ignore[arg-type]
+    reported = DescribeNodeResponse(1, "ready", "0.1.0", 1, 7, 10, 10, (), 2, 3, 100, 200, 1.25)  # type: ignore[arg-type]
     nodes = (
-        NodeDescription(BrokerEndpoint(1, "a", 1), told, None),  # type: ignore[arg-type]
+        NodeDescription(BrokerEndpoint(1, "a", 1), reported, None),  # type: ignore[arg-type]
         NodeDescription(BrokerEndpoint(2, "b", 2, fenced=True), None, "gone"),  # type: ignore[arg-type]
         NodeDescription(BrokerEndpoint(3, "c", 3), None, "gone"),  # type: ignore[arg-type]
     )
@@ -94,7 +94,7 @@ def test_status_shows_every_kafka_address(capsys: pytest.CaptureFixture[str]) ->
 @pytest.mark.parametrize(("answers", "lost"), [(5, [5]), (1, []), (None, [])])
 def test_a_voter_is_lost_only_if_another_node_responds_at_its_address(answers: int | None, lost: list[int]) -> None:
     voters = ((1, "a", 1), (2, "b", 2))
-    there, told = (
+    there, reported = (
         None
         if number is None
         else DescribeNodeResponse(number, "ready", "0.1.0", 2, 7, 10, 10, voters, 2, 3, 100, 200, 1.25)  # type: ignore[arg-type]
@@ -102,7 +102,7 @@ def test_a_voter_is_lost_only_if_another_node_responds_at_its_address(answers: i
     )
     registered = (BrokerEndpoint(1, "a", 1), BrokerEndpoint(4, "a", 1), BrokerEndpoint(5, "a", 1))  # type: ignore[arg-type]
     nodes = tuple(NodeDescription(endpoint, there, None) for endpoint in registered)
-    nodes += (NodeDescription(BrokerEndpoint(2, "b", 2), told, None),)  # type: ignore[arg-type]
+    nodes += (NodeDescription(BrokerEndpoint(2, "b", 2), reported, None),)  # type: ignore[arg-type]
     problems = lost_voters(ClusterDescription("id", 9, 2, 1, 7, nodes))  # type: ignore[arg-type]
     assert [problem.partition(" ")[0] for problem in problems] == [f"n{number}" for number in lost]
 
@@ -223,10 +223,10 @@ def test_health_names_who_is_ill(capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_the_voters_are_listed_with_what_they_lack() -> None:
     voters = ((1, "a", 1), (2, "b", 2), (3, "c", 3))
-    told = DescribeNodeResponse(1, "ready", "0.1.0", 1, 7, 20, 20, voters, 2, 3, 1, 2, 1.25)  # type: ignore[arg-type]
-    lags = structs.replace(told, node_id=2, applied_index=15)
+    reported = DescribeNodeResponse(1, "ready", "0.1.0", 1, 7, 20, 20, voters, 2, 3, 1, 2, 1.25)  # type: ignore[arg-type]
+    lags = structs.replace(reported, node_id=2, applied_index=15)
     nodes = (
-        NodeDescription(BrokerEndpoint(1, "a", 1), told, None),  # type: ignore[arg-type]
+        NodeDescription(BrokerEndpoint(1, "a", 1), reported, None),  # type: ignore[arg-type]
         NodeDescription(BrokerEndpoint(2, "b", 2, "r2"), lags, None),  # type: ignore[arg-type]
         NodeDescription(BrokerEndpoint(3, "c", 3, fenced=True), None, "gone"),  # type: ignore[arg-type]
     )
@@ -242,14 +242,14 @@ def test_the_voters_are_listed_with_what_they_lack() -> None:
 
 def test_a_voter_whose_address_another_node_has_takes_no_part() -> None:
     voters = ((1, "a", 1), (2, "b", 2), (3, "c", 3))
-    told = DescribeNodeResponse(1, "ready", "0.1.0", 1, 7, 20, 20, voters, 2, 3, 1, 2, 1.25)  # type: ignore[arg-type]
-    other, second = structs.replace(told, node_id=4), structs.replace(told, node_id=2)
+    reported = DescribeNodeResponse(1, "ready", "0.1.0", 1, 7, 20, 20, voters, 2, 3, 1, 2, 1.25)  # type: ignore[arg-type]
+    other, second = structs.replace(reported, node_id=4), structs.replace(reported, node_id=2)
     for third in (
         NodeDescription(BrokerEndpoint(3, "c", 3), other, None),  # type: ignore[arg-type]
-        NodeDescription(BrokerEndpoint(3, "c", 3, fenced=True), structs.replace(told, node_id=3), None),  # type: ignore[arg-type]
+        NodeDescription(BrokerEndpoint(3, "c", 3, fenced=True), structs.replace(reported, node_id=3), None),  # type: ignore[arg-type]
     ):
         nodes = (
-            NodeDescription(BrokerEndpoint(1, "a", 1), told, None),  # type: ignore[arg-type]
+            NodeDescription(BrokerEndpoint(1, "a", 1), reported, None),  # type: ignore[arg-type]
             NodeDescription(BrokerEndpoint(2, "b", 2), second, None),  # type: ignore[arg-type]
             third,
         )

@@ -93,9 +93,9 @@ def test_a_record_that_is_too_large_becomes_a_dead_letter(servers: LocalCluster,
         process.terminate()
         process.communicate(timeout=30)
     assert dead_letter.value == b"X" * 2_000_000
-    said = {name.removeprefix("__connect.errors."): value for name, value in dead_letter.headers}
-    assert said["exception.message"] == b"the record has 2000000 bytes, and large has max.message.bytes=1048588"
-    assert said["source.unit"]
+    output = {name.removeprefix("__connect.errors."): value for name, value in dead_letter.headers}
+    assert output["exception.message"] == b"the record has 2000000 bytes, and large has max.message.bytes=1048588"
+    assert output["source.unit"]
 
 
 def offsets(name: str, servers: LocalCluster, *options: str) -> int:

@@ -24,8 +24,8 @@ def test_it_is_reported(ottla_cluster: LocalCluster, capfd: pytest.CaptureFixtur
         assert producer.stderr is not None
         producer.stdin.write("one\n")
         producer.stdin.flush()
-        said = producer.stderr.readline()
+        output = producer.stderr.readline()
         producer.terminate()
-    assert said.startswith("t-0: OTTLA-KAFKA-STORAGE-ERROR: ")
-    assert "bytes are free above the reserve" in said
-    assert said.endswith("free some space. The producer keeps trying.\n")
+    assert output.startswith("t-0: OTTLA-KAFKA-STORAGE-ERROR: ")
+    assert "bytes are free above the reserve" in output
+    assert output.endswith("free some space. The producer keeps trying.\n")

@@ -179,14 +179,14 @@ def test_help_loads_nothing_heavy() -> None:
 
 
 def test_no_answer_and_a_no_change_nothing(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    for typed, said in (
+    for typed, output in (
         ("", "Use -y to skip the prompt."),
         ("n\n", "Nothing changed."),
         ("\n", "Nothing changed."),
     ):
         monkeypatch.setattr("sys.stdin", io.StringIO(typed))
         assert run(["topic", "rm", "t", "--servers", NOBODY]) == 1
-        assert said in capsys.readouterr().err
+        assert output in capsys.readouterr().err
 
 
 def test_a_reader_that_has_had_enough_is_no_failure(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -206,11 +206,11 @@ def test_a_directory_that_cannot_be_created_is_reported(tmp_path: Path, capsys: 
 
 
 def test_a_bad_file_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    for content, said in (("= 1", "is not TOML"), ("zzz = 1", "'zzz' in ")):
+    for content, output in (("= 1", "is not TOML"), ("zzz = 1", "'zzz' in ")):
         (tmp_path / "node.toml").write_text(content)
         assert run(["start", "--config", str(tmp_path / "node.toml")]) == 1
         error = capsys.readouterr().err
-        assert said in error
+        assert output in error
         assert "node.toml" in error
 
 

@@ -100,6 +100,6 @@ def test_a_file_gets_all_columns(capsys) -> None:
 def test_names_with_control_characters_cannot_command_the_terminal(capsys: pytest.CaptureFixture[str]) -> None:
     show_table([{"name": "a\x1b[31mred\nline", "where": "Zürich 東京"}], ("name", "where"))
     talk("there is no group a\x1b[2J.\nTry another.")
-    said = capsys.readouterr()
-    assert said.out.splitlines()[1].split("  ") == [r"a\x1b[31mred\nline", "Zürich 東京"]
-    assert said.err == "there is no group a\\x1b[2J.\nTry another.\n"
+    output = capsys.readouterr()
+    assert output.out.splitlines()[1].split("  ") == [r"a\x1b[31mred\nline", "Zürich 東京"]
+    assert output.err == "there is no group a\\x1b[2J.\nTry another.\n"

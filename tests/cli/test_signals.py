@@ -32,8 +32,8 @@ def test_ctrl_c_before_the_command_has_begun(command: list[str]) -> None:
 
 def test_ctrl_c_is_handled_before_other_modules_are_loaded() -> None:
     command = [sys.executable, "-X", "importtime", *COMMAND[1:], "--help"]
-    said = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stderr
-    loaded = [line.rpartition("|")[2] for line in said.splitlines()]
+    output = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stderr
+    loaded = [line.rpartition("|")[2] for line in output.splitlines()]
     before = loaded[: loaded.index(" ottla.cli")]
     imported = itertools.takewhile(lambda name: name.startswith("  "), reversed(before))  # they come first, indented
     assert [name.strip() for name in imported] == ["ottla"]
@@ -63,10 +63,10 @@ def _interrupted(arguments: list[str], loaded: str) -> None:
         while process.stderr.readline().rpartition("|")[2].strip() != loaded:
             assert process.poll() is None
         process.send_signal(signal.SIGINT)
-        said = process.communicate(timeout=60)[1]
+        output = process.communicate(timeout=60)[1]
     assert process.returncode == 130
-    assert "Traceback" not in said
-    assert "KeyboardInterrupt" not in said
+    assert "Traceback" not in output
+    assert "KeyboardInterrupt" not in output
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGINT])

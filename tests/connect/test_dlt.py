@@ -93,8 +93,8 @@ print(resolve_configuration(RuntimeConfiguration()).dlthub_telemetry)
 
 
 def test_dlt_reports_to_nobody(directory: Path) -> None:
-    told = subprocess.run([sys.executable, "-c", REPORTS], check=True, capture_output=True, text=True)
-    assert told.stdout.split() == ["False", "False"], "of the program that reads, and of the one that writes"
+    reported = subprocess.run([sys.executable, "-c", REPORTS], check=True, capture_output=True, text=True)
+    assert reported.stdout.split() == ["False", "False"], "of the program that reads, and of the one that writes"
 
 
 async def written(sink: DltSink, records: list[Record]) -> list[bytes]:

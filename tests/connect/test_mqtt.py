@@ -17,7 +17,7 @@ from tests.client.time_limit import limited
 from tests.connect.servers import mosquitto
 
 
-class FailingLedger(MemoryOffsetStore):
+class FailingOffsetStore(MemoryOffsetStore):
     @asynccontextmanager
     async def begin(self) -> AsyncIterator[MemorySourceOutputs]:
         yield MemorySourceOutputs()
@@ -64,7 +64,7 @@ async def test_the_broker_keeps_messages_until_they_are_stored(monkeypatch: pyte
         for number in range(100):
             publish(str(number))
         with pytest.raises(ConnectionError, match="nothing was stored"):
-            await begin(url, FailingLedger())
+            await begin(url, FailingOffsetStore())
         before = len(offset_store.seen)
         task = begin(url, offset_store)
         found = (await until(offset_store, task, before + 100))[before:]

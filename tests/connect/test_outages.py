@@ -73,6 +73,6 @@ def test_a_destination_that_is_down_for_an_hour_costs_nothing_but_time(
     loop.bury()
     assert (written, dead) == (list(range(COUNT)), [])
     assert done_s <= HOUR_S + 62, "it goes on within a minute of the return"
-    said = [record.getMessage() for record in caplog.records]
-    assert set(said) == {f"copy failed, and tries again: {error.__name__}: away"}
-    assert 20 < len(said) <= 61, "at most one line a minute"
+    output = [record.getMessage() for record in caplog.records]
+    assert set(output) == {f"copy failed, and tries again: {error.__name__}: away"}
+    assert 20 < len(output) <= 61, "at most one line a minute"

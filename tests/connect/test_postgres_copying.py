@@ -12,7 +12,7 @@ from tests.client.time_limit import limited
 from tests.connect.test_postgres import begin, caught_up, end, until
 
 
-class DyingLedger(MemoryOffsetStore):
+class DyingOffsetStore(MemoryOffsetStore):
     """Loses the transaction with the number ``dies_at``, and the source's process with it."""
 
     dies_at = 0
@@ -34,7 +34,7 @@ async def test_every_row_is_there_though_the_source_dies_before_it_has_stored_th
     monkeypatch.setattr("ottla.connect.connectors.postgres.snapshot.ROWS", 10)
     await database.execute("CREATE TABLE things (id int PRIMARY KEY)")
     await database.execute("INSERT INTO things SELECT generate_series(11, 35)")
-    offset_store = DyingLedger()
+    offset_store = DyingOffsetStore()
     for number, dies_at in enumerate((1, 2, 1, 1, 1)):  # the first one has just created the slot
         await database.execute("INSERT INTO things VALUES (%s)", (number,))
         offset_store.dies_at = dies_at

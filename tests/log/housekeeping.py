@@ -33,7 +33,7 @@ def manager_of(storage: CrashingStorage, clock: HandClock | None = None) -> LogM
     return LogManager(storage, DATA, clock or HandClock(), SeededRandomSource(), reserve_bytes=0)
 
 
-def housekeeper_of(
+def log_cleaner_of(
     manager: LogManager,
     storage: CrashingStorage,
     high_watermark: Callable[[PartitionLog], Offset | None],

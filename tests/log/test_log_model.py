@@ -15,7 +15,7 @@ from ottla.log.batch.compression import Compression
 from ottla.log.config import LogConfig
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from tests.log.builders import PARTITION, TOPIC_ID, HandClock
-from tests.log.housekeeping import batches_of, drive, housekeeper_of, inline, manager_of, records_of
+from tests.log.housekeeping import batches_of, drive, inline, log_cleaner_of, manager_of, records_of
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut
 
 KEYS = [b"a", b"b", b"c", b"a-key-of-more-than-16-bytes"]
@@ -63,7 +63,7 @@ class LogMachine(RuleBasedStateMachine):
         self.manager.read_clean_shutdown()
         self.manager.power_was_lost = power
         self.log = self.manager.get_or_create(PARTITION, TOPIC_ID, self.config)
-        self.housekeeper = housekeeper_of(
+        self.log_cleaner = log_cleaner_of(
             self.manager,
             self.storage,
             lambda log: Offset(self.high_watermark),
@@ -119,7 +119,7 @@ class LogMachine(RuleBasedStateMachine):
     @rule()
     def retain(self) -> None:
         before = self.log.log_start_offset
-        drive(self.housekeeper.retain())
+        drive(self.log_cleaner.retain())
         after = self.log.log_start_offset
         if after > before:
             assert self.config.deletes
@@ -136,12 +136,12 @@ class LogMachine(RuleBasedStateMachine):
     def delete_records(self, percent: int) -> None:
         start = self.log.log_start_offset
         self.log.advance_log_start(Offset(start + (self.high_watermark - start) * percent // 100))
-        drive(self.housekeeper.checkpoint())
+        drive(self.log_cleaner.checkpoint())
         self.deleted_to = self.log.log_start_offset
 
     @rule()
     def clean(self) -> None:
-        drive(self.housekeeper.clean())
+        drive(self.log_cleaner.clean())
         self.clean_below = self.high_watermark
 
     @precondition(lambda self: self.config.compacts)
@@ -150,7 +150,7 @@ class LogMachine(RuleBasedStateMachine):
         self.clean_below = self.high_watermark
         self.storage.cut_power_at(change)
         try:
-            drive(self.housekeeper.clean())
+            drive(self.log_cleaner.clean())
         except PowerCut:
             self.crash(power, seed)
         else:

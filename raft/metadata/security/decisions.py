@@ -130,7 +130,7 @@ def remove_tokens(context: DecisionContext, body: RemoveTokens) -> Decision:
 
 USERS_MAX = 10_000
 RESERVED_NAMES = frozenset({"*", "ANONYMOUS"})
-"""In ACLs these names stand foreverybody, and for clients that have not logged in."""
+"""In ACLs these names stand for everybody, and for clients that have not logged in."""
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 _KEY_BYTES = {"SCRAM-SHA-256": 32, "SCRAM-SHA-512": 64}
 

@@ -12,7 +12,7 @@ from ottla.log.batch.markers import Marker
 from ottla.log.config import LogConfig
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from tests.log.builders import PARTITION, TOPIC_ID, HandClock, whole
-from tests.log.housekeeping import drive, housekeeper_of, inline, manager_of
+from tests.log.housekeeping import drive, inline, log_cleaner_of, manager_of
 from tests.simulation.crashing_storage import CrashingStorage
 
 GROUP, EPOCH = "g", LeaderEpoch(0)
@@ -32,7 +32,7 @@ class World:
         storage, self.clock = CrashingStorage(seed=seed), HandClock()
         self.manager = manager_of(storage, self.clock)
         self.log = self.manager.get_or_create(PARTITION, TOPIC_ID, CONFIG)
-        self.cleaner = housekeeper_of(self.manager, storage, lambda log: log.log_end_offset, self.clock)
+        self.cleaner = log_cleaner_of(self.manager, storage, lambda log: log.log_end_offset, self.clock)
         self.live = GroupCoordinatorShard(GroupLimits(), lambda name: None)
         self.written: list[tuple[int, int, int | None]] = []  # partition, offset (-1: deleted), transaction
         self.open: dict[int, int] = {}  # number of each producer's open transaction

@@ -95,7 +95,7 @@ def test_what_is_strange_damaged_or_missing_is_named(
     (tmp_path / "backups" / "old.json").write_text("{}")
     capsys.readouterr()
     assert run(verify) == 1
-    said = capsys.readouterr().out.splitlines()
+    output = capsys.readouterr().out.splitlines()
     expected = [
         f"{damaged} is damaged: its content does not match its checksum",
         f"{short} is damaged: it has {len(content) - 1} bytes instead of {len(content)}",
@@ -104,7 +104,7 @@ def test_what_is_strange_damaged_or_missing_is_named(
         f"data/{'0' * 64} is not a file of a backup",
         "backups/old.json is not a file of a backup",
     ]
-    assert sorted(said) == sorted(f"{tmp_path}/{each}." for each in expected)
+    assert sorted(output) == sorted(f"{tmp_path}/{each}." for each in expected)
 
 
 def test_a_file_that_verify_found_damaged_is_stored_again(servers: LocalCluster, tmp_path: Path, capsys) -> None:

@@ -84,8 +84,8 @@ def test_a_cluster_at_level_2_forgets_it(tmp_path: Path, capfd: pytest.CaptureFi
         assert run(["node", "ls", "-o", "json", *servers]) == 0
         assert '"node": 2' not in capfd.readouterr().out
         with start(tmp_path, running) as again:
-            _, said = again.communicate(timeout=60)
-        assert (again.returncode != 0, "OTTLA-DECOMMISSIONED" in said) == (True, True), said
+            _, output = again.communicate(timeout=60)
+        assert (again.returncode != 0, "OTTLA-DECOMMISSIONED" in output) == (True, True), output
         with second_node(tmp_path / "new", running):
             assert run(["node", "ls", "-o", "json", *servers]) == 0
             assert '"node": 3' in capfd.readouterr().out
@@ -100,10 +100,10 @@ def test_another_node_takes_over_all_replicas(tmp_path: Path, capfd: pytest.Capt
     with running_cluster(nodes=1) as running:
         servers = ("--servers", *running)
         assert run(["topic", "create", "t", "-p", "3", "-r", "1", *servers]) == 0
-        code, said = replace("1", "--by", "1")
-        assert (code, "n1 cannot take over from n1: it is the same node." in said) == (1, True)
-        code, said = replace("1", "--by", "n7")
-        assert (code, "there is no node 7" in said) == (3, True)
+        code, output = replace("1", "--by", "1")
+        assert (code, "n1 cannot take over from n1: it is the same node." in output) == (1, True)
+        code, output = replace("1", "--by", "n7")
+        assert (code, "there is no node 7" in output) == (3, True)
         with second_node(tmp_path, running):
             assert replace("1", "--by", "2", "-y", "--watch")[0] == 0
             assert run(["partition", "ls", "-o", "json", *servers]) == 0
@@ -117,5 +117,5 @@ def test_a_node_that_hung_meanwhile_ends_when_it_sees_that(tmp_path: Path) -> No
         second.send_signal(signal.SIGSTOP)
         assert run(["node", "decommission", "2", "-y", "--servers", *running]) == 0
         second.send_signal(signal.SIGCONT)
-        _, said = second.communicate(timeout=60)
-        assert "OTTLA-DECOMMISSIONED" in said
+        _, output = second.communicate(timeout=60)
+        assert "OTTLA-DECOMMISSIONED" in output

@@ -142,9 +142,9 @@ def test_a_second_cluster_leaves_the_first_alone_and_its_advice_on_ports_works(t
         refused = ottla(*same, "--base-kafka", str(node.kafka_port))
         assert refused.returncode == 1
         assert node.process is not None
-        said = refused.stderr.decode()
-        assert said.startswith(f"OTTLA-PORT-IN-USE: {node.address} is taken by pid {node.process.pid} (")
-        advice = said.partition("use free ports: ")[2].split()
+        output = refused.stderr.decode()
+        assert output.startswith(f"OTTLA-PORT-IN-USE: {node.address} is taken by pid {node.process.pid} (")
+        advice = output.partition("use free ports: ")[2].split()
         assert advice == ["--base-http", "0", "--base-kafka", "0"]
         assert ottla(*same, *advice).returncode == 0
         assert {each.alive for each in (*require_state(first).nodes, *require_state(second).nodes)} == {True}
@@ -194,9 +194,11 @@ def test_a_stopped_cluster_is_verified_and_a_node_that_waits_for_others_explains
         command = [*OTTLA, "dev", "restart", "1", *data]
         with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as first:
             assert first.stderr is not None
-            said = first.stderr.readline()
-            assert said.startswith("n1 waits for a majority of the 3 nodes, but n2, n3 do not run. Start another one: ")
-            advice = said.partition(": ottla ")[2].split()
+            output = first.stderr.readline()
+            assert output.startswith(
+                "n1 waits for a majority of the 3 nodes, but n2, n3 do not run. Start another one: "
+            )
+            advice = output.partition(": ottla ")[2].split()
             assert ottla(*advice).returncode == 0
             assert first.wait(TIMEOUT_S) == 0
 

@@ -23,9 +23,9 @@ VOTERS = ((1, "a", 1), (2, "b", 1), (3, "c", 1))
 def node(
     number: int, *, runs: bool = True, free: int = 1 << 40, voters: Any = VOTERS, **endpoint: Any
 ) -> NodeDescription:
-    told = DescribeNodeResponse(number, "ready", "1", 1, 7, 1, 1, voters, 0, 0, 0, free, 1.0)  # type: ignore[arg-type]
+    reported = DescribeNodeResponse(number, "ready", "1", 1, 7, 1, 1, voters, 0, 0, 0, free, 1.0)  # type: ignore[arg-type]
     known = {"host": "abc"[number - 1], "port": 1, "kafka_port": 9092, "kafka_host": f"k{number}"} | endpoint
-    return NodeDescription(BrokerEndpoint(number, **known), told if runs else None, None if runs else "gone")  # type: ignore[arg-type]
+    return NodeDescription(BrokerEndpoint(number, **known), reported if runs else None, None if runs else "gone")  # type: ignore[arg-type]
 
 
 def three(*nodes: NodeDescription, leader: int | None = 1) -> ClusterDescription:

@@ -58,9 +58,9 @@ def test_the_doctor_explains_how_the_node_comes_back(divided: LocalCluster, capf
 def test_health_names_both_clusters(divided: LocalCluster, capfd: pytest.CaptureFixture[str]) -> None:
     for servers in (divided.servers, divided.servers[::-1]):
         assert run(["health", "--servers", ",".join(servers)]) == 1
-        said = capfd.readouterr().err
-        assert "Not healthy" in said
-        assert "These addresses belong to 2 clusters: " in said
-        assert f"({divided.servers[0]})" in said, "this address is the only one of its cluster"
+        output = capfd.readouterr().err
+        assert "Not healthy" in output
+        assert "These addresses belong to 2 clusters: " in output
+        assert f"({divided.servers[0]})" in output, "this address is the only one of its cluster"
     assert run(["health", "--servers", divided.servers[1]]) == 1
     assert "in another cluster" in capfd.readouterr().out

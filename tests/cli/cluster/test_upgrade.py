@@ -29,8 +29,8 @@ def cluster(*levels: tuple[int, int] | None, leader: int = 1, **details: Any) ->
     voters = tuple((number, "h", number) for number in (1, 2, 3))
     nodes = []
     for number, known in enumerate(levels, 1):
-        told = DescribeNodeResponse(number, "ready", "1", leader, 7, 1, 1, voters, 0, 0, 0, 1 << 40, DAY_S)  # type: ignore[arg-type]
-        response = None if known is None else replace(told, levels=known, **details)
+        reported = DescribeNodeResponse(number, "ready", "1", leader, 7, 1, 1, voters, 0, 0, 0, 1 << 40, DAY_S)  # type: ignore[arg-type]
+        response = None if known is None else replace(reported, levels=known, **details)
         endpoint = BrokerEndpoint(number, "h", number)  # type: ignore[arg-type]
         nodes.append(NodeDescription(endpoint, response, "gone" if known is None else None))
     return ClusterDescription("id", 9, 1, leader, 7, tuple(nodes))  # type: ignore[arg-type]
@@ -111,9 +111,9 @@ def test_an_upgrade_is_finished_and_what_it_brings_works(capfd: pytest.CaptureFi
         assert run([*new]) == 1
         assert "ottla upgrade finalize" in capfd.readouterr().err
         assert run(["upgrade", "finalize", "--yes", *servers]) == 0
-        said = capfd.readouterr().err
-        assert "The cluster is at level 2." in said
-        assert "For level 3, run again: ottla upgrade finalize" in said
+        output = capfd.readouterr().err
+        assert "The cluster is at level 2." in output
+        assert "For level 3, run again: ottla upgrade finalize" in output
         assert run([*new]) == 0
         assert run(["upgrade", "status", *servers]) == 0
         assert "All nodes know level 3." in capfd.readouterr().out

@@ -58,7 +58,7 @@ def test_positions_are_parsed_or_named_in_an_error() -> None:
     assert parse_targets(["end"]) == "latest"
     assert parse_targets(["@-1h"]) == "@-1h"
     assert parse_targets(["@0"]) == "@0"
-    for to, said in (
+    for to, output in (
         (["orders:0:x"], "--to 'orders:0:x' is not TOPIC:PARTITION:OFFSET"),
         (["orders:0"], "--to 'orders:0' is not TOPIC:PARTITION:OFFSET"),
         (["orders:0:1", "end"], "--to 'end' is not TOPIC:PARTITION:OFFSET, and only that may be repeated"),
@@ -69,18 +69,18 @@ def test_positions_are_parsed_or_named_in_an_error() -> None:
     ):
         with pytest.raises(UsageProblem) as refused:
             parse_targets(to)
-        assert said in str(refused.value)
+        assert output in str(refused.value)
 
 
 @pytest.mark.parametrize("act", ["--dry-run", "-y"])
 def test_a_dry_run_of_seek_reports_what_the_real_one_would(shell: Shell, act: str) -> None:
     assert shell(f"group seek {GROUP} --to orders:0:2 -y")[0] == EXIT_DONE
-    for to, code, said in (
+    for to, code, output in (
         ("orders:0:700", EXIT_FAILED, "OTTLA-OFFSET-OUT-OF-RANGE: orders-0 has offsets 0 to 5, not 700. "),
         ("orders:9:7", EXIT_NOT_FOUND, "OTTLA-UNKNOWN-TOPIC-OR-PARTITION: orders has partitions 0 to 1, not 9."),
         ("nope:0:7", EXIT_NOT_FOUND, "OTTLA-UNKNOWN-TOPIC-OR-PARTITION: there is no topic nope."),
     ):
-        assert shell(f"group seek {GROUP} --to {to} {act}")[::2] == (code, err := said + shell_hint(said)), err
+        assert shell(f"group seek {GROUP} --to {to} {act}")[::2] == (code, err := output + shell_hint(output)), err
     with sync.connect(shell.servers) as client, client.consumer("orders", group=GROUP) as member:
         next(member)
         code, _, err = shell(f"group seek {GROUP} --to end {act}")
@@ -93,10 +93,10 @@ def test_a_dry_run_of_seek_reports_what_the_real_one_would(shell: Shell, act: st
         assert err.endswith(stop)
 
 
-def shell_hint(said: str) -> str:
-    if "has offsets" in said:
+def shell_hint(output: str) -> str:
+    if "has offsets" in output:
         return "Choose an offset from 0 to 5.\n"
-    return " Create it: ottla topic create nope, or list all topics: ottla topic ls\n" if "nope" in said else "\n"
+    return " Create it: ottla topic create nope, or list all topics: ottla topic ls\n" if "nope" in output else "\n"
 
 
 def test_a_dry_run_shows_what_would_be_and_changes_nothing(shell: Shell) -> None:

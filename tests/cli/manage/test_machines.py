@@ -9,8 +9,8 @@ from ottla.client.testing import cluster
 def test_a_machine_is_drained_by_its_name(capfd: pytest.CaptureFixture[str]) -> None:
     def said(*words: str, code: int = 0) -> str:
         assert run([*words, "--servers", ",".join(running)]) == code
-        told = capfd.readouterr()
-        return told.out + told.err
+        reported = capfd.readouterr()
+        return reported.out + reported.err
 
     with cluster(nodes=2, machine="db1") as running:
         assert said("node", "ls").split()[:2] == ["NODE", "MACHINE"]

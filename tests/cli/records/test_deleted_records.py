@@ -29,9 +29,9 @@ def test_after_a_trim(ottla_cluster: LocalCluster, capfd: pytest.CaptureFixture[
         assert lag() == 5
         for options in ([], ["-f", "-n", "5"], ["--to", "100"]):
             assert run(["consume", "t", "--from", "0", *options, *servers]) == 0
-            said = capfd.readouterr()
-            assert said.out.split() == ["95", "96", "97", "98", "99"]
-            assert said.err == "t-0 begins at offset 95: the records before it were deleted.\n"
+            output = capfd.readouterr()
+            assert output.out.split() == ["95", "96", "97", "98", "99"]
+            assert output.err == "t-0 begins at offset 95: the records before it were deleted.\n"
         capfd.readouterr()
         assert run(["topic", "trim", "t", "--to", "101", "--dry-run", *servers]) == 0
         assert "Offset 101 is above the end, so no record stays there: t-0 ends at 100." in capfd.readouterr().err

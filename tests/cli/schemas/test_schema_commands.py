@@ -31,16 +31,16 @@ def test_a_schema_is_checked_registered_shown_and_deleted(tmp_path: Path, capfd:
         assert ottla("add", "orders-value", file) == (0, "orders-value has this schema as version 1, with the id 1.\n")
         assert ottla("show", "orders-value") == (0, json.dumps(ORDER, separators=(",", ":")) + "\n")
         assert ottla("check", "orders-value", file)[0] == 0
-        code, said = ottla("check", "orders-value", other)
-        assert (code, said) == (1, 'Order.price is new and has no default. Give it one: "default": ...\n')
+        code, output = ottla("check", "orders-value", other)
+        assert (code, output) == (1, 'Order.price is new and has no default. Give it one: "default": ...\n')
         assert "Order.price is new" in ottla("add", "orders-value", other)[1]
         assert ottla("set", "orders-value", "compatibility=none")[0] == 0
         assert ottla("add", "orders-value", other)[0] == 0
         [row] = json.loads(ottla("ls", "-o", "json")[1])
         assert (row["versions"], row["compatibility"]) == ([1, 2], "NONE")
         assert ottla("rm", "orders-value", "--yes", "--for-good")[0] == 0
-        code, said = ottla("show", "orders-value")
-        assert (code, "there is no subject 'orders-value'" in said) == (3, True)
+        code, output = ottla("show", "orders-value")
+        assert (code, "there is no subject 'orders-value'" in output) == (3, True)
         assert "no valid schema: it is no JSON" in ottla("add", "orders-value", none)[1]
         assert "cannot be read" in ottla("add", "orders-value", tmp_path / "missing")[1]
 
@@ -114,8 +114,8 @@ def test_another_registry_is_taken_over(
                 ottla(new, "copy", url)
         assert ask(new, "GET", "/mode") == {"mode": "IMPORT"}
         assert ask(new, "POST", "/subjects/later/versions", {"schema": '"int"'}) == 42205
-        said = ottla(new, "copy", url)
-        assert ("Copied 2 of 3 versions" in said, "It is in mode READWRITE now" in said) == (True, True)
+        output = ottla(new, "copy", url)
+        assert ("Copied 2 of 3 versions" in output, "It is in mode READWRITE now" in output) == (True, True)
         for path in (
             "/schemas?deleted=true",
             "/config/users-value",
@@ -124,8 +124,8 @@ def test_another_registry_is_taken_over(
             "/schemas/ids/2?format=serialized",
         ):
             assert ask(new, "GET", path) == ask(old, "GET", path)
-        said = ottla(new, "copy", url)
-        assert ("Copied 0 of 3 versions" in said, "READWRITE" in said) == (True, False)
+        output = ottla(new, "copy", url)
+        assert ("Copied 0 of 3 versions" in output, "READWRITE" in output) == (True, False)
         ottla(new, "set", "mode=IMPORT")  # as if it had been killed at its very end
         assert "It is in mode READWRITE now" in ottla(new, "copy", url)
         user.write_text('syntax = "proto3"; message Later {}')

@@ -47,9 +47,9 @@ def test_a_user_is_added_shown_changed_and_removed(ottla: Shell, servers: LocalC
     file = tmp_path / "password"
     file.write_bytes("pässword\r\n".encode())
     assert "Added user billing." in ottla(f"user add billing --password-file {file}")[1]
-    made, told = ottla("user add admin --super --generate")
+    made, reported = ottla("user add admin --super --generate")
     assert len(made.strip()) == 22
-    assert made.strip() not in told
+    assert made.strip() not in reported
     assert [row["user"] for row in json.loads(ottla("user ls -o json")[0])] == ["admin", "billing"]
     ottla("acl grant billing consume orders -g billing")
     shown = json.loads(ottla("user show billing -o json")[0])
@@ -140,9 +140,9 @@ def test_options_are_named_as_they_were_typed(
         (f"topic ls --token-file {missing}", "--token-file: "),
         (f"topic ls --cert {missing}", "Name the file of the CA: --ca"),
     ):
-        told = ottla.refused(words, 1)
-        assert problem in told
-        assert "OTTLA_" not in told
+        reported = ottla.refused(words, 1)
+        assert problem in reported
+        assert "OTTLA_" not in reported
     assert "--user NAME" in ottla.refused(f"topic ls --password-file {missing}", 2)
     monkeypatch.setenv("OTTLA_TOKEN_FILE", str(missing))
     assert f"OTTLA_TOKEN_FILE: {missing}" in ottla.refused("topic ls", 1)

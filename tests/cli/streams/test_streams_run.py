@@ -60,8 +60,8 @@ def test_workers_process_the_topic_until_a_signal(servers: LocalCluster, program
         assert any('step="flat_map str.split"} 1.0' in page for page in pages)
     finally:
         started.send_signal(signal.SIGTERM)
-        _, told = started.communicate(timeout=30)
-    assert started.returncode == 128 + signal.SIGTERM, told
+        _, reported = started.communicate(timeout=30)
+    assert started.returncode == 128 + signal.SIGTERM, reported
 
 
 @pytest.mark.parametrize(

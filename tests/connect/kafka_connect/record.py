@@ -87,15 +87,15 @@ def main() -> None:
             worker = subprocess.Popen([*command, str(settings)], stdout=log, stderr=log)
         try:
             _wait(url, worker)
-            told = [
+            reported = [
                 {"request": step.name, **response._asdict(), "body": without_most_settings(response.body)}
-                for step, response in tell(url, Path(files), _without_chance)
+                for step, response in tell(url, Path(files), _without_random_values)
             ]
             topics = json.loads(json.dumps(records(servers.servers)).replace(files, "{directory}"))
         finally:
             worker.terminate()
             worker.wait(60)
-    ANSWERS.write_text(json.dumps({"answers": told, "topics": topics}, indent=1) + "\n")
+    ANSWERS.write_text(json.dumps({"answers": reported, "topics": topics}, indent=1) + "\n")
 
 
 def _wait(url: str, worker: "subprocess.Popen[bytes]") -> None:
@@ -108,7 +108,7 @@ def _wait(url: str, worker: "subprocess.Popen[bytes]") -> None:
     raise SystemExit("Kafka Connect has ended. See worker.log.")
 
 
-def _without_chance(text: str) -> str:
+def _without_random_values(text: str) -> str:
     """Replace the parts that differ from run to run."""
     text = re.sub(r'("kafka_cluster_id": )"[^"]+"', r'\1"CLUSTER"', text)
     return re.sub(r'("last_modified": )\d+', r"\1 0", text)

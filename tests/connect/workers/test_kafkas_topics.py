@@ -49,8 +49,10 @@ def test_states_have_kafkas_bytes() -> None:
             continue
         about = json.loads(value)
         if "topic" in about:
-            told = about["topic"]
-            ours = topic_record((told["connector"], told["task"]), told["name"], told["discoverTimestamp"])
+            reported = about["topic"]
+            ours = topic_record(
+                (reported["connector"], reported["task"]), reported["name"], reported["discoverTimestamp"]
+            )
         else:
             status = Status(ConnectorStatus(about["state"]), about["worker_id"], about["version"], about["trace"])
             ours = status_record(key, status)

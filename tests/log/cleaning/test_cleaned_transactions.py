@@ -24,7 +24,7 @@ from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset, ProducerEpoch, Pro
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.txn_index import AbortedTransaction
 from tests.log.builders import NOW_MS, PARTITION, TOPIC_ID, HandClock, batch, open_log, whole
-from tests.log.housekeeping import drive, housekeeper_of, inline, manager_of
+from tests.log.housekeeping import drive, inline, log_cleaner_of, manager_of
 from tests.log.partition.replayed import replayed
 from tests.log.partition.test_transactions import marker
 from tests.simulation.crashing_storage import CrashingStorage
@@ -110,7 +110,7 @@ class World:
         self.manager.read_clean_shutdown()
         self.manager.power_was_lost = power
         self.log = self.manager.get_or_create(PARTITION, TOPIC_ID, CONFIG)
-        self.housekeeper = housekeeper_of(
+        self.log_cleaner = log_cleaner_of(
             self.manager, self.storage, lambda log: Offset(self.high_watermark), self.clock
         )
 
@@ -145,7 +145,7 @@ class World:
 
     def clean(self) -> None:
         drive(self.manager.flush(inline))
-        drive(self.housekeeper.clean())
+        drive(self.log_cleaner.clean())
 
     def wait(self) -> None:
         while self.follower.log_end_offset < self.log.log_end_offset:

@@ -14,7 +14,7 @@ from ottla.log.directory.manager import LogManager
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from ottla.log.partition.partition_log import PartitionLog
 from tests.log.builders import NOW_MS, PARTITION, TOPIC_ID, whole
-from tests.log.housekeeping import drive, housekeeper_of, inline, manager_of, records_of
+from tests.log.housekeeping import drive, inline, log_cleaner_of, manager_of, records_of
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut
 
 T = TypeVar("T")
@@ -51,7 +51,7 @@ def filled(storage: CrashingStorage, *, flush: bool = True, twice: bool = False)
 
 
 def clean(manager: LogManager, storage: CrashingStorage, end: Offset) -> None:
-    drive(housekeeper_of(manager, storage, lambda log: end).clean())
+    drive(log_cleaner_of(manager, storage, lambda log: end).clean())
 
 
 async def in_turn(call: Callable[[], T]) -> T:
@@ -118,8 +118,8 @@ def test_a_truncation_while_a_swap_is_prepared_forgets_the_cleaned_segment() -> 
     storage = CrashingStorage()
     manager, log = filled(storage)
     third = log.segments[2].base_offset
-    housekeeper = housekeeper_of(manager, storage, lambda log: log.log_end_offset, run_blocking=in_turn)
-    work = housekeeper.clean()
+    cleaner = log_cleaner_of(manager, storage, lambda log: log.log_end_offset, run_blocking=in_turn)
+    work = cleaner.clean()
     while log._swap.segment is None:
         work.send(None)
     log.truncate_to(Offset(third))
@@ -134,7 +134,7 @@ def test_a_truncation_while_a_swap_is_prepared_forgets_the_cleaned_segment() -> 
 
 def stop_a_swap(manager: LogManager, storage: CrashingStorage, log: PartitionLog, *, can_remove: bool) -> None:
     """Let a full disk refuse the sync of a prepared swap."""
-    work = housekeeper_of(manager, storage, lambda log: log.log_end_offset, run_blocking=in_turn).clean()
+    work = log_cleaner_of(manager, storage, lambda log: log.log_end_offset, run_blocking=in_turn).clean()
     while not log.is_swapping:
         work.send(None)
     storage.fail("sync_directory", 1, errno.ENOSPC)
@@ -196,24 +196,24 @@ def test_damaged_records_leave_a_log_uncleaned_and_are_reported() -> None:
     path = log.segments[0].path
     node = storage._find(path)
     node.current[120] ^= 1  # type: ignore[union-attr, index, operator]
-    housekeeper = housekeeper_of(manager, storage, lambda log: log.log_end_offset)
+    cleaner = log_cleaner_of(manager, storage, lambda log: log.log_end_offset)
     content = whole(log)
-    drive(housekeeper.clean())
+    drive(cleaner.clean())
     assert whole(log) == content
-    assert {name: value for name, _, value in housekeeper.gauges()}["ottla_log_uncleanable"] == 1
-    drive(housekeeper.clean())
+    assert {name: value for name, _, value in cleaner.gauges()}["ottla_log_uncleanable"] == 1
+    drive(cleaner.clean())
 
 
 def test_the_log_that_replaces_a_damaged_one_is_cleaned() -> None:
     storage = CrashingStorage()
     manager, log = filled(storage)
     storage._find(log.segments[0].path).current[120] ^= 1  # type: ignore[union-attr, index, operator]
-    housekeeper = housekeeper_of(manager, storage, lambda each: each.log_end_offset if each is log else None)
-    drive(housekeeper.clean())
-    housekeeper._storage = storage = CrashingStorage()
-    housekeeper._logs, log = filled(storage)
-    drive(housekeeper.clean())
-    gauges = {name: value for name, _, value in housekeeper.gauges()}
+    cleaner = log_cleaner_of(manager, storage, lambda each: each.log_end_offset if each is log else None)
+    drive(cleaner.clean())
+    cleaner._storage = storage = CrashingStorage()
+    cleaner._logs, log = filled(storage)
+    drive(cleaner.clean())
+    gauges = {name: value for name, _, value in cleaner.gauges()}
     assert (gauges["ottla_log_uncleanable"], gauges["ottla_log_cleanings"]) == (0, 1)
 
 

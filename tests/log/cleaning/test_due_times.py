@@ -9,7 +9,7 @@ from ottla.log.model import LeaderEpoch, Offset
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.tools.verify import verify
 from tests.log.builders import DIRECTORY, NOW_MS, PARTITION, TOPIC_ID, HandClock, batch, whole
-from tests.log.housekeeping import drive, housekeeper_of, manager_of, records_of
+from tests.log.housekeeping import drive, log_cleaner_of, manager_of, records_of
 from tests.simulation.crashing_storage import CrashingStorage
 
 E0 = LeaderEpoch(0)
@@ -39,7 +39,7 @@ def retained(storage: CrashingStorage, clock: HandClock, config: LogConfig, *tim
     for timestamp in timestamps:
         log.append_as_leader(batch(1, timestamps=(timestamp,)), E0)
     clock.seconds += 4
-    drive(housekeeper_of(manager, storage, end_of_log, clock).retain())
+    drive(log_cleaner_of(manager, storage, end_of_log, clock).retain())
     return log
 
 
@@ -62,7 +62,7 @@ def test_retention_reaches_a_trickle_of_records(storage: CrashingStorage, clock:
             manager = manager_of(storage, clock)
         log = manager.get_or_create(PARTITION, TOPIC_ID, config)
         log.append_as_leader(batch(1, timestamps=(clock.now_ms(),)), E0)
-        drive(housekeeper_of(manager, storage, end_of_log, clock).retain())
+        drive(log_cleaner_of(manager, storage, end_of_log, clock).retain())
         clock.seconds += 1
     assert log.log_start_offset == 45, "records 49 to 59 are young, and their segments begin at 45"
 
@@ -79,11 +79,11 @@ def test_compaction_reaches_an_old_value_in_time_without_new_records(
     for value in (b"old", b"new"):
         log.append_as_leader(batch(1, value=value, timestamps=(clock.now_ms(),)), E0)
         clock.seconds += 1
-    housekeeper = housekeeper_of(manager, storage, end_of_log, clock)
+    cleaner = log_cleaner_of(manager, storage, end_of_log, clock)
     for seconds, values in ((0, [b"old", b"new"]), (2, [b"new"])):
         clock.seconds += seconds
         drive(manager.flush(_inline))
-        drive(housekeeper.clean())
+        drive(cleaner.clean())
         assert [record.value for record in records_of(whole(log))] == values
 
 
@@ -95,10 +95,10 @@ def test_no_compaction_begins_while_a_backup_is_made(storage: CrashingStorage, c
         log.append_as_leader(batch(1, value=value, timestamps=(clock.now_ms(),)), E0)
     drive(manager.flush(_inline))
     hold = BackupHold(clock)
-    housekeeper = housekeeper_of(manager, storage, end_of_log, clock, must_rest=lambda: hold.keeps)
+    cleaner = log_cleaner_of(manager, storage, end_of_log, clock, must_rest=lambda: hold.keeps)
     hold.begin(10, 0)
     for left in (3, 2):
-        drive(housekeeper.clean())
+        drive(cleaner.clean())
         assert len(records_of(whole(log))) == left
         clock.seconds += 10
 
@@ -130,11 +130,11 @@ def test_a_log_that_is_being_restored_is_left_as_it_is(storage: CrashingStorage,
         log.append_as_follower(batch(1, base_offset=offset, epoch=0))
     log.sync()
     clock.seconds += 4
-    housekeeper = housekeeper_of(manager, storage, end_of_log, clock)
+    cleaner = log_cleaner_of(manager, storage, end_of_log, clock)
 
     def kept() -> int:
-        drive(housekeeper.retain())
-        drive(housekeeper.clean())
+        drive(cleaner.retain())
+        drive(cleaner.clean())
         return len(records_of(whole(log)))
 
     assert kept() == 3

@@ -15,7 +15,7 @@ from ottla.log.partition.durability import DataDirectory
 
 from ...simulation.crashing_storage import CrashingStorage, SeededRandomSource
 from ..builders import TOPIC_ID, HandClock, batch
-from ..housekeeping import drive, housekeeper_of
+from ..housekeeping import drive, log_cleaner_of
 
 DATA, ONE, TWO = Path("/data"), Path("/one"), Path("/two")
 OWNER = DirectoryOwner("cluster-id", 1)
@@ -278,8 +278,8 @@ def test_retention_works_on_a_disk_without_a_free_byte(has_ballast: bool, start:
     restore_ballast(storage, DATA, 10_000 if has_ballast else 0)
     storage.capacity = storage.used_bytes()
     clock.seconds = 1e6
-    housekeeper = housekeeper_of(directories, storage, lambda _: Offset(3), clock, make_room=directories.free_ballast)
-    drive(housekeeper.retain())
+    cleaner = log_cleaner_of(directories, storage, lambda _: Offset(3), clock, make_room=directories.free_ballast)
+    drive(cleaner.retain())
     assert log.log_start_offset == start
 
 

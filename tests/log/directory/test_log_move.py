@@ -15,7 +15,7 @@ from ottla.log.partition import log_copy
 from ottla.log.partition.checkpoint import read_epochs
 from tests.log.builders import PARTITION, TOPIC_ID, whole
 from tests.log.cleaning.test_cleaning_crashes import CONFIG as COMPACTED, EPOCH, keyed
-from tests.log.housekeeping import drive, housekeeper_of, records_of
+from tests.log.housekeeping import drive, log_cleaner_of, records_of
 
 from .moving import CHANGING, SOURCE, TARGET, Moving, held, started
 
@@ -102,7 +102,7 @@ def clean(moving: Moving, meanwhile: Callable[[], None] = lambda: None) -> None:
         return result
 
     logs, end = moving.logs, moving.log.log_end_offset
-    drive(housekeeper_of(logs, moving.storage, lambda log: end, run_blocking=run_blocking).clean())  # type: ignore[arg-type]
+    drive(log_cleaner_of(logs, moving.storage, lambda log: end, run_blocking=run_blocking).clean())  # type: ignore[arg-type]
 
 
 def check_compacted(moving: Moving) -> None:

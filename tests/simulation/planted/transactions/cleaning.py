@@ -22,9 +22,9 @@ def _counts_aborted_keys(batch: Any, keys: Any, transactions: Any, *, note: Any 
     return note(batch, keys, CleanedTransactions())
 
 
-def _cleans_open_ones(housekeeper: Any, log: Any, *, plan: Any = log_cleaner.LogCleaner._plan) -> Any:
+def _cleans_open_ones(cleaner: Any, log: Any, *, plan: Any = log_cleaner.LogCleaner._plan) -> Any:
     with put(PartitionLog, "last_stable_offset", lambda view, high_watermark: high_watermark)():
-        return plan(housekeeper, log)
+        return plan(cleaner, log)
 
 
 TXN_CLEANING: dict[str, Bug] = {
