@@ -4,7 +4,7 @@
 
 Three nodes store records of 1 KB in batches of 16 KB, with three replicas. Each round sends the same number of records
 to each shape, in turns, and then reads them all. Printed are the nodes' processor seconds per million records, and how
-how they compare with the first shape. A cost that grows faster than the work shows there. Budget: 1.2 times.
+they compare with the first shape. A cost that grows faster than the work shows there. Budget: 1.2 times.
 """
 
 import argparse

@@ -70,7 +70,7 @@ def test_a_destination_that_is_down_for_an_hour_costs_nothing_but_time(
 
     loop = SimulatedLoop(seed=1)
     done_s = loop.run_until_complete(outage())
-    loop.bury()
+    loop.dispose()
     assert (written, dead) == (list(range(COUNT)), [])
     assert done_s <= HOUR_S + 62, "it goes on within a minute of the return"
     output = [record.getMessage() for record in caplog.records]

@@ -109,7 +109,7 @@ def test_each_new_failure_is_logged_at_once(caplog):
     loop = SimulatedLoop(seed=1)
     with pytest.raises(ConfigError):
         loop.run_until_complete(Supervisor("copy", work).run())
-    loop.bury()
+    loop.dispose()
     assert caplog.messages == [
         "copy failed, and tries again: ValueError: a",
         "copy failed, and tries again: KeyError: 'b'",
