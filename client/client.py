@@ -355,8 +355,10 @@ class Client:
         """
         consumers = [each for each in (*self._consumers, *self._queues) if not each.closed]
         leave = (consumer.__aexit__(asyncio.CancelledError, None, None) for consumer in consumers)
-        failures = [found for found in await asyncio.gather(*leave, return_exceptions=True) if found is not None]
-        await self.cluster.close()
+        try:
+            failures = [found for found in await asyncio.gather(*leave, return_exceptions=True) if found is not None]
+        finally:
+            await self.cluster.close()
         for failure in failures:  # errors of callbacks
             raise failure
 

@@ -289,6 +289,11 @@ class Connection:
         self._lose("closed")
         await self._stream.close()
 
+    def abort(self) -> None:
+        """Close the connection without waiting for the node."""
+        self._lose("closed")
+        self._stream.abort()
+
 
 async def _open_stream(
     session: aiohttp.ClientSession, url: str, address: Address, rng: RandomSource, login: Login | None

@@ -130,17 +130,23 @@ class ConnectionPool:
                 task.add_done_callback(self._closing.discard)
 
     async def close(self) -> None:
-        """Close all connections. Idempotent."""
+        """Close all connections, or abort them if this call is cancelled. Idempotent."""
         self._closed = True
         opening = list(self._opening.values())
         for task in opening:
             task.cancel()
-        await asyncio.gather(*opening, *self._closing, return_exceptions=True)
-        connections, self._connections = list(self._connections.values()), {}
-        await asyncio.gather(*(connection.close() for connection in connections), return_exceptions=True)
-        if self._session is not None:
-            await self._session.close()
-            self._session = None
+        try:
+            await asyncio.gather(*opening, *self._closing, return_exceptions=True)
+            await asyncio.gather(*(each.close() for each in self._connections.values()), return_exceptions=True)
+        except asyncio.CancelledError:
+            for connection in self._connections.values():
+                connection.abort()
+            raise
+        finally:
+            self._connections = {}
+            session, self._session = self._session, None
+            if session is not None:
+                await session.close()
 
 
 def retrieve(task: "asyncio.Task[Any]") -> None:

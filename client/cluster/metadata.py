@@ -478,8 +478,10 @@ class Cluster:
         running = [task for task in tasks if task is not None]
         for task in running:
             task.cancel()
-        await asyncio.gather(*running, return_exceptions=True)
-        await self._streams.close()
+        try:
+            await asyncio.gather(*running, return_exceptions=True)
+        finally:
+            await self._streams.close()
 
 
 def _login_failed(refused: LoginRefused) -> AuthenticationFailed:
