@@ -38,7 +38,7 @@ class Calls:
 
 
 async def measure(servers, calls, lists_modules):
-    settings = {"bootstrap.servers": servers.kafka_servers}
+    settings = {"bootstrap.servers": ",".join(servers.kafka_servers)}
     kafka_producer = confluent_kafka.Producer({**settings, "enable.idempotence": True})
     kafka_consumer = confluent_kafka.Consumer({**settings, "group.id": "readers"})
 
