@@ -63,10 +63,6 @@ class MemoryOffsetStore:
         return [(record.topic, encoded(record.key), encoded(record.value)) for record in self.records]
 
 
-MemoryLedger = MemoryOffsetStore
-"""The released name."""
-
-
 class MemorySourceOutputs:
     """The ``SourceOutputs`` of one transaction of a ``MemoryOffsetStore``."""
 
@@ -94,6 +90,10 @@ class MemorySourceOutputs:
         return roll_back
 
     async def drain(self) -> None: ...
+
+
+MemoryLedger, MemoryOutputs = MemoryOffsetStore, MemorySourceOutputs
+"""The released names."""
 
 
 async def read_source(

@@ -222,15 +222,7 @@ class Components(QuorumComponents):
             self._client_dialer,
             self.budgets.files.users_max,
         )
-        self.group_metrics = make_group_metrics(self.manager, self._groups_api, self.groups, self.sdk_handlers)
-        metrics.registry.register(self.group_metrics)
-        self.kafka_metrics = KafkaMetrics(
-            self.manager, self.group_metrics, self._quorum_metrics, self.sdk_handlers, metrics.by_request
-        )
-        self.api.kafka_metrics = self.kafka_metrics.handle
-        self.history = self.api.history = MetricsHistory(
-            self.manager.traffic, metrics, UnderReplicatedCount(lambda: self.manager.image), self.group_metrics.lag
-        )
+        self._make_reporters(metrics)
         self.schemas = SchemaComponents(
             self.manager,
             self.topics,
@@ -244,6 +236,18 @@ class Components(QuorumComponents):
         self._metrics: ClusterMetrics | None = None
         self.sdk_handlers.surroundings = partial(self._surroundings, formed.cluster_id)
         self._connect(on_fatal)
+
+    def _make_reporters(self, metrics: Metrics) -> None:
+        """Create the metrics of groups, those with Kafka's names, and their history."""
+        self.group_metrics = make_group_metrics(self.manager, self._groups_api, self.groups, self.sdk_handlers)
+        metrics.registry.register(self.group_metrics)
+        self.kafka_metrics = KafkaMetrics(
+            self.manager, self.group_metrics, self._quorum_metrics, self.sdk_handlers, metrics.by_request
+        )
+        self.api.kafka_metrics = self.kafka_metrics.handle
+        self.history = self.api.history = MetricsHistory(
+            self.manager.traffic, metrics, UnderReplicatedCount(lambda: self.manager.image), self.group_metrics.lag
+        )
 
     def _surroundings(self, cluster_id: str) -> "NodeContext":
         from ..http.rest.cluster_metrics import ClusterMetrics

@@ -10,8 +10,8 @@ import msgspec
 from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.security.requests import (
-    AclEntry as ToldEntry,
-    AclFilter as ToldFilter,
+    AclEntry as WireAclEntry,
+    AclFilter as WireAclFilter,
     AddTokenRequest,
     AlterQuotasRequest,
     AlterUsersRequest,
@@ -30,7 +30,7 @@ from ottla.protocol.security.requests import (
     ListTokensResponse,
     ListUsersRequest,
     ListUsersResponse,
-    QuotaChange as AskedChange,
+    QuotaChange as WireQuotaChange,
     QuotaDescription,
     QuotaFailure,
     QuotasAltered,
@@ -117,7 +117,7 @@ def list_acls(security: Security, request: ListAclsRequest) -> ListAclsResponse:
     return ListAclsResponse(security.shown_mode, tuple(map(client_entry, found)))
 
 
-def stored_entry(entry: ToldEntry) -> AclEntry:
+def stored_entry(entry: WireAclEntry) -> AclEntry:
     """Return the entry as the quorum stores it. Raises ApiError if the quorum would refuse it."""
     try:
         found = msgspec.convert(msgspec.structs.astuple(entry), AclEntry)
@@ -128,7 +128,7 @@ def stored_entry(entry: ToldEntry) -> AclEntry:
     return found
 
 
-def stored_filter(wanted: ToldFilter) -> AclFilter:
+def stored_filter(wanted: WireAclFilter) -> AclFilter:
     """Return the filter as the quorum reads it. Raises ApiError."""
     try:
         return msgspec.convert(msgspec.structs.astuple(wanted), AclFilter)
@@ -136,9 +136,9 @@ def stored_filter(wanted: ToldFilter) -> AclFilter:
         raise ApiError(ErrorCode.INVALID_REQUEST, f"the filter for ACL entries is not valid: {error}") from error
 
 
-def client_entry(entry: AclEntry) -> ToldEntry:
+def client_entry(entry: AclEntry) -> WireAclEntry:
     """Return the entry as clients see it."""
-    return ToldEntry(*msgspec.structs.astuple(entry))
+    return WireAclEntry(*msgspec.structs.astuple(entry))
 
 
 # --- tokens -----------------------------------------------------------------------------------------------------------
@@ -247,7 +247,7 @@ async def alter_quotas(controller: ControllerClient, request: AlterQuotasRequest
     return QuotasAltered(index, tuple(failed[number] for number in sorted(failed)))
 
 
-def _stored_quota_change(requested: AskedChange) -> QuotaChange:
+def _stored_quota_change(requested: WireQuotaChange) -> QuotaChange:
     """Return the change as the quorum reads it, with addresses in their canonical form. Raises ApiError."""
     types = [kind for kind, _ in requested.entity]
     if len(set(types)) < len(types):

@@ -11,6 +11,7 @@ from ottla.client.errors import ConfigError
 from ottla.client.queue.job import JobFields, Lock
 from ottla.client.rebalancing import Move
 from ottla.client.records import ConsumerRecord
+from ottla.connect import testing
 from ottla.connect.testing import MemoryLedger, MemoryOffsetStore
 from ottla.log.environment.randomness import SystemRandomSource
 
@@ -107,5 +108,6 @@ def test_former_names_have_the_values_of_the_current_ones() -> None:
     assert str(Retry(reason="busy")) == str(Retry(why="busy")) == str(Retry("busy")) == "busy"
     assert "broken" in str(UndecodableRecord("orders", 0, 7, "value", why=ValueError("broken")))
     assert MemoryLedger is MemoryOffsetStore
+    assert testing.MemoryOutputs is testing.MemorySourceOutputs
     with pytest.raises(TypeError, match="two reasons"):
         Retry("busy", reason="late")
