@@ -1,5 +1,6 @@
 """Topic settings that a partition's log uses."""
 
+from functools import cached_property
 from typing import Literal
 
 import msgspec
@@ -13,7 +14,7 @@ RESTORING = "restoring:"
 """``restore.backup`` begins so until everything is restored."""
 
 
-class LogConfig(msgspec.Struct, frozen=True):
+class LogConfig(msgspec.Struct, frozen=True, dict=True):
     """The settings of one log. Names are Kafka's with underscores for dots; Kafka's -1 ("no limit") is None."""
 
     segment_bytes: int = 1 << 30
@@ -93,7 +94,7 @@ class LogConfig(msgspec.Struct, frozen=True):
         has_limits |= self.max_decompressed_message_bytes < _RECORD_BYTES_MAX
         return has_limits or self.compacts or self.checks_schemas
 
-    @property
+    @cached_property  # read for every produced batch
     def checks_schemas(self) -> bool:
         """Whether the topic refuses records without a registered schema."""
         return "true" in (self.confluent_key_schema_validation, self.confluent_value_schema_validation)

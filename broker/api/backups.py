@@ -33,7 +33,7 @@ from ..coordinator.share.persister import RemotePersister, restore_progress
 from ..coordinator.transaction.coordinator import TransactionCoordinator
 from ..coordinator.transaction.records import TransactionState
 from ..errors import ApiError
-from ..peers.share_messages import SharePartitionKey
+from ..peers.coordinator_messages import SharePartitionKey
 from ..replication.replica_manager import ReplicaManager
 
 # --- reading logs from leaders and followers --------------------------------------------------------------------------

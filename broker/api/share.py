@@ -29,12 +29,11 @@ from ottla.raft.metadata.feature_levels import level_to_use
 
 from ..coordinator.group.coordinator import GroupCoordinator
 from ..errors import ApiError
-from ..peers.share_messages import SharePartitionKey
+from ..peers.coordinator_messages import SharePartitionKey
 from ..replication.replica_manager import ReplicaManager
-from ..share.delayed_share_fetch import AcknowledgementBatch, ShareFetch, ShareFetchResult
 from ..share.record_states import AcknowledgeType
 from ..share.share_partition import SharePartition
-from ..share.share_partition_manager import SharePartitionManager
+from ..share.share_partition_manager import AcknowledgementBatch, ShareFetch, ShareFetchResult, SharePartitionManager
 from .controller_client import ControllerClient
 
 RESPONSE_BYTES_MAX = 4 << 20

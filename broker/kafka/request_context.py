@@ -17,7 +17,7 @@ from ottla.raft.metadata.image import KAFKA, MetadataImage, Operation, ResourceT
 from ..api.batch_validator import BatchSource
 from ..api.dispatch import Api
 from ..errors import ApiError
-from ..peers.share_messages import SharePartitionKey
+from ..peers.coordinator_messages import SharePartitionKey
 from ..security.access import ANONYMOUS, AccessControl
 from ..security.accounts import NO_ROLES, Authentication
 from ..settings import Settings, is_loopback

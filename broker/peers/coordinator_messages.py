@@ -3,20 +3,205 @@
 A leader has the transaction coordinator add or verify a partition of a transaction, and queries all coordinators about
 a transaction that does not end. The coordinator has the leaders write the markers that end a transaction.
 
-The same stream carries the share coordinator's messages (share_messages.py), although its route is
-`/internal/transaction`.
+The same stream carries the share coordinator's messages, although its route is `/internal/transaction`.
 """
 
-from typing import Annotated
+from collections.abc import Iterable
+from enum import IntEnum
+from typing import Annotated, NamedTuple
 
 import msgspec
 
 from ottla.log.batch.markers import Marker
-from ottla.log.model import ProducerEpoch, ProducerId
+from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.transactions import AddToTransactionRequest, TransactionResponse
 
-from .share_messages import SharePeerRequest, SharePeerResponse
+# --- share state ------------------------------------------------------------------------------------------------------
+# Messages between the leader of a share partition, the share coordinator and the group coordinator.
+
+OPERATIONS_MAX = 10_000
+
+
+class StoredState(IntEnum):
+    """The stored state of a job, with Kafka's numbers."""
+
+    AVAILABLE = 0
+    DONE = 2
+    DYING = 3
+    DEAD = 4
+
+
+class StateBatch(msgspec.Struct, frozen=True, array_like=True):
+    """Adjacent jobs with the same state.
+
+    ``taking`` is the number of times that they were acquired, of which ``uncounted`` do not count as attempts.
+    Available ones may be ``held`` by a worker, or not be available before ``not_before_ms`` (ms since 1970).
+    """
+
+    first: Offset
+    last: Offset
+    state: StoredState
+    taking: int
+    held: bool = False
+    not_before_ms: int = 0
+    uncounted: int = 0
+
+    def between(self, first: Offset, last: Offset) -> "StateBatch":
+        """Return the part of the range within these offsets."""
+        return msgspec.structs.replace(self, first=max(first, self.first), last=min(last, self.last))
+
+    def continues(self, before: "StateBatch") -> bool:
+        """Return whether the range follows ``before`` and has the same state."""
+        return (
+            self.first == before.last + 1
+            and self.state is before.state
+            and self.taking == before.taking
+            and self.held == before.held
+            and self.not_before_ms == before.not_before_ms
+            and self.uncounted == before.uncounted
+        )
+
+
+def merged(ranges: Iterable[StateBatch]) -> list[StateBatch]:
+    """Return sorted ranges with equal neighbours joined."""
+    joined: list[StateBatch] = []
+    for each in ranges:
+        if joined and each.continues(joined[-1]):
+            before = joined[-1]
+            joined[-1] = StateBatch(
+                before.first, each.last, each.state, each.taking, each.held, each.not_before_ms, each.uncounted
+            )
+        else:
+            joined.append(each)
+    return joined
+
+
+class SharePartitionKey(NamedTuple):
+    """A partition as one share group reads it."""
+
+    group: str
+    topic_id: TopicId
+    partition: int
+
+
+class InitializeState(msgspec.Struct, frozen=True, tag="make"):
+    """Initializes a state that begins at ``start``. It replaces a state of a lower state epoch."""
+
+    key: SharePartitionKey
+    state_epoch: int
+    start: Offset
+
+
+class ReadState(msgspec.Struct, frozen=True, tag="load"):
+    """Reads the state, and fences the writes of leaders with any other epoch."""
+
+    key: SharePartitionKey
+    leader_epoch: LeaderEpoch
+
+
+class WriteState(msgspec.Struct, frozen=True, tag="write"):
+    """Stores what has changed. ``number`` rises with each new write, and a repeated one has the same."""
+
+    key: SharePartitionKey
+    state_epoch: int
+    leader_epoch: LeaderEpoch
+    number: int
+    start: Offset
+    jobs: tuple[StateBatch, ...]
+    finished: int
+
+
+class DeleteState(msgspec.Struct, frozen=True, tag="drop"):
+    """Deletes the state, unless it has a higher state epoch: then it was reset meanwhile."""
+
+    key: SharePartitionKey
+    state_epoch: int
+
+
+class ReadStateSummary(msgspec.Struct, frozen=True, tag="summarize"):
+    """Reads the state without its state batches."""
+
+    key: SharePartitionKey
+
+
+StateOperation = InitializeState | ReadState | WriteState | DeleteState | ReadStateSummary
+
+
+class StateResult(msgspec.Struct, frozen=True, array_like=True):
+    """The response to one operation, sent once it is committed. Only ReadState gets ``jobs``.
+
+    ``written_epoch`` is the epoch of the leader whose log the jobs describe. ``number`` is that of the last write.
+    ``leader_epoch`` is the epoch of the last leader that has loaded the state, or an earlier state of the partition; it
+    is -1 if there is none.
+
+    Errors: GROUP_ID_NOT_FOUND (there is no state), FENCED_LEADER_EPOCH, FENCED_STATE_EPOCH, NOT_COORDINATOR,
+    COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
+    """
+
+    error: ErrorCode
+    message: str = ""
+    state_epoch: int = 0
+    written_epoch: LeaderEpoch = LeaderEpoch(-1)
+    start: Offset = Offset(0)
+    made_ms: int = 0
+    number: int = 0
+    finished: int = 0
+    jobs: tuple[StateBatch, ...] = ()
+    leader_epoch: LeaderEpoch = LeaderEpoch(-1)
+
+
+class ShareStateRequest(msgspec.Struct, frozen=True, tag="keep"):
+    """Operations for the share coordinator of one broker."""
+
+    operations: Annotated[tuple[StateOperation, ...], msgspec.Meta(max_length=OPERATIONS_MAX)]
+
+
+class ShareStateResponse(msgspec.Struct, frozen=True, tag="kept"):
+    """The result of each operation."""
+
+    results: tuple[StateResult, ...]
+
+
+class FindEndRequest(msgspec.Struct, frozen=True, tag="find_end"):
+    """Requests a partition's high watermark from its leader, or the offset of the first record from ``since_ms`` on."""
+
+    topic_id: TopicId
+    partition: int
+    since_ms: int | None = None
+
+
+class FindEndResponse(msgspec.Struct, frozen=True, tag="end_found"):
+    """The response to a ``FindEndRequest``: the offset. ``end`` is None if there is an error."""
+
+    error: ErrorCode
+    end: Offset | None
+    message: str = ""
+
+
+class UnloadPartitionRequest(msgspec.Struct, frozen=True, tag="forget_jobs"):
+    """Makes a partition's leader unload states below ``state_epoch``.
+
+    They were deleted or reset. A leader with a lower ``leader_epoch`` than this one refuses, because it was replaced.
+    """
+
+    key: SharePartitionKey
+    state_epoch: int
+    leader_epoch: LeaderEpoch
+
+
+class UnloadPartitionResponse(msgspec.Struct, frozen=True, tag="jobs_forgotten"):
+    """The response to an ``UnloadPartitionRequest``."""
+
+    error: ErrorCode
+    message: str = ""
+
+
+SharePeerRequest = ShareStateRequest | FindEndRequest | UnloadPartitionRequest
+SharePeerResponse = ShareStateResponse | FindEndResponse | UnloadPartitionResponse
+
+
+# --- transactions, and the encoding of all messages -------------------------------------------------------------------
 
 MARKERS_MAX = 10_000
 FIND_MAX = 10_000

@@ -55,10 +55,14 @@ from ..metrics.node_metrics import Metrics
 from ..metrics.topic_traffic import MetricsHistory, UnderReplicatedCount
 from ..network.node_connections import InternalStreams
 from ..peers.controller_channel import LinkLost
-from ..peers.coordinator_client import CoordinatorClient
-from ..peers.coordinator_messages import CoordinatorRequest, CoordinatorResponse, decode_response, encode
-from ..peers.node_streams import ReplicaLink, RpcChannel
-from ..peers.share_messages import SharePeerRequest
+from ..peers.coordinator_messages import (
+    CoordinatorRequest,
+    CoordinatorResponse,
+    SharePeerRequest,
+    decode_response,
+    encode,
+)
+from ..peers.node_streams import CoordinatorClient, ReplicaLink, RpcChannel
 from ..replication.alter_partition_manager import AlterPartitionManager, OfflineReporter
 from ..replication.damaged_replicas import DamagedReplicas, log_ends
 from ..replication.directory_moves import DirectoryMoves

@@ -38,9 +38,9 @@ from ..coordinator.transaction.markers import MarkerSender
 from ..coordinator.transaction.shard import TransactionLimits
 from ..errors import ApiError
 from ..peers.controller_channel import LinkLost
-from ..peers.coordinator_client import CoordinatorClient
-from ..peers.coordinator_messages import CoordinatorRequest, CoordinatorResponse
-from ..peers.share_messages import (
+from ..peers.coordinator_messages import (
+    CoordinatorRequest,
+    CoordinatorResponse,
     FindEndRequest,
     FindEndResponse,
     SharePartitionKey,
@@ -50,6 +50,7 @@ from ..peers.share_messages import (
     UnloadPartitionRequest,
     UnloadPartitionResponse,
 )
+from ..peers.node_streams import CoordinatorClient
 from ..replication.replica_manager import ReplicaManager
 from ..settings import Settings
 from ..share.limits import ShareLimits, share_limits

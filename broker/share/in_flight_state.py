@@ -35,7 +35,7 @@ from math import inf
 from ottla.log.environment.backoff import exponential_s
 from ottla.log.model import Offset
 
-from ..peers.share_messages import StateBatch, StateResult, StoredState, merged
+from ..peers.coordinator_messages import StateBatch, StateResult, StoredState, merged
 from .limits import ShareLimits
 from .record_states import (
     AcknowledgeType,

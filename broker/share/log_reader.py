@@ -6,7 +6,7 @@ from functools import cached_property
 from typing import NamedTuple
 
 from ottla.log.batch.batch_format import Record
-from ottla.log.batch.rebuilding import RecordSpan, decompressed, rebuilt, record_spans
+from ottla.log.batch.rebuilding import RecordSpan, rebuilt, record_spans
 from ottla.log.batch.record_decoder import DecodedColumns, decode_records
 from ottla.log.batch.records import RecordBatch, whole_batches_in
 from ottla.log.errors import CorruptBatch, CorruptLog, LogError
@@ -31,7 +31,7 @@ class _Parsed:
 
     def __init__(self, batch: RecordBatch) -> None:
         self.batch = batch
-        self.data = decompressed(batch)
+        self.data = batch.decompressed()
 
     @cached_property
     def spans(self) -> list[RecordSpan]:

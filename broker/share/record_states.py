@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from ottla.log.model import Offset
 
-from ..peers.share_messages import StateBatch, StoredState
+from ..peers.coordinator_messages import StateBatch, StoredState
 
 
 class RecordState(Enum):

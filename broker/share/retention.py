@@ -9,7 +9,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.config_tables import RETENTION_GROUPS, groups_of
 
 from ..errors import ApiError
-from ..peers.share_messages import SharePartitionKey
+from ..peers.coordinator_messages import SharePartitionKey
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 from .share_partition_manager import SharePartitionManager

@@ -37,7 +37,7 @@ from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 
 from ..errors import ApiError
-from ..peers.share_messages import ReadState, SharePartitionKey, StateOperation, StateResult, WriteState
+from ..peers.coordinator_messages import ReadState, SharePartitionKey, StateOperation, StateResult, WriteState
 from ..replication.replica import Replica
 from ..resources.background_tasks import BackgroundTasks
 from .in_flight_state import InFlightRecords

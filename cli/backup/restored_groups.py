@@ -7,8 +7,7 @@ from ottla.broker.coordinator.group.coordinator import decode_batches
 from ottla.broker.coordinator.group.offsets import OffsetMetadataManager
 from ottla.broker.coordinator.group.records import CommittedOffset, OffsetCommitKey
 from ottla.broker.coordinator.share.coordinator import ShareCoordinatorContext
-from ottla.broker.coordinator.share.records import StateRecord, encode_record
-from ottla.broker.coordinator.share.shard import ShareCoordinatorShard
+from ottla.broker.coordinator.share.shard import ShareCoordinatorShard, StateRecord, encode_record
 from ottla.client.administration.group_requests import check_response, send_to_coordinator
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError

@@ -20,8 +20,17 @@ from ottla.protocol.topic_patterns import matching
 
 from ..errors import AuthenticationFailed, ConnectFailed, OttlaError, RequestFailed, TopicNotFound, error_for
 from .backoff import backoff_s
-from .connection import Connection, ConnectionLost, Dial, LoginRefused, ReceivedResponse
-from .connection_pool import ConnectionPool, ConnectionPurpose, Outage, retrieve
+from .connection import (
+    Connection,
+    ConnectionLost,
+    ConnectionPool,
+    ConnectionPurpose,
+    Dial,
+    LoginRefused,
+    Outage,
+    ReceivedResponse,
+    retrieve,
+)
 from .login import Login
 
 # --- topic cache ------------------------------------------------------------------------------------------------------

@@ -114,15 +114,8 @@ def record_spans(data: bytes, position: int, count: int) -> list[RecordSpan]:
 
 def spans_of(batch: RecordBatch) -> tuple[bytes, list[RecordSpan]]:
     """Return the decompressed records of a batch, and the position of each."""
-    data = decompressed(batch)
+    data = batch.decompressed()
     return data, record_spans(data, 0, batch.record_count)
-
-
-def decompressed(batch: RecordBatch) -> bytes:
-    """Return the bytes of a batch's records."""
-    codec = batch.compression
-    content = memoryview(batch.buffer)[HEADER_SIZE:]
-    return bytes(content) if codec is Compression.NONE else decompress(codec, content, MAX_DECOMPRESSED_BYTES)
 
 
 def rebuilt(

@@ -218,6 +218,12 @@ class RecordBatch:
         """Return the records in order. Raises CorruptBatch if one is invalid."""
         return self.columns(max_bytes).rows(Record)
 
+    def decompressed(self) -> bytes:
+        """Return the bytes of the records, without the header."""
+        codec = self.compression
+        content = memoryview(self.buffer)[HEADER_SIZE:]
+        return bytes(content) if codec is Compression.NONE else decompress(codec, content, MAX_DECOMPRESSED_BYTES)
+
     def decompressed_bytes_max(self) -> int:
         """Return a size that the records do not exceed when they are decompressed. 0: they cannot be."""
         try:

@@ -90,6 +90,7 @@ def main():
     calls = Calls()
     with cluster(nodes=3, kafka=True) as servers:
         asyncio.run(measure(servers, calls, lists_modules))
+    sys.setprofile(None)  # modules lose their names while the interpreter exits
 
 
 if __name__ == "__main__":

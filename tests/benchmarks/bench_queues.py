@@ -19,7 +19,7 @@ from typing import Any, Protocol
 
 import uvloop
 
-from ottla.broker.peers.share_messages import StateBatch, StateResult, StoredState
+from ottla.broker.peers.coordinator_messages import StateBatch, StateResult, StoredState
 from ottla.broker.share.in_flight_state import InFlightRecords
 from ottla.broker.share.limits import ShareLimits
 from ottla.client.client import Client, connect

@@ -34,13 +34,12 @@ from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 
 from ...errors import ApiError
-from ...peers.share_messages import StateOperation, StateResult
+from ...peers.coordinator_messages import StateOperation, StateResult
 from ...replication.replica import Replica
 from ...replication.replica_manager import ReplicaManager
 from ..runtime import BackupHold, CoordinatorContext, CoordinatorRuntime, read_records
 from ..state_machine import CoordinatorResult
-from .records import StateRecord, decode_record, encode_record
-from .shard import RecordAtOffset, ShareCoordinatorShard
+from .shard import RecordAtOffset, ShareCoordinatorShard, StateRecord, decode_record, encode_record
 
 log = structlog.get_logger(__name__)
 

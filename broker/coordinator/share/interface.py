@@ -4,7 +4,7 @@ from typing import NamedTuple, Protocol
 
 from ottla.log.model import Offset
 
-from ...peers.share_messages import SharePartitionKey
+from ...peers.coordinator_messages import SharePartitionKey
 
 
 class ShareSummary(NamedTuple):

@@ -10,7 +10,7 @@ from ottla.protocol.primitives import Malformed
 
 from ...errors import ApiError
 from ...peers.controller_channel import LinkLost
-from ...peers.share_messages import (
+from ...peers.coordinator_messages import (
     DeleteState,
     InitializeState,
     ReadState,
@@ -26,7 +26,7 @@ from ...peers.share_messages import (
 from ..runtime import partition_of
 from .coordinator import ShareCoordinator
 from .interface import ShareStartPosition, ShareSummary, SinceTimestamp
-from .records import ShareSnapshot, StateRecord, decode_record, encode_record
+from .shard import ShareSnapshot, StateRecord, decode_record, encode_record
 
 CACHED_KEYS_MAX = 10_000
 """Size of the cache of ``state_partition_of``. Each write calls it here and at the share coordinator."""

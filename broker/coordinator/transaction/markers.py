@@ -17,8 +17,8 @@ from ottla.raft.metadata.image import MetadataImage
 
 from ...errors import ApiError
 from ...peers.controller_channel import LinkLost
-from ...peers.coordinator_client import CoordinatorClient
 from ...peers.coordinator_messages import MARKERS_MAX, PartitionMarker, WriteMarkersRequest, WriteMarkersResponse
+from ...peers.node_streams import CoordinatorClient
 from ...replication.replica import Replica
 from ...replication.replica_manager import ReplicaManager
 from .records import TransactionMetadata, TransactionState

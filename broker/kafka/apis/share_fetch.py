@@ -11,9 +11,9 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.image import CONSUME, MetadataImage
 
 from ...errors import ApiError
-from ...peers.share_messages import SharePartitionKey
-from ...share.delayed_share_fetch import AcknowledgementBatch, ShareFetch, ShareFetchResult
+from ...peers.coordinator_messages import SharePartitionKey
 from ...share.record_states import AcknowledgeType, AcquiredRange
+from ...share.share_partition_manager import AcknowledgementBatch, ShareFetch, ShareFetchResult
 from ..codec.frames import RequestHeader
 from ..codec.messages import ResponseFields, duration, field, id_of, milliseconds, uuid_of
 from ..enforcement import require

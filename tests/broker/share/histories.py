@@ -8,7 +8,7 @@ import random
 from dataclasses import dataclass, field
 
 from ottla.broker.coordinator.share.shard import ShareCoordinatorShard
-from ottla.broker.peers.share_messages import InitializeState, ReadState, SharePartitionKey, WriteState
+from ottla.broker.peers.coordinator_messages import InitializeState, ReadState, SharePartitionKey, WriteState
 from ottla.broker.share.in_flight_state import InFlightRecords
 from ottla.broker.share.limits import ShareLimits
 from ottla.broker.share.record_states import AcknowledgeType, AcquiredRange

@@ -2,7 +2,7 @@
 
 import random
 
-from ottla.broker.peers.share_messages import StoredState
+from ottla.broker.peers.coordinator_messages import StoredState
 from ottla.broker.share.record_states import FinishedRanges
 
 

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from ottla.broker.coordinator.share import shard
-from ottla.broker.peers.share_messages import StateBatch, StoredState
+from ottla.broker.peers.coordinator_messages import StateBatch, StoredState
 from ottla.broker.share import in_flight_state
 from ottla.broker.share.record_states import AcknowledgeType
 

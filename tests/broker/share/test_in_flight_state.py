@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.broker.peers.share_messages import StateBatch, StateResult, StoredState
+from ottla.broker.peers.coordinator_messages import StateBatch, StateResult, StoredState
 from ottla.broker.share.in_flight_state import InFlightRecords
 from ottla.broker.share.limits import ShareLimits
 from ottla.broker.share.record_states import AcknowledgeType

@@ -2,8 +2,8 @@
 
 import random
 
-from ottla.broker.coordinator.share.records import StateBatches, merged
-from ottla.broker.peers.share_messages import StateBatch, StoredState
+from ottla.broker.coordinator.share.shard import StateBatches, merged
+from ottla.broker.peers.coordinator_messages import StateBatch, StoredState
 
 
 def as_jobs(ranges):

@@ -3,8 +3,8 @@
 import pytest
 
 from ottla.broker.coordinator.share.interface import SharePartitionKey
-from ottla.broker.coordinator.share.records import ShareSnapshot, ShareUpdate, StateRecord, decode_record, encode_record
-from ottla.broker.peers.share_messages import StateBatch, StoredState
+from ottla.broker.coordinator.share.shard import ShareSnapshot, ShareUpdate, StateRecord, decode_record, encode_record
+from ottla.broker.peers.coordinator_messages import StateBatch, StoredState
 from ottla.protocol.primitives import Malformed
 
 KEY = SharePartitionKey("g", "AAAAAAAAAAEAAAAAAAAAAg", 3)

@@ -1,7 +1,7 @@
 """The stored state of a share group's progress when it begins anew or is removed."""
 
 from ottla.broker.coordinator.share.shard import ShareCoordinatorShard
-from ottla.broker.peers.share_messages import (
+from ottla.broker.peers.coordinator_messages import (
     DeleteState,
     InitializeState,
     ReadState,

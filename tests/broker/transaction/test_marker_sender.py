@@ -6,13 +6,13 @@ import pytest
 
 from ottla.broker.coordinator.transaction.markers import MarkerSender
 from ottla.broker.coordinator.transaction.records import TransactionMetadata, TransactionState
-from ottla.broker.peers.coordinator_client import CoordinatorClient
 from ottla.broker.peers.coordinator_messages import (
     CoordinatorRequest,
     CoordinatorResponse,
     WriteMarkersRequest,
     WriteMarkersResponse,
 )
+from ottla.broker.peers.node_streams import CoordinatorClient
 from ottla.log.model import ProducerId, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.image import MetadataImage

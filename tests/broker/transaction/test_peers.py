@@ -3,13 +3,13 @@
 import pytest
 
 from ottla.broker.peers.controller_channel import LinkLost
-from ottla.broker.peers.coordinator_client import CoordinatorClient
 from ottla.broker.peers.coordinator_messages import (
     CoordinatorRequest,
     CoordinatorResponse,
     FindTransactionsRequest,
     FindTransactionsResponse,
 )
+from ottla.broker.peers.node_streams import CoordinatorClient
 from ottla.protocol.error_codes import ErrorCode
 
 from ..small_quorum import A, B

@@ -7,7 +7,7 @@ import pytest
 
 import ottla.client as ottla
 from ottla.broker.coordinator.share.persister import state_partition_of
-from ottla.broker.peers.share_messages import SharePartitionKey
+from ottla.broker.peers.coordinator_messages import SharePartitionKey
 from ottla.client.testing import cluster
 
 SECONDS_MAX = 60

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from ottla.broker.coordinator.share import shard
 from ottla.broker.coordinator.share.coordinator import ShareCoordinatorContext
 from ottla.broker.http.dead_letters import DeadLetterWriter
-from ottla.broker.peers.share_messages import StateBatch, StoredState
+from ottla.broker.peers.coordinator_messages import StateBatch, StoredState
 from ottla.broker.share import share_partition_manager
 from ottla.broker.share.in_flight_state import InFlightRecords
 from ottla.broker.share.record_states import AcknowledgeType, InFlightRecord, RecordState
