@@ -1,0 +1,1 @@
+"""The load programs of bench_shapes."""
