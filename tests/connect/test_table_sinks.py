@@ -182,15 +182,51 @@ async def test_a_key_without_headers_finds_its_row_in_sqlite(lite, kind, key, va
     assert await lite.rows() == [("other",)]
 
 
-@pytest.mark.parametrize(("kind", "old", "new"), [("numeric", "1.0", "1.00"), ("citext", '"Ann"', '"ann"')])
+@pytest.mark.parametrize(
+    ("kind", "old", "new"),
+    [
+        ("numeric", "1.0", "1.00"),
+        ("citext", '"Ann"', '"ann"'),
+        ("bpchar", '"a"', '"a "'),
+        ("numeric[]", '"{1}"', '"{1.0}"'),
+        ("numrange", '"[1,2)"', '"[1.0,2)"'),
+        ("nummultirange", '"{[1,2)}"', '"{[1.0,2)}"'),
+        ("pair", '"(1,2)"', '"(1.0,2)"'),
+    ],
+)
 @limited
 async def test_the_tombstone_of_an_equal_key_leaves_its_successor(pg, kind, old, new):
-    await pg.sql(f"CREATE EXTENSION citext; CREATE TABLE things (id {kind} PRIMARY KEY)")
-    columns = {"id": kind.replace("citext", "text")}
+    await pg.sql("CREATE EXTENSION citext; CREATE TYPE pair AS (a numeric, b int)")
+    await pg.sql(f"CREATE TABLE things (id {kind} PRIMARY KEY)")
+    columns = {"id": kind.replace("citext", "text").replace("pair", "text")}
     await pg.write(record(old.strip('"'), f'{{"id":{old}}}'.encode(), columns))
     await pg.write(record(new.strip('"'), f'{{"id":{new}}}'.encode(), columns, partition=1))
     await pg.write(record(old.strip('"'), None, columns))
-    assert await pg.rows("id::text") == [(new.strip('"'),)]
+    assert await pg.rows("concat(id)") == [(new.strip('"'),)]
+    await pg.write(record(new.strip('"'), None, columns, partition=1))
+    assert await pg.rows() == []
+
+
+@pytest.mark.parametrize(
+    ("definition", "new"),
+    [
+        ("ID text COLLATE NOCASE PRIMARY KEY, v int", "ann"),
+        ("id text, v int, PRIMARY KEY (id COLLATE NOCASE)", "ann"),
+        ("id text COLLATE 'rtrim', v int", "Ann "),
+    ],
+)
+@limited
+async def test_the_tombstone_of_a_key_that_is_equal_by_collation_leaves_its_successor(lite, definition, new):
+    await lite.sql(f"CREATE TABLE things ({definition})")
+    columns = {"id": "text", "v": "integer"}
+    await lite.write(record("Ann", {"id": "Ann", "v": 1}, columns))
+    await lite.write(record(new, {"id": new, "v": 2}, columns, partition=1))
+    await lite.write(record("Ann", None, columns))
+    assert await lite.rows() == [(new, 2)]
+    await lite.write(record(new, {"id": new, "v": 3}, columns, partition=1))
+    assert await lite.rows() == [(new, 3)]
+    await lite.write(record(new, None, columns, partition=1))
+    assert await lite.rows() == []
 
 
 @limited

@@ -46,7 +46,8 @@ TABLE = """
             NOT c.relhasrules AND NOT c.relrowsecurity AND a.attgenerated = '' AND b.oid = a.atttypid
                 AND b.typtype NOT IN ('c', 'p') AND b.typcategory <> 'A' AND b.typname <> 'json',
             b.typname IN ('citext', 'jsonb', 'interval', 'float4', 'float8')
-                OR b.typname = 'numeric' AND b.modifier < 0
+                OR (b.typname IN ('numeric', 'bpchar') OR b.typcategory = 'A') AND b.modifier < 0
+                OR b.typtype IN ('c', 'r', 'm')
                 OR EXISTS (SELECT FROM pg_collation WHERE oid = a.attcollation AND NOT collisdeterministic)
             ) ORDER BY a.attnum)
          FROM pg_attribute a, LATERAL (
@@ -409,8 +410,12 @@ class _Rows:
     def match(self, change: KeyChange) -> str:
         """Return the condition that joins the table with the rows."""
         conditions = [f"t.{quoted(name)} = {self.value(name)}" for name in change.key]
-        exact = [name for name in change.key if change.is_exact and self.table.columns[name].is_ambiguous]
-        conditions += (f't.{quoted(name)}::text COLLATE "C" = {self.value(name)}::text' for name in exact)
+        for name in change.key:
+            column = self.table.columns[name]
+            if change.is_exact and column.is_ambiguous:
+                text = "concat({})" if column.type == "bpchar" else "{}::text"  # a cast would drop trailing spaces
+                stored, sent = text.format(f"t.{quoted(name)}"), text.format(self.value(name))
+                conditions.append(f'{stored} COLLATE "C" = {sent}')
         return " AND ".join(conditions)
 
     def by_number(self, names: Sequence[str], found: list[Any]) -> list[Cells]:

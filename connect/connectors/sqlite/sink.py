@@ -84,6 +84,15 @@ class Definition:
                 found.add(kind)
         return frozenset(found)
 
+    def collations(self) -> dict[str, str]:
+        """Return the collations that columns declare, by their folded names."""
+        return {
+            folded(_unquoted(item[0])): _unquoted(item[number + 1])
+            for item in self._items
+            for number, word in enumerate(item)
+            if word.upper() == "COLLATE"
+        }
+
     def _column(self, name: str) -> list[str]:
         columns = (item for item in self._items if item[0].upper() not in _TABLE_CONSTRAINTS)
         return next(item for item in columns if folded(_unquoted(item[0])) == folded(name))
@@ -226,6 +235,8 @@ class SqliteTables:
             )
             for column, kind, is_not_null, default, key_position, hidden in about
         }
+        if "COLLATE" in create.upper():
+            self._set_collations(columns, create, indexes)
         arbiters = [frozenset(key)] if key else []
         table = DestinationTable(
             TableName("", stored), self._id(stored, indexes), columns, key, arbiters, ignores_case=True
@@ -233,6 +244,16 @@ class SqliteTables:
         if "CONFLICT" in create.upper():
             table.conflict_clauses = Definition(create).conflict_clauses()
         return table
+
+    def _set_collations(self, columns: dict[str, Column], create: str, indexes: list[Any]) -> None:
+        """Mark the columns that a collation such as NOCASE makes ambiguous: their own, or the primary key's."""
+        found = [*Definition(create).collations().items()]
+        for index in (name for name, _, origin in indexes if origin == "pk"):
+            found += self._run("SELECT name, coll FROM pragma_index_xinfo(?) WHERE key", index)
+        collations = {folded(name): collation for name, collation in found if folded(collation) != "binary"}
+        for name, column in columns.items():
+            if folded(name) in collations:
+                columns[name] = column._replace(is_ambiguous=True, collation=collations[folded(name)])
 
     def _id(self, table: str, indexes: list[Any]) -> int:
         ids = [int(found[1]) for name, *_ in indexes if (found := MARKER.fullmatch(name))]
@@ -358,7 +379,7 @@ class SqliteTables:
 
     async def delete(self, table: DestinationTable, changes: Sequence[KeyChange]) -> None:
         """See Database.delete. A key without types is text, whereas its row may have a number or another text."""
-        statement = f"DELETE FROM {quoted(table.name.table)} WHERE {_match(changes[0])}"
+        statement = f"DELETE FROM {quoted(table.name.table)} WHERE {_match(table, changes[0])}"
         kinds = [affinity(table.columns[name].type) for name in changes[0].key]
         with explained(table):
             for change in changes:
@@ -380,13 +401,13 @@ class SqliteTables:
         updated = [name for name in names if name not in first.key] or names
         insert = f"INSERT{abort} INTO {target} ({', '.join(map(quoted, names))}) VALUES ({', '.join('?' * len(names))})"
         assignments = ", ".join(f"{quoted(name)} = ?" for name in updated)
-        update = f"UPDATE{abort} {target} SET {assignments} WHERE {_match(first)}"
+        update = f"UPDATE{abort} {target} SET {assignments} WHERE {_match(table, first, len(updated))}"
         absent: list[KeyChange] = []
         lacks_required = any(column.is_not_null and column.name not in names for column in table.columns.values())
         is_whole = not (first.lacks or first.is_obsolete or lacks_required)
         has_null_key = any(None in change.key.values() for change in changes)  # which conflicts with no row
         with explained(table):
-            if is_whole and frozenset(first.key) in table.arbiters and not has_null_key:
+            if is_whole and frozenset(first.key) in table.arbiters and not (has_null_key or first.is_exact):
                 excluded = ", ".join(f"{quoted(name)} = excluded.{quoted(name)}" for name in updated)
                 upsert = f"{insert} ON CONFLICT ({', '.join(map(quoted, first.key))}) DO UPDATE SET {excluded}"
                 self._connection.executemany(upsert, ([*(change.row or {}).values()] for change in changes))
@@ -405,7 +426,7 @@ class SqliteTables:
     async def vacate(self, table: DestinationTable, changes: Sequence[KeyChange]) -> list[Cells]:
         """See Database.vacate. The sink's connection does not enforce foreign keys, so nothing cascades."""
         names = [column.name for column in table.columns.values() if not column.is_generated]
-        rows = f"FROM {quoted(table.name.table)} WHERE {_match(changes[0])}"
+        rows = f"FROM {quoted(table.name.table)} WHERE {_match(table, changes[0])}"
         old: list[Cells] = []
         for change in changes:
             found = self._run(f"SELECT {', '.join(map(quoted, names))} {rows}", *change.key.values())
@@ -420,8 +441,15 @@ class SqliteTables:
         return False
 
 
-def _match(change: KeyChange) -> str:
-    return " AND ".join(f"{quoted(name)} IS ?" for name in change.key)
+def _match(table: DestinationTable, change: KeyChange, preceding: int = 0) -> str:
+    """Return the condition for the row of a change. Its parameters follow ``preceding`` others."""
+    conditions = []
+    for number, name in enumerate(change.key, preceding + 1):
+        condition, column = f"{quoted(name)} IS ?{number}", table.columns[name]
+        if change.is_exact and column.is_ambiguous:  # the first comparison can use the index
+            condition = f"{condition} COLLATE {quoted(column.collation)} AND {condition} COLLATE BINARY"
+        conditions.append(condition)
+    return " AND ".join(conditions)
 
 
 def _forms(cell: Cell, kind: str) -> list[Cell]:

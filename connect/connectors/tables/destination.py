@@ -64,6 +64,7 @@ class Column(NamedTuple):
     is_unique: bool = False  # part of a unique index
     allows_copy: bool = False  # whether COPY does the same as an upsert
     is_ambiguous: bool = False  # whether different texts can be equal values, as in citext
+    collation: str = ""  # in SQLite, that of an ambiguous column
 
 
 @dataclass(slots=True)
