@@ -10,9 +10,10 @@ from .base import Bug, put, together
 
 
 def _remembers_for_ever(self: AccessControl, *asked: Any, real: Any = AccessControl.allows) -> bool:
-    if asked not in self._decided:
-        return bool(real(self, *asked))
-    return self._decided[asked]
+    decided = vars(self).setdefault("decided_for_ever", {})  # the real cache is cleared by the next new question
+    if asked not in decided:
+        decided[asked] = real(self, *asked)
+    return bool(decided[asked])
 
 
 SECURITY: dict[str, Bug] = {
