@@ -221,7 +221,7 @@ class Restoring:
         handled = self.handled
         await cluster.until(lambda: self.handled > handled, "reading again")
         for host in cluster.hosts:
-            cluster.slow_link(OPERATOR, host, rng.choice((0.001, 0.05, 0.2)))
+            cluster.slow_link(OPERATOR, host, rng.choice((0.4, 0.6)))  # the group commits between two requests
         await _as(OPERATOR, cluster, self._back_up(place))
         working.cancel()
         cluster.heal()

@@ -1,5 +1,6 @@
 """Choosing the moment of a backup."""
 
+import itertools
 from collections.abc import Collection
 from typing import Any
 
@@ -39,6 +40,20 @@ async def test_a_committed_transaction_counts_where_its_marker_is_missing() -> N
     logs, ending = await choose((ENDING,), (ENDING,))
     assert logs[PLACE].uncommitted == (ABORTED, (OPEN, Offset(6), Offset(9)))
     assert ending == {ENDING}
+
+
+async def test_the_offsets_of_groups_are_cut_before_the_records() -> None:
+    """Both logs grow between any two requests, and no group may have an offset beyond the records."""
+    offsets, ends = PLACE._replace(partition=1), itertools.count(1)
+
+    class Growing(Answers):
+        async def describe_logs(self, places):
+            end = Offset(next(ends))
+            return {place: DescribedLog(*place, ErrorCode.NONE, end=end) for place in places}
+
+    nodes: Any = Growing((), ())
+    logs, _ = await RetentionHold(nodes).choose([offsets], [PLACE])
+    assert logs[offsets].end < logs[PLACE].end
 
 
 async def test_a_marker_that_arrives_meanwhile_needs_another_cut() -> None:
