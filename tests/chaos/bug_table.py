@@ -9,7 +9,7 @@ from .seed_searches import SEARCHES, WHY_NOT
 
 def list_of(names: Iterable[str]) -> str:
     """Return a line for each bug. Those that these tests do not catch come last, with the reason."""
-    caught = [name for name in names if SEARCHES[name].seed is not None]
+    caught = [name for name in names if SEARCHES[name].is_caught]
     missed = [name for name in names if name not in caught]
     lines = [f"{name:34} {BUGS[name].rule}" for name in caught]
     if missed:

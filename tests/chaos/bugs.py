@@ -17,6 +17,7 @@ from tests.simulation.processes import process_pool
 from tests.simulation.world import ignore_logs
 
 from .bug_table import list_of
+from .directed import mistakes_of
 from .seed_searches import SEARCHES
 from .story import ENDS_ONLY, Lived, run_seed
 
@@ -115,11 +116,13 @@ class Again(NamedTuple):
 
 
 def again(bug: str, *, twice: bool = True) -> Again:
-    """Run the recorded catch, and the same seed without the bug.
+    """Run the recorded catch, and the same seed or directed test without the bug.
 
     Any change of the product's timing changes what a seed does. If the recorded one misses the bug, others are tried.
     """
     recorded, wrong = SEARCHES[bug], []
+    if recorded.test:
+        return Again(None, recorded.test, mistakes_of(recorded.test, bug))
     assert recorded.seed is not None
     for seed in dict.fromkeys([recorded.seed, *range(SEEDS_MAX)]):
         first = run_seed(seed, recorded.config(bug))
@@ -159,7 +162,7 @@ def main(arguments: argparse.Namespace) -> int:
         print(list_of(names))
         return 0
     if arguments.recorded:
-        return _rerun([name for name in names if SEARCHES[name].seed is not None], arguments.jobs)
+        return _rerun([name for name in names if SEARCHES[name].is_caught], arguments.jobs)
     return _search_all(names, arguments)
 
 

@@ -9,7 +9,9 @@ QUEUE_SEARCHES: dict[str, SeedSearch] = {
         "kill,rolling", workload="jobs", seed=0, found_by="count-torn, resurrected, taking-twice"
     ),
     "old_leader_writes_on": SeedSearch(
-        "frozen-view,partition", workload="jobs", seed=5, found_by="resurrected, taking-twice, two-holders"
+        "frozen-view,partition",
+        workload="jobs",
+        test="tests/broker/share/test_share_coordinator.py::test_a_deposed_leader_writes_nothing",
     ),
     "late_write_counts": SeedSearch("held-request@keep", workload="jobs", rate=60.0),
     "any_taking_acks": SeedSearch("delay", workload="jobs", seed=1, found_by="count-torn, resurrected"),
@@ -25,7 +27,11 @@ QUEUE_SEARCHES: dict[str, SeedSearch] = {
     "merges_unlike": SeedSearch(
         "kill,rolling", workload="jobs", seed=0, found_by="count-torn, lost-job, resurrected, taking-twice"
     ),
-    "renew_revives": SeedSearch("delay", workload="jobs", seed=18, found_by="resurrected"),
+    "renew_revives": SeedSearch(
+        "delay",
+        workload="jobs",
+        test="tests/broker/share/test_in_flight_state.py::test_a_renewal_does_not_bring_back_a_lost_job",
+    ),
     "update_deleted_too_soon": SeedSearch("kill,rolling", workload="jobs"),
 }
 QUEUE_TESTS: dict[str, str] = {

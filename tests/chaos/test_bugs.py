@@ -25,14 +25,15 @@ def test_a_planted_bug_is_caught_and_the_clean_build_passes_the_same_seed(bug: s
     assert again(bug, twice=False).wrong == []
 
 
-def test_every_bug_has_a_seed_search_and_a_seed_or_a_reason() -> None:
+def test_every_bug_has_a_seed_search_and_a_catch_or_a_reason() -> None:
     assert set(SEARCHES) == set(BUGS)
-    assert {name for name, seed_search in SEARCHES.items() if seed_search.seed is None} == set(WHY_NOT)
+    assert {name for name, seed_search in SEARCHES.items() if not seed_search.is_caught} == set(WHY_NOT)
 
 
-def test_the_tests_that_catch_other_bugs_in_queues_exist() -> None:
+def test_the_tests_that_catch_bugs_exist() -> None:
     root = Path(__file__).parents[2]
-    for bug, named in QUEUE_TESTS.items():
+    directed = {bug: seed_search.test for bug, seed_search in SEARCHES.items() if seed_search.test}
+    for bug, named in (QUEUE_TESTS | directed).items():
         path, _, name = named.partition("::")
         assert f"def {name}(" in (root / path).read_text(), bug
 

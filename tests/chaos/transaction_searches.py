@@ -35,7 +35,11 @@ TXN_SEARCHES: dict[str, SeedSearch] = {
     "aborted_offsets_count": SeedSearch("kill,coordinator", workload="copy", seed=2, found_by="lost-copy", median=3.0),
     "committed_offsets_dropped": SeedSearch("kill,coordinator", workload="copy", seed=0, found_by="second-copy"),
     "unstable_offsets_returned": SeedSearch("kill,coordinator", workload="copy"),
-    "sdk_commits_after_failed_send": SeedSearch("fall,partition", workload="txn", seed=47, found_by="G1a"),
+    "sdk_commits_after_failed_send": SeedSearch(
+        "fall,partition",
+        workload="txn",
+        test="tests/client/test_transaction.py::test_a_failed_send_fails_the_block_even_if_it_is_not_awaited",
+    ),
     "sdk_leaves_it_open": SeedSearch(
         "kill,delay", workload="txn", seed=0, found_by="G1a, inconsistent-offsets, lost-write"
     ),
@@ -44,7 +48,10 @@ TXN_SEARCHES: dict[str, SeedSearch] = {
         "partition", workload="txn", rate=60.0, seed=0, found_by="every transaction ends"
     ),
     "txn_epoch_not_raised": SeedSearch(
-        "held-request@end_transaction", workload="txn", rate=60.0, seed=1, found_by="G1a"
+        "held-request@end_transaction",
+        workload="txn",
+        rate=60.0,
+        test="tests/broker/transaction/test_table.py::test_end",
     ),
     "late_end_accepted": SeedSearch("held-request@end_transaction", workload="txn", rate=60.0, seed=2, found_by="G1a"),
     "next_id_not_written": SeedSearch("coordinator,last-epochs", workload="txn"),
@@ -73,14 +80,17 @@ TXN_SEARCHES: dict[str, SeedSearch] = {
     "snapshot_without_open": SeedSearch(
         "kill,rolling",
         workload="txn",
-        seed=1,
-        found_by="aborted transactions as the log has them, G1a, int-poll-skip, poll-skip",
+        test="tests/log/partition/test_transactions.py::test_a_snapshot_has_the_open_transactions",
     ),
     "cleaner_drops_abort_marker": SeedSearch(
         "kill,partition", workload="compact-txn", seed=1, found_by="producers as the log has them"
     ),
     "aborted_keys_shadow": SeedSearch("kill", workload="compact-txn", seed=0, found_by="lost-key, views-differ"),
-    "cleans_open_transactions": SeedSearch("kill", workload="compact-txn", seed=0, found_by="lost-key"),
+    "cleans_open_transactions": SeedSearch(
+        "kill",
+        workload="compact-txn",
+        test="tests/log/cleaning/test_cleaned_transactions.py::test_an_open_transaction_replaces_no_record",
+    ),
     "pending_offsets_visible": SeedSearch("kill,coordinator", workload="copy", seed=2, found_by="lost-copy"),
     "marker_order_wins": SeedSearch("kill,coordinator", workload="copy"),
     "sweep_takes_pending": SeedSearch("kill,coordinator", workload="copy"),
@@ -91,7 +101,9 @@ TXN_SEARCHES: dict[str, SeedSearch] = {
         "kill,delay", workload="txn", seed=0, found_by="G1a, int-poll-skip, poll-skip"
     ),
     "sdk_skips_empty_end": SeedSearch(
-        "kill,delay", workload="txn", seed=8, found_by="G1a, inconsistent-offsets, lost-write"
+        "kill,delay",
+        workload="txn",
+        test="tests/client/test_transaction.py::test_a_transaction_without_a_stored_record_is_ended_too",
     ),
 }
 

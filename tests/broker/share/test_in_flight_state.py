@@ -40,6 +40,18 @@ def test_a_repeated_acknowledgement_is_ok_and_a_different_one_is_not(
     assert not jobs.acknowledge(second, refused, 0.0, 0, acquisition=2) or jobs.start > second
 
 
+def test_a_renewal_does_not_bring_back_a_lost_job() -> None:
+    jobs = jobs_with(1, ShareLimits(lock_s=10.0, attempts_max=5))
+    (job,) = offsets_of(taken := jobs.acquire("slow", 1))
+    jobs.begin_locks(taken, 0.0)
+    assert jobs.acknowledge(job, AcknowledgeType.RENEW, 1.0, 1_000, acquisition=1)
+    jobs.expire(20.0, 20_000)
+    jobs.expire(60.0, 60_000)  # the backoff is over
+    assert offsets_of(jobs.acquire("other", 1)) == [job]
+    assert not jobs.acknowledge(job, AcknowledgeType.RENEW, 61.0, 61_000, acquisition=1)
+    assert jobs.acknowledge(job, AcknowledgeType.ACK, 61.0, 61_000, acquisition=2)
+
+
 def test_a_worker_that_settles_all_jobs_alike_gets_each_last_attempt_alone() -> None:
     jobs = jobs_with(8, ShareLimits(attempts_max=4))
     for acquisition in (1, 2, 3):

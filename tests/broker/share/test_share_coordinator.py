@@ -48,6 +48,17 @@ def test_a_late_write_does_not_touch_reinitialized_state() -> None:
     assert coordinator.ask(ReadState(KEY, LeaderEpoch(3))).start == 0
 
 
+def test_a_deposed_leader_writes_nothing() -> None:
+    coordinator = CoordinatorUnderTest()
+    coordinator.ask(InitializeState(KEY, 5, Offset(0)))
+    coordinator.ask(ReadState(KEY, LeaderEpoch(3)))
+    assert coordinator.ask(WriteState(KEY, 5, LeaderEpoch(3), 1, Offset(2), (), 0)).error is ErrorCode.NONE
+    coordinator.ask(ReadState(KEY, LeaderEpoch(4)))
+    late = WriteState(KEY, 5, LeaderEpoch(3), 2, Offset(9), (), 0)
+    assert coordinator.ask(late).error is ErrorCode.FENCED_LEADER_EPOCH
+    assert coordinator.ask(ReadState(KEY, LeaderEpoch(4))).start == 2
+
+
 def test_a_topic_that_was_made_again_has_progress_of_its_own() -> None:
     coordinator = CoordinatorUnderTest()
     again = KEY._replace(topic_id=TopicId("K" * 21 + "A"))

@@ -185,6 +185,21 @@ class World:
             assert self.written[record.offset][2] in self.committed, f"offset {record.offset} was aborted"
 
 
+def test_an_open_transaction_replaces_no_record() -> None:
+    """Each batch fills a segment, and all records have the same key."""
+    world, old, new = World(0), b"o" * 600, b"n" * 600
+    for _ in range(2):
+        world.log.append_as_leader(batch(1, value=old), EPOCH)
+    for sequence in range(2):
+        data = batch(1, value=new, producer=(1, 0, sequence), transactional=True)
+        world.log.append_as_leader(data, EPOCH, in_transaction=True)
+    world.commit()
+    world.clean()
+    world.log.append_marker(marker(1, 1, commits=False), EPOCH, raises_epoch=True)
+    world.commit()
+    assert [(record.offset, record.value) for record in committed(world.log, world.high_watermark)] == [(1, old)]
+
+
 @pytest.mark.parametrize("seed", range(30))
 def test_readers_see_the_last_committed_values(seed: int) -> None:
     world = World(seed)

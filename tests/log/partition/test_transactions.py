@@ -68,6 +68,19 @@ def test_readers_of_committed_records_stop_at_the_oldest_open_transaction() -> N
     assert log.last_stable_offset(Offset(6)) == 6
 
 
+def test_a_snapshot_has_the_open_transactions() -> None:
+    storage = CrashingStorage()
+    log = open_log(storage)
+    log.append_as_leader(batch(2), EPOCH)
+    first = send(log, 1, 0, 0, first=True)
+    log.settle()
+    log.close()
+    log = open_log(storage.kill(), recovery_point=log.recovery_point)
+    assert log.last_stable_offset(log.log_end_offset) == first
+    end(log, marker(1, 1, commits=False))
+    assert log.aborted_transactions(Offset(0), Offset(4)) == [(1, 2, 3, 4)]
+
+
 def test_the_log_start_is_never_above_the_last_stable_offset() -> None:
     log = open_log(CrashingStorage())
     send(log, 1, 0, 0, first=True, count=3)
