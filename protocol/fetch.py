@@ -9,6 +9,14 @@ from ottla.log.model import BrokerId, LeaderEpoch, Offset, ProducerId, TopicId
 from .error_codes import ErrorCode
 from .message import FetchOffset, Int32, Many, Message
 
+INITIAL_EPOCH, FINAL_EPOCH = 0, -1
+"""The session epochs of a full fetch that opens a fetch session, and of one that opens none (KIP-227)."""
+
+
+def next_epoch(epoch: int) -> int:
+    """Return the session epoch of the next incremental fetch."""
+    return 1 if epoch == 2**31 - 1 else epoch + 1
+
 
 class FetchPartition(Message):
     """The position in one partition from which to read.
@@ -33,6 +41,10 @@ class FetchRequest(Message, tag="fetch"):
 
     The response comes as soon as there is an error or ``min_bytes`` are available, and otherwise after
     ``max_wait_ms``.
+
+    A full fetch names all its partitions, and ends the session ``session_id`` if there is one. An incremental fetch
+    has a positive ``session_epoch``, and names only the partitions that are new or whose position has changed. Older
+    nodes ignore the fields of sessions, and open none.
     """
 
     max_wait_ms: Int32
@@ -43,6 +55,9 @@ class FetchRequest(Message, tag="fetch"):
     rack: Annotated[str, msgspec.Meta(max_length=255)] = ""
     committed: bool = False  # read no records of open transactions, and name the aborted ones
     skips_empty: bool = False  # leave out batches without records, unless no record follows
+    session_id: Int32 = 0
+    session_epoch: int = FINAL_EPOCH
+    forgotten: Annotated[tuple[tuple[TopicId, int], ...], Many] = ()  # they leave the session
 
 
 class ReplicaFetchRequest(Message, tag="replica_fetch"):
@@ -99,7 +114,11 @@ class FetchResult(Message):
     aborted: tuple[AbortedRange, ...] | None = None
 
 
-class FetchResponse(Message, tag="fetch"):
-    """Response to a fetch, in the request's order. Followers get only the partitions with changes."""
+class FetchResponse(Message, tag="fetch", omit_defaults=True):
+    """Response to a fetch, in the request's order. Incremental fetches get only the partitions with changes.
+
+    ``session_id`` is 0 if there is no session, or none any more: then the next fetch must be a full one.
+    """
 
     partitions: tuple[FetchResult, ...]
+    session_id: int = 0

@@ -1,7 +1,6 @@
 """Passes each typed request to its handler. Both listeners, HTTP and Kafka, call only this module."""
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from operator import itemgetter
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING
 
 import structlog
@@ -26,7 +25,7 @@ from ottla.protocol.admin import (
 from ottla.protocol.backups import BackupRequest
 from ottla.protocol.dry_runs import CheckPermissionRequest, PermissionGranted
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.fetch import FetchRequest, FetchResponse
+from ottla.protocol.fetch import FetchRequest
 from ottla.protocol.frames import split_batches
 from ottla.protocol.group_admin import FindCoordinatorRequest, FindCoordinatorResponse
 from ottla.protocol.groups import GroupRequest
@@ -61,7 +60,6 @@ from ..metrics.clients import ConnectedClients
 from ..metrics.node_metrics import Metrics
 from ..metrics.topic_traffic import STEP_S, MetricsHistory
 from ..replication.replica_manager import ReplicaManager
-from ..replication.replica_session import RESPONSE_BYTES_MAX
 from ..resources.memory_budget import MemoryBudget
 from ..security.audit import SecurityLog
 from ..security.quotas import QuotaManager
@@ -70,12 +68,12 @@ from .backups import BackupApi
 from .batch_validator import BatchSource, BatchValidator, TransactionVerifier
 from .configs import ConfigsApi
 from .feature_levels import FeatureLevelsApi
-from .fetch import FastFetchPartition, FastFetchResult, FetchPacer, LongPolls, fetch, read_fast
+from .fetch import Authorize, ConsumerReads, FetchOutput, LongPolls, fetch
+from .fetch_session import FetchSession
 from .groups import GroupsApi
 from .list_offsets import list_offsets_when_open
 from .log_directories import LogDirectoriesApi
 from .metadata import MetadataApi
-from .new_partitions import NewPartitionWaiter
 from .partitions import PartitionsApi, delete_records, replicas_response
 from .produce import DelayedProduce, PendingProduce, begin_fast
 from .schema_validator import SchemaValidator
@@ -90,7 +88,6 @@ if TYPE_CHECKING:
 log = structlog.get_logger(__name__)
 
 ApiResponse = tuple[Response, Sequence[Content]]
-_SIZE = itemgetter(-1)  # the size is the last field of a FastFetchResult
 
 
 class Api:
@@ -142,7 +139,7 @@ class Api:
         self.queues = jobs.queues
         self._describe = describe
         self.memory = memory
-        self._pacer = FetchPacer(memory)
+        self.reads = ConsumerReads(manager, memory, metrics)
         self._metrics = metrics
         self.request_metrics = metrics.by_request
         self.request_metrics.topic_name = self._topic_name
@@ -157,7 +154,7 @@ class Api:
         metrics.validated_batches = self._validator.counts
         self._transaction_verifier = TransactionVerifier(transactions.join)
         self._deadlines = Deadlines()
-        self.new_partitions = NewPartitionWaiter(manager)
+        self.new_partitions = self.reads.new_partitions
         self.polls = LongPolls()  # for listeners without their own LongPolls
 
     def begin(self, request: Request, body: memoryview, *, packed: bool = False) -> Awaitable[ApiResponse]:
@@ -167,7 +164,7 @@ class Api:
         """
         split_batches(body, ())
         if isinstance(request, FetchRequest):
-            return self.fetch(request, self.polls)  # the listeners time Fetch and Produce
+            return self.fetch(request)  # the listeners time Fetch and Produce
         name = type(request).__struct_config__.tag
         return self._timed(str(name), lambda: self._handle(request, packed))
 
@@ -229,23 +226,11 @@ class Api:
                 source.has_dropped = True
                 log.warning("produce.dropped", host=source.host, client=source.client_id, problem=result.message)
 
-    def read_fast(
-        self, topic_id: TopicId, wanted: Iterable[FastFetchPartition], max_bytes: int, min_bytes: int, committed: bool
-    ) -> list[FastFetchResult] | None:
-        """Handle a fetch at once if it qualifies for the fast path. Otherwise return None."""
-        if self._pacer.is_busy:
-            return None
-        found = read_fast(self._manager, topic_id, wanted, min(max_bytes, RESPONSE_BYTES_MAX), min_bytes, committed)
-        if found is not None:
-            self._metrics.bytes_to_consumers += (size := sum(map(_SIZE, found)))
-            self._pacer.count(len(found), size)
-        return found
-
-    async def fetch(self, request: FetchRequest, polls: LongPolls) -> tuple[FetchResponse, Sequence[Content]]:
-        """Return results and batches in the request's order. ``polls`` belongs to the listener."""
-        response, parts = await fetch(self._manager, request, polls, self.new_partitions, self._pacer)
-        self._metrics.bytes_to_consumers += sum(map(len, parts))
-        return response, parts
+    def fetch(
+        self, request: FetchRequest, sessions: dict[int, FetchSession] | None = None, authorize: Authorize | None = None
+    ) -> Awaitable[FetchOutput]:
+        """Handle a fetch of the SDK. ``sessions`` are those of its connection."""
+        return fetch(self.reads, request, self.polls, sessions, authorize)
 
     # --- all requests ------------------------------------------------------------------------------------------------
 

@@ -3,42 +3,54 @@
 This corresponds to Kafka's ReplicaManager.fetchMessages and DelayedFetch, and serves both protocols. Followers do not
 use it; they replicate over streams of their own.
 
-A fetch first reads all its partitions. It is complete if ``min_bytes`` are available, or if a partition has an error, a
-diverging epoch or a preferred read replica. Otherwise it becomes a long poll: it watches its replicas, and reads all
-partitions again whenever one has new data or a new role. It ends when it is complete, after ``max_wait_ms`` (at most
+A ``LongPoll`` reads the dirty partitions of a fetch session (fetch_session.py). It is complete if ``min_bytes`` are
+available, or if a partition has an error, a diverging epoch or a preferred read replica. Otherwise it waits, without a
+task, and reads those partitions that become dirty. It ends when it is complete, after ``max_wait_ms`` (at most
 WAIT_S_MAX), or when its listener stops or permissions change. Then it returns what is available.
 
-``read_fast`` is the fast path for one topic on its leader. It returns a complete result at once, or None. The general
-path then handles errors, waits, followers and aborted transactions.
+All fetches that were woken in one pass of the event loop continue together. Those at the same offset share one read.
 
 Invariants:
 
 * No record at or above the high watermark is returned, nor with read_committed at or above the last stable offset.
 * The first batch of a response may exceed the byte limits, so that a consumer always makes progress (KIP-74). Later
   batches must fit into ``max_bytes``.
+* Records are returned only if the client may read them by the newest metadata.
 * Bytes count as traffic once, for the read that is returned.
-* The general path yields to the event loop every TURN partitions, and FetchPacer limits its work in one pass of the
-  loop. So consumers cannot delay the heartbeats of the quorum for long.
+* A fetch yields to the event loop every TURN partitions, and FetchPacer limits the work of all fetches in one pass of
+  the loop. So consumers cannot delay the heartbeats of the quorum for long.
 """
 
 import asyncio
 from collections import deque
-from collections.abc import Iterable, Sequence
-from operator import attrgetter
-from typing import TypeAlias
+from collections.abc import Callable, Collection, Hashable, Iterable
+from typing import Any, TypeAlias
+
+from msgspec.structs import replace
 
 from ottla.log.environment.file_region import Content
 from ottla.log.errors import LogError
-from ottla.log.model import Offset, TopicId, TopicIdPartition, new_tuple
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.fetch import FetchPartition, FetchRequest, FetchResponse, FetchResult
+from ottla.log.model import Offset, TopicIdPartition
+from ottla.protocol.fetch import (
+    FINAL_EPOCH,
+    INITIAL_EPOCH,
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
+    FetchResult,
+    next_epoch,
+)
+from ottla.raft.metadata.image import MetadataImage
+from ottla.wire.deadlines import Deadlines
 
 from ..errors import ApiError
-from ..metrics.request_metrics import waiting_as
-from ..replication.replica import Replica, read, read_as_follower, read_replica
+from ..metrics.node_metrics import Metrics
+from ..metrics.request_metrics import current_timing
+from ..replication.replica import PartitionRead, Replica, read, read_as_follower, read_replica
 from ..replication.replica_manager import ReplicaManager
 from ..replication.replica_session import RESPONSE_BYTES_MAX
 from ..resources.memory_budget import MemoryBudget
+from .fetch_session import FetchSession, FetchSessionCache, RefusedTopics, SessionPartition
 from .new_partitions import NewPartitionWaiter
 
 # --- fetch pacer ------------------------------------------------------------------------------------------------------
@@ -71,10 +83,10 @@ class FetchPacer:
             self.is_busy = True
             asyncio.get_running_loop().call_soon(self._next_pass)
 
-    async def wait(self) -> None:
-        """Wait for the turn of a fetch. Call this only while ``is_busy`` is true."""
+    def wait(self) -> asyncio.Future[None]:
+        """Return a future for the turn of a fetch. Call this only while ``is_busy`` is true."""
         self._waiting.append(turn := asyncio.get_running_loop().create_future())
-        await turn
+        return turn
 
     def _next_pass(self) -> None:
         """Wake as many fetches as fit into a pass, if they are like those of the last one."""
@@ -89,26 +101,104 @@ class FetchPacer:
             asyncio.get_running_loop().call_soon(self._next_pass)
 
 
-# --- general path -----------------------------------------------------------------------------------------------------
+# --- partition reads --------------------------------------------------------------------------------------------------
 
-FetchOutput = tuple[FetchResponse, list[Content]]
+SharedReads: TypeAlias = dict[Hashable, Any]
+"""What the fetches of one pass have read and encoded."""
+SESSIONS_FRACTION = 4
+"""The cached sessions may use this part of the size of the memory budget."""
+
+
+class ConsumerReads:
+    """Reads partitions for the consumers of all listeners."""
+
+    def __init__(self, manager: ReplicaManager, memory: MemoryBudget, metrics: Metrics) -> None:
+        self.manager = manager
+        self.metrics = metrics
+        self.now_s = metrics.by_request.now_s
+        self.pacer = FetchPacer(memory)
+        self.new_partitions = NewPartitionWaiter(manager)
+        self.sessions = FetchSessionCache(memory.limit // SESSIONS_FRACTION, manager.clock.monotonic)
+        metrics.add_gauges(self.sessions)
+
+    def read(
+        self, entry: SessionPartition, budget: int, request: FetchRequest, shared: SharedReads | None
+    ) -> PartitionRead:
+        """Read one partition, with at most ``budget`` bytes or one larger batch, and watch its replica."""
+        fetch, refused = entry.fetch, entry.session.refused
+        if refused and (reason := refused.get(entry.topic)) is not None:
+            return FetchResult(fetch.topic_id, fetch.partition, reason.error, message=str(reason)), b""
+        try:
+            replica = self.manager.require(fetch.topic_id, fetch.partition)
+        except ApiError as error:
+            return self._without_replica(fetch, error), b""
+        if replica is not entry.replica:
+            if entry.replica is not None:
+                entry.replica.unwatch(entry)
+            entry.replica = replica
+        replica.watch_once(entry)
+        if request.rack:
+            return self._read_in_rack(replica, fetch, budget, request)
+        if shared is None or fetch.damaged:
+            return read(replica, fetch, budget, committed=request.committed, skips_empty=request.skips_empty)
+        return _read_shared(replica, fetch, budget, request, shared)
+
+    def _without_replica(self, fetch: FetchPartition, error: ApiError) -> FetchResult:
+        leader, epoch = self.manager.leader_of(fetch.topic_id, fetch.partition)
+        return FetchResult(
+            fetch.topic_id, fetch.partition, error.error, message=str(error), leader=leader, leader_epoch=epoch
+        )
+
+    def _read_in_rack(
+        self, replica: Replica, fetch: FetchPartition, budget: int, request: FetchRequest
+    ) -> PartitionRead:
+        committed, skips_empty = request.committed, request.skips_empty
+        if replica.leader is None:
+            return read_as_follower(replica, fetch, budget, committed=committed, skips_empty=skips_empty)
+        near = read_replica(replica.leader, self.manager.image, Offset(fetch.fetch_offset), request.rack)
+        result, data = read(replica, fetch, budget if near is None else 0, committed=committed, skips_empty=skips_empty)
+        if near is not None and not result.error and result.diverging is None:
+            result.preferred_read_replica = near
+        return result, data
+
+
+def _read_shared(
+    replica: Replica, fetch: FetchPartition, budget: int, request: FetchRequest, shared: SharedReads
+) -> PartitionRead:
+    """Return the batches that another fetch has read at the same position, or read them.
+
+    Large batches stay in their file, so there is nothing to share.
+    """
+    position = fetch.fetch_offset, fetch.current_leader_epoch, fetch.last_fetched_epoch, min(budget, fetch.max_bytes)
+    key = replica.leader, replica.high_watermark, position, request.committed, request.skips_empty
+    found: PartitionRead | None = shared.get(key)
+    if found is not None:
+        replica.traffic.reads += 1
+        return found
+    found = read(replica, fetch, budget, committed=request.committed, skips_empty=request.skips_empty)
+    if found[0].size and isinstance(found[1], bytes):
+        shared[key] = found
+    return found
+
+
+def _is_urgent(result: FetchResult) -> bool:
+    """Return whether the client must get this result without a wait."""
+    return bool(result.error) or result.diverging is not None or result.preferred_read_replica is not None
+
+
+def _readable_end(result: FetchResult, request: FetchRequest) -> int:
+    return (result.last_stable_offset if request.committed else result.high_watermark) or 0
+
+
+# --- long polls -------------------------------------------------------------------------------------------------------
 
 TURN = 250
 """Number of partitions that are read before other tasks can run."""
 WAIT_S_MAX = 60.0
 """Limit of the time that a fetch can wait for data."""
-_SIZE, _ERROR = attrgetter("size"), attrgetter("error")
 
-
-class _LongPoll:
-    """Wakes a waiting fetch when one of its partitions has new data or a new role."""
-
-    def __init__(self) -> None:
-        self.wakeup = asyncio.Event()
-        self.is_over = False  # the fetch completes without waiting any longer
-
-    def readable(self, replica: Replica) -> None:
-        self.wakeup.set()
+Authorize: TypeAlias = Callable[[Collection[Any]], RefusedTopics]
+"""Returns those of a session's topics that the client may not read."""
 
 
 class LongPolls:
@@ -116,243 +206,332 @@ class LongPolls:
 
     def __init__(self) -> None:
         self.ended = False
-        self._waiting: dict[_LongPoll, None] = {}  # in order, so that simulations repeat
+        self.deadlines = Deadlines()
+        self.shared: SharedReads | None = None  # set while several woken fetches continue
+        self._waiting: dict[LongPoll, None] = {}  # in order, so that simulations repeat
+        self._woken: list[LongPoll] = []
 
     def end(self) -> None:
         """Complete all waiting fetches, and all later ones, without waiting."""
         self.ended = True
-        for poll in self._waiting:
-            poll.wakeup.set()
+        self.respond_now()
 
     def respond_now(self) -> None:
         """Complete all waiting fetches with the data that is available."""
         for poll in self._waiting:
-            poll.is_over = True
-            poll.wakeup.set()
+            poll.expire()
 
-    def add(self, poll: _LongPoll) -> None:
+    def add(self, poll: "LongPoll") -> None:
         """Add a waiting fetch."""
         self._waiting[poll] = None
 
-    def remove(self, poll: _LongPoll) -> None:
+    def remove(self, poll: "LongPoll") -> None:
         """Remove a fetch that does not wait any more."""
         self._waiting.pop(poll, None)
 
+    def wake(self, poll: "LongPoll") -> None:
+        """Continue a fetch in the next pass of the event loop, since a replica may be in the middle of a step."""
+        if not self._woken:
+            asyncio.get_running_loop().call_soon(self._continue_woken)
+        self._woken.append(poll)
+
+    def _continue_woken(self) -> None:
+        woken, self._woken = self._woken, []
+        self.shared = {} if len(woken) > 1 else None
+        try:
+            for poll in woken:
+                poll.resume()
+        finally:
+            self.shared = None
+
+
+class LongPoll:
+    """One fetch. ``begin`` starts it; if ``is_done`` is false afterwards, set ``on_done``, which must not raise.
+
+    The partitions are those of ``session``, and only the limits and options of ``request`` are used. ``order`` is the
+    order of a full request. ``local_s`` and ``queue_s`` are the times of its later reads, and of its waits for them.
+    """
+
+    __slots__ = (
+        *("_authorize", "_budget", "_deadline", "_failure", "_has_awaited_logs", "_image", "_is_over", "_is_scheduled"),
+        *("_is_stale", "_is_urgent", "_order", "_polls", "_reader", "_reads", "_request", "_session", "_size"),
+        *("_unread", "_waiting_for", "is_done", "local_s", "on_done", "queue_s"),
+    )
+
+    def __init__(
+        self,
+        reader: ConsumerReads,
+        polls: LongPolls,
+        session: FetchSession,
+        request: FetchRequest,
+        authorize: Authorize | None = None,
+        order: Iterable[SessionPartition] | None = None,
+    ) -> None:
+        self._reader = reader
+        self._polls = polls
+        self._session = session
+        self._request = request
+        self._authorize = authorize
+        self._order = order
+        self._image: MetadataImage | None = None  # by which the session was authorized
+        self._reads: dict[SessionPartition, PartitionRead] = {}  # the last one of each partition
+        self._unread: list[SessionPartition] = []  # the rest of the current read
+        self._budget = self._size = 0  # of the current read
+        self._is_urgent = False  # the same
+        # Kafka's consumers close their session with a request that has no partitions, or no minimum.
+        self._is_over = polls.ended or not (request.max_wait_ms and request.min_bytes and session.size)
+        self._is_scheduled = False  # it will continue without another wake-up
+        self._is_stale = False  # it was woken since the current read began
+        self._has_awaited_logs = False
+        self._waiting_for: asyncio.Future[Any] | None = None  # the pacer, or logs that are being opened
+        self._deadline = 0
+        self._failure: Exception | None = None
+        self.is_done = False
+        self.on_done: Callable[[], None] | None = None
+        self.local_s = self.queue_s = 0.0
+
+    def begin(self) -> None:
+        """Read the dirty partitions, and wait for more if the fetch is not complete."""
+        self._session.set_options(self._request)
+        self._session.on_dirty = self.wake
+        try:
+            self._continue()
+        except BaseException:
+            self.cancel()
+            raise
+        if not self.is_done:
+            wait_s = min(self._request.max_wait_ms / 1000, WAIT_S_MAX)
+            self._deadline = self._polls.deadlines.add(wait_s, self.expire)
+            self._polls.add(self)
+
+    async def wait(self) -> None:
+        """Wait until the fetch is done, for a caller that has a task."""
+        if self.is_done:
+            return
+        done = asyncio.Event()
+        self.on_done = done.set
+        try:
+            await done.wait()
+        except asyncio.CancelledError:
+            self.cancel()
+            raise
+        if (timing := current_timing()) is not None:
+            timing.local_s += self.local_s
+            timing.queue_s += self.queue_s
+
+    def cancel(self) -> None:
+        """Give up the fetch. Its session ends, because the client will not get this response."""
+        self._end()
+        self._session.on_dirty = None
+        self._reader.sessions.remove(self._session)
+
+    def wake(self) -> None:
+        """Read again soon."""
+        if self._is_scheduled:
+            self._is_stale = True
+        else:
+            self._is_scheduled = True
+            self._polls.wake(self)
+
+    def expire(self) -> None:
+        """Complete the fetch soon, with the data that is available."""
+        self._is_over = True
+        self.wake()
+
+    def resume(self, has_turn: bool = False) -> None:
+        """Continue after a wait, and call ``on_done`` if that completes the fetch."""
+        if self.is_done:
+            return
+        on_done, started_s = self.on_done, self._reader.now_s()
+        try:
+            self._continue(has_turn)
+        except Exception as error:  # a bug; it must not stop the other fetches of this pass
+            self._failure = error
+            self.cancel()
+        self.local_s += self._reader.now_s() - started_s
+        if self.on_done is None and on_done is not None:  # it has ended
+            on_done()
+
+    def _continue(self, has_turn: bool = False) -> None:
+        reader, self._is_scheduled = self._reader, True
+        if reader.pacer.is_busy and not has_turn:
+            self._wait_for_turn()
+            return
+        if not self._unread or self._image is not reader.manager.image:
+            self._start_read()
+        self._read_turn()
+        if self._unread:
+            self._polls.wake(self)
+        elif not (self._is_urgent or self._is_over or (self._size and self._has_enough())):
+            self._is_scheduled = False
+            if self._is_stale:
+                self.wake()
+        elif self._size or not self._is_urgent or not self._waits_for_logs():
+            self._end()
+
+    def _wait_for_turn(self) -> None:
+        since_s = self._reader.now_s()
+
+        def on_turn(_: object) -> None:
+            self.queue_s += self._reader.now_s() - since_s
+            self.resume(has_turn=True)
+
+        self._waiting_for = self._reader.pacer.wait()
+        self._waiting_for.add_done_callback(on_turn)
+
+    def _start_read(self) -> None:
+        """Begin to read the dirty partitions. A read in turns begins again if the client has lost a permission."""
+        session, reader = self._session, self._reader
+        if self._image is not reader.manager.image:
+            self._image = reader.manager.image
+            refused = {} if self._authorize is None else self._authorize(session.topics)
+            if self._unread and refused.keys() == session.refused.keys():
+                return
+            session.refused = refused
+            if refused:
+                session.mark_dirty(refused)
+        dirty = session.dirty
+        self._unread = list(dirty if self._order is None or len(dirty) < 2 else filter(dirty.__contains__, self._order))
+        self._budget = min(self._request.max_bytes, reader.pacer.response_bytes_max(), RESPONSE_BYTES_MAX)
+        self._size, self._is_urgent, self._is_stale = 0, False, False
+
+    def _read_turn(self) -> None:
+        turn, self._unread = self._unread[:TURN], self._unread[TURN:]
+        if not turn:
+            return
+        reader, request, dirty, before = self._reader, self._request, self._session.dirty, self._size
+        shared = self._polls.shared
+        for entry in turn:
+            budget = self._budget - self._size
+            found = reader.read(entry, budget, request, shared)
+            if self._size and found[0].size > budget:
+                found = reader.read(entry, 0, request, None)  # a larger batch needs a response of its own
+            self._reads[entry] = found
+            result = found[0]
+            if result.size:
+                self._size += result.size
+            elif _is_urgent(result):
+                self._is_urgent = True
+            elif entry.fetch.fetch_offset >= _readable_end(result, request):
+                del dirty[entry]
+        reader.pacer.count(len(turn), self._size - before)
+
+    def _has_enough(self) -> bool:
+        """Return whether the logs have ``min_bytes`` for this fetch, even if its whole batches have fewer.
+
+        As in Kafka's DelayedFetch, each partition counts up to its limit, and a read from an older segment never waits.
+        """
+        request = self._request
+        if self._size >= request.min_bytes:
+            return True
+        missing = min(request.min_bytes, request.max_bytes, RESPONSE_BYTES_MAX)
+        for entry, (result, _) in self._reads.items():
+            fetch, end = entry.fetch, Offset(_readable_end(result, request))
+            if entry.replica is None or fetch.fetch_offset >= end:
+                continue
+            try:
+                size = entry.replica.log.bytes_between(Offset(fetch.fetch_offset), end)
+            except (LogError, OSError):
+                return True  # the next read reports the error
+            if size is None or (missing := missing - max(result.size, min(size, fetch.max_bytes))) <= 0:
+                return True
+        return False
+
+    def _waits_for_logs(self) -> bool:
+        """Read once more when the logs are open that this broker is about to lead. Returns whether there are any."""
+        refused = [result for result, _ in self._reads.values() if result.error]
+        keys = (TopicIdPartition(result.topic_id, result.partition) for result in refused)
+        if self._has_awaited_logs or not any(map(self._reader.manager.is_opening, keys)):
+            return False
+        self._has_awaited_logs = True
+        self._waiting_for = asyncio.ensure_future(self._reader.new_partitions.wait_for_logs(refused))
+        self._waiting_for.add_done_callback(lambda _: self.resume())
+        return True
+
+    def _end(self) -> None:
+        self.is_done, self.on_done = True, None
+        if self._deadline:
+            self._polls.deadlines.discard(self._deadline)
+            self._polls.remove(self)
+        if self._waiting_for is not None:
+            self._waiting_for.cancel()
+        self._session.on_dirty = _nothing  # it stays in use until its results are taken
+
+    def results(self, *, changed_only: bool) -> dict[SessionPartition, PartitionRead]:
+        """Return the partitions that were read, and note them as sent. Call this once, when the fetch is done.
+
+        With ``changed_only``, those are left out that have no records, no error and the same offsets as last time.
+        """
+        if self._failure is not None:
+            raise self._failure
+        session, found, sent_bytes = self._session, {}, 0
+        for entry, partition_read in self._reads.items():
+            result = partition_read[0]
+            sent = None if result.error else (result.high_watermark, result.last_stable_offset, result.log_start_offset)
+            if result.size:
+                assert entry.replica is not None
+                entry.replica.traffic.bytes_out += result.size
+                sent_bytes += result.size
+                session.dirty[entry] = session.dirty.pop(entry, None)  # others come first next time
+            elif changed_only and sent == entry.sent and not _is_urgent(result):
+                continue
+            entry.sent, found[entry] = sent, partition_read
+        self._reader.metrics.bytes_to_consumers += sent_bytes
+        self._reads, session.on_dirty = {}, None
+        if not session.cached_size:
+            session.close()
+        return found
+
+
+def _nothing() -> None:
+    """Wake no fetch."""
+
+
+# --- requests of the SDK ----------------------------------------------------------------------------------------------
+
+FetchOutput = tuple[FetchResponse, list[Content]]
+
 
 async def fetch(
-    manager: ReplicaManager,
+    reader: ConsumerReads,
     request: FetchRequest,
-    polls: LongPolls | None = None,
-    new_partitions: NewPartitionWaiter | None = None,
-    pacer: FetchPacer | None = None,
+    polls: LongPolls,
+    sessions: dict[int, FetchSession] | None = None,
+    authorize: Authorize | None = None,
 ) -> FetchOutput:
-    """Handle a consumer's fetch.
-
-    The response is sent at once if ``min_bytes`` are available, or if it has an error. Otherwise the fetch waits for
-    ``max_wait_ms``, or until ``polls`` is ended, and then returns the data available. A response without data also
-    waits for partitions whose logs are being opened.
-    """
-    response = await _read_or_wait(manager, request, polls, pacer)
-    refused = [] if any(response[1]) else list(filter(_ERROR, response[0].partitions))
-    if refused and new_partitions is not None and await new_partitions.wait_for_logs(refused):
-        response = await _read_or_wait(manager, request, polls, pacer)
-    for result in response[0].partitions:  # only now, because a fetch may read the same batches several times
-        if result.size and (replica := manager.find(TopicIdPartition(result.topic_id, result.partition))) is not None:
-            replica.traffic.bytes_out += result.size
-    return response
-
-
-async def _read_or_wait(
-    manager: ReplicaManager, request: FetchRequest, polls: LongPolls | None, pacer: FetchPacer | None
-) -> FetchOutput:
-    is_short = len(request.partitions) < TURN  # then no other task runs during a read
-    if is_short and _needs_no_wait(manager, response := await _read_all(manager, request, pacer), request):
-        return response
-    polls = LongPolls() if polls is None else polls
-    deadline_s = manager.clock.monotonic() + min(request.max_wait_ms / 1000, WAIT_S_MAX)
-    poll = _LongPoll()
-    watched = _watch(manager, request, poll)
-    polls.add(poll)
-    try:
-        if not is_short and _needs_no_wait(manager, response := await _read_all(manager, request, pacer), request):
-            return response
-        while not polls.ended and (left_s := deadline_s - manager.clock.monotonic()) > 0:
-            try:
-                async with asyncio.timeout(left_s):
-                    await poll.wakeup.wait()
-            except TimeoutError:
-                break
-            if poll.is_over:
-                break
-            poll.wakeup.clear()
-            response = await _read_all(manager, request, pacer)
-            if _is_complete(manager, response, request):
-                return response
-    finally:
-        polls.remove(poll)
-        for replica in watched:
-            replica.unwatch(poll)
-    return await _read_all(manager, request, pacer)
+    """Handle a fetch of the SDK. ``sessions`` are those of its connection; without them it gets none."""
+    is_full = request.session_epoch in (INITIAL_EPOCH, FINAL_EPOCH)
+    session = None if sessions is None else sessions.get(request.session_id)
+    if session is not None and (is_full or session.on_dirty is not None or session.next_epoch != request.session_epoch):
+        reader.sessions.remove(session)
+        session = None
+    if session is None:
+        if not is_full:
+            return FetchResponse(()), []
+        session = FetchSession()
+    entries = [session.put(each.topic_id, each) for each in request.partitions]
+    if not is_full:
+        for entry in entries:
+            entry.sent = None  # after a seek, the SDK has ignored the last response
+        for topic_id, partition in request.forgotten:
+            session.forget(topic_id, partition)
+        session.next_epoch = next_epoch(request.session_epoch)
+        if not reader.sessions.retain(session):
+            session.close()
+            return FetchResponse(()), []
+    elif sessions is not None and request.session_epoch == INITIAL_EPOCH and reader.sessions.retain(session):
+        reader.sessions.assign_id(session, sessions)
+    poll = LongPoll(reader, polls, session, request, authorize)
+    poll.begin()
+    await poll.wait()
+    found = poll.results(changed_only=not is_full)
+    reads = [_take(found, entry) for entry in entries] if is_full else found.values()
+    return FetchResponse(tuple([result for result, _ in reads]), session.id), [data for _, data in reads]
 
 
-def _needs_no_wait(manager: ReplicaManager, response: FetchOutput, request: FetchRequest) -> bool:
-    return request.max_wait_ms == 0 or _is_complete(manager, response, request)
-
-
-def _watch(manager: ReplicaManager, request: FetchRequest, poll: _LongPoll) -> list[Replica]:
-    keys = (TopicIdPartition(requested.topic_id, requested.partition) for requested in request.partitions)
-    watched = [replica for replica in map(manager.find, keys) if replica is not None]
-    for replica in watched:
-        replica.watch(poll)
-    return watched
-
-
-async def _read_all(manager: ReplicaManager, request: FetchRequest, pacer: FetchPacer | None) -> FetchOutput:
-    if pacer is not None and pacer.is_busy:
-        with waiting_as("queue"):
-            await pacer.wait()
-    limit = budget = min(
-        request.max_bytes, RESPONSE_BYTES_MAX if pacer is None else pacer.response_bytes_max(), RESPONSE_BYTES_MAX
-    )
-    results: list[FetchResult] = []
-    parts: list[Content] = []
-    for number, requested in enumerate(request.partitions):
-        if number % TURN == TURN - 1:
-            await asyncio.sleep(0)  # let other tasks run
-        result, data = _read_one(manager, requested, budget, request)
-        if result.size > budget and any(parts):
-            result, data = _read_one(manager, requested, 0, request)  # a larger batch needs a response of its own
-        results.append(result)
-        parts.append(data)
-        budget -= result.size
-    if pacer is not None:
-        pacer.count(len(results), limit - budget)
-    return FetchResponse(tuple(results)), parts
-
-
-def _read_one(
-    manager: ReplicaManager, requested: FetchPartition, budget: int, request: FetchRequest
-) -> tuple[FetchResult, Content]:
-    try:
-        replica = manager.require(requested.topic_id, requested.partition)
-    except ApiError as refused:
-        leader, epoch = manager.leader_of(requested.topic_id, requested.partition)
-        return FetchResult(
-            topic_id=requested.topic_id,
-            partition=requested.partition,
-            error=refused.error,
-            message=str(refused),
-            leader=leader,
-            leader_epoch=epoch,
-        ), b""
-    rack = request.rack
-    if not rack:
-        return read(replica, requested, budget, committed=request.committed, skips_empty=request.skips_empty)
-    if replica.leader is None:
-        return read_as_follower(
-            replica, requested, budget, committed=request.committed, skips_empty=request.skips_empty
-        )
-    near = read_replica(replica.leader, manager.image, Offset(requested.fetch_offset), rack)
-    result, data = read(
-        replica,
-        requested,
-        0 if near is not None else budget,
-        committed=request.committed,
-        skips_empty=request.skips_empty,
-    )
-    if near is not None and result.error is ErrorCode.NONE and result.diverging is None:
-        result.preferred_read_replica = near
+def _take(found: dict[SessionPartition, PartitionRead], entry: SessionPartition) -> PartitionRead:
+    """Return the result of a partition. If the request names it again, that gets no records."""
+    result, data = found[entry]
+    if result.size:
+        found[entry] = replace(result, size=0), b""
     return result, data
-
-
-def _is_complete(manager: ReplicaManager, response: FetchOutput, request: FetchRequest) -> bool:
-    results = response[0].partitions
-    if not request.partitions or not request.min_bytes:
-        return True  # Kafka's consumers close their fetch session with such a request
-    size, min_bytes = sum(map(_SIZE, results)), min(request.min_bytes, request.max_bytes, RESPONSE_BYTES_MAX)
-    if size and (size >= min_bytes or _is_available(manager, request, results, min_bytes)):
-        return True
-    return any(
-        r.error is not ErrorCode.NONE or r.diverging is not None or r.preferred_read_replica is not None
-        for r in results
-    )
-
-
-def _is_available(
-    manager: ReplicaManager, request: FetchRequest, results: Sequence[FetchResult], min_bytes: int
-) -> bool:
-    """Return whether the logs have ``min_bytes`` for this fetch, although its whole batches have fewer.
-
-    As in Kafka's DelayedFetch, each partition counts up to its own limit, and a read from an older segment never waits.
-    """
-    for requested, result in zip(request.partitions, results, strict=True):
-        end = result.last_stable_offset if request.committed else result.high_watermark
-        if end is None or requested.fetch_offset >= end:
-            continue
-        replica = manager.find(TopicIdPartition(requested.topic_id, requested.partition))
-        try:
-            size = None if replica is None else replica.log.bytes_between(Offset(requested.fetch_offset), end)
-        except (LogError, OSError):
-            return True  # the next read reports the error
-        if size is None or (min_bytes := min_bytes - max(result.size, min(size, requested.max_bytes))) <= 0:
-            return True
-    return False
-
-
-# --- fast path --------------------------------------------------------------------------------------------------------
-# A consumer reads from the leader, and enough records are available.
-
-FastFetchPartition: TypeAlias = tuple[int, int, Offset, int, int, int]
-"""Partition, leader epoch, offset, last fetched epoch, log start offset and byte limit, as in Kafka's protocol.
-
-A negative epoch is an unknown one. The log start offset is ignored.
-"""
-FastFetchResult: TypeAlias = tuple[Replica, Offset, Offset, Content, int]
-"""Replica, high watermark, last stable offset, batches, and their size."""
-
-
-def read_fast(
-    manager: ReplicaManager,
-    topic_id: TopicId,
-    wanted: Iterable[FastFetchPartition],
-    budget: int,
-    min_bytes: int,
-    committed: bool,
-) -> list[FastFetchResult] | None:
-    """Read and count the committed batches of some partitions of a topic, up to ``budget`` bytes or one larger batch.
-
-    Returns None if the request does not qualify, or if there are fewer than ``min_bytes``. Then nothing was counted.
-    """
-    found: list[FastFetchResult] = []
-    total = 0
-    for partition, epoch, offset, last_epoch, _, max_bytes in wanted:
-        replica = manager.replicas.get(new_tuple(TopicIdPartition, (topic_id, partition)))
-        if replica is None or (leader := replica.leader) is None or 0 <= epoch != leader.leader_epoch:
-            return None
-        log = replica.log
-        if not log.log_start_offset <= offset <= log.log_end_offset or 0 <= last_epoch != log.latest_epoch:
-            return None
-        if committed and log.has_aborted:
-            return None
-        high_watermark = leader.high_watermark
-        stable = log.last_stable_offset(high_watermark)
-        limit, free_bytes = stable if committed else high_watermark, budget - total
-        if max_bytes <= 0 or budget <= 0:
-            return None  # the first batch is returned whatever the limits are
-        if max_bytes > free_bytes:
-            max_bytes = free_bytes
-        try:
-            data = log.read_without_empty(offset, max_bytes, limit) if offset < limit and max_bytes > 0 else b""
-        except (LogError, OSError):
-            return None
-        size = len(data)
-        if total and size > free_bytes:
-            data, size = b"", 0  # a larger batch needs a response of its own
-        total += size
-        found.append((replica, high_watermark, stable, data, size))
-    if total < min_bytes:
-        return None
-    for replica, _, _, _, size in found:
-        replica.traffic.reads += 1
-        replica.traffic.bytes_out += size
-    return found

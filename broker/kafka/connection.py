@@ -6,9 +6,9 @@ client's batches are appended in order and wait for their replicas at the same t
 earlier ones and blocks all later ones, as in Kafka: a client may rely on a commit being complete before its next
 request is handled. A Produce that waits for a new partition (Postponed) also blocks later ones.
 
-On the general path, one task handles the front of the queue. Common forms of Fetch and Produce take the fast path
-(fast_path.py), which needs no task: a Fetch if the queue is empty and no response is unread, a Produce if all requests
-in the queue are on the fast path too.
+On the general path, one task handles the front of the queue. Fetch and common forms of Produce have fast paths,
+which need no task: a Fetch if the queue is empty and no response is unread, a Produce (fast_path.py) if all requests in
+the queue are on that path too.
 
     open       reads requests and sends responses
     finishing  after ``finish``: discards input, completes the queue, then closes its sending side
@@ -42,11 +42,13 @@ from ottla.wire.tls import certified_user, has_tls
 from ottla.wire.traffic import sent_bytes
 from ottla.wire.zero_copy import PartWriter, copied_bytes
 
+from ..api.fetch import LongPoll
 from ..api.produce import DelayedProduce
 from ..metrics.request_metrics import RequestMetrics, RequestTiming
 from ..resources.idle_timer import LazyTimeout
 from ..resources.memory_budget import ArrivingMessage, MemoryBudget
 from ..security.accounts import certified_login
+from .apis.fetch import KafkaFetch
 from .apis.produce import is_unacknowledged
 from .codec.frames import SMALLEST_REQUEST, HttpRequestDetected, RequestFrameReader, RequestHeader, read_header
 from .request_context import CloseConnection, ConnectionLimits, FinalResponse, KafkaClient, Postponed, ResponseBuffers
@@ -164,10 +166,8 @@ class RequestProcessor(Protocol):
         Returns None for others. Raises CloseConnection.
         """
 
-    def handle_fast_fetch(
-        self, caller: KafkaClient, header: RequestHeader, frame: memoryview
-    ) -> ResponseBuffers | None:
-        """Return the response to a fetch that qualifies for the fast path, or None. Raises CloseConnection."""
+    def begin_fast_fetch(self, caller: KafkaClient, header: RequestHeader, frame: memoryview) -> KafkaFetch | None:
+        """Begin a fetch that needs no task. Returns None for others. Raises Malformed and CloseConnection."""
 
     def begin_produce(
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview
@@ -209,7 +209,10 @@ class RequestProcessor(Protocol):
 
 
 class _Request:
-    __slots__ = ("begun", "fast_produce", "frame", "header", "is_pipelined", "parts", "response", "size", "timing")
+    __slots__ = (
+        *("begun", "fast_produce", "frame", "header", "is_pipelined", "long_poll", "parts", "response", "size"),
+        "timing",
+    )
 
     def __init__(self, header: RequestHeader, frame: memoryview, timing: RequestTiming) -> None:
         self.header = header
@@ -219,7 +222,8 @@ class _Request:
         self.is_pipelined = header.key is _PRODUCE
         self.begun = False
         self.response: Awaitable[ResponseBuffers | None] | None = None
-        self.fast_produce: DelayedProduce | None = None  # only the fast path sets this field and the next one
+        self.fast_produce: DelayedProduce | None = None  # only the fast paths set this field and the next two
+        self.long_poll: LongPoll | None = None
         self.parts: ResponseBuffers | None = None  # the response, once it is known
 
     @property
@@ -420,13 +424,17 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self.requests += 1
         metrics, queue_s = self._metrics[header.key], now_s - received_s
         is_next_fetch = header.key is _FETCH and not queue and not self._writer.unread_bytes
-        if is_next_fetch and (parts := self._server.handle_fast_fetch(caller, header, frame)) is not None:
-            ready_s = self._now_s()
-            self._send(
-                parts, RequestTiming(metrics, caller, received_s, caller.subject, queue_s, ready_s - now_s, ready_s)
-            )
+        timing = RequestTiming(metrics, caller, received_s, None, queue_s)
+        fetch = self._server.begin_fast_fetch(caller, header, frame) if is_next_fetch else None
+        if fetch is not None and (fetch.poll is None or fetch.poll.is_done):
+            parts = fetch.response()
+            timing.subject, timing.ready_s = caller.subject, self._now_s()
+            timing.local_s = timing.ready_s - now_s
+            self._send(parts, timing)
             return
-        request = _Request(header, frame, RequestTiming(metrics, caller, received_s, None, queue_s))
+        request = _Request(header, frame, timing)
+        if fetch is not None:
+            self._await_fetch(request, fetch, now_s)
         queue.append(request)
         self._queued_bytes += request.size
         has_capacity = self._server.request_received(request.size)
@@ -437,6 +445,25 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._capacity_wait.add_done_callback(self._on_capacity)
         self._pause_or_resume()
         self._advance()
+
+    def _await_fetch(self, request: _Request, fetch: KafkaFetch, started_s: float) -> None:
+        """Send the response to a fetch on the fast path when its long poll is done."""
+        poll, timing = fetch.poll, request.timing
+        assert poll is not None
+        request.begun, request.frame, request.long_poll = True, _NO_FRAME, poll
+        timing.subject, timing.local_s = self.caller.subject, self._now_s() - started_s
+
+        def on_done() -> None:
+            try:
+                done_s = self._now_s()
+                request.parts, timing.ready_s = fetch.response(), self._now_s()
+                timing.local_s += poll.local_s + timing.ready_s - done_s
+                timing.queue_s += poll.queue_s
+                self._advance()
+            except Exception:  # an error must not reach the other fetches that were woken
+                self._fail()
+
+        poll.on_done = on_done
 
     def _begin_newest(self, request: _Request) -> None:
         """Start the produce request at the end of the queue, if its turn has come.
@@ -483,7 +510,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if not queue:
             if self._finishing and not writer.unread_bytes:
                 self._close_output()
-        elif queue[0].fast_produce is None and not writer.unread_bytes:
+        elif queue[0].fast_produce is None and queue[0].long_poll is None and not writer.unread_bytes:
             self._serving = self._loop.create_task(self._serve())
             self._serving.add_done_callback(self._on_task_done)
 
@@ -589,6 +616,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._complete(request)
             if request.fast_produce is not None:
                 request.fast_produce.forget()
+            elif request.long_poll is not None:
+                request.long_poll.cancel()
             elif isinstance(request.response, Coroutine):
                 request.response.close()
             elif isinstance(request.response, asyncio.Future):

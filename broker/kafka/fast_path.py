@@ -1,21 +1,17 @@
-"""Fast paths for Produce and Fetch: they need no task and no general decoder.
+"""The fast path for Produce: it needs no task and no general decoder.
 
-Each function recognises one form of its request in the flexible versions. It returns None for every other form, and for
-invalid bytes. Nothing has happened then, and the general path handles the request. Both paths send the same bytes.
-apis/produce.py and apis/fetch.py show the fields.
+It recognises one form of the request in the flexible versions. It returns None for every other form, and for invalid
+bytes. Nothing has happened then, and the general path handles the request. Both paths send the same bytes.
+apis/produce.py shows the fields.
 """
 
 import struct
 from collections.abc import Callable
 
-from ottla.log.environment.file_region import Content
-from ottla.protocol.primitives import topic_id_of, uvarint
 from ottla.protocol.produce import ACKS_ALL, ProducePartition, ProduceRequest, ProduceResponse
 from ottla.raft.metadata.image import Operation
 
-from ..api.fetch import TURN
 from ..api.produce import DelayedProduce
-from .apis.fetch import FULL_FETCH_EPOCHS, READ_COMMITTED, TOPIC_IDS_SINCE
 from .apis.produce import CODEC_AT, OFFSET_0, encode_response
 from .codec.frames import RequestHeader
 from .request_context import BrokerView, KafkaClient, ResponseBuffers
@@ -31,17 +27,6 @@ _PRODUCE_END = bytes(3)  # no tags of partition, topic and request
 _PRODUCED_START = struct.Struct(">ixB")  # correlation id, no tags, topics: 1
 _PRODUCED = struct.Struct(">Bi2xqqq")  # partitions: 1, index, no error, base offset, log append time, log start
 _PRODUCED_END = b"\x01" + bytes(8)  # no record errors, no message, no tags twice, no throttle, no tags
-
-# | replica id (to 14) | max wait ms | min bytes | max bytes | isolation | session id | epoch | topics: 1 | id | count |
-_FETCH_START = struct.Struct(">4xiib4xiB16sB")
-_FETCH_START_TO_14 = struct.Struct(">8xiib4xiB16sB")
-_FETCH_PARTITION = struct.Struct(">iiqiqix")
-_FETCH_END = b"\x00\x01\x01\x00"  # no tags of the topic, no forgotten topics, no rack, no tags
-# | correlation id | tags | throttle | error | session id | topics: 1 | id | count |
-_FETCHED_START = struct.Struct(">i11xB16sB")
-# | index | error | high watermark | last stable offset | log start | aborted transactions | preferred read replica |
-_FETCHED = struct.Struct(">i2xqqqBi")
-assert _SHORT_MAX < TURN, "a request with more partitions must let other tasks run"
 
 
 def begin_fast_produce(
@@ -105,51 +90,6 @@ def _decode_produce(frame: memoryview, at: int) -> tuple[int, bytes, str, int, m
     if partitions != _ONE or end - at <= CODEC_AT or frame[end:] != _PRODUCE_END or frame[at : at + 8] != OFFSET_0:
         return None
     return timeout_ms, label, name, partition, frame[at:end]
-
-
-def handle_fast_fetch(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, frame: memoryview, bytes_max: int
-) -> ResponseBuffers | None:
-    """Return the response to a fetch of one topic without a session or a rack, if enough records are there.
-
-    ``bytes_max`` limits the size of the response.
-    """
-    _, version, correlation_id, _, at, _ = header
-    layout = _FETCH_START if version > 14 else _FETCH_START_TO_14
-    start = at + layout.size
-    if version < TOPIC_IDS_SINCE or start > len(frame):
-        return None
-    min_bytes, max_bytes, isolation, epoch, topics, label, count = layout.unpack_from(frame, at)
-    end = start + (count - 1) * _FETCH_PARTITION.size
-    if epoch not in FULL_FETCH_EPOCHS or topics != _ONE or not _ONE <= count <= _SHORT_MAX or frame[end:] != _FETCH_END:
-        return None
-    if any(frame[start + _FETCH_PARTITION.size - 1 : end : _FETCH_PARTITION.size]):
-        return None  # a partition has tags
-    topic_id = caller.subject = topic_id_of(label)
-    topic = None
-    if caller.evaluates_acls:
-        topic = view.image.topic_by_id(topic_id)
-        if topic is None or not caller.may("read", "topic", topic.name):
-            return None
-    committed = isolation == READ_COMMITTED
-    wanted = list(_FETCH_PARTITION.iter_unpack(frame[start:end]))
-    found = view.api.read_fast(topic_id, wanted, min(max_bytes, bytes_max), min_bytes, committed)
-    if found is None:
-        return None
-    if topic is not None:
-        _note_use(caller, "read", topic.name)
-    parts: list[Content] = []
-    text = _FETCHED_START.pack(correlation_id, _ONE, label, count)
-    for replica, high_watermark, stable, data, size in found:
-        # The array of aborted transactions is empty (1) for a reader of committed records, and otherwise null (0).
-        text += _FETCHED.pack(replica.partition, high_watermark, stable, replica.log.log_start_offset, committed, -1)
-        text += uvarint(size + 1)
-        if size:
-            parts += text, data
-            text = b""
-        text += b"\x00"
-    parts.append(text + b"\x00\x00")
-    return parts
 
 
 def _note_use(caller: KafkaClient, operation: Operation, topic: str) -> None:

@@ -41,6 +41,7 @@ class KafkaClient(BatchSource):
     __slots__ = (
         "access",
         "certified",
+        "fetch_session",
         "granted",
         "has_tls",
         "is_member",
@@ -61,6 +62,7 @@ class KafkaClient(BatchSource):
         self.has_tls = has_tls
         self.number = next(_numbers)
         self.share_sessions: dict[Any, Any] = {}  # see ShareSessions
+        self.fetch_session: Any = None  # see apis/fetch.py
         self.software = ""
         self.subject: object = None  # the request that a handler has decoded last, until its RequestTiming takes it
         self.sasl: SaslSession | None = None

@@ -56,13 +56,13 @@ from ..security.audit import acting
 from ..security.issuer.tokens import IssuedTokens
 from ..settings import Settings
 from .apis.api_versions import handle_api_versions
-from .apis.fetch import fetch
+from .apis.fetch import TASKLESS_BYTES_MAX, KafkaFetch, begin_fetch, fetch
 from .apis.metadata import MetadataHandler
 from .apis.produce import begin_produce
 from .authentication import SaslAuthenticator
 from .codec.frames import SHARED_BYTES, RequestHeader, response_header
 from .connection import KafkaConnection
-from .fast_path import begin_fast_produce, handle_fast_fetch
+from .fast_path import begin_fast_produce
 from .request_context import BrokerView, KafkaClient, ResponseBuffers, limits_of
 from .router import handle_too_large, handle_uncached, read_body
 from .throttling import OF_MEMBERS, charge, timed
@@ -305,6 +305,8 @@ class KafkaServer:
         self._connections.pop(connection, None)
         if self._components is not None and connection.caller.share_sessions:
             self._components.view.close_share_sessions(connection.caller)
+        if self._components is not None and connection.caller.fetch_session is not None:
+            self._components.view.api.reads.sessions.remove(connection.caller.fetch_session)
         if self._last_closed is not None and not self._connections and not self._last_closed.done():
             self._last_closed.set_result(None)
 
@@ -342,14 +344,14 @@ class KafkaServer:
         view = self._view_for_fast_path(caller, header)
         return None if view is None else begin_fast_produce(view, caller, header, frame, on_done)
 
-    def handle_fast_fetch(
-        self, caller: KafkaClient, header: RequestHeader, frame: memoryview
-    ) -> ResponseBuffers | None:
-        """Return the response to a fetch that qualifies for the fast path, or None."""
-        view = self._view_for_fast_path(caller, header) if len(frame) <= self._small_bytes_max else None
-        return (
-            None if view is None else handle_fast_fetch(view, caller, header, frame, self.memory.response_bytes_max())
-        )
+    def begin_fast_fetch(self, caller: KafkaClient, header: RequestHeader, frame: memoryview) -> KafkaFetch | None:
+        """Begin a fetch without a task, or return None if it does not qualify."""
+        is_small = len(frame) <= TASKLESS_BYTES_MAX and len(frame) <= self._small_bytes_max
+        view = self._view_for_fast_path(caller, header) if is_small else None
+        try:
+            return None if view is None else begin_fetch(view, caller, header, frame, self._polls)
+        except TooLarge:
+            return None  # the general path responds with an error
 
     def _view_for_fast_path(self, caller: KafkaClient, header: RequestHeader) -> BrokerView | None:
         """Return None if the request needs the general path, because of quotas or a missing login.

@@ -56,7 +56,9 @@ _NAMES: Mapping[int, str] = {
     34: "ILLEGAL_SASL_STATE",  # only the Kafka listener sends these
     58: "SASL_AUTHENTICATION_FAILED",
     70: "FETCH_SESSION_ID_NOT_FOUND",
+    71: "INVALID_FETCH_SESSION_EPOCH",
     72: "LISTENER_NOT_FOUND",
+    106: "FETCH_SESSION_TOPIC_ID_ERROR",
     114: "MISMATCHED_ENDPOINT_TYPE",
     115: "UNSUPPORTED_ENDPOINT_TYPE",
 }
@@ -125,7 +127,12 @@ class RequestResources(NamedTuple):
 
 
 def named_in(request: object, topic_name: Callable[[TopicId], str | None]) -> RequestResources:
-    """Return what a decoded request of any protocol names. A string stands for a request with only this topic id."""
+    """Return what a decoded request of any protocol names.
+
+    A string stands for a request with only this topic id, and a fetch session for its requests.
+    """
+    if not isinstance(request, msgspec.Struct) and hasattr(request, "topic_ids"):
+        request = {"topic_ids": request.topic_ids}
     topics: dict[str, None] = {}
     groups: dict[str, None] = {}
     for owner, field, value in _values({"topic_id": request} if isinstance(request, str) else request):

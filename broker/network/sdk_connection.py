@@ -49,6 +49,7 @@ from ottla.wire.zero_copy import MessagePart, copied_bytes
 
 from ..api.batch_validator import BatchSource
 from ..api.dispatch import Api, ApiResponse
+from ..api.fetch_session import FetchSession
 from ..api.produce import DelayedProduce
 from ..api.security.authorization import RequestAuthorizer
 from ..metrics.request_metrics import RequestTiming, errors_in, waiting_as
@@ -239,6 +240,7 @@ class SdkConnection:
         self._tasks: set[asyncio.Task[Any]] = set()
         # by their number on this stream; with the correlation id, and the size for this stream and in the total
         self._producing: dict[int, tuple[DelayedProduce, int, int, int]] = {}
+        self._fetch_sessions: dict[int, FetchSession] = {}
         self._pause_s = 0.0  # for so long the stream must not be read, because of quotas
         self._waiting: asyncio.Task[None] | None = None  # until there is capacity; meanwhile the stream is not read
         self._refused: ErrorResponse | None = None  # the last response
@@ -261,6 +263,8 @@ class SdkConnection:
             for timer in self._throttle_timers:
                 timer.cancel()
             self._forget_produces()
+            for session in list(self._fetch_sessions.values()):
+                self._api.reads.sessions.remove(session)
             working = [*self._tasks, *([self._waiting] if self._waiting is not None else [])]
             for task in working:
                 task.cancel()
@@ -454,7 +458,12 @@ class SdkConnection:
             mode = "open" if self._checks is None else self._checks.caller.mode
             if self._checks is not None and mode == "trial":
                 self._checks.check_in_trial(request)
-            if self._quota.applies:
+            if isinstance(request, FetchRequest):
+                split_batches(body, ())
+                authorize = None if self._checks is None else self._checks.unreadable
+                fetch = partial(self._api.fetch, request, self._fetch_sessions, authorize)
+                response = self._quota.handle(request, fetch) if self._quota.applies else fetch()
+            elif self._quota.applies:
                 split_batches(body, ())
                 begin = (
                     self._api.begin if self._checks is None or not self._checks.handles(request) else self._checks.begin

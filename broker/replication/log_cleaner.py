@@ -73,10 +73,12 @@ class LogCleaner:
         beside: Sequence[Callable[[], Awaitable[None]]] = (),
         must_rest: Callable[[], bool] = lambda: False,
         free_space: Callable[[], None] = lambda: None,
+        on_log_start: Callable[[PartitionLog], None] = lambda _: None,
     ) -> None:
         """``beside`` contains further maintenance tasks, which ``run`` starts as well.
 
         No compaction begins while ``must_rest`` returns true. ``free_space`` frees a little space on a full disk.
+        ``on_log_start`` is called when retention has raised a log start offset.
         """
         self.tally = CleanerTotals()
         self._logs = logs
@@ -88,6 +90,7 @@ class LogCleaner:
         self._settings = settings
         self._beside = beside
         self._must_rest = must_rest
+        self._on_log_start = on_log_start
         self._free_space = free_space
         self._cleaning: PartitionLog | None = None
         self._uncleanable: list[PartitionLog] = []  # damaged logs; the log that replaces one is compacted again
@@ -153,6 +156,7 @@ class LogCleaner:
             return False
         if gone:
             self._note_gone(partition_log, gone)
+            self._on_log_start(partition_log)
         return count > SEGMENTS_AT_ONCE
 
     def _set_aside(self, partition_log: PartitionLog, count: int) -> list[Segment]:

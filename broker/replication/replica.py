@@ -136,6 +136,7 @@ class Replica:
         self.on_suspicion: Callable[[Replica, Offset], None] = _ignore_suspicion
         self._log_readers: dict[LogReader, None] = {}
         self._readers: dict[DelayedFetch, None] = {}
+        self._next_change: dict[DelayedFetch, None] = {}  # readers that are woken once
         self._trims: dict[DelayedFetch, None] = {}
         self.is_throttled = False  # as a follower that is not in sync yet
         self.traffic = TopicStats()  # of the topic on this broker
@@ -198,7 +199,7 @@ class Replica:
         for waiter in [*self._acks.drain(), *self._durable.drain()]:
             waiter.lost(self, ErrorCode.NOT_LEADER_OR_FOLLOWER)
         self._wake(self._log_readers)
-        self._wake(self._readers)
+        self.wake_readers()
         self._wake(self._trims)
 
     # --- steps of the leader -----------------------------------------------------------------------------------------
@@ -280,6 +281,7 @@ class Replica:
         if log.log_start_offset < start <= leader.high_watermark:
             log.advance_log_start(start)
             self._wake(self._log_readers)
+        self.wake_readers()
         return log.log_end_offset
 
     @failpoint("leader.marker")
@@ -372,7 +374,7 @@ class Replica:
             )
         if not validate_only and self.log.advance_log_start(wanted):
             self._wake(self._log_readers)
-            self._wake(self._readers)
+            self.wake_readers()
         return wanted
 
     def low_watermark(self, is_live: Callable[[BrokerId], bool]) -> Offset:
@@ -407,8 +409,8 @@ class Replica:
             waiter.committed(self)
         for reader in self._log_readers:
             reader.advanced(self)
-        if self._readers:
-            self._wake(self._readers)
+        if self._readers or self._next_change:
+            self.wake_readers()
 
     # --- step of the follower ----------------------------------------------------------------------------------------
 
@@ -420,6 +422,7 @@ class Replica:
         """
         reset_to, truncate_to, append, committed, log_start, _ = step
         own = self.log
+        before = self._high_watermark, own.log_start_offset
         if reset_to is not None:
             log.info("log.started_anew", partition=str(self.name), at=reset_to, epoch=self.leader_epoch)
             own.truncate_fully_and_start_at(reset_to)
@@ -430,9 +433,8 @@ class Replica:
         if append:
             own.append_as_follower(batches)
             self.on_growth(self)
-        before = self._high_watermark
         if committed is None:
-            committed = before
+            committed = self._high_watermark
         if committed > own.log_end_offset:
             committed = own.log_end_offset
         if log_start is not None:
@@ -441,14 +443,19 @@ class Replica:
             if own.written_log_start < own.log_start_offset:
                 self.on_deletion(self)
         self._high_watermark = committed if committed > own.log_start_offset else own.log_start_offset
-        if self._readers and self._high_watermark > before:
-            self._wake(self._readers)  # wakes consumers that read from this follower (KIP-392)
+        has_readers = self._readers or self._next_change
+        if has_readers and (truncate_to is not None or before != (self._high_watermark, own.log_start_offset)):
+            self.wake_readers()  # consumers that read from this follower (KIP-392)
 
     # --- waiting readers ---------------------------------------------------------------------------------------------
 
     def watch(self, reader: DelayedFetch) -> None:
         """Wake ``reader`` whenever the high watermark rises or the role changes, until ``unwatch``."""
         self._readers[reader] = None
+
+    def watch_once(self, reader: DelayedFetch) -> None:
+        """Wake ``reader`` at the next change of the high watermark, the log start offset or the role."""
+        self._next_change[reader] = None
 
     def watch_log(self, reader: LogReader) -> None:
         """Wake ``reader`` at every append as well, until ``unwatch``."""
@@ -461,8 +468,15 @@ class Replica:
     def unwatch(self, reader: DelayedFetch) -> None:
         """Do not wake ``reader`` any more."""
         self._readers.pop(reader, None)
+        self._next_change.pop(reader, None)
         self._trims.pop(reader, None)
         self._log_readers.pop(reader, None)  # type: ignore[call-overload]
+
+    def wake_readers(self) -> None:
+        """Wake the consumers that watch this replica, because a read may return something else now."""
+        once, self._next_change = self._next_change, {}
+        for reader in (*self._readers, *once):
+            reader.readable(self)
 
     def _wake(self, readers: Iterable[DelayedFetch]) -> None:
         for reader in (*readers,):

@@ -246,6 +246,12 @@ class ReplicaManager:
         replica = self.replicas.get(key)
         return None if replica is None or replica.log is not partition_log else replica.high_watermark
 
+    def log_start_changed(self, partition_log: PartitionLog) -> None:
+        """Let the consumers of a log know its new start."""
+        replica = self.replicas.get(TopicIdPartition(partition_log.topic_id, partition_log.topic_partition.partition))
+        if replica is not None:
+            replica.wake_readers()
+
     def may_join_isr(self, broker: BrokerId) -> bool:
         """Return whether ``broker`` may join an ISR now (KIP-841)."""
         registration = self.image.brokers.get(broker)

@@ -330,6 +330,7 @@ class Components(QuorumComponents):
             clock=environment.clock,
             rng=environment.rng,
             high_watermark=self.manager.high_watermark_of,
+            on_log_start=self.manager.log_start_changed,
             run_blocking=environment.run_for_logs,
             settings=LogCleanerSettings(
                 retention_check_s=settings.log_retention_check_interval_ms / 1000,

@@ -1,19 +1,27 @@
 """Sends Fetch requests and applies their responses to the partitions."""
 
 import asyncio
-from collections import deque
-from collections.abc import Callable, Collection, Sequence
+from collections import defaultdict, deque
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.errors import CorruptBatch
-from ottla.log.model import BrokerId, Offset
+from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.fetch import AbortedRange, FetchPartition, FetchRequest, FetchResponse, FetchResult
+from ottla.protocol.fetch import (
+    INITIAL_EPOCH,
+    AbortedRange,
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
+    FetchResult,
+    next_epoch,
+)
 from ottla.protocol.frames import split_batches
 from ottla.protocol.offsets import EARLIEST
 
-from ..cluster.connection import ConnectionLost, ReceivedResponse
+from ..cluster.connection import Connection, ConnectionLost, ReceivedResponse
 from ..cluster.metadata import Cluster, begin, response_from_leader
 from ..errors import CorruptBatchError, OttlaError, error_for
 from .options import ConsumerOptions, FetchedBatch, FetchFailure, LogTruncated, PartitionState
@@ -112,6 +120,36 @@ RequestedPartitions = Sequence[tuple[PartitionState, int]]
 """The partitions of a request, each with its generation at that time. Results for an older generation are ignored."""
 
 
+Position = tuple[int, Offset | None, LeaderEpoch | None, LeaderEpoch | None]
+"""A partition's generation, fetch offset, leader epoch and last fetched epoch."""
+
+
+class FetchSessionHandler:
+    """This consumer's fetch session at one broker (KIP-227), as Kafka's class of the same name.
+
+    It belongs to one connection, and serves one request at a time. ``positions`` is what the broker knows.
+    """
+
+    def __init__(self) -> None:
+        self.connection: Connection | None = None
+        self.id, self.epoch = 0, INITIAL_EPOCH
+        self.positions: dict[PartitionState, Position] = {}
+        self.is_busy = False
+
+    def advance(self, response: FetchResponse, positions: dict[PartitionState, Position], epoch: int) -> None:
+        """Note the response to a request of this session epoch."""
+        self.id = response.session_id
+        if self.id:
+            self.epoch, self.positions = next_epoch(epoch), positions
+
+
+class FetchReply(NamedTuple):
+    """A response. One to an incremental request has only the partitions with changes."""
+
+    received: ReceivedResponse
+    is_incremental: bool
+
+
 class FetchExchange:
     """Builds Fetch requests and handles their responses, for one fetcher.
 
@@ -132,41 +170,64 @@ class FetchExchange:
         self._read_ahead = read_ahead
         self._mute = mute
         self._fail = fail
+        self._sessions: defaultdict[FetchTarget, FetchSessionHandler] = defaultdict(FetchSessionHandler)
         self.last_problem: OttlaError | None = None
 
-    async def send(self, source: FetchTarget, requested: RequestedPartitions, max_bytes: int) -> ReceivedResponse:
-        """Send one Fetch request and return the response. Raises ConnectionLost."""
-        options = self._options
-        request = FetchRequest(
-            max_wait_ms=options.max_wait_ms,
-            min_bytes=1,
-            max_bytes=max_bytes,
-            partitions=tuple(self._fetch_partition(partition) for partition, _ in requested),
-            rack=source.rack,
-            committed=options.committed,
-        )
+    async def send(self, source: FetchTarget, requested: RequestedPartitions, max_bytes: int) -> FetchReply:
+        """Send one Fetch request and return the response. Raises ConnectionLost.
+
+        A request beside another one to the same broker has no session.
+        """
+        positions = {partition: self._position(partition, generation) for partition, generation in requested}
         connection = await self._cluster.connection(source.broker, "fetch")
-        writing = begin(connection.send(request))
+        session = self._sessions[source]
+        if session.is_busy:
+            request = self._request(source, positions, max_bytes)
+            return FetchReply(await self._exchange(source, connection, request, positions), is_incremental=False)
+        if session.connection is not connection:
+            session = self._sessions[source] = FetchSessionHandler()
+        known, epoch = session.positions, session.epoch
+        request = self._request(
+            source, {each: at for each, at in positions.items() if known.get(each) != at}, max_bytes
+        )
+        request.session_id, request.session_epoch = session.id, epoch
+        if gone := [each.target for each in known if each not in positions]:
+            named = {each.target for each in positions}  # a partition may have been assigned again
+            request.forgotten = tuple(target for target in gone if target not in named)
+        # Without a response, the next request is a full one.
+        session.connection, session.is_busy, session.positions, session.epoch = connection, True, {}, INITIAL_EPOCH
+        try:
+            received = await self._exchange(source, connection, request, positions)
+        finally:
+            session.is_busy = False
+        if isinstance(received.message, FetchResponse):
+            session.advance(received.message, positions, epoch)
+        return FetchReply(received, epoch != INITIAL_EPOCH)
+
+    def _position(self, partition: PartitionState, generation: int) -> Position:
+        leader = self._cluster.leader(*partition.target)
+        return generation, partition.fetch_offset, None if leader is None else leader.epoch, partition.last_epoch
+
+    def _request(self, source: FetchTarget, positions: dict[PartitionState, Position], max_bytes: int) -> FetchRequest:
+        options = self._options
+        partitions = [
+            FetchPartition(*partition.target, offset or 0, leader_epoch, last_epoch, options.partition_bytes)
+            for partition, (_, offset, leader_epoch, last_epoch) in positions.items()
+        ]
+        return FetchRequest(options.max_wait_ms, 1, max_bytes, tuple(partitions), source.rack, options.committed)
+
+    async def _exchange(
+        self, source: FetchTarget, connection: Connection, request: FetchRequest, partitions: Iterable[PartitionState]
+    ) -> ReceivedResponse:
+        wait_s = self._options.max_wait_ms / 1000
         return await response_from_leader(
             self._cluster,
             source.broker,
             connection,
-            writing,
-            [partition.target for partition, _ in requested],
-            due_s=options.max_wait_ms / 1000,
-            timeout_s=options.max_wait_ms / 1000 + options.request_timeout_s,
-        )
-
-    def _fetch_partition(self, partition: PartitionState) -> FetchPartition:
-        leader = self._cluster.leader(*partition.target)
-        assert partition.fetch_offset is not None
-        return FetchPartition(
-            topic_id=partition.target.topic_id,
-            partition=partition.number,
-            fetch_offset=partition.fetch_offset,
-            current_leader_epoch=None if leader is None else leader.epoch,
-            last_fetched_epoch=partition.last_epoch,
-            max_bytes=self._options.partition_bytes,
+            begin(connection.send(request)),
+            [partition.target for partition in partitions],
+            due_s=wait_s,
+            timeout_s=wait_s + self._options.request_timeout_s,
         )
 
     def lost(self, source: FetchTarget, requested: RequestedPartitions) -> None:
@@ -182,15 +243,20 @@ class FetchExchange:
         partition.back_to_leader(self._cluster.clock.monotonic() + METADATA_AGE_S)
         return True
 
-    def accept(self, source: FetchTarget, requested: RequestedPartitions, reply: ReceivedResponse) -> OttlaError | None:
+    def accept(self, source: FetchTarget, requested: RequestedPartitions, reply: FetchReply) -> OttlaError | None:
         """Apply a response to its partitions. Returns an error that a metadata refresh may resolve, or None.
 
         Raises ConnectionLost, BadFrame.
         """
-        response = reply.message
+        response, body = reply.received
+        if isinstance(response, FetchResponse) and reply.is_incremental:
+            by_target = {each[0].target: each for each in requested} if response.partitions else {}
+            keys = [TopicIdPartition(result.topic_id, result.partition) for result in response.partitions]
+            requested = [by_target[key] for key in keys if key in by_target]
         if not isinstance(response, FetchResponse) or len(response.partitions) != len(requested):
+            self._sessions.pop(source, None)
             raise ConnectionLost("the broker's response does not match the request.")
-        parts = split_batches(reply.body, [result.size for result in response.partitions])
+        parts = split_batches(body, [result.size for result in response.partitions])
         problem: OttlaError | None = None
         for (partition, generation), result, part in zip(requested, response.partitions, parts, strict=True):
             if partition.generation == generation:

@@ -8,11 +8,15 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
+from ottla.broker.api.fetch import ConsumerReads, LongPolls, fetch as handle_fetch
+from ottla.broker.metrics.node_metrics import Metrics
 from ottla.broker.replication.replica import Replica
 from ottla.broker.replication.replica_manager import ReplicaManager
+from ottla.broker.resources.memory_budget import MemoryBudget
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.directory.manager import LogManager
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, ProducerEpoch, ProducerId, TopicId, TopicIdPartition
+from ottla.protocol.fetch import FetchRequest
 from ottla.raft.metadata.commands import (
     AlterPartition,
     Body,
@@ -189,3 +193,12 @@ def a_batch(value: bytes = b"v", count: int = 1, producer: tuple[int, int, int] 
     if producer is None:
         return builder.build()
     return builder.build(ProducerId(producer[0]), ProducerEpoch(producer[1]), producer[2])
+
+
+def fetch(manager: ReplicaManager, request: FetchRequest, polls: LongPolls | None = None):
+    """Handle a consumer's fetch without a session."""
+    return handle_fetch(consumer_reads(manager), request, polls or LongPolls())
+
+
+def consumer_reads(manager: ReplicaManager, memory_bytes: int = 256 << 20) -> ConsumerReads:
+    return ConsumerReads(manager, MemoryBudget(memory_bytes), Metrics())

@@ -14,7 +14,7 @@ from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
 from ottla.protocol.dry_runs import ALL, CheckPermissionRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import OWN_PASSWORD_LEVEL
-from ottla.protocol.fetch import FetchRequest, FetchResponse, FetchResult
+from ottla.protocol.fetch import FetchRequest
 from ottla.protocol.frames import split_batches
 from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMetadata
 from ottla.protocol.produce import InitProducerIdRequest, ProduceRequest, ProduceResponse, ProduceResult
@@ -94,15 +94,13 @@ class RequestAuthorizer:
                 self._refused("write", (target.topic_id for target in request.partitions))
                 if request.transactional_id:
                     self.caller.is_permitted("write", "transactional-id", request.transactional_id)
-            case FetchRequest():
-                self._refused("read", (requested.topic_id for requested in request.partitions))
             case MetadataRequest():
                 for name in request.topics or ():
                     may = self.caller.is_permitted("describe", "topic", name)
                     if may and request.allow_auto_create and name not in self._image().topics:
                         self.caller.is_permitted("create", "topic", name, or_cluster=True)
-            case SchemasRequest():
-                pass  # see ``handles``
+            case SchemasRequest() | FetchRequest():
+                pass  # see ``handles`` and ``unreadable``
             case _:
                 with suppress(ApiError):  # of an unknown topic id
                     self._require(request)
@@ -114,14 +112,13 @@ class RequestAuthorizer:
     # --- requests that are allowed as a whole or not at all ----------------------------------------------------------
 
     def begin(self, request: Request, body: memoryview) -> Awaitable[AuthorizedResponse]:
-        """Handle any request except Produce. Raises BadFrame if the frame contains batches."""
+        """Handle any request except Produce and Fetch. Raises BadFrame if the frame contains batches."""
+        assert not isinstance(request, FetchRequest)
         split_batches(body, ())
         return self._handle(request)
 
     async def _handle(self, request: Request) -> AuthorizedResponse:
         try:
-            if isinstance(request, FetchRequest):
-                return await self._fetch(request)
             if isinstance(request, MetadataRequest):
                 return await self._metadata(request), []
             if isinstance(request, SchemasRequest):
@@ -279,24 +276,11 @@ class RequestAuthorizer:
                 refused[topic_id] = self._refusal(operation, "topic", topic.name)
         return refused
 
-    async def _fetch(self, request: FetchRequest) -> AuthorizedResponse:
-        while True:
-            refused = self._refused("read", (requested.topic_id for requested in request.partitions))
-            allowed = tuple(requested for requested in request.partitions if requested.topic_id not in refused)
-            wait_ms = 0 if refused else request.max_wait_ms
-            response, parts = await self._begin(replace(request, partitions=allowed, max_wait_ms=wait_ms), NOTHING)
-            if not isinstance(response, FetchResponse):
-                return response, parts
-            if self._refused("read", (requested.topic_id for requested in allowed)):
-                continue  # a permission was withdrawn while the request waited
-            results = iter(response.partitions)
-            merged = tuple(
-                next(results)
-                if (reason := refused.get(requested.topic_id)) is None
-                else FetchResult(requested.topic_id, requested.partition, reason.error, message=str(reason))
-                for requested in request.partitions
-            )
-            return FetchResponse(merged), parts
+    def unreadable(self, topic_ids: Iterable[TopicId]) -> dict[TopicId, ApiError]:
+        """Return the topics of a fetch session that the client may not read, and why."""
+        mode = self.caller.mode
+        refused = {} if mode == "open" else self._refused("read", topic_ids)  # a trial only notes them
+        return refused if mode == "on" else {}
 
     def permitted(self, request: ProduceRequest, batches: list[memoryview]) -> AuthorizedProduce:
         """Return the part of a produce request that the client may write."""

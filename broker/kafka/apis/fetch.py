@@ -1,25 +1,45 @@
-"""The request Fetch: encodes the response, with the bytes from the log file as separate parts.
+"""The request Fetch. It is decoded and encoded by hand, and needs a task only if it is large or quotas apply.
 
+    request    | replica id: i32 (to 14) | max wait ms: i32 | min bytes: i32 | max bytes: i32 | isolation: i8 |
+                 session id: i32 (7+) | session epoch: i32 (7+) | topics: array of
+                 | name: string, or id: 16 bytes (13+) | partitions: array of
+                   | index: i32 | current leader epoch: i32 (9+) | fetch offset: i64 | last fetched epoch: i32 (12+) |
+                     log start: i64 (5+) | max bytes: i32 | tags | | tags |
+                 forgotten topics (7+): array of | name or id | partitions: array of i32 | tags |
+                 rack: string (11+) | tags |
     response   | throttle ms: i32 | error: i16 (7+) | session id: i32 (7+) | topics: array of
                  | name: string, or id: 16 bytes (13+) | partitions: array of
                    | index: i32 | error: i16 | high watermark: i64 | last stable offset: i64 | log start: i64 (5+) |
                      aborted transactions: array or null | preferred read replica: i32 (11+) | records: bytes |
                      tags: 0 diverging epoch (12+), 1 current leader (12+) | | tags | | tags: 0 node endpoints (16+) |
 
-Fetch sessions (KIP-227) are not supported: every response has session id 0, and clients name all partitions each time.
+A connection has at most one fetch session (KIP-227), which ends with it. A client that opens none, such as librdkafka,
+has one all the same, with the id 0. It remembers the bytes of each partition in the last request and in the last
+response. So an unchanged partition is found in a dict and copied, and no Python code runs for it.
+
+A *label* is a topic as the client has named it, in the encoding of request and response.
 """
 
+import asyncio
 import struct
-from collections.abc import Mapping, Sequence
-from functools import partial
-from typing import Any, NamedTuple
-
-from msgspec.structs import replace
+from collections.abc import Callable, Collection, Iterator, Sequence
+from functools import lru_cache, partial
+from itertools import chain
+from operator import attrgetter
+from typing import Any, NamedTuple, TypeAlias
 
 from ottla.log.environment.file_region import Content
 from ottla.log.model import Offset, TopicId, new_tuple
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.fetch import AbortedRange, FetchPartition, FetchRequest, FetchResponse, FetchResult
+from ottla.protocol.fetch import (
+    FINAL_EPOCH,
+    INITIAL_EPOCH,
+    AbortedRange,
+    FetchPartition,
+    FetchRequest,
+    FetchResult,
+    next_epoch,
+)
 from ottla.protocol.primitives import (
     INT16,
     INT32,
@@ -34,91 +54,133 @@ from ottla.protocol.primitives import (
     uvarint,
     with_errors,
 )
-from ottla.raft.metadata.image import CONSUME, MetadataImage, Topic
+from ottla.raft.metadata.image import CONSUME, REQUESTS, MetadataImage
 
-from ...api.fetch import LongPolls
-from ...replication.replica_session import RESPONSE_BYTES_MAX
+from ...api.fetch import TURN, LongPoll, LongPolls, SharedReads
+from ...api.fetch_session import FetchSession, RefusedTopics, SessionPartition
+from ...errors import ApiError
+from ...replication.replica import PartitionRead
 from ..codec.errors import current_leader, node_endpoints
 from ..codec.frames import RequestHeader, response_header
-from ..codec.messages import LARGE_REQUEST_BYTES, BoundedCursor, RunInExecutor
+from ..codec.messages import BoundedCursor, RunInExecutor
 from ..request_context import BrokerView, KafkaClient, ResponseBuffers
 from ..throttling import charge
 from ..versions import SUPPORTED_VERSIONS, ApiKey
 from .produce import NO_TOPIC
 
-# --- fetch request ----------------------------------------------------------------------------------------------------
-# Decodes Fetch requests by hand, since they are as frequent as the responses with records.
-#
-# request   | replica id: i32 (to 14) | max wait ms: i32 | min bytes: i32 | max bytes: i32 | isolation: i8 |
-#             session id: i32 (7+) | session epoch: i32 (7+) | topics: array of
-#             | name: string, or id: 16 bytes (13+) | partitions: array of
-#               | index: i32 | current leader epoch: i32 (9+) | fetch offset: i64 | last fetched epoch: i32 (12+) |
-#                 log start: i64 (5+) | max bytes: i32 | tags | | tags |
-#             forgotten topics (7+) | rack: string (11+) | tags |
+# --- request ----------------------------------------------------------------------------------------------------------
 
 TOPIC_IDS_SINCE = 13
-INT32_MAX = 2**31 - 1
 READ_COMMITTED = 1
-FULL_FETCH_EPOCHS = (-1, 0)
 _FLEXIBLE_SINCE = SUPPORTED_VERSIONS[ApiKey.FETCH].flexible
-_LIMITS = struct.Struct(">iiib")
-_LIMITS_AND_SESSION = struct.Struct(">iiibii")
+_LIMITS = struct.Struct(">4xiiib")
+_LIMITS_AND_SESSION = struct.Struct(">4xiiibii")  # followers do not use this protocol, so the replica id is skipped
+_LIMITS_SINCE_15 = struct.Struct(">iiibii")
+_PARTITION = {
+    **dict.fromkeys(range(4, 5), struct.Struct(">iqi")),
+    **dict.fromkeys(range(5, 9), struct.Struct(">iq8xi")),
+    **dict.fromkeys(range(9, 12), struct.Struct(">iiq8xi")),
+    **dict.fromkeys(range(12, SUPPORTED_VERSIONS[ApiKey.FETCH].newest + 1), struct.Struct(">iiqi8xi")),
+}
+_FAST_END = b"\x01\x01\x00"  # no forgotten topics, no rack, no tags
 
 
 class DecodedFetch(NamedTuple):
-    """A decoded Fetch request.
+    """A Fetch request. ``request`` has the limits, the options and the session's id and epoch, but no partitions.
 
-    ``labels`` has each partition's topic as the client named it, encoded for the response. ``is_incremental``
-    means that the request continues a fetch session (KIP-227). The epochs -1 and 0 do not, whatever the session id is.
+    ``topics`` has each label with the bytes of its partitions, for ``decode_partition``.
     """
 
-    is_incremental: bool
     request: FetchRequest
-    labels: list[bytes]
+    topics: list[tuple[bytes, Sequence[bytes]]]
+    forgotten: list[tuple[bytes, Sequence[int]]]
 
 
-def decode_fetch(
-    frame: memoryview, position: int, version: int, topics: Mapping[str, Topic], bytes_max: int = INT32_MAX
-) -> DecodedFetch:
+def decode_fetch(frame: memoryview, position: int, version: int) -> DecodedFetch:
     """Decode the request from ``position`` on. Raises Malformed.
 
-    ``bytes_max`` limits the size of the response. A topic with an unknown name gets an id that no topic has. Limits
-    below 1 count as 1, because the first batch is returned whatever they are (KIP-74).
+    Limits below 1 count as 1, because the first batch is returned whatever they are (KIP-74).
     """
     flexible = version >= _FLEXIBLE_SINCE
     cursor = BoundedCursor(frame, position)
-    if version <= 14:
-        cursor.int32()  # the replica id: followers do not use this protocol
-    limits = cursor.fields(_LIMITS_AND_SESSION) if version >= 7 else (*cursor.fields(_LIMITS), 0, -1)
-    max_wait_ms, min_bytes, max_bytes, isolation, _, session_epoch = limits
-    partitions: list[FetchPartition] = []
-    labels: list[bytes] = []
+    if version >= 7:
+        limits = cursor.fields(_LIMITS_SINCE_15 if version >= 15 else _LIMITS_AND_SESSION)
+    else:
+        limits = (*cursor.fields(_LIMITS), 0, FINAL_EPOCH)
+    max_wait_ms, min_bytes, max_bytes, isolation, session_id, session_epoch = limits
+    topics: list[tuple[bytes, Sequence[bytes]]] = []
     for _ in range(cursor.counted(flexible) or 0):
-        topic_id, label = _topic(cursor, version, flexible, topics)
-        for _ in range(cursor.counted(flexible) or 0):
-            partitions.append(_partition(cursor, version, topic_id))
-            cursor.tags(flexible)
-            labels.append(label)
+        topics.append((_label(cursor, version), _partitions(cursor, frame, version)))
         cursor.tags(flexible)
+    forgotten: list[tuple[bytes, Sequence[int]]] = []
+    rack = ""
+    if version >= 7 and not (flexible and frame[cursor.position :] == _FAST_END):
+        for _ in range(cursor.counted(flexible) or 0):
+            label = _label(cursor, version)
+            forgotten.append((label, [cursor.int32() for _ in range(cursor.counted(flexible) or 0)]))
+            cursor.tags(flexible)
+        rack = (cursor.string(flexible) or "") if version >= 11 else ""
     request = FetchRequest(
         max_wait_ms=max_wait_ms if max_wait_ms > 0 else 0,
         min_bytes=min_bytes if min_bytes > 0 else 0,
-        max_bytes=max(1, min(max_bytes, bytes_max)),
-        partitions=tuple(partitions),
-        rack=_rack(cursor, version, flexible),
+        max_bytes=max_bytes if max_bytes > 0 else 1,
+        partitions=(),
+        rack=rack,
         committed=isolation == READ_COMMITTED,
         skips_empty=True,
+        session_id=session_id,
+        session_epoch=session_epoch,
     )
-    return new_tuple(DecodedFetch, (session_epoch not in FULL_FETCH_EPOCHS, request, labels))
+    return new_tuple(DecodedFetch, (request, topics, forgotten))
 
 
-def _topic(cursor: BoundedCursor, version: int, flexible: bool, topics: Mapping[str, Topic]) -> tuple[TopicId, bytes]:
+def _label(cursor: BoundedCursor, version: int) -> bytes:
     if version >= TOPIC_IDS_SINCE:
-        raw = bytes(cursor.raw(16))
-        return NO_TOPIC if raw == NO_TOPIC_ID else topic_id_of(raw), raw
-    name = cursor.string(flexible) or ""
-    known = topics.get(name)
-    return NO_TOPIC if known is None else known.topic_id, string(name, flexible)
+        return cursor.raw(16).tobytes()
+    flexible = version >= _FLEXIBLE_SINCE
+    return string(cursor.string(flexible) or "", flexible)
+
+
+def _partitions(cursor: BoundedCursor, frame: memoryview, version: int) -> Sequence[bytes]:
+    """Return the bytes of each partition of a topic, without its tags."""
+    flexible, length = version >= _FLEXIBLE_SINCE, _PARTITION[version].size
+    number = cursor.counted(flexible) or 0
+    start, step = cursor.position, length + flexible
+    if flexible and any(frame[start + length : start + number * step : step]):  # a partition has tags
+        found = []
+        for _ in range(number):
+            found.append(cursor.raw(length).tobytes())
+            cursor.tags(flexible)
+        return found
+    if number <= TURN:
+        return cursor.fields(_slices(length, flexible, number))
+    turns = [*[TURN] * (number // TURN), number % TURN]
+    return list(chain.from_iterable([cursor.fields(_slices(length, flexible, each)) for each in turns]))
+
+
+@lru_cache(maxsize=128)
+def _slices(length: int, flexible: bool, number: int) -> struct.Struct:
+    return struct.Struct((f"{length}sx" if flexible else f"{length}s") * number)
+
+
+def decode_partition(encoded: bytes, version: int, topic_id: TopicId) -> FetchPartition:
+    """Decode one partition of ``DecodedFetch.topics``."""
+    fields = _PARTITION[version].unpack(encoded)
+    current = last = -1
+    if version >= 12:
+        index, current, offset, last, max_bytes = fields
+    elif version >= 9:
+        index, current, offset, max_bytes = fields
+    else:
+        index, offset, max_bytes = fields
+    return FetchPartition(
+        topic_id,
+        index,
+        offset,
+        None if current < 0 else current,  # type: ignore[arg-type]
+        None if last < 0 else last,  # type: ignore[arg-type]
+        max_bytes if max_bytes > 0 else 1,
+    )
 
 
 def topic_name(image: MetadataImage, label: bytes, version: int) -> str | None:
@@ -129,53 +191,208 @@ def topic_name(image: MetadataImage, label: bytes, version: int) -> str | None:
     return None if topic is None else topic.name
 
 
-_LAYOUTS = {
-    4: struct.Struct(">iqi"),
-    5: struct.Struct(">iqqi"),
-    9: struct.Struct(">iiqqi"),
-    12: struct.Struct(">iiqiqi"),
-}
+def _topic_id(view: BrokerView, label: bytes, version: int) -> TopicId:
+    """Return the id of a requested topic. An unknown name gets an id that no topic has."""
+    if version >= TOPIC_IDS_SINCE:
+        return NO_TOPIC if label == NO_TOPIC_ID else topic_id_of(label)
+    return view.topic_id(topic_name(view.image, label, version) or "") or NO_TOPIC
 
 
-def _partition(cursor: BoundedCursor, version: int, topic_id: TopicId) -> FetchPartition:
-    current: Any = -1
-    last: Any = -1
-    if version >= 12:
-        index, current, offset, last, _, max_bytes = cursor.fields(_LAYOUTS[12])
-    elif version >= 9:
-        index, current, offset, _, max_bytes = cursor.fields(_LAYOUTS[9])
-    elif version >= 5:
-        index, offset, _, max_bytes = cursor.fields(_LAYOUTS[5])
-    else:
-        index, offset, max_bytes = cursor.fields(_LAYOUTS[4])
-    return FetchPartition(
-        topic_id,
-        index,
-        offset,
-        None if current < 0 else current,
-        None if last < 0 else last,
-        max_bytes if max_bytes > 0 else 1,
-    )
+# --- session ----------------------------------------------------------------------------------------------------------
+
+_FETCH_SESSION_ID_NOT_FOUND, _INVALID_FETCH_SESSION_EPOCH, _FETCH_SESSION_TOPIC_ID_ERROR = 70, 71, 106
+
+ListedTopics: TypeAlias = dict[bytes, list[SessionPartition]]
+"""The partitions of a response, by label."""
 
 
-def _rack(cursor: BoundedCursor, version: int, flexible: bool) -> str:
-    if version < 11:
-        return ""
-    for _ in range(cursor.counted(flexible) or 0):  # topics forgotten by a fetch session; there are none
-        cursor.raw(16) if version >= TOPIC_IDS_SINCE else cursor.string(flexible)
-        cursor.raw(4 * (cursor.counted(flexible) or 0))
-        cursor.tags(flexible)
-    return cursor.string(flexible) or ""
+class KafkaFetchSession(FetchSession):
+    """The session of a Kafka connection, in one version of the request."""
+
+    def __init__(self, version: int) -> None:
+        super().__init__()
+        self.version = version
+        self._by_request: dict[bytes, dict[bytes, SessionPartition]] = {}  # those of the last full request, by label
+
+    def apply_full(self, view: BrokerView, decoded: DecodedFetch, listed: ListedTopics) -> Iterator[None]:
+        """Keep exactly the partitions of a full request, and list them. Yields after every TURN changed ones."""
+        changed = 0
+        for label, encoded in decoded.topics:
+            known = self._by_request.setdefault(label, {})
+            entries, at = list(map(known.get, encoded)), -1
+            missing = entries.count(None)
+            topic_id = _topic_id(view, label, self.version) if missing else NO_TOPIC
+            for _ in range(missing):
+                at = entries.index(None, at + 1)
+                entry = entries[at] = self.put(label, decode_partition(encoded[at], self.version, topic_id))
+                known.pop(entry.encoded_request, None)
+                known[encoded[at]], entry.encoded_request = entry, encoded[at]
+                if not (changed := changed + 1) % TURN:
+                    yield
+            listed.setdefault(label, []).extend(entries)  # type: ignore[arg-type]
+        named = set(chain.from_iterable(listed.values()))
+        if len(named) < sum(map(len, listed.values())):
+            self._use_last_positions(view, decoded, listed)
+        if len(named) < self.size:
+            for entry in self.partitions():
+                if entry not in named:
+                    self._by_request.get(entry.topic, {}).pop(entry.encoded_request, None)
+                    self.forget(entry.topic, entry.fetch.partition)
+        if len(self._by_request) > len(self.topics):
+            self._by_request = {label: known for label, known in self._by_request.items() if known}
+
+    def _use_last_positions(self, view: BrokerView, decoded: DecodedFetch, listed: ListedTopics) -> None:
+        """Handle a request that names a partition twice: as in Kafka, the last one counts, and has one result."""
+        for _ in self.apply_incremental(view, decoded._replace(forgotten=[])):
+            pass
+        listed.update({label: list(dict.fromkeys(entries)) for label, entries in listed.items()})
+
+    def apply_incremental(self, view: BrokerView, decoded: DecodedFetch) -> Iterator[None]:
+        """Add, change and remove the partitions that a request names. Yields after every TURN of them."""
+        self._by_request.clear()
+        changed = 0
+        for label, encoded in decoded.topics:
+            topic_id = _topic_id(view, label, self.version)
+            for each in encoded:
+                self.put(label, decode_partition(each, self.version, topic_id))
+                if not (changed := changed + 1) % TURN:
+                    yield
+        for label, partitions in decoded.forgotten:
+            for partition in partitions:
+                self.forget(label, partition)
+
+    def close(self) -> None:
+        """Remove all partitions."""
+        super().close()
+        self._by_request.clear()
+
+    def resolve_names(self, view: BrokerView) -> None:
+        """Look up the topics of partitions that had an error, since their name may belong to a new topic now."""
+        for entry in self.dirty:
+            if entry.sent is None and entry.encoded_result is not None:
+                entry.fetch.topic_id = _topic_id(view, entry.topic, self.version)
 
 
-# --- handler and response ---------------------------------------------------------------------------------------------
+def _session_error(session: KafkaFetchSession | None, request: FetchRequest, version: int) -> int:
+    """Return why an incremental request does not continue the connection's session, or 0."""
+    if session is None or not session.id or session.id != request.session_id:
+        return _FETCH_SESSION_ID_NOT_FOUND
+    if session.next_epoch != request.session_epoch:
+        return _INVALID_FETCH_SESSION_EPOCH
+    if session.version != version:
+        is_renamed = (session.version >= TOPIC_IDS_SINCE) != (version >= TOPIC_IDS_SINCE)
+        return _FETCH_SESSION_TOPIC_ID_ERROR if is_renamed else _FETCH_SESSION_ID_NOT_FOUND
+    return 0
 
-_FETCH_SESSION_ID_NOT_FOUND = 70
-_NULL_ARRAY = {False: INT32.pack(-1), True: b"\x00"}
-_EMPTY_ARRAY = {False: INT32.pack(0), True: b"\x01"}
-_THROTTLE_AND_NO_SESSION = struct.Struct(">i6x")
-_OFFSETS = struct.Struct(">ihqq")
-_OFFSETS_AND_LOG_START = struct.Struct(">ihqqq")
+
+# --- handler ----------------------------------------------------------------------------------------------------------
+
+TASKLESS_BYTES_MAX = 64 << 10
+"""A request up to this size, which is about 2,000 partitions, is decoded and applied in one step."""
+
+
+class KafkaFetch:
+    """One Fetch of a consumer: run ``prepare``, then ``begin``, and take ``response`` when the long poll is done."""
+
+    __slots__ = ("_caller", "_decoded", "_error", "_header", "_listed", "_polls", "_session", "_view", "poll")
+
+    def __init__(
+        self, view: BrokerView, caller: KafkaClient, header: RequestHeader, decoded: DecodedFetch, polls: LongPolls
+    ) -> None:
+        self._view = view
+        self._caller = caller
+        self._header = header
+        self._decoded = decoded
+        self._polls = polls
+        self._error = 0
+        self._listed: ListedTopics | None = None  # of a full request
+        self._session: KafkaFetchSession
+        self.poll: LongPoll | None = None  # None: the response has no partitions
+
+    def prepare(self) -> Iterator[None]:
+        """Apply the request to the connection's session. Yields where other tasks may run."""
+        view, caller, decoded, version = self._view, self._caller, self._decoded, self._header.version
+        request, cache = decoded.request, view.api.reads.sessions
+        session: KafkaFetchSession | None = caller.fetch_session
+        if request.session_epoch not in (INITIAL_EPOCH, FINAL_EPOCH):
+            self._error = _session_error(session, request, version)
+            if session is None or self._error:
+                return
+            session.next_epoch = next_epoch(request.session_epoch)
+            steps = session.apply_incremental(view, decoded)
+        else:
+            if session is not None and (session.version != version or not session.cached_size):
+                cache.remove(session)
+                session = None
+            if session is None:
+                session = caller.fetch_session = KafkaFetchSession(version)
+            self._listed = {}
+            steps = session.apply_full(view, decoded, self._listed)
+        self._session, session.used_s = session, view.api.now_s()  # so that it is not evicted meanwhile
+        yield from steps
+        if version < TOPIC_IDS_SINCE:
+            session.resolve_names(view)
+        if not cache.retain(session):
+            if self._listed is None and session.size:
+                self._error = _FETCH_SESSION_ID_NOT_FOUND
+                cache.remove(session)
+        elif request.session_epoch == INITIAL_EPOCH:
+            cache.assign_id(session, session.owner)
+        elif session.id and request.session_epoch == FINAL_EPOCH:
+            cache.withdraw_id(session)
+
+    def begin(self) -> None:
+        """Read the session's dirty partitions, and wait for more if need be."""
+        if self._error:
+            return
+        session, listed = self._session, self._listed
+        self._caller.subject = session
+        order = None if listed is None else list(chain.from_iterable(listed.values()))
+        reads, request = self._view.api.reads, self._decoded.request
+        authorize = partial(_unreadable, self._view, self._caller, self._header.version)
+        self.poll = LongPoll(reads, self._polls, session, request, authorize, order)
+        self.poll.begin()
+
+    def throttled(self, pause_ms: int) -> ResponseBuffers:
+        """Return an empty response in place of ``begin``. As in Kafka, it opens no session, but continues one."""
+        if self._error:
+            return self.response()
+        cache, session = self._view.api.reads.sessions, self._session
+        if self._listed is not None:
+            cache.withdraw_id(session)
+        if not session.cached_size:
+            cache.remove(session)
+        return encode_fetch(self._header, session.id, {}, {}, throttle_ms=pause_ms)
+
+    def response(self) -> ResponseBuffers:
+        """Return the whole response. Call this once."""
+        view, caller, version = self._view, self._caller, self._header.version
+        if self.poll is None:
+            return _refusal(self._header, self._error)
+        listed = self._listed
+        found = self.poll.results(changed_only=listed is None)
+        if listed is None:
+            listed = {}
+            for entry in found:
+                listed.setdefault(entry.topic, []).append(entry)
+        records, errors, sent_bytes = encode_results(found, version, self._polls.shared)
+        end_tags = NO_TAGS
+        if errors and version >= 16:
+            leaders = (each.leader for each, _ in found.values() if each.leader is not None and each.error)
+            end_tags = node_endpoints(view, caller, leaders)
+        pause_ms = charge(view, caller, CONSUME, sent_bytes) if view.api.meter.is_set else 0
+        return encode_fetch(self._header, self._session.id, listed, records, errors, end_tags, pause_ms)
+
+
+def begin_fetch(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, frame: memoryview, polls: LongPolls
+) -> KafkaFetch:
+    """Begin a request of at most TASKLESS_BYTES_MAX, for a client without quotas. Raises Malformed."""
+    begun = KafkaFetch(view, caller, header, decode_fetch(frame, header.body_at, header.version), polls)
+    for _ in begun.prepare():
+        pass
+    begun.begin()
+    return begun
 
 
 async def fetch(
@@ -186,63 +403,112 @@ async def fetch(
     run_in_executor: RunInExecutor,
     polls: LongPolls,
 ) -> ResponseBuffers:
-    """Handle a consumer's fetch. Followers do not use this protocol. Raises Malformed."""
-    key, version, correlation_id, _, body_at, _ = header
-    read = partial(decode_fetch, frame, body_at, version, view.image.topics, RESPONSE_BYTES_MAX)
-    is_large = len(frame) > LARGE_REQUEST_BYTES
-    decoded = await run_in_executor(read) if is_large else read()
-    caller.subject = decoded.request
-    if decoded.is_incremental:
-        return _refusal(header, _FETCH_SESSION_ID_NOT_FOUND)
-    head = response_header(key, version, correlation_id)
+    """Handle any request in a task. Raises Malformed."""
+    read = partial(decode_fetch, frame, header.body_at, header.version)
+    decoded = await run_in_executor(read) if len(frame) > TASKLESS_BYTES_MAX else read()
+    handled = KafkaFetch(view, caller, header, decoded, polls)
+    for _ in handled.prepare():
+        await asyncio.sleep(0)
     if view.api.meter.is_set and (pause_ms := charge(view, caller, CONSUME, 0)):
-        return encode_fetch(head, version, (), FetchResponse(()), (), NO_TAGS, pause_ms)
-    refused = _refused(view, caller, version, decoded) if caller.evaluates_acls else None
-    if refused is not None and caller.is_checked:
-        response, parts = await _fetch_permitted(view, caller, version, decoded, refused, polls)
-    else:
-        response, parts = await view.api.fetch(decoded.request, polls)
-    end_tags = NO_TAGS
-    if [each for each in response.partitions if each.error or each.diverging is not None]:
-        response = FetchResponse(tuple(map(_without_unknown_epoch, response.partitions)))
-        leaders = (each.leader for each in response.partitions if each.leader is not None and each.error)
-        end_tags = node_endpoints(view, caller, leaders) if version >= 16 else NO_TAGS
-    pause_ms = charge(view, caller, CONSUME, sum(map(len, parts))) if view.api.meter.is_set else 0
-    write = partial(encode_fetch, head, version, decoded.labels, response, parts, end_tags, pause_ms)
-    return await run_in_executor(write) if is_large else write()
+        return handled.throttled(pause_ms)
+    handled.begin()
+    if handled.poll is not None:
+        await handled.poll.wait()
+        if view.api.meter.counts_time:
+            charge(view, caller, REQUESTS, 100 * handled.poll.local_s)  # these reads ran outside of the task
+    return handled.response()
 
 
-def _refused(view: BrokerView, caller: KafkaClient, version: int, decoded: DecodedFetch) -> frozenset[bytes]:
-    """Return the labels of the topics that the client may not read."""
-    names = {label: topic_name(view.image, label, version) for label in decoded.labels}
-    return frozenset(
+def _unreadable(view: BrokerView, caller: KafkaClient, version: int, labels: Collection[bytes]) -> RefusedTopics:
+    """Return the topics that the client may not read. Mode ``trial`` only notes them."""
+    if not caller.evaluates_acls:
+        return {}
+    names = {label: topic_name(view.image, label, version) for label in labels}
+    refused = [
         label for label, name in names.items() if name is not None and not caller.is_permitted("read", "topic", name)
-    )
+    ]
+    if not refused or not caller.is_checked:
+        return {}
+    return dict.fromkeys(refused, ApiError(ErrorCode.TOPIC_AUTHORIZATION_FAILED, "the topic may not be read"))
 
 
-async def _fetch_permitted(
-    view: BrokerView,
-    caller: KafkaClient,
-    version: int,
-    decoded: DecodedFetch,
-    refused: frozenset[bytes],
-    polls: LongPolls,
-) -> tuple[FetchResponse, Sequence[Content]]:
-    """Fetch the topics that the client may read, and refuse the others."""
-    wanted = decoded.request.partitions
-    allowed = [index for index, label in enumerate(decoded.labels) if label not in refused]
-    request = replace(decoded.request, partitions=tuple(wanted[index] for index in allowed))
-    if len(allowed) < len(wanted):
-        request = replace(request, max_wait_ms=0)  # errors are returned at once
-    response, data = await view.api.fetch(request, polls)
-    results = [FetchResult(each.topic_id, each.partition, ErrorCode.TOPIC_AUTHORIZATION_FAILED) for each in wanted]
-    parts: list[Content] = [b""] * len(wanted)
-    if allowed:
-        refused = _refused(view, caller, version, decoded)  # permissions may be gone, if the fetch has waited
-    for index, result, part in zip(allowed, response.partitions, data, strict=True):
-        if decoded.labels[index] not in refused:
-            results[index], parts[index] = result, part
-    return FetchResponse(tuple(results)), parts
+# --- response ---------------------------------------------------------------------------------------------------------
+
+_NULL_ARRAY = {False: INT32.pack(-1), True: b"\x00"}
+_EMPTY_ARRAY = {False: INT32.pack(0), True: b"\x01"}
+_THROTTLE_AND_SESSION = struct.Struct(">i2xi")
+_OFFSETS = struct.Struct(">ihqq")
+_OFFSETS_AND_LOG_START = struct.Struct(">ihqqq")
+_ENCODED_RESULT: Callable[[SessionPartition], Any] = attrgetter("encoded_result")
+
+EncodedRecords: TypeAlias = dict[SessionPartition, tuple[bytes, Content]]
+"""For each partition with records, the bytes before them, and the records."""
+
+
+def encode_results(
+    found: dict[SessionPartition, PartitionRead], version: int, shared: SharedReads | None = None
+) -> tuple[EncodedRecords, list[int], int]:
+    """Encode what was read. Returns the partitions with records, all error codes, and the size of the records.
+
+    The others get their ``encoded_result``.
+    """
+    flexible = version >= _FLEXIBLE_SINCE
+    records: EncodedRecords = {}
+    errors: list[int] = []
+    total = 0
+    for entry, (result, data) in found.items():
+        if result.size:
+            total += result.size
+            key = id(result), version
+            encoded = None if shared is None else shared.get(key)
+            if encoded is None:
+                encoded = _before_records(result, version, flexible, result.size), result  # this keeps its id in use
+                if shared is not None:
+                    shared[key] = encoded
+            entry.encoded_result, records[entry] = None, (encoded[0], data)
+            continue
+        checked = result if result.diverging is None else _without_unknown_epoch(result)
+        entry.encoded_result = _before_records(checked, version, flexible, 0)
+        if flexible:
+            entry.encoded_result += _tags(checked) if checked.error or checked.diverging is not None else NO_TAGS
+        if checked.error:
+            errors.append(_named(checked.error, version))
+    return records, errors, total
+
+
+def encode_fetch(
+    header: RequestHeader,
+    session_id: int,
+    listed: ListedTopics,
+    records: EncodedRecords,
+    errors: Sequence[int] = (),
+    end_tags: bytes = NO_TAGS,
+    throttle_ms: int = 0,
+) -> ResponseBuffers:
+    """Return the whole response, after ``encode_results``. Records are separate pieces, so that they are not copied."""
+    version = header.version
+    flexible = version >= _FLEXIBLE_SINCE
+    tags = NO_TAGS if flexible else b""
+    pieces: list[Content] = []
+    text = [
+        response_header(header.key, version, header.correlation_id),
+        _THROTTLE_AND_SESSION.pack(throttle_ms, session_id) if version >= 7 else INT32.pack(throttle_ms),
+        count(len(listed), flexible),
+    ]
+    for label, entries in listed.items():
+        text += label, count(len(entries), flexible)
+        encoded, start = list(map(_ENCODED_RESULT, entries)), 0
+        for _ in range(encoded.count(None)):
+            at = encoded.index(None, start)
+            before, data = records[entries[at]]
+            pieces += b"".join([*text, *encoded[start:at], before]), data
+            text, start = [tags], at + 1
+        text += encoded[start:]
+        text.append(tags)
+    if flexible:
+        text.append(end_tags)
+    pieces.append(with_errors(b"".join(text), errors))
+    return pieces
 
 
 def _without_unknown_epoch(result: FetchResult) -> FetchResult:
@@ -251,45 +517,6 @@ def _without_unknown_epoch(result: FetchResult) -> FetchResult:
     if end is None or current is None or end.leader_epoch <= current:
         return result
     return FetchResult(result.topic_id, result.partition, ErrorCode.OFFSET_OUT_OF_RANGE)
-
-
-def encode_fetch(
-    head: bytes,
-    version: int,
-    labels: Sequence[bytes],
-    response: FetchResponse,
-    parts: Sequence[Content],
-    end_tags: bytes,
-    throttle_ms: int = 0,
-) -> ResponseBuffers:
-    """Return the whole response. ``labels`` has each partition's encoded topic, and ``parts`` has its records."""
-    flexible = version >= _FLEXIBLE_SINCE
-    topics: dict[bytes, list[int]] = {}
-    for index, label in enumerate(labels):
-        topics.setdefault(label, []).append(index)
-    pieces: list[Content] = []
-    errors: list[int] = []
-    text = bytearray(head + (_THROTTLE_AND_NO_SESSION if version >= 7 else INT32).pack(throttle_ms))
-    text += count(len(topics), flexible)
-    for label, indices in topics.items():
-        text += label + count(len(indices), flexible)
-        for index in indices:
-            result, records = response.partitions[index], parts[index]
-            length = len(records)
-            if result.error:
-                errors.append(_named(result.error, version))
-            text += _before_records(result, version, flexible, length)
-            if length:
-                pieces += (bytes(text), records)
-                text = bytearray()
-            if flexible:
-                text += _tags(result) if result.error or result.diverging is not None else NO_TAGS
-        if flexible:
-            text += NO_TAGS
-    if flexible:
-        text += end_tags
-    pieces.append(with_errors(bytes(text), errors) if errors else bytes(text))
-    return pieces
 
 
 def _before_records(result: FetchResult, version: int, flexible: bool, length: int) -> bytes:

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from ottla.broker.api.batch_validator import BatchSource, BatchValidator
-from ottla.broker.api.fetch import LongPolls, fetch, read_fast
+from ottla.broker.api.fetch import LongPolls
 from ottla.broker.api.list_offsets import list_offsets
 from ottla.broker.api.produce import WAIT_S_MAX, DelayedProduce, FastPathProduce, PendingProduce, begin_fast
 from ottla.broker.replication.replica_session import ReplicaSession
@@ -22,7 +22,7 @@ from ottla.protocol.produce import ProducePartition, ProduceRequest
 from ottla.raft.metadata.commands import DeleteTopic, FenceBroker
 from ottla.wire.deadlines import Deadlines
 
-from ..small_quorum import OTHER, TOPIC, A, B, C, OneBroker, SmallQuorum, a_batch
+from ..small_quorum import OTHER, TOPIC, A, B, C, OneBroker, SmallQuorum, a_batch, fetch
 
 LONG_MS = 60_000
 
@@ -427,16 +427,3 @@ async def test_only_bytes_that_are_sent_count_as_traffic(broker):
     assert traffic.bytes_out == 3 * len(batch)
     await fetch(broker.manager, ask(FetchPartition(OTHER, 0, 2), FetchPartition(OTHER, 0, 2), max_bytes=len(batch) + 1))
     assert traffic.bytes_out == 4 * len(batch)
-
-
-@pytest.mark.parametrize("committed", [False, True])
-async def test_the_fast_fetch_returns_only_committed_batches_and_only_enough_of_them(broker, committed):
-    def read(min_bytes: int):
-        found = read_fast(broker.manager, TOPIC, [(0, -1, 0, -1, -1, 1 << 20)], 1 << 20, min_bytes, committed)
-        return found and [batch.base_offset for batch in batches_in(found[0][3])]
-
-    for _ in range(2):
-        produce(broker, a_batch()).forget()
-    assert (read(0), read(1)) == ([], None)
-    Followers(broker).acknowledge(1)
-    assert (read(len(a_batch())), read(len(a_batch()) + 1)) == ([0], None)

@@ -7,7 +7,6 @@ import asyncio
 
 import pytest
 
-from ottla.broker.api.fetch import fetch
 from ottla.broker.replication.replica_roles import FollowerStep
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.broker.replication.throttle import FOLLOWER_REPLICAS, LEADER_RATE, LEADER_REPLICAS, TokenBucket, rate_of
@@ -25,7 +24,7 @@ from ottla.raft.metadata.commands import (
 )
 from ottla.raft.metadata.results import Done
 
-from ..small_quorum import TOPIC, A, B, C, HandClock, OneBroker, SmallQuorum, a_batch
+from ..small_quorum import TOPIC, A, B, C, HandClock, OneBroker, SmallQuorum, a_batch, fetch
 
 D = BrokerId(4)
 

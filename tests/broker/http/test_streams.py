@@ -62,6 +62,9 @@ class FakeApi:
         split_batches(body, ())
         return self._begun(request)
 
+    def fetch(self, request, sessions, authorize):
+        return self._begun(request)
+
     def begin_produce(self, request, batches, source):
         if request.acks == 0:
             self.begun.put_nowait(request)

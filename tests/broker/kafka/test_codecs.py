@@ -13,18 +13,20 @@ from hypothesis import HealthCheck, given, settings, strategies as st
 from kio.index import load_response_schema
 from kio.schema.errors import ErrorCode as KioError
 
+from ottla.broker.api.fetch_session import SessionPartition
 from ottla.broker.errors import ApiError
 from ottla.broker.kafka.apis.api_versions import FEATURES, encode_api_versions
-from ottla.broker.kafka.apis.fetch import decode_fetch, encode_fetch
+from ottla.broker.kafka.apis.fetch import decode_fetch, decode_partition, encode_fetch, encode_results
 from ottla.broker.kafka.apis.metadata import AuthorizedOperations, _encode_refusal, decode_metadata, encode_metadata
 from ottla.broker.kafka.apis.produce import decode_produce, encode_produce
+from ottla.broker.kafka.codec.frames import RequestHeader
 from ottla.broker.kafka.codec.messages import decode, duration, encode, milliseconds
 from ottla.broker.kafka.request_context import AdvertisedAddress
 from ottla.broker.kafka.router import _handlers
 from ottla.broker.kafka.versions import SUPPORTED_VERSIONS, ApiKey, advertised, is_flexible
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, PartitionEpoch, TopicId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.fetch import DivergingEpoch, FetchResponse, FetchResult
+from ottla.protocol.fetch import DivergingEpoch, FetchResult
 from ottla.protocol.metadata import BrokerEndpoint, MetadataResponse, PartitionMetadata, TopicMetadata
 from ottla.protocol.primitives import NO_TAGS, Cursor, Malformed, nullable_string, string, topic_id_bytes, topic_id_of
 from ottla.protocol.produce import ProduceResult
@@ -131,21 +133,25 @@ def test_produce_responses_are_written_as_kio_reads_them(version: int, data: st.
 @given(data=st.data())
 def test_fetch_requests_are_read_as_kio_writes_them(version: int, data: st.DataObject) -> None:
     entity = data.draw(values_for(request_class(ApiKey.FETCH, version)))
-    topics = [topic for topic in entity.topics for _ in topic.partitions]
     partitions = [partition for topic in entity.topics for partition in topic.partitions]
     written = body_of(entity)
-    found = decode_fetch(memoryview(b"head" + written), 4, version, {})
-    assert found.is_incremental == (getattr(entity, "session_epoch", -1) not in (-1, 0))
+    found = decode_fetch(memoryview(b"head" + written), 4, version)
+    assert found.request.session_epoch == getattr(entity, "session_epoch", -1)
+    assert found.request.session_id == getattr(entity, "session_id", 0)
     assert found.request.max_wait_ms == max(0, milliseconds(entity.max_wait))
     assert (found.request.min_bytes, found.request.max_bytes) == (max(0, entity.min_bytes), max(1, entity.max_bytes))
     assert found.request.rack == getattr(entity, "rack_id", "")
-    for topic, read, label in zip(topics, found.request.partitions, found.labels, strict=True):
+
+    def label(topic: Any) -> bytes:
         if version >= 13:
-            assert label == (bytes(16) if topic.topic_id is None else topic.topic_id.bytes)
-            assert read.topic_id == ("" if topic.topic_id is None else topic_id_of(topic.topic_id.bytes))
-        else:
-            assert label == string(topic.topic, is_flexible(ApiKey.FETCH, version))
-    for asked, read in zip(partitions, found.request.partitions, strict=True):
+            return bytes(16) if topic.topic_id is None else topic.topic_id.bytes
+        return string(topic.topic, is_flexible(ApiKey.FETCH, version))
+
+    assert [each for each, _ in found.topics] == list(map(label, entity.topics))
+    forgotten = getattr(entity, "forgotten_topics_data", ())
+    assert found.forgotten == [(label(topic), list(topic.partitions)) for topic in forgotten]
+    decoded = [decode_partition(each, version, TopicId("t")) for _, encoded in found.topics for each in encoded]
+    for asked, read in zip(partitions, decoded, strict=True):
         assert (read.partition, read.fetch_offset) == (asked.partition, asked.fetch_offset)
         assert read.max_bytes == max(1, asked.partition_max_bytes)
         for ours, name in (
@@ -156,7 +162,7 @@ def test_fetch_requests_are_read_as_kio_writes_them(version: int, data: st.DataO
             assert ours == (None if epoch < 0 else epoch)
     for cut in range(len(written)):
         with contextlib.suppress(Malformed):
-            decode_fetch(memoryview(written[:cut]), 0, version, {})
+            decode_fetch(memoryview(written[:cut]), 0, version)
 
 
 @pytest.mark.parametrize("version", versions(ApiKey.FETCH))
@@ -181,6 +187,7 @@ def test_fetch_responses_are_written_as_kio_reads_them(version: int, data: st.Da
     )
     flexible = is_flexible(ApiKey.FETCH, version)
     labels = [raw if version >= 13 else string(raw.hex(), flexible) for raw, *_ in asked]
+    asked = [(*each[:7], b"" if each[2] or each[5] else each[7]) for each in asked]  # errors come without records
     results = tuple(
         FetchResult(
             TopicId("t"), partition, error, high, start, len(records), diverging, "", leader, LeaderEpoch(3), leader
@@ -188,9 +195,14 @@ def test_fetch_responses_are_written_as_kio_reads_them(version: int, data: st.Da
         for _, partition, error, high, start, diverging, leader, records in asked
     )
     parts = [records for *_, records in asked]
-    written = encode_fetch(b"", version, labels, FetchResponse(results), parts, NO_TAGS)
+    entries, listed = [SessionPartition(None, label, None) for label in labels], {}
+    for entry in entries:
+        listed.setdefault(entry.topic, []).append(entry)
+    records, errors, _ = encode_results(dict(zip(entries, zip(results, parts, strict=True), strict=True)), version)
+    written = encode_fetch(RequestHeader(ApiKey.FETCH, version, 1, "", 0), 9, listed, records, errors)
     assert all(any(piece is part for piece in written) for part in parts if part), "records are never copied"
-    found = read_response(ApiKey.FETCH, version, b"".join(written))
+    found = read_response(ApiKey.FETCH, version, b"".join(written)[4 + flexible :])
+    assert getattr(found, "session_id", 9) == 9
     read = [
         (topic.topic_id.bytes if version >= 13 else bytes.fromhex(topic.topic), partition)
         for topic in found.responses
@@ -395,15 +407,6 @@ def test_requests_are_read_as_kio_writes_them(key: ApiKey, version: int, data: s
 def test_a_count_is_not_believed(count: bytes) -> None:
     with pytest.raises(Malformed, match="elements"):
         decode(ApiKey.METADATA, 12, memoryview(count))
-
-
-def test_a_fetch_returns_no_more_than_its_byte_limit() -> None:
-    schema = request_class(ApiKey.FETCH, 12)
-    written = body_of(
-        schema(max_wait=timedelta(0), min_bytes=1, max_bytes=1 << 20, topics=(), forgotten_topics_data=())
-    )
-    for room, most in ((1, 1), (1 << 22, 1 << 20)):
-        assert decode_fetch(memoryview(written), 0, 12, {}, room).request.max_bytes == most
 
 
 @pytest.mark.parametrize(

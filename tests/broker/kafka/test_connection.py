@@ -111,10 +111,9 @@ class FakeServer:
             self.on_done.pop(number)()
         return SimpleNamespace(forget=partial(self.forgotten.append, number))
 
-    def handle_fast_fetch(
-        self, caller: KafkaClient, header: RequestHeader, frame: memoryview
-    ) -> ResponseBuffers | None:
-        return (struct.pack(">i", header.correlation_id),) if frame[-1:] == b"u" else None
+    def begin_fast_fetch(self, caller: KafkaClient, header: RequestHeader, frame: memoryview):
+        fetch = SimpleNamespace(poll=None, response=lambda: (struct.pack(">i", header.correlation_id),))
+        return fetch if frame[-1:] == b"u" else None
 
     def begin_produce(
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview

@@ -63,7 +63,7 @@ def swallow(frame: bytes) -> None:
         if header.key is ApiKey.PRODUCE:
             decode_produce(view, header.body_at, header.version)
         elif header.key is ApiKey.FETCH:
-            decode_fetch(view, header.body_at, header.version, {})
+            decode_fetch(view, header.body_at, header.version)
         elif header.is_supported:
             decode(header.key, header.version, view[header.body_at :])
     except Malformed:
@@ -134,7 +134,7 @@ def test_many_elements_are_refused_before_they_take_long(key: ApiKey) -> None:
     body = before[key] + b"\xc1\x84\x3d" + bytes(1_000_000)
     read = {
         ApiKey.PRODUCE: lambda frame: decode_produce(frame, 0, flexible),
-        ApiKey.FETCH: lambda frame: decode_fetch(frame, 0, flexible, {}),
+        ApiKey.FETCH: lambda frame: decode_fetch(frame, 0, flexible),
     }.get(key, lambda frame: decode(key, flexible, frame))
     with pytest.raises(Malformed, match="elements"):
         read(memoryview(body))

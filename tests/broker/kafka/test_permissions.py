@@ -22,7 +22,7 @@ from .kio_bytes import frame_of, inner, read_response, request_class, split_head
 from .node import Raw
 
 REFUSALS = {29, 30, 31, 53}
-OTHERS = {0, 42, 55, 70, 100}
+OTHERS = {0, 42, 55, 70, 71, 100}
 """Errors of parts that name nothing, that are skipped because of others, or that have an unknown id."""
 EVERYONE = {key for key, needs in PERMISSIONS.items() if needs == (NoPermission(),)}
 FILTERED = {key for key, needs in PERMISSIONS.items() if any(isinstance(need, Filtered) for need in needs)}

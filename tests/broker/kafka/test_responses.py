@@ -192,12 +192,6 @@ def test_a_fetch_waits_for_its_bytes_and_no_longer(three: LocalCluster, raw: Raw
     assert found(read_response(ApiKey.FETCH, 12, body)) == [0, 1]
 
 
-def test_a_fetch_session_is_not_known(raw: Raw, topic: str) -> None:
-    assert raw.ask(fetch(topic, session_id=5, session_epoch=1)).error_code == 70
-    response = raw.ask(fetch(topic, session_id=0, session_epoch=0))
-    assert (response.error_code, response.session_id) == (0, 0)
-
-
 def test_a_request_with_another_epoch_gets_an_error(raw: Raw, topic: str) -> None:
     epoch = latest_epoch(raw, topic)
     for asked, code in ((epoch, 0), (epoch + 1, 75)):

@@ -162,13 +162,13 @@ async def test_a_kafka_request_behind_another_one_is_in_the_queue():
 
 async def test_the_fast_path_of_a_kafka_fetch_is_local():
     story = Story()
-    response = story.server.handle_fast_fetch
+    response = story.server.begin_fast_fetch
 
     def slowly(*arguments):
         story.server.now_s += 2
         return response(*arguments)
 
-    story.server.handle_fast_fetch = slowly
+    story.server.begin_fast_fetch = slowly
     story.send(ApiKey.FETCH, 1, b"u")
     assert spent(story.server.request_metrics, "kafka", "fetch") == {"local": 2, "total": 2}
 
