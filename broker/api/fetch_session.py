@@ -30,7 +30,7 @@ TopicKey: TypeAlias = Any
 """A topic as the client names it: the SDK by its id, a Kafka client by some bytes."""
 RefusedTopics: TypeAlias = Mapping[TopicKey, ApiError]
 
-PARTITION_BYTES = 700
+PARTITION_BYTES = 1_000
 """The memory of one cached partition."""
 SESSION_PARTITIONS = 4
 """A session itself needs as much memory as so many partitions."""
