@@ -10,15 +10,19 @@ has a context for each partition that this broker leads.
 | none    | another broker leads the partition                           | NOT_COORDINATOR              |
 | loading | from the start of the epoch until the log is replayed        | COORDINATOR_LOAD_IN_PROGRESS |
 | loaded  | until the epoch ends                                         | the shard's decision         |
-| closed  | the epoch has ended or the load failed; it is never reopened | NOT_COORDINATOR              |
+| closed  | the epoch has ended, or a load or a flush has failed         | NOT_COORDINATOR              |
 
-For a request or a timeout, the shard returns a ``CoordinatorResult``: records and responses. Invariants:
+For a request or a timeout, the shard returns a ``CoordinatorResult``: records and responses. The records are replayed
+at once and added to the *current batch*, which is flushed to the log in the next turn of the event loop. So all
+decisions of one turn share one append, one round of replication and one timeout. Invariants:
 
-* The records of a decision are appended as one batch and replayed in the same step of the event loop, so shard and log
-  never differ. If the append fails, nothing is replayed.
+* The shard is the replay of the log and the current batch. The records of a decision are always in one batch.
 * The shard includes uncommitted records. So a response, also to a read, waits until the high watermark has passed
-  everything that was appended before it. A deposed coordinator acknowledges no write: it cannot commit in its epoch.
-* Nothing is rolled back. A new leader epoch gets a new shard, which replays the log.
+  everything that was decided before it. A deposed coordinator acknowledges no write: it cannot commit in its epoch.
+* Nothing is rolled back. If a flush fails, the context is closed. A new context gets a new shard and replays the log.
+* A decision that the log may refuse is appended alone, after a flush and before its replay, so that a refusal changes
+  nothing. That is one in a transaction, a large one, one without enough in-sync replicas, and each until the context's
+  first append has succeeded. So a full disk costs one load, not one for each request.
 
 A response that is not committed in time becomes COORDINATOR_NOT_AVAILABLE; its records may still be committed later.
 """
@@ -28,6 +32,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import lru_cache
 from math import inf
 from typing import Any, Generic, Protocol, TypeVar
 
@@ -43,9 +48,9 @@ from ottla.protocol.primitives import Malformed
 from ottla.raft.metadata.image import Partition, Topic
 
 from ..errors import ApiError
-from ..replication.replica import Replica
+from ..replication.replica import AckWaiter, Replica
 from ..replication.replica_manager import ReplicaManager
-from .state_machine import CoordinatorResult, Timers
+from .state_machine import CoordinatorBatch, CoordinatorResult, EncodedRecord, Timers, TransactionalProducer
 
 log = structlog.get_logger(__name__)
 
@@ -61,6 +66,8 @@ LOAD_BYTES = 1 << 20
 """Bytes of the log that are read and decoded at once."""
 REPLAY_RECORDS = 500
 """Records that are replayed before other tasks can run."""
+BATCH_BYTES = 1 << 20
+"""Decisions are added to the current batch up to this size, unless the topic has a lower limit."""
 RETRY_S = 1.0
 """Pause after a timeout whose records could not be appended."""
 
@@ -86,7 +93,8 @@ class CoordinatorShard(Protocol[RecordT, ResponseT]):
 class DeferredResponses:
     """Responses that wait for the high watermark."""
 
-    replies: list[tuple[Future, Any, Any]]  # future, response, and the response if the commit fails
+    replies: list[tuple[Future, Any, Any]]  # future, response and request
+    not_coordinator: Callable[[Any], Any]  # returns the response to a request if the commit fails
     timer: asyncio.TimerHandle | None = None
 
     def committed(self, replica: Replica) -> None:
@@ -96,8 +104,8 @@ class DeferredResponses:
 
     def lost(self, replica: Replica, error: ErrorCode) -> None:
         """Send errors, because the leader changed before the commit. The records may survive or not."""
-        for future, _, not_coordinator in self._take():
-            _respond(future, not_coordinator)
+        for future, _, request in self._take():
+            _respond(future, self.not_coordinator(request))
 
     def _take(self) -> list[tuple[Future, Any, Any]]:
         if self.timer is not None:
@@ -117,19 +125,28 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         self.epoch: LeaderEpoch = replica.leader_epoch
         self.state = state
         self.loaded = False
-        self.end = Offset(0)  # end of the log that has been appended or replayed
+        self.end = Offset(0)  # of the log, once the current batch is flushed
         self._clock = clock
         self._commit_timeout_s = commit_timeout_s
         self._waiting: dict[Future, RequestT] = {}
         self._promised: set[Future] = set()  # requests whose response is known and waits for the high watermark
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = 0.0
+        self._batch: CoordinatorBatch | None = None  # the current batch, which is never empty
+        self._batch_replies: list[tuple[Future, ResponseT]] = []  # these and the next wait for its flush
+        self._batch_waiters: list[AckWaiter] = []
+        self._has_appended = False
         self.closed = False
 
     @staticmethod
     @abstractmethod
-    def encode(records: list[RecordT], now_ms: int) -> bytes:
-        """Encode the records of one decision as a record batch."""
+    def encode(record: RecordT) -> EncodedRecord:
+        """Return the key and the value of a record."""
+
+    @staticmethod
+    def producer_of(record: RecordT) -> TransactionalProducer | None:
+        """Return the producer in whose transaction a record and the others of its decision are written."""
+        return None
 
     @staticmethod
     @abstractmethod
@@ -188,12 +205,13 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         )
 
     def close(self) -> None:
-        """End the shard, because another broker coordinates this partition. Waiting requests get NOT_COORDINATOR."""
+        """End the shard, and discard the current batch. Waiting requests get NOT_COORDINATOR."""
         self.closed = True
+        self._batch, self._batch_replies, self._batch_waiters = None, [], []
         if self._timer is not None:
             self._timer.cancel()
-        for future in list(self._waiting):
-            _respond(future, self._not_coordinator(future))
+        for future, request in list(self._waiting.items()):
+            _respond(future, self._not_coordinator(request))
 
     def finish(self) -> None:
         """Send NOT_COORDINATOR to requests that wait for other members.
@@ -214,11 +232,23 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
 
         ``decide`` may raise ApiError. The response may also wait for other requests.
         """
-        if not self.leads:
-            return self.refusal(request, ErrorCode.NOT_COORDINATOR, f"{self.what} has another coordinator now")
-        if not self.loaded:
-            return self.refusal(request, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, f"{self.what} is still being loaded")
+        future = self.submit(request, decide)
+        try:
+            response: ResponseT = await future
+            return response
+        finally:
+            self.release(future)
+
+    def submit(self, request: RequestT, decide: Callable[[Future], CoordinatorResult[RecordT, ResponseT]]) -> Future:
+        """Do the same as ``handle``, but return the future of the response. The caller must ``release`` it."""
         future: Future = asyncio.get_running_loop().create_future()
+        if not self.leads:
+            future.set_result(self._not_coordinator(request))
+            return future
+        if not self.loaded:
+            reason = f"{self.what} is still being loaded"
+            future.set_result(self.refusal(request, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, reason))
+            return future
         self._waiting[future] = request
         try:
             try:
@@ -229,18 +259,22 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
                 try:
                     self.apply_result(result)
                 except ApiError as refused:
-                    return self.refusal(request, self.append_error(refused.error), str(refused))
-            finally:
-                self._arm()  # now, since the response may have to wait for a timeout
-            response: ResponseT = await future
-            return response
+                    _respond(future, self.refusal(request, self.append_error(refused.error), str(refused)))
+        except BaseException:
+            self.release(future)
+            raise
         finally:
-            self._waiting.pop(future, None)
-            self._promised.discard(future)
-            future.cancel()  # a group may still refer to it
+            self._arm()  # now, since the response may have to wait for a timeout
+        return future
+
+    def release(self, future: Future) -> None:
+        """Forget a request, because it has its response or its client has gone."""
+        self._waiting.pop(future, None)
+        self._promised.discard(future)
+        future.cancel()  # a group may still refer to it
 
     def apply_result(self, outcome: CoordinatorResult[RecordT, ResponseT]) -> None:
-        """Append the records of a decision, then send its responses.
+        """Write and replay the records of a decision, and send its responses once they are committed.
 
         Raises ApiError if the records cannot be appended. Then nothing is written, and waiting requests get an error.
         """
@@ -257,30 +291,93 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         self._reply(replies)
 
     def _append(self, records: list[RecordT]) -> None:
+        """Add records to the current batch or append them alone, and replay them. Raises ApiError."""
         now_ms = self._clock.now_ms()
-        batch = self.encode(records, now_ms)
-        # A transactional batch comes here only after the transaction's coordinator has this partition in it.
-        result = self.replica.append(memoryview(batch), need_all=True, in_transaction=True, by_coordinator=True)
-        self.end = Offset(result.last_offset + 1)
+        encoded, producer = list(map(self.encode, records)), self.producer_of(records[0])
+        if producer is not None or not self._accumulate(encoded, now_ms):
+            self.flush()
+            batch = CoordinatorBatch(inf)
+            batch.add(encoded, now_ms)
+            self._write(batch.build(producer), need_all=True)
+            self._has_appended = True
         for record in records:
             self.state.replay(record, now_ms)
 
+    def _accumulate(self, records: list[EncodedRecord], now_ms: int) -> bool:
+        """Add records to the current batch or to a new one. Returns False if the log may refuse them."""
+        leader, partition_log = self.replica.leader, self.replica.log
+        if not self._has_appended or leader is None or not leader.enough_replicas or partition_log.is_restoring:
+            return False
+        if self._batch is None or not self._batch.add(records, now_ms):
+            self.flush()
+            config = partition_log.config
+            batch = CoordinatorBatch(min(BATCH_BYTES, config.max_message_bytes, config.segment_bytes))
+            if not self.leads or not batch.add(records, now_ms):
+                return False
+            self._batch = batch
+            asyncio.get_running_loop().call_soon(self.flush)
+        self.end = Offset(self.end + len(records))
+        return True
+
+    def flush(self) -> None:
+        """Append the current batch. If that fails, the context is closed, because its shard is ahead of the log."""
+        batch, replies, waiters = self._batch, self._batch_replies, self._batch_waiters
+        if batch is None:
+            return
+        self._batch, self._batch_replies, self._batch_waiters = None, [], []
+        try:
+            # Replicas were counted at each decision. If some have left since, the high watermark waits for them.
+            self._write(batch.build(), need_all=False)
+        except ApiError as refused:
+            log.warning("coordinator.not_flushed", partition=str(self.replica.name), problem=str(refused))
+            self.close()
+            return
+        except BaseException:
+            self.close()
+            raise
+        for waiter in waiters:
+            self.replica.when_committed(self.end, waiter)
+        self._defer(replies)
+
+    def _write(self, batch: bytes, *, need_all: bool) -> None:
+        self.require_leader()
+        # A transactional batch comes here only after the transaction's coordinator has this partition in it.
+        result = self.replica.append(memoryview(batch), need_all=need_all, in_transaction=True, by_coordinator=True)
+        self.end = Offset(result.last_offset + 1)
+
+    def require_leader(self) -> None:
+        """Raise ApiError unless this context may still write."""
+        if not self.leads:
+            raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{self.what} has another coordinator now")
+
+    def when_committed(self, waiter: AckWaiter) -> None:
+        """Call ``waiter.committed`` when all decisions so far are committed. It is dropped if their flush fails."""
+        if self._batch is None:
+            self.replica.when_committed(self.end, waiter)
+        else:
+            self._batch_waiters.append(waiter)
+
     def _reply(self, replies: list[tuple[Future, ResponseT]]) -> None:
-        deferred = [
-            (future, response, self._not_coordinator(future)) for future, response in replies if not future.done()
-        ]
+        for future, _ in replies:
+            if not future.done():
+                self._promised.add(future)
+        if self._batch is None:
+            self._defer(replies)
+        else:
+            self._batch_replies += replies
+
+    def _defer(self, replies: list[tuple[Future, ResponseT]]) -> None:
+        deferred = [(future, response, self._waiting[future]) for future, response in replies if not future.done()]
         if not deferred:
             return
-        pending = DeferredResponses(deferred)
-        self._promised.update(future for future, _, _ in deferred)
+        pending = DeferredResponses(deferred, self._not_coordinator)
         self.replica.when_committed(self.end, pending)
         if pending.replies:
             loop = asyncio.get_running_loop()
             pending.timer = loop.call_later(self._commit_timeout_s, self._time_out, pending)
 
-    def _not_coordinator(self, future: Future) -> ResponseT:
-        reason = f"{self.what} has another coordinator now"
-        return self.refusal(self._waiting[future], ErrorCode.NOT_COORDINATOR, reason)
+    def _not_coordinator(self, request: RequestT) -> ResponseT:
+        return self.refusal(request, ErrorCode.NOT_COORDINATOR, f"{self.what} has another coordinator now")
 
     def _time_out(self, pending: DeferredResponses) -> None:
         """Respond with an error after the timeout. The records may still be committed later."""
@@ -315,6 +412,8 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
             return
         now_s = self._clock.monotonic()
         for key in self.state.timers.expired(now_s):
+            if self.closed:  # a flush has failed
+                return
             try:
                 self.apply_result(self.state.expire(key, now_s, self._clock.now_ms()))
             except ApiError as refused:
@@ -334,6 +433,7 @@ def _respond(future: Future, response: object) -> None:
 # --- partitioning -----------------------------------------------------------------------------------------------------
 
 
+@lru_cache(4096)
 def partition_of(name: str, partitions: int) -> int:
     """Return the partition that stores this group id or transactional id, chosen as in Kafka.
 

@@ -1,9 +1,13 @@
-"""Building blocks of the coordinators' state machines: the result of a decision, and timers. No I/O."""
+"""Building blocks of the coordinators' state machines: the result of a decision, batches, and timers. No I/O."""
 
 import heapq
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
+
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.batch.batch_format import HEADER_SIZE
+from ottla.log.model import ProducerEpoch, ProducerId
 
 RecordT = TypeVar("RecordT")
 ResponseT = TypeVar("ResponseT")
@@ -23,6 +27,42 @@ class CoordinatorResult(Generic[RecordT, ResponseT]):
     records: list[RecordT] = field(default_factory=list)
     replies: list[tuple[ResponseHandle, ResponseT]] = field(default_factory=list)
     accept: Callable[[], list[tuple[ResponseHandle, ResponseT]]] | None = None
+
+
+# --- batches ----------------------------------------------------------------------------------------------------------
+
+EncodedRecord = tuple[bytes, bytes | None]
+"""A key and a value, which is None for a tombstone."""
+TransactionalProducer = tuple[ProducerId, ProducerEpoch]
+
+RECORD_OVERHEAD_MAX = 32
+"""Bytes of a record besides its key and value: four varints of 32 bits, one of 64, attributes, and no headers."""
+
+
+class CoordinatorBatch:
+    """The records of decisions that are appended together. The encoded batch has at most ``bytes_max``."""
+
+    __slots__ = ("_builder", "_free_bytes")
+
+    def __init__(self, bytes_max: float) -> None:
+        self._builder = BatchBuilder()
+        self._free_bytes = bytes_max - HEADER_SIZE
+
+    def add(self, records: list[EncodedRecord], now_ms: int) -> bool:
+        """Add all records of a decision. Returns False and adds none if they may not fit."""
+        size = 0
+        for key, value in records:
+            size += RECORD_OVERHEAD_MAX + len(key) + len(value or b"")
+        if size > self._free_bytes:
+            return False
+        self._free_bytes -= size
+        for key, value in records:
+            self._builder.append(key, value, timestamp_ms=now_ms)
+        return True
+
+    def build(self, producer: TransactionalProducer | None = None) -> bytes:
+        """Return the encoded batch, as a part of this producer's transaction or of none."""
+        return self._builder.build() if producer is None else self._builder.build(*producer, transactional=True)
 
 
 # --- timers -----------------------------------------------------------------------------------------------------------

@@ -1,17 +1,17 @@
 """A broker's group coordinator. It coordinates the groups in those partitions of `__consumer_offsets` that it leads."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from heapq import nsmallest
 from itertools import chain
+from math import inf
 from typing import Any, NamedTuple
 
 import structlog
 from msgspec.structs import replace
 
-from ottla.log.batch.batch_builder import BatchBuilder
-from ottla.log.batch.compression import Compression
+from ottla.log.batch.batch_format import HEADER_SIZE, MAGIC
 from ottla.log.batch.markers import Marker, read_marker
 from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.environment.clock import Clock
@@ -31,12 +31,13 @@ from ...replication.replica import Replica
 from ...replication.replica_manager import ReplicaManager
 from ..runtime import CoordinatorContext, CoordinatorRuntime
 from ..share.interface import Persister, SharePartitionKey
+from ..state_machine import CoordinatorBatch, EncodedRecord, TransactionalProducer
 from .classic_state import CONSUMERS, ClassicGroup
 from .consumer_state import ConsumerGroupState
 from .decision import INTERNAL_TOPIC, GroupLimits, GroupResult, OneGroupRequest, coordinator_error, refusal
 from .group_table import GroupTable, MatchedTopics
 from .offsets import must_wait
-from .records import GroupRecord, decode_record, encode_key, encode_value
+from .records import GroupRecord, OffsetCommitKey, decode_offset_commit, decode_record, encode_key, encode_value
 from .shard import GroupCoordinatorShard
 from .share.offsets import StateChanges, StateInitialization
 from .streams.describe import partitions_of
@@ -58,15 +59,19 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
 
     def __init__(self, replica: Replica, state: GroupCoordinatorShard, clock: Clock, commit_timeout_s: float) -> None:
         super().__init__(replica, state, clock, commit_timeout_s)
-        self._changed = asyncio.Event()  # set by the next append
+        self._changed: asyncio.Event | None = None  # exists while a request waits for the next change
 
     @staticmethod
-    def encode(records: list[GroupRecord], now_ms: int) -> bytes:
-        return make_batch(records, now_ms)
+    def encode(record: GroupRecord) -> EncodedRecord:
+        return encode_key(record.key), None if record.value is None else encode_value(record.value)
+
+    @staticmethod
+    def producer_of(record: GroupRecord) -> TransactionalProducer | None:
+        return record.producer
 
     @staticmethod
     def decode(data: bytes) -> tuple[list[tuple[GroupRecord | Marker, int]], Offset]:
-        return decode_batches(data)
+        return decode_batches(data, skips_superseded=True)
 
     def refusal(self, request: OneGroupRequest, error: ErrorCode, message: str) -> GroupResponse:
         return refusal(request, error, message)
@@ -79,6 +84,8 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
 
     def append_marker(self, marker: Marker, *, raises_epoch: bool) -> Offset:
         """Append and replay the end of a transaction. See Replica.append_marker."""
+        self.flush()
+        self.require_leader()
         self.end = self.replica.append_marker(marker, raises_epoch=raises_epoch)
         self.state.replay(marker, self._clock.now_ms())
         self._note_change()
@@ -89,14 +96,16 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
         self._note_change()
 
     def _note_change(self) -> None:
-        self._changed.set()
-        self._changed = asyncio.Event()
+        if self._changed is not None:
+            self._changed.set()
+            self._changed = None
 
     async def until_stable(self, request: OffsetFetchRequest) -> None:
         """Wait briefly if the request wants stable offsets, and a transaction may still change one of them."""
         with suppress(TimeoutError):
             async with asyncio.timeout(STABLE_S):
                 while self.leads and must_wait(self.state.offsets, request):
+                    self._changed = self._changed or asyncio.Event()
                     await self._changed.wait()
 
     def close(self) -> None:
@@ -142,45 +151,86 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
 
 def make_batch(records: list[GroupRecord], now_ms: int) -> bytes:
     """Encode the records of one decision as a record batch. All belong to the same transaction, or to none."""
-    builder = BatchBuilder(Compression.NONE)
-    for record in records:
-        value = None if record.value is None else encode_value(record.value)
-        builder.append(encode_key(record.key), value, timestamp_ms=now_ms)
-    if records[0].producer is None:
-        return builder.build()
-    return builder.build(*records[0].producer, transactional=True)
+    batch = CoordinatorBatch(inf)
+    batch.add(list(map(GroupCoordinatorContext.encode, records)), now_ms)
+    return batch.build(records[0].producer)
 
 
-def decode_batches(data: bytes) -> tuple[list[tuple[GroupRecord | Marker, int]], Offset]:
-    """Return the records and markers of whole batches with their timestamps, and the offset of the next batch."""
+def decode_batches(
+    data: bytes, *, skips_superseded: bool = False
+) -> tuple[list[tuple[GroupRecord | Marker, int]], Offset]:
+    """Return the records and markers of whole batches with their timestamps, and the offset of the next batch.
+
+    With ``skips_superseded``, an offset is not decoded if a later record outside of a transaction has the same key.
+    Compaction would remove it, too, so a replay gives the same state. To find these, the records are read backwards.
+    """
     decoded: list[tuple[GroupRecord | Marker, int]] = []
-    offset = Offset(0)
-    for batch in batches_in(data):
-        offset = batch.next_offset
-        if not batch.is_control:
-            decoded += _decode_batch(batch)
-        elif (marker := read_marker(batch)) is not None:
-            decoded.append((marker, batch.max_timestamp))
-    return decoded, offset
+    superseded: set[bytes | None] = set()
+    batches = list(batches_in(data))
+    for batch in reversed(batches):
+        producer = None
+        if batch.attributes:
+            if batch.is_control:
+                if (marker := read_marker(batch)) is not None:
+                    decoded.append((marker, batch.max_timestamp))
+                continue
+            if batch.is_transactional and batch.producer_id is not None and batch.producer_epoch is not None:
+                producer = batch.producer_id, batch.producer_epoch
+        for offset, time_ms, key, value in _only_record(batch) or _backwards(batch):
+            if key in superseded:
+                continue
+            record = decode_offset_commit(key, value, producer) if key and value else None
+            if record is None and (record := _decode_any(offset, key, value, producer)) is None:
+                continue
+            decoded.append((record, time_ms))
+            if skips_superseded and producer is None and type(record.key) is OffsetCommitKey:
+                superseded.add(key)
+    decoded.reverse()
+    return decoded, batches[-1].next_offset if batches else Offset(0)
 
 
-def _decode_batch(batch: RecordBatch) -> Iterator[tuple[GroupRecord, int]]:
-    """Yield the records of a batch.
+def _decode_any(
+    offset: int, key: bytes | None, value: bytes | None, producer: TransactionalProducer | None
+) -> GroupRecord | None:
+    """Decode a record of any type.
 
-    Unreadable records are logged and skipped: a coordinator that did not start because of one would take down all its
+    An unreadable one is logged and skipped: a coordinator that did not start because of it would take down all its
     groups.
     """
-    producer = None
-    if batch.is_transactional and batch.producer_id is not None and batch.producer_epoch is not None:
-        producer = batch.producer_id, batch.producer_epoch
-    for record in batch.records():
-        try:
-            parsed = decode_record(record.key or b"", record.value)
-        except Malformed as error:
-            log.error("groups.bad_record", offset=record.offset, problem=str(error))
-            continue
-        if parsed is not None:
-            yield (parsed if producer is None else replace(parsed, producer=producer)), record.timestamp_ms
+    try:
+        record = decode_record(key or b"", value)
+    except Malformed as error:
+        log.error("groups.bad_record", offset=offset, problem=str(error))
+        return None
+    return record if record is None or producer is None else replace(record, producer=producer)
+
+
+_Rows = Iterable[tuple[int, int, bytes | None, bytes | None]]
+"""The offset, timestamp, key and value of records."""
+
+
+def _backwards(batch: RecordBatch) -> _Rows:
+    columns = batch.columns()
+    return zip(columns.offsets[::-1], columns.timestamps[::-1], columns.keys[::-1], columns.values[::-1], strict=True)
+
+
+def _only_record(batch: RecordBatch) -> _Rows | None:
+    """Return the same as ``_backwards`` for a batch of one small record, without columns. Otherwise return None."""
+    # | length: varint | attributes, timestamp delta, offset delta: 0 | length | key | length | value | headers: 0 |
+    # Varints are zigzag-encoded: one byte has twice a length of up to 63.
+    if batch.record_count != 1 or batch.attributes or batch.magic != MAGIC or batch.last_offset_delta < 0:
+        return None
+    data = bytes(batch.buffer[HEADER_SIZE:])
+    try:
+        at, length = (1, data[0]) if data[0] < 0x80 else (2, data[0] & 0x7F | data[1] << 7)
+        key_end = at + 4 + (data[at + 3] >> 1)
+        if (data[at + 3] | data[key_end]) & 0x81 or data[at - 1] & 0x80 or data[at : at + 3] != b"\0\0\0" or data[-1]:
+            return None
+    except IndexError:
+        return None
+    if length != 2 * (len(data) - at) or data[key_end] != 2 * (len(data) - key_end - 2):
+        return None
+    return ((batch.base_offset, batch.base_timestamp, data[at + 4 : key_end], data[key_end + 1 : -1]),)
 
 
 # --- initialization of share state ------------------------------------------------------------------------------------

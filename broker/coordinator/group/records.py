@@ -4,13 +4,15 @@ The schemas are in group-coordinator/src/main/resources/common/message of Kafka'
 which is the type of the record. A value starts with its own version. A null value is a tombstone.
 """
 
+import struct
 from collections.abc import Callable
+from functools import lru_cache
 from typing import TypeAlias
 
 import msgspec
 
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId, TopicIdPartition
-from ottla.protocol.primitives import NO_TAGS, Malformed, topic_id_bytes
+from ottla.protocol.primitives import INT16, INT32, NO_TAGS, Malformed, topic_id_bytes, topic_id_of
 
 from ..record_format import (
     RecordCursor,
@@ -42,7 +44,7 @@ class _Struct(msgspec.Struct, frozen=True):
     pass
 
 
-class OffsetCommitKey(_Struct, frozen=True):
+class OffsetCommitKey(_Struct, frozen=True, gc=False):
     """Key of a committed offset."""
 
     group_id: str
@@ -65,7 +67,7 @@ class MemberKey(_Struct, frozen=True):
     member_id: str
 
 
-class CommittedOffset(_Struct, frozen=True):
+class CommittedOffset(_Struct, frozen=True, gc=False):
     """Kafka's OffsetCommitValue. ``timestamp_ms`` is the time of the commit."""
 
     offset: Offset
@@ -180,7 +182,7 @@ GroupRecordValue: TypeAlias = (
 )
 
 
-class GroupRecord(_Struct, frozen=True):
+class GroupRecord(_Struct, frozen=True, gc=False):
     """One record of `__consumer_offsets`. If ``value`` is None, it deletes ``key``.
 
     ``producer`` is the id and epoch of the producer in whose transaction an offset is committed.
@@ -201,23 +203,30 @@ def by_topic(partitions: AssignedPartitions) -> dict[TopicId, list[int]]:
 
 # --- encoding --------------------------------------------------------------------------------------------------------
 
+_OFFSET_START = struct.Struct(">hqi")  # version, offset, leader epoch
+
 
 def encode_key(key: GroupRecordKey) -> bytes:
     """Encode a record's key."""
     if isinstance(key, OffsetCommitKey):
-        return i16(OFFSET_COMMIT) + string(key.group_id) + string(key.topic) + i32(key.partition)
+        return _offset_key_prefix(key.group_id, key.topic) + INT32.pack(key.partition)
     if isinstance(key, MemberKey):
         return i16(key.kind) + string(key.group_id) + string(key.member_id)
     return i16(key.kind) + string(key.group_id)
 
 
+@lru_cache(4096)
+def _offset_key_prefix(group_id: str, topic: str) -> bytes:
+    return i16(OFFSET_COMMIT) + string(group_id) + string(topic)
+
+
 def encode_value(value: GroupRecordValue) -> bytes:
     """Encode a record's value."""
+    if isinstance(value, CommittedOffset):
+        return _offset(value)
     if isinstance(value, ShareValue):
         return encode_share_value(value)
     match value:
-        case CommittedOffset():
-            return _offset(value)
         case ClassicGroupValue():
             return _classic(value)
         case ConsumerGroupValue():
@@ -237,11 +246,16 @@ def encode_value(value: GroupRecordValue) -> bytes:
 
 
 def _offset(value: CommittedOffset) -> bytes:
-    epoch = i32(-1 if value.leader_epoch is None else value.leader_epoch)
+    epoch = -1 if value.leader_epoch is None else value.leader_epoch
     if value.topic_id is None:
-        return i16(3) + i64(value.offset) + epoch + string(value.metadata) + i64(value.timestamp_ms)
-    end = i64(value.timestamp_ms) + tags({0: topic_id_bytes(value.topic_id)})
-    return i16(4) + i64(value.offset) + epoch + compact(value.metadata) + end
+        return _OFFSET_START.pack(3, value.offset, epoch) + string(value.metadata) + i64(value.timestamp_ms)
+    end = i64(value.timestamp_ms) + _topic_id_tag(value.topic_id)
+    return _OFFSET_START.pack(4, value.offset, epoch) + compact(value.metadata) + end
+
+
+@lru_cache(1024)
+def _topic_id_tag(topic_id: TopicId) -> bytes:
+    return tags({0: topic_id_bytes(topic_id)})
 
 
 def _classic(value: ClassicGroupValue) -> bytes:
@@ -302,6 +316,52 @@ def decode_record(key: bytes, value: bytes | None) -> GroupRecord | None:
     else:
         return None
     return GroupRecord(parsed, None if value is None else _VALUES[version](RecordCursor(value)))
+
+
+# | version: 4 | offset: i64 | leader epoch: i32 | metadata: compact string | timestamp ms: i64 | 1, 0, 16 | topic id |
+_OFFSET_END = struct.Struct(">q3s16s")
+_METADATA_AT = _OFFSET_START.size + 1
+_OFFSET_BYTES_MIN = _METADATA_AT + _OFFSET_END.size
+_SHORT_METADATA_MAX = 0x7E  # its length is a varint of one byte
+_TOPIC_ID_TAG = b"\x01\x00\x10"  # one tagged field, number 0, of 16 bytes
+_OFFSET_KEY_START = struct.Struct(">hh")  # version, length of the group id
+
+
+def decode_offset_commit(
+    key: bytes, value: bytes, producer: tuple[ProducerId, ProducerEpoch] | None
+) -> GroupRecord | None:
+    """Decode a committed offset with a topic id and short metadata, as nearly all records are. This is the fast path
+    of ``decode_record``: it returns None for every other record and for invalid bytes.
+    """
+    size = len(value) - _OFFSET_BYTES_MIN
+    if not 0 <= size <= _SHORT_METADATA_MAX or (names := _names_in(key[:-4])) is None:
+        return None
+    version, offset, epoch = _OFFSET_START.unpack_from(value)
+    timestamp_ms, tag, topic_id = _OFFSET_END.unpack_from(value, _METADATA_AT + size)
+    if version != 4 or value[_METADATA_AT - 1] != size + 1 or tag != _TOPIC_ID_TAG:
+        return None
+    try:
+        metadata = value[_METADATA_AT : _METADATA_AT + size].decode() if size else ""
+    except UnicodeDecodeError:
+        return None
+    return GroupRecord(
+        OffsetCommitKey(names[0], names[1], INT32.unpack(key[-4:])[0]),
+        CommittedOffset(offset, None if epoch < 0 else epoch, metadata, timestamp_ms, topic_id_of(topic_id)),
+        producer,
+    )
+
+
+@lru_cache(1024)
+def _names_in(prefix: bytes) -> tuple[str, str] | None:
+    """Return group id and topic if this is the key of a committed offset without its partition."""
+    try:
+        version, size = _OFFSET_KEY_START.unpack_from(prefix)
+        end = _OFFSET_KEY_START.size + size
+        if version != OFFSET_COMMIT or size < 0 or INT16.unpack_from(prefix, end)[0] != len(prefix) - end - 2:
+            return None
+        return prefix[_OFFSET_KEY_START.size : end].decode(), prefix[end + 2 :].decode()
+    except (struct.error, UnicodeDecodeError):
+        return None
 
 
 def _read_offset(reader: RecordCursor) -> CommittedOffset:

@@ -42,7 +42,7 @@ from ottla.protocol.message import JOIN_EPOCH, LEAVE_EPOCH, STATIC_LEAVE_EPOCH
 from ottla.protocol.streams_groups import StreamsGroupHeartbeatRequest
 
 from ...errors import ApiError
-from ..state_machine import ResponseHandle, Timers
+from ..state_machine import CoordinatorResult, ResponseHandle, Timers
 from . import consumer, migration, offsets
 from .classic import JOIN, PENDING, REVOKE, SESSION, SYNC, ClassicProtocol, GroupTimerKey
 from .classic_state import CONSUMERS, ClassicGroup
@@ -313,7 +313,7 @@ class GroupCoordinatorShard(GroupTable):
         self._check_commit(request, now_s)
         self.check_capacity(joins=False, group_id=request.group_id)
         records, results = offsets.commit(request, self.find_topic, now_ms, self.limits.metadata_bytes_max)
-        return GroupResult(
+        return CoordinatorResult(  # calling the generic alias GroupResult takes several times as long
             [] if request.validate_only else records, [(waiter, OffsetCommitResponse(ErrorCode.NONE, results))]
         )
 

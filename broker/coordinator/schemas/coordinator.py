@@ -7,7 +7,6 @@ from typing import Any
 
 import msgspec
 
-from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.model import BrokerId, Offset, TopicIdPartition
 from ottla.protocol.dry_runs import ValidateSchemasRequest
@@ -21,7 +20,7 @@ from ...errors import ApiError
 from ...replication.replica import Replica
 from ...replication.replica_manager import ReplicaManager
 from ..runtime import CoordinatorContext, CoordinatorRuntime, read_records
-from ..state_machine import CoordinatorResult, ResponseHandle
+from ..state_machine import CoordinatorResult, EncodedRecord, ResponseHandle
 from .preparation import DecideSchemaRequest, Preparation
 from .reads import RegistryResult
 from .records import RegistryError, RegistryRecord, decode_record, encode_key, encode_value
@@ -45,11 +44,8 @@ class SchemaCoordinatorContext(CoordinatorContext[SchemaTable, RegistryRecord, S
     what = "the registry"
 
     @staticmethod
-    def encode(records: list[RegistryRecord], now_ms: int) -> bytes:
-        builder = BatchBuilder()
-        for record in records:
-            builder.append(encode_key(record), encode_value(record), timestamp_ms=now_ms)
-        return builder.build()
+    def encode(record: RegistryRecord) -> EncodedRecord:
+        return encode_key(record), encode_value(record)
 
     @staticmethod
     def decode(data: bytes) -> tuple[list[tuple[RegistryRecord, int]], Offset]:

@@ -28,7 +28,6 @@ from typing import Any
 
 import structlog
 
-from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.environment.clock import Clock
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
@@ -38,7 +37,7 @@ from ...peers.coordinator_messages import StateOperation, StateResult
 from ...replication.replica import Replica
 from ...replication.replica_manager import ReplicaManager
 from ..runtime import BackupHold, CoordinatorContext, CoordinatorRuntime, read_records
-from ..state_machine import CoordinatorResult
+from ..state_machine import CoordinatorResult, EncodedRecord
 from .shard import RecordAtOffset, ShareCoordinatorShard, StateRecord, decode_record, encode_record
 
 log = structlog.get_logger(__name__)
@@ -68,12 +67,8 @@ class ShareCoordinatorContext(
         self._hold = hold
 
     @staticmethod
-    def encode(records: list[StateRecord], now_ms: int) -> bytes:
-        builder = BatchBuilder()
-        for record in records:
-            key, value = encode_record(record)
-            builder.append(key, value, timestamp_ms=now_ms)
-        return builder.build()
+    def encode(record: StateRecord) -> EncodedRecord:
+        return encode_record(record)
 
     @staticmethod
     def decode(data: bytes) -> tuple[list[tuple[RecordAtOffset, int]], Offset]:
@@ -96,6 +91,8 @@ class ShareCoordinatorContext(
             return
         try:
             self.apply_result(CoordinatorResult(self.state.old_snapshots(self._clock.now_ms())))
+            self.flush()  # the new snapshots must be in the log before the old ones are deleted
+            self.require_leader()
             needed = self.state.needed_from
             wanted = min(self.replica.high_watermark, self.end if needed is None else needed)
             if wanted > self.replica.log.log_start_offset:

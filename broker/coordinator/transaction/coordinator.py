@@ -11,7 +11,6 @@ from typing import Any
 
 import structlog
 
-from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.failpoints import failpoint
 from ottla.log.environment.scheduling import RunBlocking
@@ -34,7 +33,7 @@ from ...peers.coordinator_messages import (
 from ...replication.replica import Replica
 from ...replication.replica_manager import ReplicaManager
 from ..runtime import RETRY_S, BackupHold, CoordinatorContext, CoordinatorRuntime, read_records
-from ..state_machine import ResponseHandle
+from ..state_machine import EncodedRecord, ResponseHandle
 from .records import (
     EPOCH_MAX,
     TransactionMetadata,
@@ -71,12 +70,9 @@ class TransactionCoordinatorContext(
         self._held: defaultdict[str, dict[ResponseHandle, TransactionRequest]] = defaultdict(dict)
 
     @staticmethod
-    def encode(records: list[TransactionRecord], now_ms: int) -> bytes:
-        builder = BatchBuilder()
-        for name, transaction in records:
-            value = None if transaction is None else encode_value(transaction)
-            builder.append(encode_key(name), value, timestamp_ms=now_ms)
-        return builder.build()
+    def encode(record: TransactionRecord) -> EncodedRecord:
+        name, transaction = record
+        return encode_key(name), None if transaction is None else encode_value(transaction)
 
     @staticmethod
     def decode(data: bytes) -> tuple[list[tuple[TransactionRecord, int]], Offset]:
@@ -102,7 +98,7 @@ class TransactionCoordinatorContext(
         """Send the markers of these transactions, once the decisions are committed."""
         decided = [name for name in names if name in self.state.decided]
         if decided:
-            self.replica.when_committed(self.end, _Decided(self._begin_ending, decided))
+            self.when_committed(_Decided(self._begin_ending, decided))
 
     @failpoint("transaction.decided")
     def _begin_ending(self, names: list[str]) -> None:
