@@ -23,6 +23,7 @@ from ottla.protocol.admin import (
     SetLevelRequest,
 )
 from ottla.protocol.backups import BackupRequest
+from ottla.protocol.committed_offsets import OffsetCommitRequest, OffsetCommitResponse
 from ottla.protocol.dry_runs import CheckPermissionRequest, PermissionGranted
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchRequest
@@ -70,7 +71,7 @@ from .configs import ConfigsApi
 from .feature_levels import FeatureLevelsApi
 from .fetch import Authorize, ConsumerReads, FetchOutput, LongPolls, fetch
 from .fetch_session import FetchSession
-from .groups import GroupsApi
+from .groups import DelayedCommit, GroupsApi
 from .list_offsets import list_offsets_when_open
 from .log_directories import LogDirectoriesApi
 from .metadata import MetadataApi
@@ -231,6 +232,19 @@ class Api:
     ) -> Awaitable[FetchOutput]:
         """Handle a fetch of the SDK. ``sessions`` are those of its connection."""
         return fetch(self.reads, request, self.polls, sessions, authorize)
+
+    def begin_commit(
+        self, request: OffsetCommitRequest, on_response: Callable[[OffsetCommitResponse], None]
+    ) -> DelayedCommit | None:
+        """Handle a commit without a task, or return None; see ``GroupsApi.begin_commit``."""
+        now_s = self._manager.clock.monotonic
+        started_s = now_s()
+
+        def respond(response: OffsetCommitResponse) -> None:
+            self._metrics.answered("offset_commit", now_s() - started_s)
+            on_response(response)
+
+        return self._groups.begin_commit(request, respond)
 
     # --- all requests ------------------------------------------------------------------------------------------------
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from functools import partial
 from itertools import islice
 from typing import Any, TypeVar
 
@@ -11,6 +12,7 @@ from ottla.protocol.classic_groups import HeartbeatRequest, JoinGroupRequest, Le
 from ottla.protocol.committed_offsets import (
     FetchedOffset,
     OffsetCommitRequest,
+    OffsetCommitResponse,
     OffsetDeleteRequest,
     OffsetDeleteResponse,
     OffsetFetchRequest,
@@ -77,6 +79,7 @@ from ..coordinator.group.share.service import ShareService
 from ..coordinator.group.share.state import ShareGroupState
 from ..coordinator.group.streams.internal_topics import SendCreateTopic, create_missing
 from ..coordinator.group.streams.state import StreamsGroupState
+from ..coordinator.runtime import Future
 from ..coordinator.transaction.add_partitions import AddPartitions, join_transaction
 from ..errors import ApiError
 from ..peers.controller_channel import ControllerUnavailable
@@ -133,6 +136,30 @@ BARRIER_S = 5.0
 
 
 T = TypeVar("T")
+
+
+class DelayedCommit:
+    """A commit on the fast path that waits for its response."""
+
+    __slots__ = ("_future", "_on_response", "_shard")
+
+    def __init__(
+        self, shard: GroupCoordinatorContext, future: Future, on_response: Callable[[OffsetCommitResponse], None]
+    ) -> None:
+        self._shard, self._on_response = shard, on_response
+        self._future: Future | None = future
+        future.add_done_callback(self._respond)
+
+    def _respond(self, future: Future) -> None:
+        if self._future is not None:
+            self.forget()
+            self._on_response(future.result())
+
+    def forget(self) -> None:
+        """Stop waiting, because the client has gone. The offsets may still be committed."""
+        if self._future is not None:
+            self._shard.release(self._future)
+            self._future = None
 
 
 class GroupsApi:
@@ -225,6 +252,24 @@ class GroupsApi:
         await self._still_coordinator()
         loaded = [shard.state for shard in self._coordinator.shards() if shard.loaded]
         return progress_of(loaded, groups_max, offsets_max)
+
+    def begin_commit(
+        self, request: OffsetCommitRequest, on_response: Callable[[OffsetCommitResponse], None]
+    ) -> DelayedCommit | None:
+        """Handle a commit outside of a transaction without a task. ``on_response`` is called in a later turn.
+
+        Returns None unless this broker coordinates the group; ``handle`` then has the error.
+        """
+        assert request.transaction is None
+        clock = self._coordinator.clock
+        try:
+            shard = self._coordinator.shard_of(request.group_id, may_be_empty=True)
+        except ApiError:
+            return None
+        future = shard.submit(
+            request, partial(shard.state.commit, request, now_s=clock.monotonic(), now_ms=clock.now_ms())
+        )
+        return DelayedCommit(shard, future, on_response)
 
     # --- FindCoordinator ---------------------------------------------------------------------------------------------
 

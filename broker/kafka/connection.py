@@ -43,6 +43,7 @@ from ottla.wire.traffic import sent_bytes
 from ottla.wire.zero_copy import PartWriter, copied_bytes
 
 from ..api.fetch import LongPoll
+from ..api.groups import DelayedCommit
 from ..api.produce import DelayedProduce
 from ..metrics.request_metrics import RequestMetrics, RequestTiming
 from ..resources.idle_timer import LazyTimeout
@@ -139,7 +140,7 @@ class ResponseWriter:
 
 LOGIN_BYTES_MAX = 64 << 10
 """Limit of a request during a login, or before it if clients must log in."""
-_PRODUCE, _FETCH = ApiKey.PRODUCE, ApiKey.FETCH
+_PRODUCE, _FETCH, _OFFSET_COMMIT = ApiKey.PRODUCE, ApiKey.FETCH, ApiKey.OFFSET_COMMIT
 _orphans: set[asyncio.Task[None]] = set()
 """The tasks that append the last batches of closed connections. The event loop keeps no reference to them."""
 _NO_FRAME = memoryview(b"")
@@ -165,6 +166,11 @@ class RequestProcessor(Protocol):
 
         Returns None for others. Raises CloseConnection.
         """
+
+    def begin_fast_commit(
+        self, caller: KafkaClient, header: RequestHeader, frame: memoryview, on_done: Callable[[ResponseBuffers], None]
+    ) -> DelayedCommit | None:
+        """Begin an OffsetCommit on the fast path, or return None if it does not qualify."""
 
     def begin_fast_fetch(self, caller: KafkaClient, header: RequestHeader, frame: memoryview) -> KafkaFetch | None:
         """Begin a fetch that needs no task. Returns None for others. Raises Malformed and CloseConnection."""
@@ -222,7 +228,7 @@ class _Request:
         self.is_pipelined = header.key is _PRODUCE
         self.begun = False
         self.response: Awaitable[ResponseBuffers | None] | None = None
-        self.fast_produce: DelayedProduce | None = None  # only the fast paths set this field and the next two
+        self.fast_produce: DelayedProduce | DelayedCommit | None = None  # only fast paths set this and the next two
         self.long_poll: LongPoll | None = None
         self.parts: ResponseBuffers | None = None  # the response, once it is known
 
@@ -438,7 +444,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         queue.append(request)
         self._queued_bytes += request.size
         has_capacity = self._server.request_received(request.size)
-        if request.is_pipelined:
+        if request.is_pipelined or (header.key is _OFFSET_COMMIT and len(queue) == 1 and not self._writer.unread_bytes):
             self._begin_newest(request)
         if not has_capacity and self._capacity_wait is None:
             self._capacity_wait = self._loop.create_task(self._server.wait_for_capacity())
@@ -466,17 +472,18 @@ class KafkaConnection(asyncio.BufferedProtocol):
         poll.on_done = on_done
 
     def _begin_newest(self, request: _Request) -> None:
-        """Start the produce request at the end of the queue, if its turn has come.
+        """Start the Produce or OffsetCommit request at the end of the queue, if its turn has come.
 
         An append may commit earlier batches. Their responses wait until the queue is consistent again.
         """
         queue, self._is_appending = self._queue, True
         try:
-            if len(queue) == 1 or (queue[-2].fast_produce is not None and len(queue) <= self._limits.requests):
+            if len(queue) == 1 or (
+                queue[-2].fast_produce is not None and queue[-2].is_pipelined and len(queue) <= self._limits.requests
+            ):
                 on_done = partial(self._on_fast_response, request)
-                request.fast_produce = self._server.begin_fast_produce(
-                    self.caller, request.header, request.frame, on_done
-                )
+                begin = self._server.begin_fast_produce if request.is_pipelined else self._server.begin_fast_commit
+                request.fast_produce = begin(self.caller, request.header, request.frame, on_done)
             if request.fast_produce is None:
                 self._begin_produces()
             else:
@@ -488,7 +495,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._is_appending = False
 
     def _on_fast_response(self, request: _Request, parts: ResponseBuffers) -> None:
-        """Send the response to a Produce request on the fast path, now or in its turn."""
+        """Send the response to a request on the fast path, now or in its turn."""
         request.parts = parts
         if request.begun:  # otherwise the append is still running
             request.timing.ready_s = self._now_s()

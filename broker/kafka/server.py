@@ -45,6 +45,7 @@ from ottla.wire.frames import SpareBuffer
 from ottla.wire.port import Port
 
 from ..api.fetch import LongPolls
+from ..api.groups import DelayedCommit
 from ..api.produce import DelayedProduce
 from ..metrics.clients import OpenConnection
 from ..metrics.logs import port_of
@@ -61,10 +62,11 @@ from .apis.metadata import MetadataHandler
 from .apis.produce import begin_produce
 from .authentication import SaslAuthenticator
 from .codec.frames import SHARED_BYTES, RequestHeader, response_header
+from .codec.messages import is_loaded
 from .connection import KafkaConnection
 from .fast_path import begin_fast_produce
 from .request_context import BrokerView, KafkaClient, ResponseBuffers, limits_of
-from .router import handle_too_large, handle_uncached, read_body
+from .router import fast_commit_handler, handle_too_large, handle_uncached, read_body
 from .throttling import OF_MEMBERS, charge, timed
 from .versions import OF_LOGINS, OF_WHOLE_GROUPS, ApiKey
 
@@ -343,6 +345,13 @@ class KafkaServer:
         """Append the batch on the fast path, or return None if it does not qualify. ``on_done`` gets the response."""
         view = self._view_for_fast_path(caller, header)
         return None if view is None else begin_fast_produce(view, caller, header, frame, on_done)
+
+    def begin_fast_commit(
+        self, caller: KafkaClient, header: RequestHeader, frame: memoryview, on_done: Callable[[ResponseBuffers], None]
+    ) -> DelayedCommit | None:
+        """Begin an OffsetCommit on the fast path, or return None if it does not qualify."""
+        view = self._view_for_fast_path(caller, header) if is_loaded(header.key, header.version) else None
+        return None if view is None else fast_commit_handler()(view, caller, header, frame, on_done)
 
     def begin_fast_fetch(self, caller: KafkaClient, header: RequestHeader, frame: memoryview) -> KafkaFetch | None:
         """Begin a fetch without a task, or return None if it does not qualify."""
