@@ -360,6 +360,7 @@ class Node:
             self._set_log_level,
             self.certificates,
             self._peer_tls,
+            self._workers.run_for_reads,
         )
         self.components = components = Components(
             settings=self.settings,

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from ottla.log.environment.file_region import FileRegion
+from ottla.log.environment.page_cache import ReadPending
 
 log = logging.getLogger(__name__)
 
@@ -284,9 +285,15 @@ class TlsTransport(asyncio.Transport):
         try:
             if corks:
                 self._sock.setsockopt(socket.IPPROTO_TCP, _CORK or 0, 1)
-            with contextlib.suppress(*_WOULD_BLOCK):
+            try:
                 while self._unsent:
                     self._send_first()
+            except _WOULD_BLOCK:
+                pass
+            except ReadPending as pending:  # a piece was evicted from the page cache
+                self._awaits_writable = True
+                self._loop.remove_writer(self._descriptor)
+                pending.call_when_ready(self._await_writable)
             if corks:
                 self._sock.setsockopt(socket.IPPROTO_TCP, _CORK or 0, 0)
         except OSError as error:
@@ -295,6 +302,10 @@ class TlsTransport(asyncio.Transport):
             self._lose(error)
             return
         if self._unsent and not self._awaits_writable:
+            self._await_writable()
+
+    def _await_writable(self) -> None:
+        if not self._is_lost:
             self._awaits_writable = True
             self._context.copy().run(self._loop.add_writer, self._descriptor, self._write_on)
 
@@ -303,6 +314,7 @@ class TlsTransport(asyncio.Transport):
         unsent = self._unsent
         first = unsent[0]
         if isinstance(first, FileRegion):
+            first.require_cached()
             data = memoryview(first.peek(FILE_READ_BYTES))
         else:
             while len(first) < RECORD_BYTES and len(unsent) > 1 and _is_short(second := unsent[1]):

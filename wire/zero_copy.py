@@ -3,6 +3,8 @@
 A piece cannot wait in the buffer of an event loop's transport. If the socket is full, the piece and all later parts
 wait in a backlog. A few of their bytes are given to the transport, whose flow control then reports when the socket is
 writable again. So a slow reader costs almost no memory. A TlsTransport keeps pieces itself.
+
+The backlog also waits while a piece that was evicted from the page cache is loaded again.
 """
 
 import asyncio
@@ -12,6 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TypeAlias
 
 from ottla.log.environment.file_region import FileRegion
+from ottla.log.environment.page_cache import ReadPending
 
 from .tls import TlsTransport
 
@@ -73,7 +76,7 @@ class PartWriter:
     def resume(self) -> None:
         """Note that the transport's buffer has drained."""
         self._is_paused = False
-        if self._limits is not None:
+        if self._limits is not None or self._backlog:
             asyncio.get_running_loop().call_soon(self._write_backlog)  # not now: the transport is still writing
         else:
             self._notify_writable()
@@ -103,6 +106,8 @@ class PartWriter:
             return
         try:
             if FileRegion in map(type, left):
+                if self._awaits_load(left):
+                    return
                 left = self._send(left)
                 while self._socket is not None and FileRegion in map(type, left):
                     if self._await_writable(left):
@@ -117,6 +122,18 @@ class PartWriter:
             if not isinstance(error, ConnectionError):  # that is the peer's doing
                 log.warning("a connection ends because stored records could not be sent: %s", error)
             transport.abort()
+
+    def _awaits_load(self, left: list[MessagePart]) -> bool:
+        """Make ``left`` the backlog if one of its pieces is not cached any more. Raises OSError."""
+        try:
+            for part in left:
+                if isinstance(part, FileRegion):
+                    part.require_cached()
+        except ReadPending as pending:
+            self._backlog, self.is_full = left, True
+            pending.call_when_ready(self._write_backlog)
+            return True
+        return False
 
     def _await_writable(self, left: list[MessagePart]) -> bool:
         """Make ``left`` the backlog. Returns False if the socket is writable after all. Raises OSError."""

@@ -46,7 +46,7 @@ async def describe_logs(manager: ReplicaManager, request: DescribeLogsRequest) -
     """Return the extent of each log. Other tasks can run between them."""
     found: list[DescribedLog] = []
     async for some in in_turns(request.partitions):
-        found += [_described(manager, *topic_partition) for topic_partition in some]
+        found += [await manager.loader.read(_described, manager, *topic_partition) for topic_partition in some]
     return DescribeLogsResponse(tuple(found))
 
 
@@ -89,13 +89,15 @@ async def read_log(manager: ReplicaManager, request: ReadLogRequest) -> tuple[Lo
     if replica.known_leader is None:
         raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has no leader")
     offset, size = Offset(request.offset), min(request.max_bytes, READ_BYTES_MAX)
-    try:
-        if offset < replica.high_watermark:
-            await manager.run_blocking(replica.log.loading(offset, size))
+
+    def read() -> tuple[Offset, bytes]:
         if manager.find(key) is not replica:
             raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has left this broker")
         end = replica.high_watermark
-        data = replica.log.read(offset, size, min(Offset(request.end), end)) if offset < end else b""
+        return end, replica.log.read(offset, size, min(Offset(request.end), end)) if offset < end else b""
+
+    try:
+        end, data = await replica.loader.read(read)
     except LogError as error:
         raise ApiError(ErrorCode.named(error.code), str(error)) from error
     except OSError as error:

@@ -8,6 +8,10 @@ available, or if a partition has an error, a diverging epoch or a preferred read
 task, and reads those partitions that become dirty. It ends when it is complete, after ``max_wait_ms`` (at most
 WAIT_S_MAX), or when its listener stops or permissions change. Then it returns what is available.
 
+A partition whose data is not in the page cache has no bytes yet. It stays dirty, and is read again when its load has
+ended (log/environment/page_cache.py). A fetch that would be empty for this reason waits beyond ``max_wait_ms``, for at
+most LOAD_WAIT_S_MAX.
+
 All fetches that were woken in one pass of the event loop continue together. Those at the same offset share one read.
 
 Invariants:
@@ -29,6 +33,7 @@ from typing import Any, TypeAlias
 from msgspec.structs import replace
 
 from ottla.log.environment.file_region import Content
+from ottla.log.environment.page_cache import ReadPending
 from ottla.log.errors import LogError
 from ottla.log.model import Offset, TopicIdPartition
 from ottla.protocol.fetch import (
@@ -124,7 +129,10 @@ class ConsumerReads:
     def read(
         self, entry: SessionPartition, budget: int, request: FetchRequest, shared: SharedReads | None
     ) -> PartitionRead:
-        """Read one partition, with at most ``budget`` bytes or one larger batch, and watch its replica."""
+        """Read one partition, with at most ``budget`` bytes or one larger batch, and watch its replica.
+
+        Raises ReadPending, unless ``budget`` is 0.
+        """
         fetch, refused = entry.fetch, entry.session.refused
         if refused and (reason := refused.get(entry.topic)) is not None:
             return FetchResult(fetch.topic_id, fetch.partition, reason.error, message=str(reason)), b""
@@ -196,6 +204,8 @@ TURN = 250
 """Number of partitions that are read before other tasks can run."""
 WAIT_S_MAX = 60.0
 """Limit of the time that a fetch can wait for data."""
+LOAD_WAIT_S_MAX = 4.0
+"""Limit of the further time that an empty fetch waits for the disk. It is below the timeouts of clients."""
 
 Authorize: TypeAlias = Callable[[Collection[Any]], RefusedTopics]
 """Returns those of a session's topics that the client may not read."""
@@ -255,6 +265,7 @@ class LongPoll:
     __slots__ = (
         *("_authorize", "_budget", "_deadline", "_failure", "_has_awaited_logs", "_image", "_is_over", "_is_scheduled"),
         *("_is_stale", "_is_urgent", "_order", "_polls", "_reader", "_reads", "_request", "_session", "_size"),
+        *("_is_loading", "_may_await_load", "_is_extended"),
         *("_unread", "_waiting_for", "is_done", "local_s", "on_done", "queue_s"),
     )
 
@@ -277,7 +288,9 @@ class LongPoll:
         self._reads: dict[SessionPartition, PartitionRead] = {}  # the last one of each partition
         self._unread: list[SessionPartition] = []  # the rest of the current read
         self._budget = self._size = 0  # of the current read
-        self._is_urgent = False  # the same
+        self._is_urgent = self._is_loading = False  # the same
+        self._may_await_load = not polls.ended
+        self._is_extended = False  # the deadline is that for loads
         # Kafka's consumers close their session with a request that has no partitions, or no minimum.
         self._is_over = polls.ended or not (request.max_wait_ms and request.min_bytes and session.size)
         self._is_scheduled = False  # it will continue without another wake-up
@@ -300,8 +313,9 @@ class LongPoll:
             self.cancel()
             raise
         if not self.is_done:
-            wait_s = min(self._request.max_wait_ms / 1000, WAIT_S_MAX)
-            self._deadline = self._polls.deadlines.add(wait_s, self.expire)
+            if not self._is_extended:
+                wait_s = min(self._request.max_wait_ms / 1000, WAIT_S_MAX)
+                self._deadline = self._polls.deadlines.add(wait_s, self._end_wait)
             self._polls.add(self)
 
     async def wait(self) -> None:
@@ -335,6 +349,10 @@ class LongPoll:
 
     def expire(self) -> None:
         """Complete the fetch soon, with the data that is available."""
+        self._may_await_load = False
+        self._end_wait()
+
+    def _end_wait(self) -> None:
         self._is_over = True
         self.wake()
 
@@ -362,12 +380,24 @@ class LongPoll:
         self._read_turn()
         if self._unread:
             self._polls.wake(self)
-        elif not (self._is_urgent or self._is_over or (self._size and self._has_enough())):
+        elif not (self._is_urgent or self._is_over or (self._size and self._has_enough())) or (
+            self._is_loading and self._awaits_load()
+        ):
             self._is_scheduled = False
             if self._is_stale:
                 self.wake()
         elif self._size or not self._is_urgent or not self._waits_for_logs():
             self._end()
+
+    def _awaits_load(self) -> bool:
+        """Extend the wait of a fetch that is empty only because its data is being loaded. Returns whether it waits."""
+        if self._size or self._is_urgent or not self._may_await_load:
+            return False
+        if not self._is_extended:
+            if self._deadline:
+                self._polls.deadlines.discard(self._deadline)
+            self._deadline, self._is_extended = self._polls.deadlines.add(LOAD_WAIT_S_MAX, self.expire), True
+        return True
 
     def _wait_for_turn(self) -> None:
         since_s = self._reader.now_s()
@@ -393,7 +423,7 @@ class LongPoll:
         dirty = session.dirty
         self._unread = list(dirty if self._order is None or len(dirty) < 2 else filter(dirty.__contains__, self._order))
         self._budget = min(self._request.max_bytes, reader.pacer.response_bytes_max(), RESPONSE_BYTES_MAX)
-        self._size, self._is_urgent, self._is_stale = 0, False, False
+        self._size, self._is_urgent, self._is_stale, self._is_loading = 0, False, False, False
 
     def _read_turn(self) -> None:
         turn, self._unread = self._unread[:TURN], self._unread[TURN:]
@@ -403,7 +433,12 @@ class LongPoll:
         shared = self._polls.shared
         for entry in turn:
             budget = self._budget - self._size
-            found = reader.read(entry, budget, request, shared)
+            try:
+                found = reader.read(entry, budget, request, shared)
+            except ReadPending as pending:
+                assert entry.replica is not None
+                pending.call_when_ready(entry.replica.wake_readers)
+                found, self._is_loading = reader.read(entry, 0, request, None), True
             if self._size and found[0].size > budget:
                 found = reader.read(entry, 0, request, None)  # a larger batch needs a response of its own
             self._reads[entry] = found
@@ -430,9 +465,9 @@ class LongPoll:
             if entry.replica is None or fetch.fetch_offset >= end:
                 continue
             try:
-                size = entry.replica.log.bytes_between(Offset(fetch.fetch_offset), end)
-            except (LogError, OSError):
-                return True  # the next read reports the error
+                size = entry.replica.loader.attempt(entry.replica.log.bytes_between, Offset(fetch.fetch_offset), end)
+            except (LogError, OSError, ReadPending):
+                return True  # the next read reports the error, or waits for the load
             if size is None or (missing := missing - max(result.size, min(size, fetch.max_bytes))) <= 0:
                 return True
         return False

@@ -45,12 +45,18 @@ class TimestampAndOffset(NamedTuple):
     timestamp_ms: int | None
 
 
+async def _read(replica: Replica, offset: Offset, max_bytes: int, limit: Offset) -> bytes:
+    """Return batches from ``offset`` on, or from the log start offset, which may rise while they are loaded."""
+    log = replica.log
+    return await replica.loader.read(lambda: log.read(max(offset, log.log_start_offset), max_bytes, limit))
+
+
 async def first_at_time(
     replica: Replica, limit: Offset, timestamp_ms: int, run_blocking: RunBlocking
 ) -> TimestampAndOffset | None:
     """Return the first readable record below ``limit`` with this timestamp or a later one. Raises LogError."""
-    offset = replica.log.first_batch_at_time(timestamp_ms)
-    while offset is not None and offset < limit and (data := replica.log.read(offset, READ_BYTES, limit)):
+    offset = await replica.loader.read(replica.log.first_batch_at_time, timestamp_ms)
+    while offset is not None and offset < limit and (data := await _read(replica, offset, READ_BYTES, limit)):
         for batch in batches_in(data):
             if batch.max_timestamp >= timestamp_ms:
                 start = replica.log.log_start_offset
@@ -70,11 +76,12 @@ async def newest_time(replica: Replica, limit: Offset, run_blocking: RunBlocking
     Raises LogError.
     """
     log = replica.log
-    offset = log.largest_timestamp_offset
+    offset = await replica.loader.read(lambda: log.largest_timestamp_offset)
     if offset is None or offset >= limit:
         return None
-    batch = next(batches_in(log.read(offset, 1, limit)), None) if offset >= log.log_start_offset else None
-    if batch is None or not batch.record_count or batch.base_offset < log.log_start_offset:  # the record may be gone
+    batch = next(batches_in(await _read(replica, offset, 1, limit)), None)
+    if batch is None or not batch.record_count or min(offset, batch.base_offset) < log.log_start_offset:
+        # The record may be gone.
         newest_ms = await _largest_time_left(replica, limit, run_blocking)
         return None if newest_ms < 0 else await first_at_time(replica, limit, newest_ms, run_blocking)
     newest = batch.max_timestamp
@@ -88,10 +95,15 @@ async def _largest_time_left(replica: Replica, limit: Offset, run_blocking: RunB
     """
     log = replica.log
     offset = log.log_start_offset
-    whole = [segment for segment in log.segments if segment.base_offset >= max(offset, log.empty_batches_end)]
-    newest_ms = max((segment.largest_timestamp_ms or -1 for segment in whole), default=-1)
-    end = min(limit, whole[0].base_offset) if whole else limit
-    while offset < end and (data := log.read(offset, READ_BYTES, limit)):
+
+    def of_whole_segments() -> tuple[int, Offset]:
+        whole = [segment for segment in log.segments if segment.base_offset >= max(offset, log.empty_batches_end)]
+        largest_ms = max((segment.largest_timestamp_ms or -1 for segment in whole), default=-1)
+        return largest_ms, min(limit, whole[0].base_offset) if whole else limit
+
+    newest_ms, end = await replica.loader.read(of_whole_segments)
+    while offset < end and (data := await _read(replica, offset, READ_BYTES, limit)):
+        offset = max(offset, log.log_start_offset)
         for batch in batches_in(data):
             if batch.base_offset >= offset:
                 newest_ms = max(newest_ms, batch.max_timestamp if batch.record_count else -1)
@@ -172,10 +184,14 @@ async def _handle(manager: ReplicaManager, query: OffsetQuery, committed: bool) 
         end = leader.high_watermark
         end = replica.log.last_stable_offset(end) if committed else end
         found = await _find(manager, replica, leader, query, end)
+        if replica.leader is not leader:  # as a follower, it may have truncated its log meanwhile
+            raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has a new leader epoch")
     except ApiError as refused:
         return _refusal(manager, query, refused.error, str(refused))
     except LogError as error:
         return _refusal(manager, query, ErrorCode.named(error.code), str(error))
+    except OSError as error:
+        return _refusal(manager, query, ErrorCode.KAFKA_STORAGE_ERROR, f"the log cannot be read: {error}")
     epoch = None if found is None else replica.log.epoch_of(found.offset)
     return OffsetResult(
         topic_id=query.topic_id,

@@ -107,7 +107,7 @@ class ShareApi:
                 SharePartitionKey(request.group_id, request.topic_id, partition)
             )
             await share_partition.loaded()
-            return _described(share_partition)
+            return await share_partition.replica.loader.read(_described, share_partition)
         except ApiError as refused:
             return DescribedJobs(partition, refused.error, str(refused))
 

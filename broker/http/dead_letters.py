@@ -64,7 +64,9 @@ class DeadLetterWriter:
             with suppress(TopicExists):
                 await client.admin.create_topic(topic)
             self._known.add(topic)
-        record = share_partition.reader.record(offset) if share_partition.limits().copy_dead_records else None
+        record = None
+        if share_partition.limits().copy_dead_records:
+            record = await share_partition.replica.loader.read(share_partition.reader.record, offset)
         about = {
             "topic": share_partition.replica.name.topic,
             "partition": str(share_partition.replica.partition),

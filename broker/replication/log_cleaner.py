@@ -18,6 +18,7 @@ from ottla.log.cleaning.cleaning_plan import CleaningPlan, expired_count, groups
 from ottla.log.cleaning.compaction import CleanedTransactions, CleaningStats, CompactionRules, KeyMap
 from ottla.log.directory.directories import Logs
 from ottla.log.environment.clock import Clock
+from ottla.log.environment.page_cache import PageLoader
 from ottla.log.environment.randomness import RandomSource
 from ottla.log.environment.scheduling import RunBlocking, in_turns
 from ottla.log.environment.storage import Storage
@@ -74,6 +75,7 @@ class LogCleaner:
         must_rest: Callable[[], bool] = lambda: False,
         free_space: Callable[[], None] = lambda: None,
         on_log_start: Callable[[PartitionLog], None] = lambda _: None,
+        loader: PageLoader | None = None,
     ) -> None:
         """``beside`` contains further maintenance tasks, which ``run`` starts as well.
 
@@ -92,6 +94,7 @@ class LogCleaner:
         self._must_rest = must_rest
         self._on_log_start = on_log_start
         self._free_space = free_space
+        self._loader = loader or PageLoader()
         self._cleaning: PartitionLog | None = None
         self._uncleanable: list[PartitionLog] = []  # damaged logs; the log that replaces one is compacted again
         self._garbage: deque[tuple[float, Path]] = deque()  # files to remove, each with its due time
@@ -133,9 +136,16 @@ class LogCleaner:
         """Delete all segments that exceed the time or size limits of their topics."""
         async for some in in_turns(self._logs.logs()):
             for partition_log in some:
+                if _may_expire(partition_log):
+                    await self._load_timestamps(partition_log)
                 while partition_log is not self._cleaning and self._retain_some(partition_log):  # noqa: ASYNC110
                     await asyncio.sleep(0)  # let other tasks run between the steps
         await self.checkpoint()
+
+    async def _load_timestamps(self, partition_log: PartitionLog) -> None:
+        """Let the segments read their timestamps, which they keep, without blocking. The next use reports errors."""
+        with suppress(LogError, OSError):
+            await self._loader.read(partition_log.facts)
 
     def _retain_some(self, partition_log: PartitionLog) -> bool:
         """Delete some expired segments of one log. Returns whether more may be left."""
@@ -222,6 +232,8 @@ class LogCleaner:
         await self.empty_garbage()
         self._uncleanable = [each for each in self._uncleanable if self._high_watermark(each) is not None]
         tried: set[TopicPartition] = set()
+        for partition_log in [each for each in self._logs.logs() if each.config.compacts and each.size_bytes]:
+            await self._load_timestamps(partition_log)
         while not self._must_rest() and (found := self._dirtiest(tried)) is not None:
             partition_log, plan = found
             self._cleaning = partition_log
@@ -290,9 +302,10 @@ class LogCleaner:
         cuts, last_batches = partition_log.cuts, partition_log.last_batches()
         segments = partition_log.segments[: plan.cleanable]
         keys = KeyMap(self._settings.dedupe_buffer_bytes, plan.first_dirty)
-        aborted = partition_log.aborted_transactions(Offset(0), segments[-1].next_offset)
-        transactions = CleanedTransactions(aborted, partition_log.epochs_of_markers())
+        marker_epochs = partition_log.epochs_of_markers()
         dirty = [CleanableSegment.of(segment) for segment in segments[plan.cleanable - plan.dirty :]]
+        aborted = await self._loader.read(partition_log.aborted_transactions, Offset(0), segments[-1].next_offset)
+        transactions = CleanedTransactions(aborted, marker_epochs)
         await self._in_pieces(note_dirty(self._storage, dirty, keys, transactions))
         rules = CompactionRules(
             keys,

@@ -15,6 +15,7 @@ from ottla.log.batch.rebuilding import in_epoch
 from ottla.log.batch.records import RecordBatch
 from ottla.log.environment.failpoints import failpoint
 from ottla.log.environment.file_region import Content
+from ottla.log.environment.page_cache import PageLoader
 from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.errors import CorruptLog, LogError
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId, TopicPartition
@@ -103,6 +104,9 @@ class LogReader(DelayedFetch, Protocol):
         """The high watermark rose."""
 
 
+_BLOCKING_READS = PageLoader()
+
+
 class Replica:
     """A partition's replica on this broker.
 
@@ -122,6 +126,7 @@ class Replica:
         self.partition = name.partition
         self.topic_id = topic_id
         self.log = partition_log
+        self.loader = _BLOCKING_READS  # every read of the log on the event loop is one of its attempts
         self.leader: PartitionLeader | None = None
         self.follower: PartitionFollower | None = None
         self.known_leader: BrokerId | None = None
@@ -478,6 +483,10 @@ class Replica:
         for reader in (*self._readers, *once):
             reader.readable(self)
 
+    def wake_followers(self) -> None:
+        """Wake the sessions of followers, because a read may return something else now."""
+        self._wake(self._log_readers)
+
     def _wake(self, readers: Iterable[DelayedFetch]) -> None:
         for reader in (*readers,):
             reader.readable(self)
@@ -562,6 +571,8 @@ def _unsynced_records(replica: Replica) -> int:
 
 # --- partition reads --------------------------------------------------------------------------------------------------
 # Reads of one partition on its leader. Consumers and followers are subject to the same checks.
+#
+# All of them raise ReadPending if their data is not cached. With ``max_bytes`` 0 they need no data.
 
 PartitionRead = tuple[FetchResult, Content]
 
@@ -651,9 +662,9 @@ def with_transactions(
     """Add to a successful response the last stable offset and the aborted transactions."""
     result, data = response
     result.last_stable_offset = stable
-    if committed:
+    if committed and replica.log.has_aborted:
         try:
-            found = replica.log.aborted_in(Offset(fetch.fetch_offset), data)
+            found = replica.loader.attempt(replica.log.aborted_in, Offset(fetch.fetch_offset), data)
         except (LogError, OSError) as error:
             return failed_read(replica, fetch, error), b""
         result.aborted = tuple(map(_range_of, found))
@@ -683,7 +694,7 @@ def read_checked(
 def read_data(
     replica: Replica, fetch: FetchPartition, max_bytes: int, limit: Offset, skips_empty: bool = False
 ) -> Content:
-    """Return the records below ``limit`` for a checked reader. Raises LogError and OSError.
+    """Return the records below ``limit`` for a checked reader. Raises LogError, OSError and ReadPending.
 
     ``skips_empty`` is explained at ``PartitionLog.read_without_empty``. The caller counts the bytes if it sends them.
     """
@@ -692,9 +703,9 @@ def read_data(
     if offset >= limit or size <= 0:
         data: Content = b""
     elif skips_empty:
-        data = replica.log.read_without_empty(offset, size, limit)
+        data = replica.loader.attempt(replica.log.read_without_empty, offset, size, limit)
     else:
-        data = replica.log.read_zero_copy(offset, size, limit)
+        data = replica.loader.attempt(replica.log.read_zero_copy, offset, size, limit)
     replica.traffic.reads += 1
     return data
 

@@ -36,6 +36,7 @@ import structlog
 from ottla.log.config import LogConfig
 from ottla.log.directory.directories import Logs
 from ottla.log.environment.clock import Clock
+from ottla.log.environment.page_cache import PageLoader
 from ottla.log.environment.scheduling import RunBlocking, in_turns
 from ottla.log.errors import LogError, StorageFailed, StorageFull
 from ottla.log.model import (
@@ -168,8 +169,16 @@ class ReplicaManager:
     """All replicas of this broker, by topic id and partition."""
 
     def __init__(
-        self, *, local: BrokerId, logs: Logs, clock: Clock, run_blocking: RunBlocking, lag_s_max: float
+        self,
+        *,
+        local: BrokerId,
+        logs: Logs,
+        clock: Clock,
+        run_blocking: RunBlocking,
+        lag_s_max: float,
+        run_for_reads: RunBlocking | None = None,
     ) -> None:
+        self.loader = PageLoader(run_for_reads, clock.monotonic)
         self.local = local
         self.logs = logs
         self.clock = clock
@@ -530,6 +539,7 @@ class ReplicaManager:
             return
         self.replicas[key] = replica
         replica.traffic = self.traffic.setdefault(name.topic, replica.traffic)
+        replica.loader = self.loader
         replica.on_growth = self._group_sync.appended
         replica.on_deletion = self._deletions.write
         if self.suspect is not None:

@@ -13,6 +13,7 @@ import structlog
 
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.file_region import Content
+from ottla.log.environment.page_cache import ReadPending
 from ottla.log.errors import LogError
 from ottla.log.model import BrokerEpoch, BrokerId, Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
@@ -334,6 +335,9 @@ class ReplicaSession:
             return None
         try:
             data = read_data(replica, entry.fetch, budget, leader.log_end)
+        except ReadPending as pending:
+            pending.call_when_ready(replica.wake_followers)
+            return b""
         except (LogError, OSError) as error:
             self._refuse(key, failed_read(replica, entry.fetch, error))
             return None
@@ -357,7 +361,11 @@ class ReplicaSession:
             return None, b""
         # Epoch and position were checked when the partition was named in this epoch. A leader's log only grows.
         size = budget if allowance is None else min(budget, allowance)
-        result, data = read_checked(entry.replica, entry.fetch, entry.leader, size, entry.leader.log_end)
+        try:
+            result, data = read_checked(entry.replica, entry.fetch, entry.leader, size, entry.leader.log_end)
+        except ReadPending as pending:
+            pending.call_when_ready(entry.replica.wake_followers)
+            return None, b""
         if result.error is not ErrorCode.NONE:
             self._forget(key)
             return result, b""

@@ -106,7 +106,9 @@ class Scrubber:
             wanted = max(offset, partition_log.log_start_offset)
             data = b""
             if wanted < partition_log.log_end_offset:
-                data = partition_log.read(wanted, SUSPECT_BYTES, partition_log.log_end_offset)
+                data = await replica.loader.read(
+                    partition_log.read, wanted, SUSPECT_BYTES, partition_log.log_end_offset
+                )
             await self._run_blocking(lambda: check_read(data, wanted, epochs, gaps=partition_log.has_gaps))
         except (CorruptBatch, CorruptLog) as error:
             await self._give_up(replica, cuts, error)

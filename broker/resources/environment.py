@@ -31,6 +31,7 @@ class Environment:
     set_log_level: Callable[[str], None] = lambda level: None  # sets it for the whole process
     certificates: Certificates | None = None  # None: this node cannot use TLS
     peer_tls: PeerTls | None = None
+    run_for_reads: RunBlocking | None = None  # None: reads of logs block
 
 
 # --- Thread pools -----------------------------------------------------------------------------------------------------
@@ -39,15 +40,18 @@ class Environment:
 T = TypeVar("T")
 
 LOG_WORKERS = 2
+READ_WORKERS = 4
+"""They load what readers miss in the page cache. So no replay delays a sync, and no sync a reader."""
 SCHEMA_WORKERS = 2
 
 
 class Executors:
-    """One thread for the Raft log, which takes one call at a time, and pools for partition logs and schemas."""
+    """One thread for the Raft log, which takes one call at a time, and pools for partition logs, reads and schemas."""
 
     def __init__(self) -> None:
         self._raft = ThreadPoolExecutor(1, "raft-wal")
         self._logs = ThreadPoolExecutor(LOG_WORKERS, "log")
+        self._reads = ThreadPoolExecutor(READ_WORKERS, "read")
         self._schemas = ThreadPoolExecutor(SCHEMA_WORKERS, "schemas")
 
     def run_for_raft(self, call: Callable[[], T]) -> Awaitable[T]:
@@ -58,6 +62,10 @@ class Executors:
         """Run ``call`` in one of the threads for partition logs."""
         return asyncio.get_running_loop().run_in_executor(self._logs, call)
 
+    def run_for_reads(self, call: Callable[[], T]) -> Awaitable[T]:
+        """Run ``call`` in one of the threads that load parts of logs into the page cache."""
+        return asyncio.get_running_loop().run_in_executor(self._reads, call)
+
     def run_for_schemas(self, call: Callable[[], T]) -> Awaitable[T]:
         """Run ``call`` in one of the registry's threads, where it delays no disk work."""
         return asyncio.get_running_loop().run_in_executor(self._schemas, call)
@@ -65,5 +73,6 @@ class Executors:
     def stop(self) -> None:
         """Wait for the running calls, then end all threads. Blocks."""
         self._schemas.shutdown(wait=True, cancel_futures=True)
+        self._reads.shutdown(wait=True, cancel_futures=True)
         self._logs.shutdown(wait=True)
         self._raft.shutdown(wait=True)

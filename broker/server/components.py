@@ -208,6 +208,7 @@ class Components(QuorumComponents):
         self.log_cleaner = self._make_log_cleaner()
         metrics.add_gauges(self.log_cleaner)
         metrics.add_gauges(self.scrubber)
+        metrics.add_gauges(self.manager.loader)
         self.fetchers = ReplicaFetcherManager(self._make_fetcher)
         self.offline_reporter = OfflineReporter(self.manager, self.channel)
         self.damaged_replicas = DamagedReplicas(self.manager, self.channel)
@@ -304,6 +305,7 @@ class Components(QuorumComponents):
             clock=self._environment.clock,
             run_blocking=self._environment.run_for_logs,
             lag_s_max=self._settings.replica_lag_time_max_ms / 1000,
+            run_for_reads=self._environment.run_for_reads,
         )
 
     def _make_scrubber(self) -> Scrubber:
@@ -340,6 +342,7 @@ class Components(QuorumComponents):
             beside=(self.scrubber.run, removed.run),
             must_rest=lambda: self.backup_hold.keeps,
             free_space=self.logs.free_ballast,
+            loader=self.manager.loader,
         )
 
     def _make_internal(self, local: PeerIdentity, secret: bytes | None, metrics: Metrics) -> InternalStreams:

@@ -2,6 +2,7 @@
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import cached_property
 from typing import NamedTuple
 
@@ -9,6 +10,7 @@ from ottla.log.batch.batch_format import Record
 from ottla.log.batch.rebuilding import RecordSpan, rebuilt, record_spans
 from ottla.log.batch.record_decoder import DecodedColumns, decode_records
 from ottla.log.batch.records import RecordBatch, whole_batches_in
+from ottla.log.environment.page_cache import ReadPending
 from ottla.log.errors import CorruptBatch, CorruptLog, LogError
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
@@ -77,13 +79,17 @@ class SlicedBatches(NamedTuple):
 
 
 class ShareLogReader:
-    """Reads the records of one share partition from the leader's log."""
+    """Reads the records of one share partition from the leader's log.
+
+    Call its methods as attempts of the replica's loader, except for ``end_of_batch`` and ``sample_timestamp_ms``.
+    """
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._window: dict[Offset, _Parsed] = {}  # by base offset, the one used last at the end
         self._window_bytes = 0
         self._bases: list[Offset] = []  # of the window, sorted
+        self._sampled_ms: int | None = None
 
     def scan(
         self, in_flight: InFlightRecords, now_ms: int, *, committed: bool, wanted: int = 1, max_bytes: int = 0
@@ -191,6 +197,12 @@ class ShareLogReader:
         found = next(whole_batches_in(self._read(offset, 1, self._replica.high_watermark)), None)
         return None if found is None else found.base_timestamp
 
+    def sample_timestamp_ms(self, offset: Offset) -> int | None:
+        """Return ``timestamp_ms`` for a gauge, or the last sample while the batch is being loaded. Raises ApiError."""
+        with suppress(ReadPending):
+            self._sampled_ms = self._replica.loader.attempt(self.timestamp_ms, offset)
+        return self._sampled_ms
+
     def cut(self, acquired_ranges: Sequence[AcquiredRange], max_bytes: int) -> SlicedBatches:
         """Return the batches with these jobs, which are sorted, and with no others. Raises ApiError.
 
@@ -223,8 +235,10 @@ class ShareLogReader:
         return result
 
     def end_of_batch(self, offset: Offset) -> Offset:
-        """Return the first offset behind the batch that contains this one. Raises ApiError."""
-        parsed = self._batch_with(offset)
+        """Return the first offset behind the batch that contains this one, if that is cached. Raises ApiError."""
+        parsed = None
+        with suppress(ReadPending):  # ``cut`` waits for it
+            parsed = self._replica.loader.attempt(self._batch_with, offset)
         return Offset(offset + 1) if parsed is None else parsed.batch.next_offset
 
 

@@ -25,6 +25,7 @@ Invariants:
 import asyncio
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable
+from functools import partial
 from math import inf
 from typing import NamedTuple, Protocol
 
@@ -32,6 +33,7 @@ import structlog
 
 from ottla.log.environment.backoff import Backoff
 from ottla.log.environment.clock import Clock
+from ottla.log.environment.page_cache import ReadPending
 from ottla.log.environment.randomness import RandomSource
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
@@ -115,6 +117,7 @@ class SharePartition:
         self.clock = context.clock
         self.state_epoch = 0
         self._promises: deque[tuple[int, asyncio.Future[None]]] = deque()
+        self._awaits_load = False  # the records of the next jobs are not cached
         self._writing = False
         self._pending_write = 0  # number of the write that is not committed yet
         self._waiters: dict[FetchWaiter, None] = {}
@@ -250,15 +253,19 @@ class SharePartition:
     def has_jobs(self, wanted: int = 1, max_bytes: int = 0) -> bool:
         """Scan the log if needed, and return whether a job is available. See ``ShareLogReader.scan``."""
         in_flight, limits = self.in_flight, self.limits()
-        if in_flight is None or self.replica.name.topic in limits.paused:
+        if in_flight is None or self._awaits_load or self.replica.name.topic in limits.paused:
             return False
         in_flight.trim(self.replica.log.log_start_offset)
         is_available = in_flight.has_available
         if is_available and (wanted == 1 or len(in_flight.new) >= wanted):
             return True
         now_ms, committed = self.clock.now_ms(), limits.isolation_committed
+        scan = partial(self.reader.scan, in_flight, now_ms, committed=committed, wanted=wanted, max_bytes=max_bytes)
         try:
-            more = self.reader.scan(in_flight, now_ms, committed=committed, wanted=wanted, max_bytes=max_bytes)
+            more = self.replica.loader.attempt(scan)
+        except ReadPending as pending:
+            pending.call_when_ready(self._try_complete)
+            more = False
         except ApiError as refused:
             log.warning("queue.unreadable", partition=str(self.replica.name), problem=str(refused))
             asyncio.get_running_loop().call_later(RESCAN_S, self._try_complete)
@@ -285,7 +292,12 @@ class SharePartition:
             assert self.in_flight is not None
             acquired_ranges = self.in_flight.acquire(member, count, careful=careful, batch_end=batch_end)
             try:
-                cut = self.reader.cut(acquired_ranges, max_bytes)
+                cut = self.replica.loader.attempt(self.reader.cut, acquired_ranges, max_bytes)
+            except ReadPending as pending:
+                self.in_flight.unacquire(acquired_ranges)
+                self._awaits_load = True
+                pending.call_when_ready(self._end_load)
+                return None
             except ApiError:
                 self.in_flight.unacquire(acquired_ranges)
                 raise
@@ -296,6 +308,10 @@ class SharePartition:
             if cut.acquired_ranges:
                 return AcquiredRecords(self, cut.acquired_ranges, cut.batches)
         return None
+
+    def _end_load(self) -> None:
+        self._awaits_load = False
+        self._try_complete()
 
     def state_changed(self) -> None:
         """Write what was decided, and give jobs to the requests that wait."""

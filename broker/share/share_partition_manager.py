@@ -295,7 +295,7 @@ class QueueMetrics:
     def _age_s(self, share_partition: SharePartition) -> float:
         assert share_partition.in_flight is not None
         try:
-            written_ms = share_partition.reader.timestamp_ms(share_partition.in_flight.start)
+            written_ms = share_partition.reader.sample_timestamp_ms(share_partition.in_flight.start)
         except ApiError:  # the next worker reports it
             return 0.0
         return 0.0 if written_ms is None else max(0.0, (self._clock.now_ms() - written_ms) / 1000)

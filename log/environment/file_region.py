@@ -4,8 +4,13 @@ import errno
 import os
 from typing import Protocol, TypeAlias
 
+from .page_cache import LoadableFile, PageLoader
 
-class DescriptorOwner(Protocol):
+CACHED_S = 0.05
+"""For so long after a check, the bytes of a region are not checked again for eviction."""
+
+
+class DescriptorOwner(LoadableFile, Protocol):
     """An open file that shares its descriptor with FileRegions."""
 
     descriptor: int
@@ -33,9 +38,12 @@ class FileRegion:
     replaced them: then ``read`` and ``send`` raise OSError.
     """
 
-    __slots__ = ("_cuts", "_file", "_left", "_position")
+    __slots__ = ("_checked_s", "_cuts", "_file", "_left", "_loader", "_position")
 
-    def __init__(self, file: DescriptorOwner, position: int, size: int) -> None:
+    def __init__(self, file: DescriptorOwner, position: int, size: int, loader: PageLoader | None = None) -> None:
+        """With a ``loader``, the bytes are cached now."""
+        self._loader = loader
+        self._checked_s = 0.0 if loader is None else loader.now_s()
         self._file = file
         self._position = position
         self._left = size
@@ -46,6 +54,16 @@ class FileRegion:
 
     def __len__(self) -> int:
         return self._left
+
+    def require_cached(self) -> None:
+        """Raise ReadPending if bytes were evicted while they waited for a slow client. Raises OSError."""
+        loader = self._loader
+        if loader is None or (now_s := loader.now_s()) < self._checked_s + CACHED_S:
+            return
+        if not self._file.is_cached(self._position, self._left):
+            self._check()
+            loader.on_miss(self._file, self._position, self._left)
+        self._checked_s = now_s
 
     def read(self) -> bytes:
         """Return all bytes that were not sent. Blocks. Raises OSError."""

@@ -3,6 +3,8 @@
 A write is in the page cache when it returns, and durable once the file is synced. A created, renamed or removed name is
 durable only once its directory is synced. The tests' fake disk loses on a crash exactly what this contract allows a
 power failure to lose.
+
+Reads block, except during an attempt of a PageLoader (page_cache.py).
 """
 
 import contextlib
@@ -10,12 +12,14 @@ import errno
 import fcntl
 import os
 import shutil
+import sys
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from pathlib import Path
 from typing import Protocol, TypeAlias
 
 from .file_region import Content, FileRegion
+from .page_cache import ATTEMPT, is_resident, read_resident
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
 
@@ -23,6 +27,10 @@ WRITE_BYTES_MAX = 1 << 20
 """Limit of one write call, and so of the time for which the copy into the page cache blocks the event loop."""
 WRITE_PARTS_MAX = 1024
 """Linux's IOV_MAX: the most buffers that one pwritev call accepts."""
+NOWAIT_BYTES_MAX = 64 << 10
+"""A non-blocking read copies its bytes twice. For more of them, it costs less to ask whether they are cached."""
+RECENT_BYTES = 8 << 20
+"""If a file system does not report what is cached, so many of the bytes that this process appended last count."""
 
 
 class DirectoryLocked(OSError):
@@ -41,7 +49,10 @@ class File(Protocol):
         ...
 
     def read(self, position: int, size: int) -> bytes:
-        """Return ``size`` bytes from ``position``; fewer only at the end of the file."""
+        """Return ``size`` bytes from ``position``; fewer only at the end of the file.
+
+        During an attempt of a PageLoader, raise ReadPending instead of waiting for the disk.
+        """
         ...
 
     def piece(self, position: int, size: int) -> Content:
@@ -145,8 +156,8 @@ class Storage(Protocol):
 class SystemFile:
     """A file of the operating system. Reads do not move the append position.
 
-    Only ``sync`` is called outside the event loop. ``close`` leaves a descriptor open while a sync or a FileRegion
-    needs it; otherwise its number could be reused for another file.
+    Only ``sync`` and loads run outside the event loop. ``close`` leaves a descriptor open while they or a FileRegion
+    need it; otherwise its number could be reused for another file.
     """
 
     def __init__(self, descriptor: int) -> None:
@@ -158,7 +169,7 @@ class SystemFile:
         self._lock = threading.RLock()  # a region may be collected as garbage while the lock is taken
         self._users = 0  # syncs and regions
         self._closed = False
-        self._size = os.fstat(descriptor).st_size
+        self._size = self._opened_size = os.fstat(descriptor).st_size
 
     def append(self, data: Buffer) -> None:
         view = memoryview(data).cast("B")
@@ -192,6 +203,15 @@ class SystemFile:
                 self.append(b"".join(group)[written:])
 
     def read(self, position: int, size: int) -> bytes:
+        if (loader := ATTEMPT.loader) is not None and (existing := min(size, self._size - position)) > 0:
+            if existing <= NOWAIT_BYTES_MAX:
+                cached = read_resident(self.descriptor, position, existing)
+                if cached is not None and len(cached) == existing:
+                    return cached
+            if not self.is_cached(position, existing):
+                loader.on_miss(self, position, existing)
+            if existing >= NOWAIT_BYTES_MAX:
+                loader.read_ahead(self, position + existing, existing)
         data = os.pread(self.descriptor, size, position)
         while 0 < len(data) < size:
             more = os.pread(self.descriptor, size - len(data), position + len(data))
@@ -202,10 +222,44 @@ class SystemFile:
 
     def piece(self, position: int, size: int) -> Content:
         """Return a FileRegion. After one has failed, the bytes are read at once, so that the caller gets errors."""
+        if (loader := ATTEMPT.loader) is not None:
+            if not self.is_cached(position, size):
+                loader.on_miss(self, position, size)
+            loader.read_ahead(self, position + size, size)
         self._lend()
         self._lent_to = max(self._lent_to, position + size)
-        piece = FileRegion(self, position, size)
+        piece = FileRegion(self, position, size, loader)
         return piece.read() if self.has_failed else piece
+
+    def identity(self) -> Hashable:
+        """Return device and inode."""
+        status = os.fstat(self.descriptor)
+        return status.st_dev, status.st_ino
+
+    def is_cached(self, position: int, size: int) -> bool:
+        """Return whether these bytes can be read without the disk."""
+        if is_resident(self.descriptor, position, size):
+            return True
+        is_recent = position >= max(self._opened_size, self._size - RECENT_BYTES)
+        return is_recent and read_resident(self.descriptor, position, 1) is None
+
+    def loading(self) -> Callable[[int, int], bool]:
+        """Return ``load`` for a thread. The descriptor stays open for as long as that function exists."""
+        self._lend()
+        return _Load(self)
+
+    def load(self, position: int, size: int) -> bool:
+        """Read bytes into the page cache, and return whether they are there. Blocks."""
+        end = position + size
+        if sys.platform == "linux":  # without a copy; after an error, the read below finds out whose it is
+            with contextlib.suppress(OSError), open(os.devnull, "wb", buffering=0) as sink:
+                while position < end and (
+                    sent := os.sendfile(sink.fileno(), self.descriptor, position, end - position)
+                ):
+                    position += sent
+        while position < end and (data := os.pread(self.descriptor, min(end - position, WRITE_BYTES_MAX), position)):
+            position += len(data)
+        return is_resident(self.descriptor, end - size, size)
 
     def size(self) -> int:
         return self._size
@@ -245,6 +299,19 @@ class SystemFile:
             self.on_closing(self.descriptor)
             os.close(self.descriptor)
             self.descriptor = -1
+
+
+class _Load:
+    """Calls ``SystemFile.load``. It releases the descriptor even if its executor never calls it."""
+
+    def __init__(self, file: SystemFile) -> None:
+        self._file = file
+
+    def __call__(self, position: int, size: int) -> bool:
+        return self._file.load(position, size)
+
+    def __del__(self) -> None:
+        self._file.give_back()
 
 
 def _write_groups(parts: Sequence[Buffer]) -> Iterator[list[memoryview]]:

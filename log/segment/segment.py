@@ -10,6 +10,7 @@ from ..batch.batch_format import HEADER_SIZE, PREFIX_SIZE
 from ..batch.records import RecordBatch
 from ..batch.validation import check_stored
 from ..environment.file_region import Content
+from ..environment.page_cache import ReadPending
 from ..environment.storage import Buffer, File, Storage
 from ..errors import CorruptBatch, CorruptLog
 from ..model import Offset, new_tuple
@@ -614,13 +615,16 @@ class Segment:
         """
         if not self._largest_is_known:
             self._largest_is_known = True
-            self._largest = entry = self.time_index.last
-            position = self._indexed_position(self.index.last)
-            if position is None or (entry is not None and self._position_of_timed(entry) is None):
-                self._largest, position = None, 0
             try:
+                self._largest = entry = self.time_index.last
+                position = self._indexed_position(self.index.last)
+                if position is None or (entry is not None and self._position_of_timed(entry) is None):
+                    self._largest, position = None, 0
                 for _, batch in self.scan(position):
                     self._note_timestamp(batch)
+            except (ReadPending, OSError):
+                self._largest_is_known = False
+                raise
             except CorruptBatch as error:
                 raise CorruptLog(str(error)) from error
         return self._largest

@@ -126,7 +126,8 @@ class TxnIndex:
     def _encoded(self) -> bytearray:
         if self._entries is None:
             try:
-                data = self._storage.read_bytes(self.path)
+                with closing(self._storage.open(self.path)) as file:
+                    data = file.read(0, file.size())
                 decode_aborted(data, self._base_offset)
             except (OSError, ValueError) as error:
                 raise CorruptLog(f"{self.path}: {error}; restart the node to rebuild the file") from error

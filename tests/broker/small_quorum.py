@@ -156,10 +156,16 @@ class OneBroker:
         self.storage = storage or CrashingStorage(1)
         self.clock = HandClock()
         self.executor = Executor()
+        self.disk = Executor()  # loads into the page cache
         self.fetchers = Following()
         self.logs = LogManager(self.storage, Path("/data/logs"), self.clock, SeededRandomSource(1))
         self.manager = ReplicaManager(
-            local=A, logs=self.logs, clock=self.clock, run_blocking=self.executor, lag_s_max=lag_s
+            local=A,
+            logs=self.logs,
+            clock=self.clock,
+            run_blocking=self.executor,
+            lag_s_max=lag_s,
+            run_for_reads=self.disk,
         )
         self.manager.fetchers = self.fetchers
 

@@ -12,6 +12,8 @@ Every file and directory is a node with two states: ``current``, which a running
 Faults: ``storage.fail("write", nth=3, error=errno.ENOSPC)``, ``storage.capacity = 10_000``, and
 ``storage.cut_power_at(n)``, which raises PowerCut out of the n-th change from now; a loop over n visits every
 point at which a program can be interrupted.
+
+``storage.evict()`` empties the page cache. Whoever then waits for the disk, in a read or a sync, calls ``on_wait``.
 """
 
 import contextlib
@@ -23,10 +25,12 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from ottla.log.environment.page_cache import ATTEMPT
 from ottla.log.environment.randomness import RandomSource
-from ottla.log.environment.storage import Buffer, DirectoryLocked
+from ottla.log.environment.storage import NOWAIT_BYTES_MAX, Buffer, DirectoryLocked
 
 SECTOR = 512
+PAGE = 4096
 
 
 class PowerCut(BaseException):
@@ -69,9 +73,12 @@ class _FileNode:
     durable: bytes = b""
     pending: list[_Write | _Cut] = field(default_factory=list)
     modified_ms: int | None = None
+    cold: set[int] = field(default_factory=set)  # the pages that are not in the page cache
 
     def apply(self, change: _Write | _Cut) -> None:
         _apply(self.current, change)
+        if self.cold and isinstance(change, _Write):
+            self.cold.difference_update(_pages(change.position, len(change.data)))
         self.pending.append(change)
 
     def sync(self) -> None:
@@ -89,6 +96,10 @@ class _FileNode:
         self.durable = bytes(content)
         self.current = content
         self.pending = []
+
+
+def _pages(position: int, size: int) -> range:
+    return range(position // PAGE, (position + size - 1) // PAGE + 1) if size > 0 else range(0)
 
 
 def _apply(content: bytearray, change: _Write | _Cut) -> None:
@@ -176,8 +187,36 @@ class CrashingFile:
         self._check_open()
         assert position >= 0
         assert size >= 0
+        if self._node.cold:
+            self._fault_in(position, min(size, self.size() - position))
         self._storage._fault("read", self._path)
         return bytes(self._node.current[position : position + size])
+
+    def _fault_in(self, position: int, size: int) -> None:
+        loader = ATTEMPT.loader
+        if not self.is_cached(position, size):
+            if loader is not None:
+                loader.on_miss(self, position, size)
+            self._load(position, size)
+        if loader is not None and size >= NOWAIT_BYTES_MAX:
+            loader.read_ahead(self, position + size, size)
+
+    def identity(self) -> object:
+        return self._node
+
+    def is_cached(self, position: int, size: int) -> bool:
+        return self._node.cold.isdisjoint(_pages(position, size))
+
+    def loading(self) -> Callable[[int, int], bool]:
+        self._check_open()
+        return self._load
+
+    def _load(self, position: int, size: int) -> bool:
+        self._storage._check_alive()
+        self._storage.on_wait("read", self._path)
+        self._storage._fault("load", self._path)
+        self._node.cold.difference_update(_pages(position, size))
+        return True
 
     def size(self) -> int:
         return len(self._node.current)
@@ -190,6 +229,7 @@ class CrashingFile:
 
     def sync(self) -> None:
         self._check_open()
+        self._storage.on_wait("sync", self._path)
         try:
             self._storage._fault("sync", self._path)
         except OSError:
@@ -200,6 +240,8 @@ class CrashingFile:
         self._storage._changed()
         if self._node.pending:
             self._node.sync()
+            if self._storage.is_short_of_memory:
+                self._storage._evict(self._node)
 
     def close(self) -> None:
         self._open = False
@@ -225,6 +267,8 @@ class CrashingStorage:
     ``changes``: how many changes (writes, cuts, syncs, names) have been made: the clock of ``cut_power_at``;
     ``holes``: whether a crash may also leave zero-filled sectors inside unsynced writes;
     ``on_power_cut``: called as the power goes, before PowerCut is raised;
+    ``on_wait``: called with operation and path when the caller has to wait for the disk;
+    ``is_short_of_memory``: whether a file leaves the page cache when it is synced;
     ``now_ms``: the wall clock for the times of files, which are unknown without one;
     ``dead``: True once killed or crashed: every later call through this object fails.
     """
@@ -234,6 +278,8 @@ class CrashingStorage:
         self.changes = 0
         self.holes = holes
         self.on_power_cut: Callable[[], None] = lambda: None
+        self.on_wait: Callable[[str, Path], None] = lambda operation, path: None
+        self.is_short_of_memory = False
         self.dead = False
         self.now_ms: Callable[[], int | None] = lambda: None
         self._seed = seed
@@ -282,7 +328,8 @@ class CrashingStorage:
     ) -> None:
         """Let the ``nth`` next ``operation`` on a path containing ``name_contains`` raise OSError(error).
 
-        ``operation``: write, read, sync, truncate, create, replace, remove, mkdir or sync_directory.
+        ``operation``: write, read, load (a read of the disk), sync, truncate, create, replace, remove, mkdir or
+        sync_directory.
         ``keep``: how many bytes of a failed write reach the file (default: half of them).
         """
         self._faults.append(_Fault(operation, nth, error, name_contains, keep))
@@ -314,6 +361,17 @@ class CrashingStorage:
     def cut_power_at(self, change: int | None) -> None:
         """Raise PowerCut out of the ``change``-th change from now (1 is the next). None cancels this."""
         self._cut_at = None if change is None else self.changes + change
+
+    def evict(self) -> None:
+        """Remove all files from the page cache, as if they had been written back. Nothing becomes durable."""
+        self._evict(self._root)
+
+    def _evict(self, node: _Node) -> None:
+        if isinstance(node, _FileNode):
+            node.cold = set(_pages(0, len(node.current)))
+        else:
+            for child in node.current.values():
+                self._evict(child)
 
     def rot(self, path: Path, position: int, bits: int) -> None:
         """Flip these bits of a byte, in the page cache and on the disk, as if by decay."""
@@ -412,6 +470,7 @@ class CrashingStorage:
 
     def sync_directory(self, path: Path) -> None:
         self._check_alive()
+        self.on_wait("sync", path)
         self._fault("sync_directory", path)
         directory = self._directory(path)
         self._changed()
@@ -450,6 +509,8 @@ class CrashingStorage:
         successor._root = self._root
         successor._boot = self._boot
         successor.now_ms = self.now_ms
+        successor.on_wait = self.on_wait
+        successor.is_short_of_memory = self.is_short_of_memory
         successor._broken = self._broken
         return successor
 

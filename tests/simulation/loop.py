@@ -48,6 +48,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         self.network = Network(self, random.Random(f"network {seed}"))
         self.slow_disks: dict[str, float] = {}  # host -> seconds more at most, for any call of an executor there
         self.slowed: Counter[str] = Counter()  # host -> executor calls that its slow disk held up
+        self.is_in_executor = False
         self.problems: list[str] = []  # exceptions that nobody retrieved, of live processes
         self._rng = random.Random(f"loop {seed}")
         self._contexts: dict[str, contextvars.Context] = {}
@@ -193,6 +194,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
     def _run_blocking(
         self, future: "asyncio.Future[T]", end_s: float, call: Callable[..., T], arguments: tuple[Any, ...]
     ) -> None:
+        self.is_in_executor = True
         try:
             result, error = call(*arguments), None
         except BaseException as raised:
@@ -201,6 +203,8 @@ class SimulatedLoop(asyncio.BaseEventLoop):
             if not isinstance(raised, Exception):
                 raise
             result, error = None, raised
+        finally:
+            self.is_in_executor = False
         self.call_later(end_s, _resolve, future, result, error)
 
     async def shutdown_default_executor(self, timeout: float | None = None) -> None:

@@ -302,6 +302,7 @@ class SimulatedCluster:
         self.loop.slow_disks.clear()
         for member in self.members.values():
             member.storage.cut_power_at(None)
+            member.storage.is_short_of_memory = False
 
     def reset(self, first: str, second: str) -> None:
         """Break every connection between two hosts."""
@@ -330,8 +331,13 @@ class SimulatedCluster:
             member.storage.cut_power_at(change)
 
     def slow_disk(self, host: str, seconds: float) -> None:
-        """Let each sync, and any other call of an executor, take up to ``seconds`` more."""
+        """Let each sync, and any other call of an executor, take up to ``seconds`` more.
+
+        Reads need the disk too, because the page cache keeps only what is not synced.
+        """
         self.loop.trace.record("slow disk", host, seconds, shown=True)
+        self.members[host].storage.evict()
+        self.members[host].storage.is_short_of_memory = True
         self.loop.slow_disks[host] = seconds
         self.faults += 1
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+import itertools
 import os
 import socket
 import ssl
@@ -14,10 +15,12 @@ from typing import Any, cast
 import pytest
 
 from ottla.broker.tls.contexts import LoadedCertificate, load
+from ottla.log.environment.page_cache import PageLoader
 from ottla.log.environment.storage import SystemStorage
 from ottla.wire.port import HANDSHAKES_AT_ONCE, UNPROVED_MAX, Port, PortLimits
 from ottla.wire.tls import has_tls, server_certificate
 from tests.certificates import node_files
+from tests.eviction import evict
 
 TIME_S = 30
 
@@ -221,6 +224,23 @@ async def test_tls_sends_parts_and_pieces_in_order_at_the_pace_of_the_reader(
         assert len(piece) > 4_000_000  # most of it has not been read
         wanted = b"a" + b"b" * 20_000 + stored[1:] + b"before" + b"cd" * 20_000 + stored[:5]
         assert await reader.readexactly(len(wanted)) == wanted
+
+
+async def test_tls_loads_an_evicted_piece_before_it_is_sent(loaded: LoadedCertificate, tmp_path: Path) -> None:
+    async with Served(loaded) as served, asyncio.timeout(TIME_S):
+        served.accept_tls()
+        reader, writer = await served.connect(tls=True)
+        assert await echoes(reader, writer)
+        file = SystemStorage().open(tmp_path / "records", create=True)
+        served.callback(file.close)
+        file.append(stored := os.urandom(500_000))
+        loader = PageLoader(asyncio.to_thread, itertools.count().__next__)
+        piece = loader.attempt(file.piece, 0, len(stored))
+        evict(file)
+        served.made[0].transport.writelines([b"head", piece])
+        served.made[0].transport.write(b"next")
+        assert (loader.loads, len(piece)) == (1, len(stored))
+        assert await reader.readexactly(len(stored) + 8) == b"head" + stored + b"next"
 
 
 @pytest.mark.parametrize("tls", [False, True])

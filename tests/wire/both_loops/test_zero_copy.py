@@ -1,6 +1,7 @@
 """Pieces of files reach a socket completely and in their order, however little room it has."""
 
 import asyncio
+import itertools
 import os
 import socket
 import ssl
@@ -13,9 +14,11 @@ import pytest
 
 from ottla.broker.tls.contexts import load
 from ottla.log.environment.file_region import FileRegion
+from ottla.log.environment.page_cache import PageLoader
 from ottla.log.environment.storage import SystemFile, SystemStorage
 from ottla.wire.zero_copy import PROBE_BYTES, MessagePart, PartWriter
 from tests.certificates import node_files
+from tests.eviction import evict
 
 TIME_S = 30
 SIZE = 3_000_000
@@ -75,6 +78,20 @@ async def test_parts_arrive_in_order(file: SystemFile, waiting: bytes) -> None:
         writer_of(transport).write(parts)
         writer_of(transport).write([b"next"])
         assert await received(peer, len(wanted) + 4) == wanted + b"next"
+
+
+async def test_an_evicted_piece_is_loaded_before_it_is_sent(file: SystemFile) -> None:
+    loader = PageLoader(asyncio.to_thread, itertools.count().__next__)
+    async with connected() as (transport, peer), asyncio.timeout(TIME_S):
+        writer, parts = writer_of(transport), [b"head", loader.attempt(file.piece, 0, SIZE)]
+        wanted = whole(parts) + b"next"
+        evict(file)
+        writer.write(parts)
+        writer.resume()  # of an earlier message
+        assert (writer.is_full, loader.loads, len(parts[1])) == (True, 1, SIZE)
+        writer.write([b"next"])
+        assert await received(peer, len(wanted)) == wanted
+        await transport.get_protocol().has_room.wait()
 
 
 async def test_pieces_for_a_slow_reader_stay_in_their_file(file: SystemFile) -> None:

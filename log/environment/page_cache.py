@@ -1,0 +1,276 @@
+"""Reads that never wait for a disk: what is not in the page cache is loaded in a thread, and the read is repeated.
+
+``PageLoader.attempt`` calls any function that reads files of a Storage. During this call the files are non-blocking,
+like sockets: a read of bytes that are not cached starts a *load* and raises ReadPending. The caller registers a
+callback there, and then attempts the whole function again. So the function must not change state before its last read,
+and indexes need no code of their own. Outside of an attempt, as in recovery, reads block.
+
+A load covers whole chunks of a file, and all readers of these chunks share it. It ends in one of three ways:
+
+* The bytes are cached.
+* They were read, but the file does not report them as cached, as on ZFS, which has a cache of its own. They are then
+  assumed to be cached for ASSUMED_S, so that every reader makes progress.
+* The disk has failed. For FAILED_S, attempts to read these bytes raise its error.
+
+Invariants: at most LOADS_MAX loads are running or queued, and every callback of a ReadPending is called once.
+"""
+
+import asyncio
+import ctypes
+import mmap
+import os
+import threading
+from collections import deque
+from collections.abc import Callable, Hashable
+from functools import partial
+from typing import NamedTuple, Protocol, TypeAlias, TypeVar, TypeVarTuple
+
+from .scheduling import RunBlocking
+
+T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
+
+CHUNK_BYTES = 256 << 10
+LOADS_MAX = 32
+"""Each load keeps a file open. Further readers wait in the order of their arrival."""
+READ_AHEAD_LOADS_MAX = LOADS_MAX // 2
+READ_AHEAD_BYTES_MAX = 4 << 20
+ASSUMED_S = 60.0
+ASSUMED_CHUNKS_MAX = 4096
+FAILED_S = 1.0
+
+
+class ReadPending(Exception):
+    """The data of a read is being loaded. This is no error: read again when the callback is called."""
+
+    def __init__(self, callbacks: dict[Callable[[], None], None]) -> None:
+        self._callbacks = callbacks
+
+    def call_when_ready(self, callback: Callable[[], None]) -> None:
+        """Add a callback, before the next await. Equal callbacks for one load are called once."""
+        self._callbacks[callback] = None
+
+
+class LoadableFile(Protocol):
+    """What a PageLoader needs of an open file."""
+
+    def identity(self) -> Hashable:
+        """Return a value that is equal for all open instances of this file."""
+        ...
+
+    def size(self) -> int:
+        """Return the length in bytes."""
+        ...
+
+    def is_cached(self, position: int, size: int) -> bool:
+        """Return whether these bytes can be read without the disk. Does not block."""
+        ...
+
+    def loading(self) -> Callable[[int, int], bool]:
+        """Return a blocking function that reads a position and size into the cache, also after ``close``.
+
+        It returns ``is_cached``, and raises OSError.
+        """
+        ...
+
+
+class _Attempt(threading.local):
+    loader: "PageLoader | None" = None
+
+
+ATTEMPT = _Attempt()
+"""Has a ``loader`` during an attempt. A file that would have to wait for the disk calls its ``on_miss``.
+
+It is no context variable, because callbacks that are scheduled during an attempt would inherit that.
+"""
+
+_Chunk: TypeAlias = tuple[Hashable, int]
+_Callbacks: TypeAlias = dict[Callable[[], None], None]
+
+
+class _Failure(NamedTuple):
+    file: Hashable
+    start: int
+    end: int
+    errno: int | None
+    reason: str
+
+
+class PageLoader:
+    """Loads parts of files for the readers of one node. Without ``run_blocking``, its attempts block instead."""
+
+    def __init__(self, run_blocking: RunBlocking | None = None, now_s: Callable[[], float] = lambda: 0.0) -> None:
+        self.now_s = now_s
+        self.loads = 0  # that are running or queued
+        self.loaded_bytes = 0
+        self.misses = 0
+        self._run_blocking = run_blocking
+        self._active = None if run_blocking is None else self
+        self._loading: dict[_Chunk, _Callbacks] = {}
+        self._overflow: deque[_Callbacks] = deque()  # readers for which no load could be started
+        self._assumed: dict[_Chunk, float] = {}  # until when; the oldest is first
+        self._failures: deque[tuple[float, _Failure]] = deque()  # the same
+
+    def gauges(self) -> list[tuple[str, str, float]]:
+        """Return the gauges for `/metrics`."""
+        return [
+            ("ottla_log_cache_misses", "Reads of logs that had to wait for the disk", self.misses),
+            ("ottla_log_loaded_bytes", "Bytes of logs loaded into the page cache for readers", self.loaded_bytes),
+            ("ottla_log_loads", "Loads into the page cache that are running or queued", self.loads),
+        ]
+
+    def attempt(self, read: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+        """Call ``read`` with non-blocking files. Raises ReadPending, and what ``read`` raises."""
+        outer, ATTEMPT.loader = ATTEMPT.loader, self._active
+        try:
+            return read(*arguments)
+        finally:
+            ATTEMPT.loader = outer
+
+    async def read(self, read: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+        """Attempt ``read`` until its data is cached. This yields to the event loop only if it is not."""
+        while True:
+            try:
+                return self.attempt(read, *arguments)
+            except ReadPending as pending:
+                ready = asyncio.Event()
+                pending.call_when_ready(ready.set)
+            await ready.wait()
+
+    def on_miss(self, file: LoadableFile, position: int, size: int) -> None:
+        """Raise ReadPending for bytes that are not cached, or the OSError of their load.
+
+        If this returns, they are assumed to be cached.
+        """
+        key, end, now_s = file.identity(), min(position + size, file.size()), self.now_s()
+        while self._failures and self._failures[0][0] <= now_s:
+            self._failures.popleft()
+        for _, failure in self._failures:
+            if failure.file == key and failure.start < end and position < failure.end:
+                raise OSError(failure.errno, failure.reason)
+        missing = self._missing(file, key, position, end)
+        if not missing:
+            return
+        self.misses += 1
+        callbacks = self._loading.get(missing[0])
+        if callbacks is None:
+            if self.loads < LOADS_MAX:
+                callbacks = self._start(file, missing, (position, end))
+            else:
+                self._overflow.append(callbacks := {})
+        raise ReadPending(callbacks)
+
+    def read_ahead(self, file: LoadableFile, position: int, size: int) -> None:
+        """Start to load what a sequential reader needs next, who has just read ``size`` bytes up to ``position``."""
+        end = min(position + min(2 * size, READ_AHEAD_BYTES_MAX), file.size())
+        if position < end and self.loads < READ_AHEAD_LOADS_MAX and not file.is_cached(position, end - position):
+            missing = [
+                each for each in self._missing(file, file.identity(), position, end) if each not in self._loading
+            ]
+            if missing:
+                self._start(file, missing, None)
+
+    def _missing(self, file: LoadableFile, key: Hashable, start: int, end: int) -> list[_Chunk]:
+        """Return the chunks that have bytes between these positions which are not cached."""
+        missing, now_s = [], self.now_s()
+        for number in range(start // CHUNK_BYTES, (end - 1) // CHUNK_BYTES + 1) if start < end else ():
+            chunk, first = (key, number), max(start, number * CHUNK_BYTES)
+            is_assumed = self._assumed.get(chunk, now_s) > now_s
+            if not is_assumed and not file.is_cached(first, min(end, (number + 1) * CHUNK_BYTES) - first):
+                missing.append(chunk)
+        return missing
+
+    def _start(self, file: LoadableFile, missing: list[_Chunk], needed: tuple[int, int] | None) -> _Callbacks:
+        """Load from the first to the last of these chunks. A reader waits for the positions in ``needed``."""
+        assert self._run_blocking is not None
+        start, end = missing[0][1] * CHUNK_BYTES, min((missing[-1][1] + 1) * CHUNK_BYTES, file.size())
+        chunks = [chunk for chunk in missing if chunk not in self._loading]
+        running = asyncio.ensure_future(self._run_blocking(partial(_load, file.loading(), start, end, needed)))
+        callbacks: _Callbacks = {}
+        self.loads += 1
+        self.loaded_bytes += end - start
+        self._loading.update(dict.fromkeys(chunks, callbacks))
+        running.add_done_callback(partial(self._finish, chunks, needed))
+        return callbacks
+
+    def _finish(self, chunks: list[_Chunk], needed: tuple[int, int] | None, load: "asyncio.Future[bool]") -> None:
+        self.loads -= 1
+        for chunk in chunks:
+            callbacks = self._loading.pop(chunk)
+        if load.cancelled():  # the node stops
+            return
+        if (error := load.exception()) is not None:
+            if needed is not None:  # otherwise the reader that gets there starts a load of its own
+                number, reason = (error.errno, error.strerror) if isinstance(error, OSError) else (None, None)
+                failure = _Failure(chunks[0][0], *needed, number, reason or repr(error))
+                self._failures.append((self.now_s() + FAILED_S, failure))
+        elif not load.result():
+            self._assume(chunks)
+        loop = asyncio.get_running_loop()
+        for callback in callbacks:
+            loop.call_soon(callback)
+        self._admit_overflow()
+
+    def _assume(self, chunks: list[_Chunk]) -> None:
+        for chunk in chunks:
+            self._assumed.pop(chunk, None)
+            self._assumed[chunk] = self.now_s() + ASSUMED_S
+        while len(self._assumed) > ASSUMED_CHUNKS_MAX:
+            del self._assumed[next(iter(self._assumed))]
+
+    def _admit_overflow(self) -> None:
+        """Wake a reader for each free load. They may be gone, so the last load to end wakes all."""
+        count = min(LOADS_MAX - self.loads, len(self._overflow)) if self.loads else len(self._overflow)
+        for _ in range(count):
+            for callback in self._overflow.popleft():
+                asyncio.get_running_loop().call_soon(callback)
+
+
+def _load(load: Callable[[int, int], bool], start: int, end: int, needed: tuple[int, int] | None) -> bool:
+    """Load whole chunks. A bad sector among them fails only the reader that needs it."""
+    try:
+        return load(start, end - start)
+    except OSError:
+        if needed is None or (needed[0] <= start and end <= needed[1]):
+            raise
+    return load(needed[0], needed[1] - needed[0])
+
+
+# --- system calls -----------------------------------------------------------------------------------------------------
+# mincore starts no I/O, and does not count pages whose read is still in progress, as cachestat does.
+
+_libc = ctypes.PyDLL(None)  # keeps the GIL: the calls take microseconds
+_mmap, _mincore, _munmap = _libc["mmap"], _libc["mincore"], _libc["munmap"]
+_mmap.restype = ctypes.c_ssize_t
+_mmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_int64)
+_mincore.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_char_p)
+_munmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t)
+_LOWEST_BIT = bytes(value & 1 for value in range(256))
+_NOWAIT: int | None = getattr(os, "RWF_NOWAIT", None)
+
+
+def is_resident(descriptor: int, position: int, size: int) -> bool:
+    """Return whether all these bytes of a file are in the page cache. False if the system does not report it."""
+    start = position - position % mmap.PAGESIZE
+    length = position + size - start
+    address = _mmap(None, length, mmap.PROT_READ, mmap.MAP_SHARED, descriptor, start)
+    if address == -1:
+        return False
+    pages = ctypes.create_string_buffer(-(-length // mmap.PAGESIZE))
+    has_failed = _mincore(address, length, pages)
+    _munmap(address, length)
+    return not has_failed and 0 not in pages.raw.translate(_LOWEST_BIT)
+
+
+def read_resident(descriptor: int, position: int, size: int) -> bytes | None:
+    """Return as many of these bytes as the page cache has. None if the system has no such read, or the read fails."""
+    if _NOWAIT is None:
+        return None
+    buffer = bytearray(size)
+    try:
+        count = os.preadv(descriptor, (buffer,), position, _NOWAIT)
+    except BlockingIOError:
+        return b""
+    except OSError:
+        return None
+    return bytes(buffer if count == size else buffer[:count])
