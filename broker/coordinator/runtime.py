@@ -14,7 +14,8 @@ has a context for each partition that this broker leads.
 
 For a request or a timeout, the shard returns a ``CoordinatorResult``: records and responses. The records are replayed
 at once and added to the *current batch*, which is flushed to the log in the next turn of the event loop. So all
-decisions of one turn share one append, one round of replication and one timeout. Invariants:
+decisions of one turn share one append, one round of replication and one timeout. While an earlier batch is being
+replicated, the flush may be delayed by ``linger_s``. Invariants:
 
 * The shard is the replay of the log and the current batch. The records of a decision are always in one batch.
 * The shard includes uncommitted records. So a response, also to a read, waits until the high watermark has passed
@@ -119,6 +120,8 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
 
     what = "the state"
     """The subject of a request, as error messages name it."""
+    linger_s = 0.0
+    """How long a new batch waits for more decisions if the previous one is not committed yet."""
 
     def __init__(self, replica: Replica, state: StateT, clock: Clock, commit_timeout_s: float) -> None:
         self.replica = replica
@@ -315,7 +318,10 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
             if not self.leads or not batch.add(records, now_ms):
                 return False
             self._batch = batch
-            asyncio.get_running_loop().call_soon(self.flush)
+            if self.linger_s and leader.high_watermark < self.end:
+                asyncio.get_running_loop().call_later(self.linger_s, self.flush)
+            else:
+                asyncio.get_running_loop().call_soon(self.flush)
         self.end = Offset(self.end + len(records))
         return True
 

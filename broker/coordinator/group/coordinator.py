@@ -56,6 +56,7 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
     """One shard of groups in one leader epoch. ``state`` is valid only after ``loaded``."""
 
     what = "the group"
+    linger_s = 0.002  # not for other coordinators: transactions and queues wait for each write before they go on
 
     def __init__(self, replica: Replica, state: GroupCoordinatorShard, clock: Clock, commit_timeout_s: float) -> None:
         super().__init__(replica, state, clock, commit_timeout_s)

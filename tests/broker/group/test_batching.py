@@ -59,7 +59,9 @@ async def shard(here: Coordinating):
     first = await here.commit(1)
     here.followers_fetch()
     assert (await first).error is ErrorCode.NONE
-    return await here.loaded()
+    context = await here.loaded()
+    context.linger_s = 0.0
+    return context
 
 
 def submit(shard, offset: int, metadata: str = "", **more) -> asyncio.Future:
@@ -96,6 +98,24 @@ async def test_the_decisions_of_one_turn_share_an_append_and_a_timeout(here: Coo
     assert shard.end == here.replica.log.log_end_offset
     assert calls["Replica.when_committed"] == 1
     assert calls.total() < 50 * len(futures)
+
+
+async def test_a_batch_lingers_only_while_another_is_being_replicated(here: Coordinating, shard) -> None:
+    shard.linger_s = 3_600.0
+    futures = [submit(shard, 2)]
+    await asyncio.sleep(0)
+    assert len(batches(here)) == 1
+    del shard.linger_s
+    futures.append(submit(shard, 3))
+    while len(batches(here)) == 1:
+        await asyncio.sleep(0)
+    shard.linger_s = 3_600.0
+    for offset in (4, 5):
+        futures.append(submit(shard, offset))
+        await asyncio.sleep(0)
+    shard.flush()
+    assert await errors(here, futures) == [ErrorCode.NONE] * 4
+    assert [batch.record_count for batch in batches(here)] == [1, 1, 2]
 
 
 async def test_a_read_waits_for_the_current_batch(here: Coordinating, shard) -> None:
