@@ -17,7 +17,7 @@
 | commits         | 30 groups that each commit an offset and wait             | to the response        |
 | replay          | 500 records/s: alone, and while 4 consumers read history  | to the acknowledgement |
 |                 | from the page cache and from the disk                     |                        |
-| offsets         | a new coordinator loads ``--offsets`` records             | election to response   |
+| offsets         | a new coordinator loads ``--offsets`` records; only Ottla | election to response   |
 
 Each cluster has three nodes, and each topic three replicas. Clusters that wait for their turn are paused with SIGSTOP;
 their session timeouts are raised for that. A figure is the median of the rounds, with the lowest and the highest. A
@@ -73,6 +73,7 @@ PARTITIONS = {
     "replay": 6,
     "offsets": 50,  # offsetsPerCommit in load.go
 }
+ONLY_OTTLA = ("quiet-sdk", "offsets")  # with these settings, a stopped broker of Kafka does not start again
 READERS = 4
 OFFSETS_TOPIC, OFFSETS_PARTITIONS, GROUPS = "__consumer_offsets", 6, 20
 PAUSE_MS = 3_600_000
@@ -182,7 +183,7 @@ class Benchmark:
         subprocess.run(("go", "build", "-o", self.load, PROGRAMS / "load.go"), cwd=CLIENTS / "go", check=True)
 
     async def compare(self, shape: str, targets: list[Target], *, last: bool) -> None:
-        targets = [target for target in targets if (shape, target.name) != ("quiet-sdk", "kafka")]
+        targets = [target for target in targets if target.name != "kafka" or shape not in ONLY_OTTLA]
         topics = [shape, *(history_topics() if shape == "replay" else ())]
         samples: dict[str, dict[str, list[Sample]]] = defaultdict(lambda: defaultdict(list))
         for target in targets:
