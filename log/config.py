@@ -57,7 +57,7 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
     confluent_value_schema_validation: str = "false"
     confluent_value_subject_name_strategy: str = "io.confluent.kafka.serializers.subject.TopicNameStrategy"
 
-    @property
+    @cached_property
     def roll_ms(self) -> int:
         """Longest time span of the records in one segment. Compaction never reads the newest segment."""
         return min(self.segment_ms, self.max_compaction_lag_ms) if self.compacts else self.segment_ms
@@ -77,7 +77,7 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
             return None if self.compression_lz4_level == _LZ4_FAST else self.compression_lz4_level
         return {"gzip": self.compression_gzip_level, "zstd": self.compression_zstd_level}.get(self.compression_type)
 
-    @property
+    @cached_property
     def compacts(self) -> bool:
         """Whether compaction keeps only the newest record of each key."""
         return "compact" in self.cleanup_policy

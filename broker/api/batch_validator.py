@@ -28,7 +28,7 @@ from ottla.log.config import LogConfig
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.errors import CorruptBatch, DecompressionLimitExceeded, LogError
-from ottla.log.model import ProducerEpoch, ProducerId
+from ottla.log.model import ProducerEpoch, ProducerId, new_tuple
 from ottla.protocol.committed_offsets import TransactionOf
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import MAX_FRAME_BYTES
@@ -137,7 +137,7 @@ UNRESERVED_BYTES_MAX = 4 << 20
 WAITING_MAX = 10_000
 """Limit of a partition's waiting batches. Above it, producers get a retriable error."""
 
-OnValidated = Callable[[memoryview | ApiError], None]
+OnValidated = Callable[[RecordBatch | ApiError], None]
 
 _CODECS: Mapping[str, Compression | None] = {
     "producer": None,
@@ -156,7 +156,7 @@ class _Prepared(NamedTuple):
     found what the log would not have noticed: invalid records, or a wrong timestamp in the header.
     """
 
-    outcome: memoryview | ApiError
+    outcome: RecordBatch | ApiError
     schemas: list[SchemaIdentifier] | None = None
     is_faulty: bool = False
 
@@ -194,13 +194,19 @@ class BatchValidator:
         self._tasks: set[asyncio.Task[None]] = set()
         self.counts = Counter({"valid": 0, "corrected": 0, "refused": 0, "skipped": 0})
 
-    def admit(self, replica: Replica, batch: memoryview, source: BatchSource) -> memoryview | ApiError | None:
-        """Return the batch to append, or the reason why it is refused. None means that the caller must ``defer`` it."""
+    def admit(self, replica: Replica, batch: memoryview, source: BatchSource) -> RecordBatch | ApiError | None:
+        """Return the batch to append, or the reason why it is refused. None means that the caller must ``defer`` it.
+
+        The batch is parsed, so that the log need not do this again.
+        """
         if self._tasks and replica in self._waiting:
             return None
-        if not self._is_selected(replica, batch, source):
-            return batch
-        prepared = self._prepare_on_loop(batch, replica.log.config)
+        parsed = _parsed(batch)
+        if parsed is not None and not self._is_selected(replica, parsed, source):
+            return parsed
+        if len(batch) > ON_LOOP_BYTES_MAX:
+            return None
+        prepared = self._prepare_on_loop(parsed or batch, replica.log.config)
         if prepared is None or not (prepared.schemas is None or self._schemas.knows(replica, prepared.schemas)):
             return None
         return self._count(prepared, replica, source)
@@ -219,11 +225,7 @@ class BatchValidator:
         else:
             queue.append(_QueuedBatch(batch, source, False, then))
 
-    def _is_selected(self, replica: Replica, data: memoryview, source: BatchSource) -> bool:
-        try:
-            batch = RecordBatch.parse(data)
-        except CorruptBatch:
-            return True
+    def _is_selected(self, replica: Replica, batch: RecordBatch, source: BatchSource) -> bool:
         config = replica.log.config
         if not replica.log.stores_as_sent and (
             config.has_record_rules or _CODECS[config.compression_type] != batch.attributes & CODEC_MASK
@@ -245,12 +247,12 @@ class BatchValidator:
                 message = f"{replica.name} is no longer served by this broker"
                 waiting.then(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, message))
 
-    async def _outcome(self, replica: Replica, waiting: _QueuedBatch) -> memoryview | ApiError:
+    async def _outcome(self, replica: Replica, waiting: _QueuedBatch) -> RecordBatch | ApiError:
         batch, source, is_selected, _ = waiting
         config = replica.log.config  # the topic's configs may have changed since the batch came
-        if not is_selected and not self._is_selected(replica, batch, source):
-            return batch
-        prepared = self._prepare_on_loop(batch, config)
+        if not is_selected and (parsed := _parsed(batch)) and not self._is_selected(replica, parsed, source):
+            return parsed
+        prepared = self._prepare_on_loop(batch, config) if len(batch) <= ON_LOOP_BYTES_MAX else None
         if prepared is None:
             prepared = await self._prepare_in_executor(batch, config)
         if prepared.schemas is not None and (refused := await self._schemas.check(replica, prepared.schemas)):
@@ -269,7 +271,7 @@ class BatchValidator:
             await reservation.acquire(2 * max(RecordBatch.parse(batch).decompressed_bytes_max(), unreserved))
             return await self._run_blocking(lambda: self._prepare_large(batch, config, now_ms))
 
-    def _count(self, prepared: _Prepared, replica: Replica, source: BatchSource) -> memoryview | ApiError:
+    def _count(self, prepared: _Prepared, replica: Replica, source: BatchSource) -> RecordBatch | ApiError:
         outcome = prepared.outcome
         is_refused = isinstance(outcome, ApiError)
         self.counts["refused" if is_refused else "corrected" if prepared.is_faulty else "valid"] += 1
@@ -278,10 +280,8 @@ class BatchValidator:
             self._sampler.note_faulty(source, str(replica.name), problem)
         return outcome
 
-    def _prepare_on_loop(self, batch: memoryview, config: LogConfig) -> _Prepared | None:
-        """Return None if the batch is too large for the event loop."""
-        if len(batch) > ON_LOOP_BYTES_MAX:
-            return None
+    def _prepare_on_loop(self, batch: memoryview | RecordBatch, config: LogConfig) -> _Prepared | None:
+        """Return None if the decompressed records are too large for the event loop."""
         try:
             return self._prepare(batch, config, self._clock.now_ms(), ON_LOOP_BYTES_MAX)
         except DecompressionLimitExceeded:
@@ -294,7 +294,7 @@ class BatchValidator:
             message = f"the records have more than {MAX_DECOMPRESSED_BYTES} bytes uncompressed; send smaller batches"
             return _Prepared(ApiError(ErrorCode.MESSAGE_TOO_LARGE, message), is_faulty=True)
 
-    def _prepare(self, data: memoryview, config: LogConfig, now_ms: int, max_bytes: int) -> _Prepared:
+    def _prepare(self, data: memoryview | RecordBatch, config: LogConfig, now_ms: int, max_bytes: int) -> _Prepared:
         """Validate and encode a batch. Changes no state, so any thread may call it."""
         codec = _CODECS[config.compression_type]
         try:
@@ -302,10 +302,10 @@ class BatchValidator:
         except LogError as error:
             return _Prepared(ApiError(ErrorCode.named(error.code), str(error)))
         try:
-            stored = memoryview(checked := validate_records(batch, config, now_ms, max_bytes))
-            schemas = named_in(stored, config) if config.checks_schemas else None
+            stored = checked = validate_records(batch, config, now_ms, max_bytes)
+            schemas = named_in(memoryview(stored), config) if config.checks_schemas else None
             if codec is not None:
-                stored = memoryview(recompressed(stored, codec, config.compression_level))
+                stored = recompressed(memoryview(stored), codec, config.compression_level)
         except DecompressionLimitExceeded:
             raise
         except LogError as error:
@@ -314,7 +314,18 @@ class BatchValidator:
         if len(stored) > self._batch_bytes_max:
             message = f"the batch has {len(stored)} bytes in the topic's codec, which is more than frame.bytes.max"
             return _Prepared(ApiError(ErrorCode.MESSAGE_TOO_LARGE, message))
-        return _Prepared(stored, schemas, checked is not batch.buffer)
+        ready = batch if stored is batch.buffer else RecordBatch.parse(stored)
+        return new_tuple(_Prepared, (ready, schemas, checked is not batch.buffer))
+
+
+def _parsed(data: memoryview) -> RecordBatch | None:
+    """Return None unless ``data`` is exactly one batch. Validation finds the reason then."""
+    try:
+        batch = RecordBatch.parse_header(data)
+    except CorruptBatch:
+        return None
+    batch.buffer = data
+    return batch if batch.size_bytes == len(data) else None
 
 
 # --- transaction verification -----------------------------------------------------------------------------------------

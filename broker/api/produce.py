@@ -26,6 +26,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from ottla.log.batch.batch_format import TRANSACTIONAL_BIT
+from ottla.log.batch.records import RecordBatch
 from ottla.log.model import Offset, TopicIdPartition, new_tuple
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import AUDIT_TOPIC, INTERNAL_TOPICS
@@ -40,7 +42,6 @@ from ottla.protocol.produce import (
 )
 from ottla.wire.deadlines import Deadlines
 
-from ..coordinator.group.decision import is_internal
 from ..errors import ApiError
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
@@ -62,6 +63,7 @@ _WITH_LOG_START = frozenset(
 """Errors that come with the log start offset, as in Kafka. It shows a producer whether retention has deleted its
 batches.
 """
+_NO_ERROR = ErrorCode.NONE
 
 
 class DelayedProduce(ABC):
@@ -161,8 +163,7 @@ class PendingProduce(DelayedProduce):
         self._over = False
         self._has_waited = False  # since the request was authorized
         self._results: list[ProduceResult | None] = [None] * len(request.partitions)
-        self._waiting: dict[Replica, int] = {}
-        self._waiting_for: dict[Replica, ProduceResult] = {}
+        self._waiting: dict[Replica, int] = {}  # with the index of a result that holds only once it is committed
         self._on_done: Callable[[ProduceResponse], None] | None = None
         self._deadlines: Deadlines | None = None
         self._deadline = 0
@@ -182,20 +183,22 @@ class PendingProduce(DelayedProduce):
                 self.has_refused = True
                 self._results[index] = self._refusal(target, refused.error, str(refused))
                 continue
+            outcome = self._validator.admit(replica, batch, self._source)
+            if isinstance(outcome, RecordBatch) and not outcome.attributes & TRANSACTIONAL_BIT:
+                self._append_one(index, replica, outcome)
+                continue
             self.deferred += 1
-            if (outcome := self._validator.admit(replica, batch, self._source)) is not None:
-                self._passed(index, target, replica, outcome)
+            if outcome is not None:
+                self._passed(index, replica, outcome)
             else:
-                self._validator.defer(replica, batch, self._source, partial(self._passed, index, target, replica))
+                self._validator.defer(replica, batch, self._source, partial(self._passed, index, replica))
         self._has_waited = True
 
     def defer(self, replica: Replica, batch: memoryview) -> None:
         """Append the request's only batch later. The fast path has found that it must wait for validation."""
         self.deferred += 1
         self._has_waited = True
-        self._validator.defer(
-            replica, batch, self._source, partial(self._passed, 0, self._request.partitions[0], replica)
-        )
+        self._validator.defer(replica, batch, self._source, partial(self._passed, 0, replica))
 
     def refused(self) -> list[tuple[int, ProduceResult]]:
         """Return the refusals that are known already, with the partitions' indexes."""
@@ -218,7 +221,7 @@ class PendingProduce(DelayedProduce):
         if self._request.acks not in (ACKS_NONE, ACKS_LEADER, ACKS_ALL):
             raise ApiError(ErrorCode.INVALID_REQUIRED_ACKS, f"acks is {self._request.acks}; use -1 (all), 0 or 1")
         replica = self._manager.require(target.topic_id, target.partition)
-        if is_internal(replica.name.topic) and not (self._by_node and replica.name.topic == AUDIT_TOPIC):
+        if replica.name.topic in INTERNAL_TOPICS and not (self._by_node and replica.name.topic == AUDIT_TOPIC):
             raise ApiError(
                 ErrorCode.INVALID_TOPIC_EXCEPTION,
                 f"{replica.name.topic} is an internal topic: only the cluster writes to it",
@@ -228,40 +231,28 @@ class PendingProduce(DelayedProduce):
         named.add(replica)
         return replica
 
-    def _passed(self, index: int, target: ProducePartition, replica: Replica, outcome: memoryview | ApiError) -> None:
+    def _passed(self, index: int, replica: Replica, outcome: RecordBatch | ApiError) -> None:
         """Append a batch that has passed validation, or record why it was refused.
 
         A transactional batch must also pass the TransactionVerifier. This may happen after the request has timed out.
         The batch is stored then too.
         """
-        if self._transactions is not None and isinstance(outcome, memoryview) and self._transactions.concerns(outcome):
-            then = partial(self._settle, index, target, replica, outcome)
-            self._transactions.admit(self._request, replica, outcome, then)
+        if self._transactions is not None and isinstance(outcome, RecordBatch) and outcome.is_transactional:
+            then = partial(self._settle, index, replica, outcome)
+            self._transactions.admit(self._request, replica, memoryview(outcome.buffer), then)
         else:
-            batch, refused = (outcome, None) if isinstance(outcome, memoryview) else (memoryview(b""), outcome)
-            self._settle(index, target, replica, batch, refused)
+            self._settle(index, replica, outcome, None)
 
-    def _settle(
-        self, index: int, target: ProducePartition, replica: Replica, batch: memoryview, refused: ApiError | None
-    ) -> None:
+    def _settle(self, index: int, replica: Replica, outcome: RecordBatch | ApiError, refused: ApiError | None) -> None:
         self.deferred -= 1
-        replica.traffic.batches += 1
-        try:
-            if refused is not None:
-                raise refused
-            if self._has_waited:
-                self._authorize(replica, batch)
-            self._append_one(index, target, batch, replica)
-        except ApiError as reason:
-            replica.traffic.refused_batches += 1
-            self._results[index] = self._refused(target, replica, reason)
+        self._append_one(index, replica, refused or outcome)
         if not self._waiting and not self.deferred:
             self._finish()
 
-    def _authorize(self, replica: Replica, batch: memoryview) -> None:
+    def _authorize(self, replica: Replica, batch: RecordBatch) -> None:
         """Raise ApiError if the client has lost a permission while its batch waited to be appended."""
         name, may = self._request.transactional_id, self._source.is_permitted
-        in_transaction = name and self._transactions is not None and self._transactions.concerns(batch)
+        in_transaction = name and self._transactions is not None and batch.is_transactional
         if in_transaction and not may("write", "transactional-id", name):
             error = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
             raise ApiError(error, f"the permission to write with the transactional id {name} was revoked")
@@ -269,41 +260,45 @@ class PendingProduce(DelayedProduce):
             error = ErrorCode.TOPIC_AUTHORIZATION_FAILED
             raise ApiError(error, f"the permission to write to {replica.name.topic} was revoked")
 
-    def _append_one(self, index: int, target: ProducePartition, batch: memoryview, replica: Replica) -> None:
-        need_all = self._request.acks == ACKS_ALL
-        appended = replica.append(
-            batch, need_all=need_all, may_be_forgotten=self._may_be_forgotten, in_transaction=True
-        )
-        result = ProduceResult(
-            topic_id=target.topic_id,
-            partition=target.partition,
-            error=ErrorCode.NONE,
-            base_offset=appended.base_offset,
-            log_start_offset=appended.log_start_offset,
-            log_append_time_ms=appended.log_append_time_ms,
-        )
-        if self._over or self._request.acks == ACKS_NONE:
-            self._results[index] = result
+    def _append_one(self, index: int, replica: Replica, batch: RecordBatch | ApiError) -> None:
+        """Append a batch and wait for its acknowledgements, or record why it is refused."""
+        acks = self._request.acks
+        replica.traffic.batches += 1
+        try:
+            if isinstance(batch, ApiError):
+                raise batch
+            if self._has_waited:
+                self._authorize(replica, batch)
+            first, last, time_ms, log_start, _ = replica.append(
+                batch, need_all=acks == ACKS_ALL, may_be_forgotten=self._may_be_forgotten, in_transaction=True
+            )
+        except ApiError as reason:
+            replica.traffic.refused_batches += 1
+            self._results[index] = self._refused(self._request.partitions[index], replica, reason)
             return
-        self._waiting[replica], self._waiting_for[replica] = index, result
-        wait = replica.when_committed if need_all else replica.when_durable
-        wait(Offset(appended.last_offset + 1), self)
+        result = self._results[index] = ProduceResult(replica.topic_id, replica.partition, _NO_ERROR, first, log_start)
+        result.log_append_time_ms = time_ms
+        if self._over or acks == ACKS_NONE:
+            return
+        self._waiting[replica] = index
+        if acks == ACKS_ALL:
+            replica.when_committed(Offset(last + 1), self)
+        else:
+            replica.when_durable(Offset(last + 1), self)
 
     # --- called by replicas ------------------------------------------------------------------------------------------
 
     def committed(self, replica: Replica) -> None:
         """Note that the high watermark passed this request's batch, or, with acks=1, that the leader has it."""
-        self._resolve(replica, self._waiting_for[replica])
+        del self._waiting[replica]
+        if not self._waiting and not self.deferred:
+            self._finish()
 
     def lost(self, replica: Replica, error: ErrorCode) -> None:
         """Note that the leader changed before the batch was committed. The batch may survive or not."""
-        target = self._request.partitions[self._waiting[replica]]
-        self._resolve(replica, self._leader_changed(target, replica, error))
-
-    def _resolve(self, replica: Replica, result: ProduceResult) -> None:
-        self._results[self._waiting.pop(replica)] = result
-        if not self._waiting and not self.deferred:
-            self._finish()
+        index = self._waiting[replica]
+        self._results[index] = self._leader_changed(self._request.partitions[index], replica, error)
+        self.committed(replica)
 
     # --- response ----------------------------------------------------------------------------------------------------
 
@@ -346,7 +341,6 @@ class PendingProduce(DelayedProduce):
 # The batch gets the same checks as in any request. This path only saves the bookkeeping for several partitions and for
 # transactions.
 
-_NO_ERROR = ErrorCode.NONE
 _WAIT_MS_MAX = WAIT_S_MAX * 1000
 _is_transactional = TransactionVerifier.concerns
 
@@ -386,7 +380,7 @@ class FastPathProduce(DelayedProduce):
         manager: ReplicaManager,
         request: ProduceRequest,
         replica: Replica,
-        batch: memoryview | ApiError,
+        batch: RecordBatch | ApiError,
         may_be_forgotten: bool,
     ) -> None:
         self._manager = manager

@@ -98,7 +98,8 @@ class ResponseWriter:
         if self._transport.is_closing():
             return
         size = sum(map(len, parts))
-        length, message = INT32.pack(size), cast(list[bytes], parts)  # pieces of files come later in a long one
+        length = INT32.pack(size)
+        message: list[bytes] = parts  # type: ignore[assignment]  # pieces of files come later in a long one
         if size <= JOINED_BYTES_MAX and not self._parts.is_full:
             self._transport.write(b"".join((length, *message)))
         else:

@@ -218,7 +218,7 @@ class Replica:
     @failpoint("leader.append")
     def append(
         self,
-        batch: memoryview,
+        batch: memoryview | RecordBatch,
         *,
         need_all: bool,
         may_be_forgotten: bool = False,
@@ -255,7 +255,7 @@ class Replica:
         first, last, _, _, is_duplicate = result
         if not is_duplicate:
             traffic = self.traffic
-            traffic.bytes_in += len(batch)
+            traffic.bytes_in += batch.size_bytes if isinstance(batch, RecordBatch) else len(batch)
             traffic.messages_in += last - first + 1
             self._note_growth(leader)
         return result
@@ -305,9 +305,12 @@ class Replica:
         return end
 
     def _note_growth(self, leader: PartitionLeader) -> None:
-        advanced = leader.appended(self.log.log_end_offset, self._held if self.log.may_need_syncs else None)
-        self._wake(self._log_readers)
-        self.on_growth(self)
+        may_need_syncs = self.log.may_need_syncs
+        advanced = leader.appended(self.log.log_end_offset, self._held if may_need_syncs else None)
+        for reader in (*self._log_readers,):
+            reader.readable(self)
+        if may_need_syncs:
+            self.on_growth(self)
         if advanced:
             self._committed()
 
@@ -437,7 +440,8 @@ class Replica:
             own.truncate_to(truncate_to)
         if append:
             own.append_as_follower(batches)
-            self.on_growth(self)
+            if own.may_need_syncs:
+                self.on_growth(self)
         if committed is None:
             committed = self._high_watermark
         if committed > own.log_end_offset:

@@ -89,15 +89,15 @@ class RecordBatch:
         The CRC is not checked; see ``verify_crc``.
         """
         batch = cls.parse_header(buffer, position)
-        if not position and batch.size_bytes == len(buffer):
+        end, size = position + batch.size_bytes, len(buffer)
+        if not position and end == size:
             batch.buffer = buffer
             return batch
-        end = position + batch.size_bytes
-        if end > len(buffer):
+        if end > size:
             raise CorruptBatch(
-                f"a batch of {batch.size_bytes} bytes starts at byte {position} of {len(buffer)}: it is cut short"
+                f"a batch of {batch.size_bytes} bytes starts at byte {position} of {size}: it is cut short"
             )
-        batch.buffer = memoryview(buffer)[position:end]
+        batch.buffer = (buffer if type(buffer) is memoryview else memoryview(buffer))[position:end]
         return batch
 
     @classmethod
@@ -166,7 +166,8 @@ class RecordBatch:
 
     def verify_crc(self) -> None:
         """Raise CorruptBatch unless the CRC in the header matches the bytes."""
-        actual = crc32c(memoryview(self.buffer)[CRC_START:])
+        buffer = self.buffer
+        actual = crc32c((buffer if type(buffer) is memoryview else memoryview(buffer))[CRC_START:])
         if actual != self.crc:
             raise CorruptBatch(
                 f"the batch at offset {self.base_offset} has CRC {actual:#010x}, but its header says {self.crc:#010x}"

@@ -5,7 +5,7 @@ from typing import NamedTuple
 from ..config import LogConfig
 from ..environment.storage import Buffer
 from ..errors import BatchTooLarge, CorruptBatch, DecompressionLimitExceeded, InvalidBatch, UnexpectedOffset
-from ..model import LeaderEpoch, Offset
+from ..model import LeaderEpoch, Offset, new_tuple
 from .batch_builder import decode_varint
 from .batch_format import (
     CODEC_MASK,
@@ -18,7 +18,7 @@ from .batch_format import (
 )
 from .compression import Compression, decompress, decompressed_size_bound
 from .markers import read_marker
-from .records import RecordBatch, batches_in
+from .records import RecordBatch
 
 # --- record validation ------------------------------------------------------------------------------------------------
 # Validation of the records inside a produced batch, as in Kafka's LogValidator.
@@ -58,7 +58,7 @@ class TimestampRange(NamedTuple):
         if config.message_timestamp_type != "CreateTime":
             return cls(-(2**64), 2**64)
         latest_ms = min(now_ms + config.message_timestamp_after_max_ms, INT64_MAX)
-        return cls(now_ms - config.message_timestamp_before_max_ms, latest_ms)
+        return new_tuple(cls, (now_ms - config.message_timestamp_before_max_ms, latest_ms))
 
     def range_error(self, timestamp_ms: int) -> str:
         """Return the reason to refuse a timestamp that is not in the range."""
@@ -102,10 +102,13 @@ def validate_records(
         errors = [(index, reason) for index in range(min(batch.record_count, RECORD_ERRORS_MAX))]
         raise InvalidRecords("INVALID_TIMESTAMP", errors, batch.record_count, batch.record_count)
     try:
-        codec, content = batch.compression, memoryview(batch.buffer)[HEADER_SIZE:]
-        if codec is not Compression.NONE:
+        content = memoryview(batch.buffer)[HEADER_SIZE:]
+        if batch.attributes & CODEC_MASK or len(content) > max_bytes:
+            codec = batch.compression
             decompressed_size_bound(codec, content)  # it refuses framing that our libraries accept, but Java's do not
-        data = decompress(codec, content, max_bytes)
+            data = decompress(codec, content, max_bytes)
+        else:
+            data = content.tobytes()
         largest_ms = _walk(data, batch, config, TimestampRange.of(config, now_ms))
     except DecompressionLimitExceeded:
         raise
@@ -225,12 +228,13 @@ RECORD_BYTES_MIN = 7
 """Smallest record: length, attributes, two deltas, key length, value length and header count, a byte each."""
 
 
-def validated(data: Buffer, config: LogConfig, now_ms: int, *, by_coordinator: bool = False) -> RecordBatch:
+def validated(data: Buffer | RecordBatch, config: LogConfig, now_ms: int, by_coordinator: bool = False) -> RecordBatch:
     """Return the batch in ``data`` if a leader may append it. Raises CorruptBatch, BatchTooLarge or InvalidBatch.
 
-    ``by_coordinator`` allows a producer's batch without a sequence: a group's coordinator writes it for the producer.
+    ``data`` may be a batch that is parsed already. ``by_coordinator`` allows a producer's batch without a sequence: a
+    group's coordinator writes it for the producer.
     """
-    batch = validated_header(data, config.max_message_bytes, by_coordinator=by_coordinator)
+    batch = validated_header(data, config.max_message_bytes, by_coordinator)
     if batch.attributes & LOG_APPEND_TIME_BIT:
         raise InvalidBatch("INVALID_TIMESTAMP", "only a broker may mark a batch's timestamps as log append time")
     newest_ms = batch.max_timestamp
@@ -246,25 +250,37 @@ def validated(data: Buffer, config: LogConfig, now_ms: int, *, by_coordinator: b
     return batch
 
 
-def validated_header(data: Buffer, max_message_bytes: int, *, by_coordinator: bool = False) -> RecordBatch:
+def validated_header(data: Buffer | RecordBatch, max_message_bytes: int, by_coordinator: bool = False) -> RecordBatch:
     """Do the checks of ``validated`` that hold before the header's timestamps are corrected."""
     try:
-        batch = RecordBatch.parse(data)
+        batch = data if isinstance(data, RecordBatch) else RecordBatch.parse(data)
     except CorruptBatch as error:  # clients would send the same bytes again after CORRUPT_MESSAGE
         raise InvalidBatch("INVALID_RECORD", str(error)) from error
     if batch.magic != MAGIC:
         message = f"the batch has magic {batch.magic}; send record batches of version 2"
         raise InvalidBatch("INVALID_RECORD", message) if 0 <= batch.magic < MAGIC else CorruptBatch(message)
-    if batch.size_bytes != len(data):
+    if not isinstance(data, RecordBatch) and batch.size_bytes != len(data):
         raise InvalidBatch("INVALID_RECORD", "send exactly one batch per partition in a produce request")
     if batch.size_bytes > max_message_bytes:
         raise BatchTooLarge(batch.size_bytes, max_message_bytes)
     batch.verify_crc()
     if batch.attributes:
         _check_attributes(batch)
-    _check_counts(batch)
-    if batch.producer_id is not None:
-        _check_producer(batch, needs_sequence=not by_coordinator)
+    count = batch.record_count
+    if count <= 0 or batch.last_offset_delta + 1 != count:
+        raise InvalidBatch(
+            "INVALID_RECORD", f"{count} records and a last offset delta of {batch.last_offset_delta} do not match"
+        )
+    # A record count that is too large for the bytes would use up offsets that no record ever has.
+    content_max = MAX_DECOMPRESSED_BYTES if batch.attributes & CODEC_MASK else batch.size_bytes - HEADER_SIZE
+    if count * RECORD_BYTES_MIN > content_max:
+        raise InvalidBatch("INVALID_RECORD", f"{count} records do not fit into {content_max} bytes")
+    if batch.producer_id is not None and (
+        batch.producer_epoch is None or (batch.base_sequence is None and not by_coordinator)
+    ):
+        raise InvalidBatch(
+            "INVALID_RECORD", f"producer {batch.producer_id} sent a batch without an epoch or without a sequence"
+        )
     return batch
 
 
@@ -286,13 +302,11 @@ def validated_from_leader(data: Buffer, log_end_offset: Offset, latest_epoch: Le
 
     Raises CorruptBatch or UnexpectedOffset.
     """
-    if not data:
-        return []
-    batches = [RecordBatch.parse(data)]
-    if batches[0].size_bytes < len(data):
-        batches = list(batches_in(data))
+    batches: list[RecordBatch] = []
+    view, position, size = memoryview(data), 0, len(data)
     expected, epoch = log_end_offset, latest_epoch
-    for batch in batches:
+    while position < size:
+        batch = RecordBatch.parse(view, position)
         check_stored(batch)
         batch.verify_crc()
         if batch.attributes & CONTROL_BIT:
@@ -305,6 +319,8 @@ def validated_from_leader(data: Buffer, log_end_offset: Offset, latest_epoch: Le
                 f"the leader sent epoch {batch.leader_epoch} at offset {expected}, after epoch {epoch}"
             )
         expected, epoch = batch.next_offset, batch.leader_epoch
+        batches.append(batch)
+        position += batch.size_bytes
     return batches
 
 
@@ -316,22 +332,3 @@ def _check_attributes(batch: RecordBatch) -> None:
         raise InvalidBatch("INVALID_RECORD", "only a broker may write control batches")
     if attributes & TRANSACTIONAL_BIT and batch.producer_id is None:
         raise InvalidBatch("INVALID_RECORD", "a batch of a transaction needs a producer id")
-
-
-def _check_counts(batch: RecordBatch) -> None:
-    if batch.record_count <= 0 or batch.last_offset_delta + 1 != batch.record_count:
-        raise InvalidBatch(
-            "INVALID_RECORD",
-            f"{batch.record_count} records and a last offset delta of {batch.last_offset_delta} do not match",
-        )
-    # A record count that is too large for the bytes would use up offsets that no record ever has.
-    content_max = MAX_DECOMPRESSED_BYTES if batch.attributes & CODEC_MASK else batch.size_bytes - HEADER_SIZE
-    if batch.record_count * RECORD_BYTES_MIN > content_max:
-        raise InvalidBatch("INVALID_RECORD", f"{batch.record_count} records do not fit into {content_max} bytes")
-
-
-def _check_producer(batch: RecordBatch, *, needs_sequence: bool) -> None:
-    if batch.producer_epoch is None or (needs_sequence and batch.base_sequence is None):
-        raise InvalidBatch(
-            "INVALID_RECORD", f"producer {batch.producer_id} sent a batch without an epoch or without a sequence"
-        )

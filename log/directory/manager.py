@@ -26,8 +26,10 @@ import asyncio
 import hashlib
 import math
 import re
+from collections import deque
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -54,6 +56,8 @@ from .directory_checkpoints import DirectoryCheckpoints, LogOffsets
 # Background flushing of a data directory, and the limit on its unsynced bytes.
 
 FLUSH_SECONDS = 1.0
+LOGS_PER_CALL = 16
+"""Logs that one call in the executor syncs. For a few records, the call costs as much CPU time as the sync."""
 
 
 class Flusher:
@@ -105,12 +109,15 @@ class Flusher:
 
         If ``checkpoint`` is false, a later call writes the recovery points. This saves writes under heavy load.
         """
-        dirty = [log for log in self._logs() if log.unsynced_bytes]
+        dirty = deque(log for log in self._logs() if log.unsynced_bytes)
         self._is_idle = not dirty
         self._owes_checkpoint |= bool(dirty)
         with suppress(StorageFailed):  # the error is in ``failed``
-            for log in dirty:
-                await run_in_executor(log.sync)
+            try:
+                while dirty:
+                    await run_in_executor(partial(_sync_some, dirty))
+            finally:
+                dirty.clear()  # after a cancellation, the thread begins no further sync
             if checkpoint and self._owes_checkpoint:
                 self._owes_checkpoint = False
                 await run_in_executor(self._try_to_checkpoint)
@@ -135,6 +142,16 @@ class Flusher:
         """Write the recovery points and ignore errors: an old one costs time at the next start, but no records."""
         with suppress(OSError):
             self._checkpoint()
+
+
+def _sync_some(logs: deque[PartitionLog]) -> None:
+    """Remove the first LOGS_PER_CALL logs from ``logs``, and sync them. Blocks."""
+    for _ in range(LOGS_PER_CALL):
+        try:
+            log = logs.popleft()
+        except IndexError:
+            return
+        log.sync()
 
 
 # --- manager ----------------------------------------------------------------------------------------------------------

@@ -428,14 +428,14 @@ class PartitionLog:
 
     def append_as_leader(
         self,
-        data: Buffer,
+        data: Buffer | RecordBatch,
         leader_epoch: LeaderEpoch,
         *,
         may_be_forgotten: bool = False,
         in_transaction: bool = False,
         by_coordinator: bool = False,
     ) -> AppendResult:
-        """Append one batch, given as ``data``, at the log end offset with ``leader_epoch``.
+        """Append one batch, given as bytes or parsed, at the log end offset with ``leader_epoch``.
 
         ``may_be_forgotten`` and ``in_transaction`` are explained at ``ProducerStateManager.check``, ``by_coordinator``
         at ``validated``. Raises CorruptBatch, InvalidBatch, BatchTooLarge, OutOfOrderSequence, InvalidProducerEpoch,
@@ -444,7 +444,7 @@ class PartitionLog:
         latest_epoch = self._epochs.cache.latest
         assert latest_epoch is None or leader_epoch >= latest_epoch
         config, now_ms = self._segments.config, self._clock.now_ms()
-        batch = validated(data, config, now_ms, by_coordinator=by_coordinator)
+        batch = validated(data, config, now_ms, by_coordinator)
         time_ms = now_ms if config.message_timestamp_type == "LogAppendTime" else None
         if batch.producer_id is not None:
             first = self._producers.check(batch, may_be_forgotten=may_be_forgotten, in_transaction=in_transaction)
@@ -454,7 +454,8 @@ class PartitionLog:
         if time_ms is None:
             parts = batch.stamped(self.log_end_offset, leader_epoch)
         else:
-            parts = batch.stamped_header(self.log_end_offset, leader_epoch, time_ms), memoryview(data)[HEADER_SIZE:]
+            records = memoryview(batch.buffer)[HEADER_SIZE:]
+            parts = batch.stamped_header(self.log_end_offset, leader_epoch, time_ms), records
         self._append_run((batch,), parts, batch.size_bytes, now_ms)
         return new_tuple(AppendResult, (batch.base_offset, batch.last_offset, time_ms, self.log_start_offset, False))
 
@@ -482,7 +483,7 @@ class PartitionLog:
             self._start_inside_first(data)
         end = self.log_end_offset
         batches = validated_from_leader(data, end, self._epochs.cache.latest)
-        if len(batches) == 1 and batches[0].base_offset == end:
+        if batches and self._segments.is_one_run(batches, len(data)):
             self._append_run(batches, (data,), len(data), self._clock.now_ms())
             return self.log_end_offset
         self._expect_gaps(batches, end)

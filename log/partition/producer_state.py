@@ -24,7 +24,7 @@ Invariants:
 """
 
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -57,31 +57,26 @@ class OpenTransactions:
     whose marker its followers do not have yet; their coordinator has decided permanently.
     """
 
-    __slots__ = ("_ended", "_open")
+    __slots__ = ("_ended", "open")
 
     def __init__(self) -> None:
-        self._open: dict[ProducerId, Offset] = {}
+        self.open: dict[ProducerId, Offset] = {}  # the first offset of each open transaction, oldest first
         # Both offsets rise; see ``end``. None saves memory in the many partitions without transactions.
         self._ended: deque[_Ended] | None = None
 
     def __contains__(self, producer_id: ProducerId) -> bool:
-        return producer_id in self._open
-
-    @property
-    def open(self) -> Mapping[ProducerId, Offset]:
-        """The first offset of each producer's open transaction, oldest first."""
-        return self._open
+        return producer_id in self.open
 
     def begin(self, producer_id: ProducerId, offset: Offset) -> None:
         """Note a producer's batch at ``offset``. Its first one opens the transaction."""
-        self._open.setdefault(producer_id, offset)
+        self.open.setdefault(producer_id, offset)
 
     def end(self, producer_id: ProducerId, marker_offset: Offset) -> Offset | None:
         """End a producer's transaction by the marker at ``marker_offset``.
 
         Returns its first offset, or None if the partition has no records of it.
         """
-        first = self._open.pop(producer_id, None)
+        first = self.open.pop(producer_id, None)
         if first is not None:
             if self._ended is None:
                 self._ended = deque()
@@ -94,18 +89,18 @@ class OpenTransactions:
     def first_unstable(self, high_watermark: Offset) -> Offset | None:
         """Return the first offset of all transactions that are not stable yet; None if there are none."""
         ended = self._ended
-        if not ended and not self._open:
+        if not ended and not self.open:
             return None
         while ended and ended[0].marker_offset < high_watermark:
             ended.popleft()
-        oldest_open = next(iter(self._open.values()), None)
+        oldest_open = next(iter(self.open.values()), None)
         if ended and (oldest_open is None or ended[0].first_offset < oldest_open):
             return ended[0].first_offset
         return oldest_open
 
     def restore(self, open_from: Iterable[tuple[ProducerId, Offset]]) -> None:
         """Replace the state by the open transactions of a snapshot."""
-        self._open = dict(sorted(open_from, key=lambda each: each[1]))
+        self.open = dict(sorted(open_from, key=lambda each: each[1]))
         self._ended = None
 
 
@@ -147,6 +142,9 @@ class _Stored(NamedTuple):
 _UNKNOWN = Offset(0)
 
 
+_LONG_AGO_MS = -(2**63)
+
+
 @dataclass(slots=True)
 class _Producer:
     epoch: ProducerEpoch
@@ -169,6 +167,7 @@ class ProducerStateManager:
         self._producers: dict[ProducerId, _Producer] = {}  # ordered, longest silent first
         self.transactions = OpenTransactions()
         self._end = Offset(0)  # after the last batch or marker that is part of this state
+        self._oldest_seen_ms = _LONG_AGO_MS  # no producer has been silent since an earlier time
 
     def __len__(self) -> int:
         return len(self._producers)
@@ -185,10 +184,20 @@ class ProducerStateManager:
         """
         if batch.producer_id is None:
             return None
-        duplicate = self._check_sequence(batch, may_be_forgotten)
-        if duplicate is None:
+        assert batch.producer_epoch is not None
+        producer = self._producers.get(batch.producer_id)
+        if producer is None:
+            if not may_be_forgotten and batch.base_sequence is not None:
+                _check_first(batch)
+        elif batch.producer_epoch != producer.epoch or not producer.batches:
+            _check_epoch(batch.producer_id, batch.producer_epoch, producer)
+            if batch.base_sequence is not None:  # offsets that are committed in a transaction have none
+                _check_new_epoch(batch)
+        elif batch.base_sequence is not None and (duplicate := _find_or_check_next(batch, producer)) is not None:
+            return duplicate
+        if batch.attributes & TRANSACTIONAL_BIT or batch.producer_id in self.transactions.open:
             self._check_transaction(batch, in_transaction)
-        return duplicate
+        return None
 
     def _check_transaction(self, batch: RecordBatch, in_transaction: bool) -> None:
         assert batch.producer_id is not None
@@ -201,24 +210,6 @@ class ProducerStateManager:
             raise InvalidTransactionState(
                 f"producer {batch.producer_id} has no open transaction with this partition; begin a new one"
             )
-
-    def _check_sequence(self, batch: RecordBatch, may_be_forgotten: bool) -> DuplicateBatch | None:
-        assert batch.producer_id is not None
-        assert batch.producer_epoch is not None
-        producer = self._producers.get(batch.producer_id)
-        if batch.base_sequence is None:  # offsets that are committed in a transaction have none
-            if producer is not None:
-                _check_epoch(batch.producer_id, batch.producer_epoch, producer)
-            return None
-        if producer is None:
-            if not may_be_forgotten:
-                _check_first(batch)
-            return None
-        _check_epoch(batch.producer_id, batch.producer_epoch, producer)
-        if batch.producer_epoch > producer.epoch or not producer.batches:
-            _check_new_epoch(batch)
-            return None
-        return _find_or_check_next(batch, producer)
 
     def check_marker(self, marker: Marker, *, raises_epoch: bool) -> bool:
         """Return whether this log has ``marker`` already, so that it must not be written again.
@@ -251,28 +242,29 @@ class ProducerStateManager:
         A control batch must have its content. If it aborts a transaction that has records here, this returns the entry
         for the segment's index. Raises CorruptBatch.
         """
-        if batch.producer_id is None or batch.producer_epoch is None:
+        producer_id, epoch, producers = batch.producer_id, batch.producer_epoch, self._producers
+        if producer_id is None or epoch is None:
             return None
-        producer = self._producers.pop(batch.producer_id, None)
+        producer = producers.pop(producer_id, None)
         if producer is None:
-            producer = _Producer(batch.producer_epoch, now_ms)
-        elif producer.epoch != batch.producer_epoch:
-            producer = _Producer(batch.producer_epoch, now_ms, producer.coordinator_epoch, producer.markers)
+            producer = _Producer(epoch, now_ms)
+        elif producer.epoch != epoch:
+            producer = _Producer(epoch, now_ms, producer.coordinator_epoch, producer.markers)
         producer.seen_ms = now_ms
-        self._producers[batch.producer_id] = producer
+        producers[producer_id] = producer
         self._end = producer.next_offset = batch.next_offset
         aborted = None
         if batch.attributes & CONTROL_BIT:
             aborted = self._end_transaction(batch, producer)
-        elif batch.base_sequence is not None:
-            last_sequence = batch.last_sequence
-            assert last_sequence is not None
-            fields = batch.base_sequence, last_sequence, batch.base_offset, batch.last_offset, batch.max_timestamp
-            producer.batches.append(new_tuple(_Stored, fields))
-        # Compaction leaves empty batches.
-        if batch.attributes & (TRANSACTIONAL_BIT | CONTROL_BIT) == TRANSACTIONAL_BIT and batch.record_count:
-            self.transactions.begin(batch.producer_id, batch.base_offset)
-        self.expire(now_ms)
+        else:
+            if (sequence := batch.base_sequence) is not None:
+                last_sequence = (sequence + batch.last_offset_delta) % SEQUENCE_COUNT
+                fields = sequence, last_sequence, batch.base_offset, batch.last_offset, batch.max_timestamp
+                producer.batches.append(new_tuple(_Stored, fields))
+            if batch.attributes & TRANSACTIONAL_BIT and batch.record_count:  # compaction leaves empty batches
+                self.transactions.begin(producer_id, batch.base_offset)
+        if not 0 <= now_ms - self._oldest_seen_ms <= self.expiration_ms or len(producers) > self._producers_max:
+            self.expire(now_ms)
         return aborted
 
     def _end_transaction(self, batch: RecordBatch, producer: _Producer) -> AbortedTransaction | None:
@@ -292,11 +284,13 @@ class ProducerStateManager:
 
         A producer with an open transaction stays.
         """
+        self._oldest_seen_ms = _LONG_AGO_MS
         while self._producers:
             oldest = next(iter(self._producers))
             producer = self._producers[oldest]
             silent = now_ms - producer.seen_ms > self.expiration_ms
             if not silent and len(self._producers) <= self._producers_max:
+                self._oldest_seen_ms = producer.seen_ms
                 return
             del self._producers[oldest]
             if oldest in self.transactions:
@@ -342,6 +336,7 @@ class ProducerStateManager:
     def clear(self) -> None:
         """Forget everything, before the state is rebuilt."""
         self._producers.clear()
+        self._oldest_seen_ms = _LONG_AGO_MS
         self.transactions.restore(())
         self._end = Offset(0)
 
@@ -423,12 +418,12 @@ def _check_new_epoch(batch: RecordBatch) -> None:
 
 
 def _find_or_check_next(batch: RecordBatch, producer: _Producer) -> DuplicateBatch | None:
-    last_sequence = batch.last_sequence
+    sequence = batch.base_sequence
     for stored in producer.batches:
-        if stored.base_sequence == batch.base_sequence and stored.last_sequence == last_sequence:
+        if stored.base_sequence == sequence and stored.last_sequence == batch.last_sequence:
             return DuplicateBatch(stored.base_offset, stored.last_offset, stored.timestamp)
     expected = (producer.batches[-1].last_sequence + 1) % SEQUENCE_COUNT
-    if batch.base_sequence != expected:
+    if sequence != expected:
         raise OutOfOrderSequence(
             f"producer {batch.producer_id} sent sequence {batch.base_sequence} but {expected} was expected; retry the "
             "batches before it first"

@@ -52,7 +52,7 @@ class EntryFile:
         self.wants_flush = False  # enough entries were added to write them
 
     def __len__(self) -> int:
-        return (self._written or self.written) + len(self._unwritten)
+        return (self.written if self._written is None else self._written) + len(self._unwritten)
 
     @property
     def written(self) -> int:

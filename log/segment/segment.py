@@ -395,7 +395,9 @@ class Segment:
         """Index the batch at ``position`` if the last entry is far enough back (Kafka's LogSegment.append)."""
         if not self._largest_is_known:
             self._largest_timestamp()
-        self._note_timestamp(batch)
+        largest = self._largest
+        if batch.max_timestamp > (-1 if largest is None else largest[0]):
+            self._largest = new_tuple(TimedOffset, (batch.max_timestamp, batch.last_offset))
         if self._unindexed_bytes > self._index_interval_bytes:
             self.index.append(batch.last_offset, position)
             if self._largest is not None:
@@ -602,11 +604,6 @@ class Segment:
         self._largest, self._largest_is_known, self.is_sealed = None, False, True
         return True
 
-    def _note_timestamp(self, batch: RecordBatch) -> None:
-        largest = self._largest
-        if batch.max_timestamp > (-1 if largest is None else largest[0]):
-            self._largest = new_tuple(TimedOffset, (batch.max_timestamp, batch.last_offset))
-
     def _largest_timestamp(self) -> TimedOffset | None:
         """Return the largest timestamp, which is searched at the first call.
 
@@ -621,7 +618,8 @@ class Segment:
                 if position is None or (entry is not None and self._position_of_timed(entry) is None):
                     self._largest, position = None, 0
                 for _, batch in self.scan(position):
-                    self._note_timestamp(batch)
+                    if batch.max_timestamp > (-1 if self._largest is None else self._largest.timestamp_ms):
+                        self._largest = TimedOffset(batch.max_timestamp, batch.last_offset)
             except (ReadPending, OSError):
                 self._largest_is_known = False
                 raise

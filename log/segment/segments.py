@@ -107,6 +107,17 @@ class SegmentList:
             limit_ms -= crc32(seed) % (min(config.segment_jitter_ms, limit_ms) + 1)
         return max(1, limit_ms)
 
+    def is_one_run(self, batches: Sequence[RecordBatch], size_bytes: int) -> bool:
+        """Return whether ``batches``, which have ``size_bytes``, have no gaps and all fit into the active segment."""
+        expected, too_late_ms = self.active.next_offset, batches[0].max_timestamp + self.config.roll_ms
+        for batch in batches:
+            if batch.base_offset != expected or batch.max_timestamp >= too_late_ms:
+                return False
+            expected = batch.next_offset
+        return len(batches) == 1 or self.active.has_capacity_for(
+            size_bytes, batch.last_offset, self.config.segment_bytes
+        )
+
     def runs(self, batches: Sequence[RecordBatch]) -> Iterator[list[RecordBatch]]:
         """Yield ``batches`` in runs that fit into one segment each. Append each run before requesting the next."""
         run: list[RecordBatch] = []

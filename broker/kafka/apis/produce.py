@@ -10,14 +10,14 @@ response   | topics: array of | name | partitions: array of | index: i32 | error
 """
 
 import struct
-from collections.abc import Awaitable, Iterable, Sequence
+from collections.abc import Awaitable, Mapping, Sequence
 from typing import NamedTuple
 
-from ottla.log.model import TopicId
+from ottla.log.model import TopicId, new_tuple
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.primitives import INT32, INT64, NO_TAGS, Malformed, count, nullable_string, string, with_errors
 from ottla.protocol.produce import ACKS_NONE, ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
-from ottla.raft.metadata.image import PRODUCE
+from ottla.raft.metadata.image import PRODUCE, Topic
 
 from ...api.produce import WAIT_S_MAX, DelayedProduce, PendingProduce
 from ...metrics.request_metrics import errors_in
@@ -41,10 +41,14 @@ ZSTD_SINCE = 7
 ABORTABLE_SINCE = 11
 """First version whose clients know TRANSACTION_ABORTABLE."""
 NO_TOPIC = TopicId("")
+_NO_RECORDS = memoryview(b"")
 _FLEXIBLE_SINCE = SUPPORTED_VERSIONS[ApiKey.PRODUCE].flexible
 _JOINS_SINCE = JOINS_SINCE[ApiKey.PRODUCE]
 _ACKS_AND_TIMEOUT = struct.Struct(">hi")
 _RESULT = struct.Struct(">ihqqq")
+_INDEX_AND_LENGTH = struct.Struct(">ii")
+_INDEX_AND_VARINT = struct.Struct(">iBB")
+_NO_DETAILS = b"\x01\x00\x00"  # of a flexible result: no record errors, no message, no tags
 
 
 class ProducedPartition(NamedTuple):
@@ -73,12 +77,43 @@ def decode_produce(frame: memoryview, position: int, version: int) -> DecodedPro
     partitions: list[ProducedPartition] = []
     for _ in range(cursor.counted(flexible) or 0):
         topic = cursor.string(flexible) or ""
-        for _ in range(cursor.counted(flexible) or 0):
-            partitions.append(ProducedPartition(topic, cursor.int32(), cursor.bytes_(flexible)))
-            cursor.tags(flexible)
+        partitions += _decode_partitions(frame, cursor, topic, flexible)
         cursor.tags(flexible)
     cursor.tags(flexible)
     return DecodedProduce(transactional_id, acks, timeout_ms, partitions)
+
+
+def _decode_partitions(frame: memoryview, cursor: BoundedCursor, topic: str, flexible: bool) -> list[ProducedPartition]:
+    """Decode the partitions of one topic.
+
+    Small batches take one step each. The cursor reads all others, and those that are null, tagged or malformed.
+    """
+    partitions: list[ProducedPartition] = []
+    number = cursor.counted(flexible) or 0
+    at, size = cursor.position, len(frame)
+    for _ in range(number):
+        start, end = 0, -1
+        if at + _INDEX_AND_LENGTH.size > size:
+            pass
+        elif not flexible:
+            index, length = _INDEX_AND_LENGTH.unpack_from(frame, at)
+            start, end = at + 8, at + 8 + length
+        else:
+            index, low, high = _INDEX_AND_VARINT.unpack_from(frame, at)
+            if low < 0x80:
+                start, end = at + 5, at + 4 + low
+            elif high < 0x80:
+                start, end = at + 6, at + 5 + (low & 0x7F | high << 7)
+        if start <= end < size and not (flexible and frame[end]):
+            partitions.append(new_tuple(ProducedPartition, (topic, index, frame[start:end])))
+            at = end + flexible
+        else:
+            cursor.position = at
+            partitions.append(ProducedPartition(topic, cursor.int32(), cursor.bytes_(flexible)))
+            cursor.tags(flexible)
+            at = cursor.position
+    cursor.position = at
+    return partitions
 
 
 def begin_produce(
@@ -92,25 +127,25 @@ def begin_produce(
     """
     decoded = decode_produce(frame, header.body_at, header.version)
     pause_ms = charge(view, caller, PRODUCE, len(frame)) if view.api.meter.is_set else 0
-    refused = {index: reason for index, reason in enumerate(_refusals(decoded, header.version)) if reason is not None}
+    refused = _refusals(decoded, header.version)
     if caller.evaluates_acls:
         refused |= _not_permitted(caller, decoded)
-    wanted = [index for index in range(len(decoded.partitions)) if index not in refused]
-    topics = view.image.topics
+    named = decoded.partitions
+    if refused:
+        named = [each for index, each in enumerate(named) if index not in refused]
     request = ProduceRequest(
         acks=decoded.acks,
         timeout_ms=int(WAIT_S_MAX * 1000) if decoded.acks == ACKS_NONE else max(0, decoded.timeout_ms),
-        partitions=tuple(_target(topics, decoded.partitions[index]) for index in wanted),
+        partitions=_targets(view.image.topics, named),
         transactional_id=decoded.transactional_id or "",
         begins=header.version >= _JOINS_SINCE,
     )
     caller.subject = request
-    batches = [_records(decoded.partitions[index]) for index in wanted]
+    batches = [each.records or _NO_RECORDS for each in named]
     pending = view.api.begin_produce(request, batches, caller, may_be_forgotten=True)
     if pending.has_refused and isinstance(pending, PendingProduce):
         late = [index for index, result in pending.refused() if view.api.new_partitions.may_come(result)]
         if late:
-            named = [decoded.partitions[index] for index in wanted]
             raise Postponed(_respond_late(view, caller, header, decoded, refused, pending, pause_ms, named, late))
     if decoded.acks != ACKS_NONE:
         return _handle(view, caller, header, decoded, refused, pending, pause_ms)
@@ -161,51 +196,50 @@ async def _respond_late(
 ) -> ResponseBuffers | None:
     """Append the batches of new partitions once this broker leads them. ``late`` has their indexes in ``named``."""
     await view.api.new_partitions.wait([(named[index].topic, named[index].partition) for index in late])
-    topics = view.image.topics
-    pending.append_again([_records(named[index]) for index in late], late, tuple(_target(topics, n) for n in named))
+    batches = [named[index].records or _NO_RECORDS for index in late]
+    pending.append_again(batches, late, _targets(view.image.topics, named))
     if decoded.acks != ACKS_NONE:
         return await _handle(view, caller, header, decoded, refused, pending, pause_ms)
     await _finish_unacknowledged(view, caller, header, refused, pending)
     return None
 
 
-def _target(topics: object, named: ProducedPartition) -> ProducePartition:
-    topic = topics.get(named.topic)  # type: ignore[attr-defined]
-    return ProducePartition(NO_TOPIC if topic is None else topic.topic_id, named.partition, len(_records(named)))
+def _targets(topics: Mapping[str, Topic], named: list[ProducedPartition]) -> tuple[ProducePartition, ...]:
+    targets: list[ProducePartition] = []
+    last_name, topic_id = None, NO_TOPIC
+    for name, partition, records in named:
+        if name is not last_name:
+            topic = topics.get(name)
+            last_name, topic_id = name, NO_TOPIC if topic is None else topic.topic_id
+        targets.append(ProducePartition(topic_id, partition, len(records or _NO_RECORDS)))
+    return tuple(targets)
 
 
-def _records(named: ProducedPartition) -> memoryview:
-    assert named.records is not None
-    return named.records
-
-
-def _refusals(decoded: DecodedProduce, version: int) -> Iterable[tuple[ErrorCode, str] | None]:
-    """Yield, for each partition, an error that is known without its log, or None."""
-    lacks_id = decoded.transactional_id is None and any(map(_is_transactional, decoded.partitions))
-    for named in decoded.partitions:
-        if version < OLDEST:
-            yield (
-                ErrorCode.UNSUPPORTED_VERSION,
-                f"Produce is supported from version {OLDEST} on, not in {version}; update the client",
-            )
-        elif lacks_id:
-            yield ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "a transactional batch needs a transactional id"
-        elif not named.records:
-            yield ErrorCode.INVALID_RECORD, "a Produce request needs one record batch for each partition"
-        elif (omitted := omitted_size(named.records)) is not None:
-            yield (
-                ErrorCode.MESSAGE_TOO_LARGE,
-                f"the batch has {omitted} bytes, and its request exceeds frame.bytes.max; send smaller batches",
-            )
-        elif len(named.records) > CODEC_AT and named.records[:8] != OFFSET_0:
-            yield ErrorCode.INVALID_RECORD, "the base offset of a producer's batch must be 0"
-        elif version < ZSTD_SINCE and len(named.records) > CODEC_AT and named.records[CODEC_AT] & 7 == ZSTD:
-            yield (
-                ErrorCode.UNSUPPORTED_COMPRESSION_TYPE,
-                f"zstd needs version {ZSTD_SINCE} of Produce or later; update the client",
-            )
-        else:
-            yield None
+def _refusals(decoded: DecodedProduce, version: int) -> dict[int, tuple[ErrorCode, str]]:
+    """Return the errors that are known without a log, by the partition's index in the request."""
+    indexes = range(len(decoded.partitions))
+    if version < OLDEST:
+        message = f"Produce is supported from version {OLDEST} on, not in {version}; update the client"
+        return dict.fromkeys(indexes, (ErrorCode.UNSUPPORTED_VERSION, message))
+    refused: dict[int, tuple[ErrorCode, str]] = {}
+    for index, (_, _, records) in enumerate(decoded.partitions):
+        if not records:
+            refused[index] = ErrorCode.INVALID_RECORD, "a Produce request needs one record batch for each partition"
+        elif len(records) <= CODEC_AT:  # a placeholder is that short
+            if (omitted := omitted_size(records)) is not None:
+                message = (
+                    f"the batch has {omitted} bytes, and its request exceeds frame.bytes.max; send smaller batches"
+                )
+                refused[index] = ErrorCode.MESSAGE_TOO_LARGE, message
+        elif records[CODEC_AT] & TRANSACTIONAL and decoded.transactional_id is None:
+            message = "a transactional batch needs a transactional id"
+            return dict.fromkeys(indexes, (ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, message))
+        elif INT64.unpack_from(records)[0]:
+            refused[index] = ErrorCode.INVALID_RECORD, "the base offset of a producer's batch must be 0"
+        elif version < ZSTD_SINCE and records[CODEC_AT] & 7 == ZSTD:
+            message = f"zstd needs version {ZSTD_SINCE} of Produce or later; update the client"
+            refused[index] = ErrorCode.UNSUPPORTED_COMPRESSION_TYPE, message
+    return refused
 
 
 def _is_transactional(named: ProducedPartition) -> bool:
@@ -260,7 +294,7 @@ def encode_response(
     """Return the whole response. ``results`` is explained at ``encode_produce``."""
     leaders = [result.leader for _, result in results if result.leader is not None]
     body = encode_produce(
-        [(name, _known(result, header.version)) for name, result in results],
+        [(name, _known(result, header.version) if result.error else result) for name, result in results],
         header.version,
         node_endpoints(view, caller, leaders) if leaders and header.version >= 10 else NO_TAGS,
         pause_ms,
@@ -310,6 +344,8 @@ def _encode_result(result: ProduceResult, version: int, flexible: bool) -> bytes
         -1 if result.log_append_time_ms is None else result.log_append_time_ms,
         -1 if result.log_start_offset is None else result.log_start_offset,
     )
+    if flexible and not (result.error or result.message or result.record_errors):
+        return numbers + _NO_DETAILS
     pieces = [numbers if version >= 5 else numbers[: -INT64.size] if version >= 2 else numbers[: -2 * INT64.size]]
     if version >= 8:
         pieces.append(count(len(result.record_errors), flexible))

@@ -55,7 +55,7 @@ async def replica(monkeypatch):
 def past_its_first_batches(validator, replica, *client):
     source = BatchSource(*client)
     for _ in range(FIRST_BATCHES):
-        assert validator.admit(replica, memoryview(GOOD), source) == GOOD
+        assert validator.admit(replica, memoryview(GOOD), source).buffer == GOOD
     return source
 
 
@@ -64,10 +64,10 @@ def test_a_client_that_was_wrong_is_validated_on_all_its_connections(replica):
     faulty, again, other = (past_its_first_batches(validator, replica, "h", name) for name in ("old", "old", "new"))
     unset = memoryview(Batch([Record(NOW_MS)] * 2, header={"max_timestamp": -1}).encode())
     with capture_logs() as logs:
-        assert validator.admit(replica, unset, faulty) == GOOD
+        assert validator.admit(replica, unset, faulty).buffer == GOOD
         assert isinstance(validator.admit(replica, memoryview(EQUAL_OFFSETS), again), ApiError)
     assert [(each["event"], each["client"]) for each in logs] == [("produce.invalid_batch", "old")]
-    assert validator.admit(replica, memoryview(GOOD), other) == GOOD
+    assert validator.admit(replica, memoryview(GOOD), other).buffer == GOOD
     assert validator.counts == {"valid": 3 * FIRST_BATCHES, "corrected": 1, "refused": 1, "skipped": 1}
 
 

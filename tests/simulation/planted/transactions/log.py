@@ -57,7 +57,7 @@ def _expires_open_ones_too(
     finally:
         producers.transactions = transactions
     for producer in known - producers._producers.keys():
-        transactions._open.pop(producer, None)
+        transactions.open.pop(producer, None)
 
 
 def _without_open_ones(producers: ProducerStateManager, *, capture: Any = ProducerStateManager.capture) -> Any:

@@ -1,0 +1,142 @@
+"""The cost of a small batch, in calls of Python functions: from a request with many partitions to its response."""
+
+import asyncio
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+
+from ottla.broker.api.batch_validator import BatchSource, BatchValidator
+from ottla.broker.api.produce import PendingProduce
+from ottla.broker.kafka.apis.produce import decode_produce, encode_produce
+from ottla.broker.kafka.codec.frames import read_header
+from ottla.broker.kafka.versions import ApiKey
+from ottla.log.directory.manager import LOGS_PER_CALL, LogManager
+from ottla.log.model import TopicPartition
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.primitives import NO_TAGS, Malformed
+from ottla.protocol.produce import ProducePartition, ProduceRequest, ProduceResult
+from ottla.wire.deadlines import Deadlines
+from tests.calls import counted_calls
+from tests.simulation.crashing_storage import SeededRandomSource
+
+from ..kafka.kio_bytes import frame_of, inner, request_class
+from ..small_quorum import TOPIC, A, OneBroker, SmallQuorum, a_batch
+
+PARTITIONS = 40
+
+
+@pytest.fixture
+async def broker():
+    quorum = SmallQuorum(A)
+    quorum.create("t", TOPIC, A, partitions=PARTITIONS)
+    broker = OneBroker(quorum)
+    await broker.start()
+    return broker
+
+
+def produce_to_all(broker, sequence):
+    """Send an idempotent batch to each partition, and return the calls."""
+    validator = BatchValidator(broker.manager.run_blocking, None, broker.clock, validates_all=True)
+    batch = a_batch(producer=(7, 0, sequence))
+    targets = tuple(ProducePartition(TOPIC, partition, len(batch)) for partition in range(PARTITIONS))
+    pending = PendingProduce(broker.manager, validator, ProduceRequest(-1, 1000, targets), BatchSource())
+    responses = []
+    with counted_calls() as calls:
+        pending.append([memoryview(batch)] * PARTITIONS)
+        pending.when_done(responses.append, Deadlines())
+    assert [(each.error, each.base_offset) for each in responses[0].partitions] == [(0, sequence)] * PARTITIONS
+    return calls
+
+
+def request_with(version, batches):
+    schema = request_class(ApiKey.PRODUCE, version)
+    partition = inner(schema, "topic_data", "partition_data")
+    data = tuple(partition(index=index, records=batch) for index, batch in enumerate(batches))
+    topic = inner(schema, "topic_data")(name="t", partition_data=data)
+    return memoryview(frame_of(schema(transactional_id=None, acks=-1, timeout=timedelta(0), topic_data=(topic,))))
+
+
+@pytest.mark.parametrize("version", [7, 12])
+def test_small_batches_are_decoded_without_a_call_for_each(version):
+    frame = request_with(version, [bytes(70), bytes(300)] * 100)
+    at = read_header(frame).body_at
+    with counted_calls() as calls:
+        assert len(decode_produce(frame, at, version).partitions) == 200
+    assert calls.total() < 50
+
+
+@pytest.mark.parametrize("version", [7, 12])
+def test_every_size_of_a_length_is_decoded_and_every_truncation_is_malformed(version):
+    batches = [None, b"", *(b"\x01" * size for size in (1, 126, 127, 128, 16_382, 16_383, 16_384, 3))]
+    frame = request_with(version, batches)
+    at = read_header(frame).body_at
+    assert decode_produce(frame, at, version).partitions == [("t", *each) for each in enumerate(batches)]
+    for end in (*range(at, at + 500), *range(len(frame) - 30, len(frame))):
+        with pytest.raises(Malformed):
+            decode_produce(frame[:end], at, version)
+
+
+def test_the_tags_of_a_partition_are_skipped():
+    frame = bytes(request_with(12, [b"first", b"second"])).replace(b"first\x00", b"first\x01\x07\x02ab")
+    view = memoryview(frame)
+    assert decode_produce(view, read_header(view).body_at, 12).partitions == [("t", 0, b"first"), ("t", 1, b"second")]
+
+
+def test_a_successful_result_is_encoded_in_one_call():
+    results = [("t", ProduceResult(TOPIC, partition, ErrorCode.NONE, 5, 0)) for partition in range(200)]
+    with counted_calls() as calls:
+        encode_produce(results, 12, NO_TAGS)
+    assert calls.total() < 220
+
+
+async def test_a_leader_parses_a_batch_once(broker):
+    for sequence in range(3):
+        calls = produce_to_all(broker, sequence)
+    assert calls["RecordBatch.parse_header"] == PARTITIONS
+    assert not calls["ProducerStateManager.expire"]
+    assert calls.total() <= 68 * PARTITIONS  # 14 of them are in the simulated disk and clock
+
+
+async def test_a_follower_appends_a_run_of_batches_with_few_calls_for_each(broker):
+    for sequence in range(22):
+        produce_to_all(broker, sequence)
+    logs = LogManager(broker.storage, Path("/data/follower"), broker.clock, SeededRandomSource(1))
+    leader, follower = broker.replica().log, logs.get_or_create(TopicPartition("t", 0), TOPIC)
+    for offset in range(2):
+        follower.append_as_follower(leader.read(offset, 1, 22))
+    data = leader.read(2, 1 << 20, 22)
+    with counted_calls() as calls:
+        follower.append_as_follower(data)
+    assert follower.read(0, 1 << 20, 22) == leader.read(0, 1 << 20, 22)
+    assert calls["Segment.append"] == 1
+    assert calls.total() <= 8 * 20
+
+
+async def test_logs_share_the_calls_in_the_executor_and_idle_ones_are_not_synced(broker):
+    async def inline(work):
+        handed_over.append(work)
+        return work()
+
+    handed_over = []
+    produce_to_all(broker, 0)
+    await broker.logs.flush(inline)
+    assert len(handed_over) == -(-PARTITIONS // LOGS_PER_CALL) + 1  # and the checkpoint
+    assert {replica.log.recovery_point for replica in broker.manager.replicas.values()} == {1}
+    broker.replica().append(memoryview(a_batch()), need_all=True)
+    with counted_calls() as calls:
+        await broker.logs.flush(inline)
+    assert (calls["Segment.sync"], calls["EpochFile.sync"]) == (1, 0)
+
+
+async def test_a_cancelled_flush_begins_no_further_sync(broker):
+    async def cancelled(work):
+        handed_over.append(work)
+        raise asyncio.CancelledError
+
+    handed_over = []
+    produce_to_all(broker, 0)
+    with pytest.raises(asyncio.CancelledError):
+        await broker.logs.flush(cancelled)
+    handed_over[0]()
+    assert {replica.log.recovery_point for replica in broker.manager.replicas.values()} == {0}
