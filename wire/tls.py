@@ -91,6 +91,8 @@ T = TypeVar("T")
 
 RECORD_BYTES = 16 << 10
 """The most data in one TLS record."""
+DRAIN_INTERVAL = 8
+"""While a client has only one record in the socket at a time, only one in so many turns looks for a second."""
 FILE_READ_BYTES = 128 << 10
 HIGH_WATERMARK_BYTES = 64 << 10
 KERNEL_UNSENT_BYTES = 256 << 10
@@ -171,6 +173,7 @@ class TlsTransport(asyncio.Transport):
         self._high, self._low = HIGH_WATERMARK_BYTES, HIGH_WATERMARK_BYTES // 4
         self._is_reading = self._awaits_writable = self._is_protocol_paused = False
         self._is_closing = self._is_lost = False
+        self._until_drain = 0  # turns that may stop at a short record
         self._timer: asyncio.TimerHandle | None = None
         self._shutdown_task: asyncio.Task[None] | None = None
         self.resume_reading()
@@ -220,18 +223,26 @@ class TlsTransport(asyncio.Transport):
             self._loop.call_soon(self._read)
 
     def _pass_on_data(self) -> None:
+        """Pass on all records that the socket has, so that pipelined requests share their replication.
+
+        A read returns one record, and only a read that fails shows that there are no more.
+        """
         protocol = self._protocol
         is_buffered = isinstance(protocol, asyncio.BufferedProtocol)
         buffer = memoryview(protocol.get_buffer(-1) if is_buffered else bytearray(RECORD_BYTES))
         filled, size, failure = 0, RECORD_BYTES, None
+        capacity, records = len(buffer), 0
+        read: Callable[[int, memoryview], int] = self._sock.read  # type: ignore[assignment]  # as it is with a buffer
         try:
-            while size == RECORD_BYTES and filled < len(buffer):  # after a short record, more data is unlikely
-                size = self._sock.recv_into(buffer[filled:])
-                filled += size
+            while size := read(capacity - filled, buffer[filled:]):
+                filled, records = filled + size, records + 1
+                if filled == capacity or (self._until_drain and filled < RECORD_BYTES):
+                    break
         except _WOULD_BLOCK:
             pass
         except OSError as error:
             failure = error
+        self._until_drain = 0 if records > 1 or filled == capacity else (self._until_drain - 1) % DRAIN_INTERVAL
         if filled and is_buffered:
             protocol.buffer_updated(filled)
         elif filled:
@@ -270,9 +281,10 @@ class TlsTransport(asyncio.Transport):
         if self._is_closing:
             return
         for data in list_of_data:
-            if part := data if isinstance(data, FileRegion) else _unchanging(data):
+            part = data if isinstance(data, FileRegion) else _unchanging(data)
+            if size := len(part):
                 self._unsent.append(part)
-                self._unsent_bytes += len(part)
+                self._unsent_bytes += size
         if not self._awaits_writable:
             self._flush()
         if self._unsent_bytes > self._high and not self._is_protocol_paused:

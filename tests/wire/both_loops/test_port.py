@@ -18,7 +18,8 @@ from ottla.broker.tls.contexts import LoadedCertificate, load
 from ottla.log.environment.page_cache import PageLoader
 from ottla.log.environment.storage import SystemStorage
 from ottla.wire.port import HANDSHAKES_AT_ONCE, UNPROVED_MAX, Port, PortLimits
-from ottla.wire.tls import has_tls, server_certificate
+from ottla.wire.tls import DRAIN_INTERVAL, has_tls, server_certificate
+from tests.calls import counted_calls
 from tests.certificates import node_files
 from tests.eviction import evict
 
@@ -198,6 +199,54 @@ async def test_a_crowd_begins_a_few_handshakes_in_each_pass_of_the_loop(
         count()
         await until(lambda: len(begun) == 30)
     assert max(map(begun.count, begun)) <= HANDSHAKES_AT_ONCE < 30
+
+
+class Reads(asyncio.BufferedProtocol):
+    """Remembers the size of each delivery."""
+
+    def __init__(self) -> None:
+        self.buffer = bytearray(1 << 18)
+        self.sizes: list[int] = []
+
+    def get_buffer(self, sizehint: int) -> bytearray:
+        return self.buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self.sizes.append(nbytes)
+
+
+async def test_tls_delivers_a_backlog_in_one_call_and_a_small_message_with_one_read(loaded: LoadedCertificate) -> None:
+    async with Served(loaded) as served:
+        served.accept_tls()
+        reader, writer = await served.connect(tls=True)
+        assert await echoes(reader, writer)
+        transport, reads = served.made[0].transport, Reads()
+        transport.set_protocol(reads)
+
+        async def deliver(*sizes: int) -> list[int]:
+            transport.pause_reading()
+            reads.sizes.clear()
+            for size in sizes:
+                writer.write(bytes(size))
+            sock = transport.get_extra_info("socket")
+            await until(lambda: len(peek(sock)) > sum(sizes))
+            transport.resume_reading()
+            await until(lambda: sum(reads.sizes) == sum(sizes))
+            return reads.sizes
+
+        def peek(sock: ssl.SSLSocket) -> bytes:
+            with suppress(BlockingIOError):
+                return socket.socket.recv(sock, 1 << 20, socket.MSG_PEEK)
+            return b""
+
+        assert await deliver(17_000, 17_000, 17_000) == [51_000]
+        assert await deliver(10, 17_000) == [17_010]  # a frame's header may be a record of its own
+        assert await deliver(10, 10, 10) == [30]
+        with counted_calls() as calls:
+            for _ in range(DRAIN_INTERVAL):
+                assert await deliver(10) == [10]
+        assert calls["SSLSocket.read"] == DRAIN_INTERVAL + 1
+        assert await deliver(10, 10, 10) == [30]
 
 
 async def test_tls_sends_parts_and_pieces_in_order_at_the_pace_of_the_reader(
