@@ -143,6 +143,7 @@ class Replica:
         self._readers: dict[DelayedFetch, None] = {}
         self._next_change: dict[DelayedFetch, None] = {}  # readers that are woken once
         self._trims: dict[DelayedFetch, None] = {}
+        self.run_blocking: RunBlocking | None = None  # None: truncations wait for the disk
         self.is_throttled = False  # as a follower that is not in sync yet
         self.traffic = TopicStats()  # of the topic on this broker
 
@@ -193,6 +194,7 @@ class Replica:
         """Neither lead nor follow, because this broker is fenced or stopping. Waiting requests fail."""
         self._high_watermark = self.high_watermark
         self.leader = self.follower = self.known_leader = None
+        self.log.end_truncation()
         self._fail_waiters()
 
     def _drop_role(self, state: Partition) -> None:
@@ -438,6 +440,8 @@ class Replica:
         if truncate_to is not None:
             log.info("log.truncated", partition=str(self.name), to=truncate_to, epoch=self.leader_epoch)
             own.truncate_to(truncate_to)
+        if reset_to is not None or truncate_to is not None:
+            own.end_truncation()
         if append:
             own.append_as_follower(batches)
             if own.may_need_syncs:

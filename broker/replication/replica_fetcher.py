@@ -26,12 +26,14 @@ Invariants:
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 
 import structlog
 
 from ottla.log.environment.backoff import Backoff
+from ottla.log.environment.page_cache import ReadPending
 from ottla.log.errors import CorruptBatch, LogError, UnexpectedOffset
-from ottla.log.model import BrokerId, LeaderEpoch, TopicIdPartition, new_tuple
+from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicIdPartition, new_tuple
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
 from ottla.protocol.frames import (
@@ -88,6 +90,7 @@ class ReplicaFetcher:
         self._to_fetch: dict[TopicIdPartition, None] = {}  # partitions to name in the next request
         self._forget: dict[TopicIdPartition, None] = {}
         self._damaged: set[TopicIdPartition] = set()  # partitions whose last data could not be appended
+        self._preparing: set[Replica] = set()  # their checkpoints are being written for a truncation
         self._numbers = PartitionNumbers()
         self._named: dict[TopicIdPartition, _Named] = {}  # what the leader knows from this stream
         self._link: ReplicaLink | None = None
@@ -345,6 +348,8 @@ class ReplicaFetcher:
         if appends and follower.is_repeated(batches, replica.log.log_end_offset):
             appends, step = False, step._replace(append=False)
         try:
+            if not appends and _cuts(step) and self._postpones(key, replica, step.truncate_to):
+                return
             replica.apply(step, batches)
         except LogError as error:
             log.warning("replica.append.failed", partition=str(replica.name), code=error.code, problem=str(error))
@@ -359,6 +364,37 @@ class ReplicaFetcher:
             self._later(key)
         elif appends or _cuts(step) or follower.reported_log_start != replica.log.durable_log_start:
             self._continue_fetching(key, replica, len(batches))  # the leader must learn what changed
+
+    def _postpones(self, key: TopicIdPartition, replica: Replica, truncate_to: Offset | None) -> bool:
+        """Return whether a truncation would wait for the disk. Raises LogError.
+
+        Then that work is done in a thread, and the partition is fetched again, so that the leader repeats its response.
+        """
+        run_blocking = replica.run_blocking
+        if run_blocking is None or replica in self._preparing:
+            return run_blocking is not None
+        try:
+            write = replica.loader.attempt(replica.log.prepare_truncation, truncate_to)
+        except ReadPending as pending:
+            pending.call_when_ready(partial(self._name, key))
+            return True
+        if write is not None:
+            self._preparing.add(replica)
+            self._tasks.begin(
+                self._prepare(key, replica, partial(run_blocking, write)), f"prepare-truncation-{replica.name}"
+            )
+        return write is not None
+
+    async def _prepare(self, key: TopicIdPartition, replica: Replica, write: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await write()
+        except LogError as error:
+            log.warning("replica.append.failed", partition=str(replica.name), code=error.code, problem=str(error))
+            self._later(key)
+        else:
+            self._name(key)
+        finally:
+            self._preparing.discard(replica)
 
     def _refuse_damaged(self, key: TopicIdPartition, error: LogError) -> None:
         """Handle batches that are damaged or do not fit the log.

@@ -539,7 +539,7 @@ class ReplicaManager:
             return
         self.replicas[key] = replica
         replica.traffic = self.traffic.setdefault(name.topic, replica.traffic)
-        replica.loader = self.loader
+        replica.loader, replica.run_blocking = self.loader, self.run_blocking
         replica.on_growth = self._group_sync.appended
         replica.on_deletion = self._deletions.write
         if self.suspect is not None:

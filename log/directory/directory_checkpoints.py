@@ -158,7 +158,7 @@ class DirectoryCheckpoints:
 
     def _capture_recovery_points(self) -> CheckpointOffsets:
         for log in self._logs():
-            self.recovery_points[log.topic_partition] = log.recovery_point
+            self.recovery_points[log.topic_partition] = log.recovery_point_to_checkpoint
         return {**self.recovery_points, **self.unreported}
 
     def _write_moved(

@@ -4,6 +4,7 @@ import errno
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 
 from ..environment.clock import Clock
@@ -235,6 +236,14 @@ class FlushPromise:
 # --- syncing a log ----------------------------------------------------------------------------------------------------
 
 
+@dataclass(slots=True)
+class CheckpointLimit:
+    """The largest recovery point that checkpoints may have for a log that is about to be truncated."""
+
+    offset: Offset
+    written_in: DataDirectory | None = None  # whose checkpoint on the disk is within the limit
+
+
 class Durability:
     """Syncs one log.
 
@@ -262,6 +271,7 @@ class Durability:
         self._promise_from = self._end  # records below may have been acknowledged without a sync
         self._sync_lock = threading.Lock()  # the background flush and acknowledgements sync from two executors
         self.closed = False
+        self.checkpoint_limit: CheckpointLimit | None = None
         self.held = False  # syncs and changes of the promise do nothing while this is true
 
     @property
@@ -318,6 +328,7 @@ class Durability:
     def continue_in(self, directory: Path, shared: DataDirectory) -> None:
         """Use another directory from now on. Syncs must be held."""
         assert self.held
+        self.checkpoint_limit = None
         self._directory = directory
         self._shared = shared
         self.promise.continue_in(directory)
@@ -327,10 +338,28 @@ class Durability:
 
         A log that ends below its recovery point counts as damaged and does not open.
         """
-        fell = offset < self._sync_point.recovery_point
+        must_write = self.must_checkpoint_for(offset)
         self._sync_point.set(min(offset, self._sync_point.recovery_point))
-        if fell:
+        if must_write:
             self._shared.before_recovery_point_falls()
+
+    def must_checkpoint_for(self, offset: Offset) -> bool:
+        """Return whether the checkpoint on the disk may have a recovery point above ``offset``."""
+        limit = self.checkpoint_limit
+        is_limited = limit is not None and limit.written_in is self._shared and limit.offset <= offset
+        return offset < self._sync_point.recovery_point and not is_limited
+
+    def limit_checkpoint(self, offset: Offset) -> Callable[[], None]:
+        """Let checkpoints have no recovery point above ``offset``. Returns a blocking function that writes one."""
+        limit = self.checkpoint_limit = CheckpointLimit(offset)
+        shared = self._shared
+
+        def write() -> None:
+            with shared.guarded():
+                shared.before_recovery_point_falls()
+            limit.written_in = shared
+
+        return write
 
     def settle(self, producers: ProducerStateManager) -> None:
         """Prepare the log for a clean stop. See ``PartitionLog.settle``."""

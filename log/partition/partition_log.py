@@ -21,9 +21,10 @@ Invariants:
 - An append writes a new leader epoch to its file first, then the batch, and then updates the state in memory.
 - Truncation lowers the recovery point before it removes data, and then rebuilds the producer state if necessary.
 
-Methods run on the event loop's thread and wait only for the page cache, unless they are documented as blocking. There
-is one exception: truncating synced records waits for two small syncs, and a roll soon after for one, because a power
-failure must not bring those records back among later ones.
+Methods run on the event loop's thread and wait only for the page cache, unless they are documented as blocking. Reads
+block unless they are attempts of a PageLoader. Truncation is an exception, because a power failure must not bring
+records back among later ones: it waits for the checkpoint unless ``prepare_truncation`` has written it, and for a sync
+of the directory if it deletes segments. A roll soon after it waits for one sync.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -183,6 +184,12 @@ class PartitionLog:
     def recovery_point(self) -> Offset:
         """Offset below which every record is durable."""
         return self._sync_point.recovery_point
+
+    @property
+    def recovery_point_to_checkpoint(self) -> Offset:
+        """The recovery point, or less after ``prepare_truncation``."""
+        limit, point = self._durability.checkpoint_limit, self._sync_point.recovery_point
+        return point if limit is None else min(point, limit.offset)
 
     @property
     def unsynced_bytes(self) -> int:
@@ -512,6 +519,23 @@ class PartitionLog:
                 self._assign_epochs([(epoch, self.log_end_offset)])
         except StorageFull:
             self._epochs.assign_in_memory(epoch, self.log_end_offset)
+
+    def prepare_truncation(self, offset: Offset | None) -> Callable[[], None] | None:
+        """Return a blocking function that writes the checkpoint which a truncation would wait for, if there is one.
+
+        ``offset`` is that for ``truncate_to``, or None for ``truncate_fully_and_start_at``. Call ``end_truncation``
+        afterwards in any case. This method and the function raise StorageFull and StorageFailed.
+        """
+        if offset is None or offset < self.log_start_offset:
+            offset = Offset(0)
+        elif offset < self.log_end_offset:
+            with self._shared.guarded():
+                offset = self._segments.batch_start(offset)
+        return self._durability.limit_checkpoint(offset) if self._durability.must_checkpoint_for(offset) else None
+
+    def end_truncation(self) -> None:
+        """Let checkpoints have the recovery point again, after a prepared truncation is done or given up."""
+        self._durability.checkpoint_limit = None
 
     @failpoint("log.truncate")
     def truncate_to(self, offset: Offset) -> None:

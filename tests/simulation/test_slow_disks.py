@@ -6,7 +6,9 @@ from pathlib import Path
 import pytest
 
 from ottla.client.client import connect
+from ottla.log.partition.checkpoint import RECOVERY_POINT_FILE, OffsetCheckpoint
 
+from ..broker.small_quorum import a_batch
 from .world import CLIENT, SimulatedCluster, simulate
 
 DISK_S = 5.0
@@ -124,5 +126,40 @@ def test_a_follower_catches_up_from_slow_disks() -> None:
         await cluster.until(cluster.in_sync, "in sync", 120)
         assert waits == [[], []]
         assert any(member.node.components.manager.loader.misses for member in cluster.members.values())
+
+    run(story)
+
+
+def test_a_former_leader_truncates_synced_records_on_a_slow_disk() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        async def write() -> None:
+            async with connect(cluster.servers) as client, client.producer() as producer:
+                await producer.send("later", VALUE)
+
+        def replica_on(host: str):
+            return next(iter(cluster.members[host].node.components.manager.replicas.values()))
+
+        cluster.start_all()
+        await cluster.until_ready(20)
+        await cluster.loop.spawn(CLIENT, create_topic(cluster))
+        await cluster.loop.spawn(CLIENT, write())
+        host = next(host for host in cluster.hosts if replica_on(host).leader is not None)
+        log, logs = replica_on(host).log, cluster.members[host].node.components.logs
+        cluster.isolate(host)
+        log.append_as_leader(a_batch(b"lost"), replica_on(host).leader_epoch)
+        log.sync()
+        logs.managers[0]._checkpoints.write_recovery_points()
+        await cluster.until(lambda: sum(replica_on(each).leader_epoch for each in cluster.hosts) >= 2, "led again")
+        cluster.heal()
+        waits = slow_down(cluster, host)
+        await cluster.until(lambda: log.log_end_offset == 1, "truncated", 120)
+        assert (waits, log.recovery_point, log._durability.checkpoint_limit) == ([], 1, None)
+        # A log that ends below its checkpointed recovery point would count as damaged after a crash.
+        disk = cluster.members[host].storage
+        disk.on_wait = lambda *_: None
+        checkpoint = OffsetCheckpoint(disk.copy().crash(), log.directory.parent / RECOVERY_POINT_FILE)
+        assert checkpoint.read() == {log.topic_partition: 1}
+        cluster.heal()
+        await cluster.until(cluster.in_sync, "in sync", 120)
 
     run(story)
