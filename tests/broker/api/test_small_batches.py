@@ -113,6 +113,24 @@ async def test_a_follower_appends_a_run_of_batches_with_few_calls_for_each(broke
     assert calls.total() <= 8 * 20
 
 
+@pytest.mark.parametrize("offsets", [(2,), (1, 3)])
+async def test_a_follower_notes_a_gap_before_or_inside_a_run(broker, offsets):
+    for sequence in range(4):
+        produce_to_all(broker, sequence)
+    logs = LogManager(broker.storage, Path("/data/follower"), broker.clock, SeededRandomSource(1))
+    leader, follower = broker.replica().log, logs.get_or_create(TopicPartition("t", 0), TOPIC)
+    follower.append_as_follower(leader.read(0, 1, 4))
+    assert not follower.has_gaps
+    follower.append_as_follower(b"".join(leader.read(offset, 1, 4) for offset in offsets))
+    assert follower.has_gaps
+
+
+@pytest.mark.parametrize("data", [a_batch() * 2, a_batch()[:-1], a_batch()[:30]], ids=["two", "cut", "no header"])
+async def test_only_exactly_one_batch_is_passed_on_parsed(broker, data):
+    validator = BatchValidator(broker.manager.run_blocking, None, broker.clock)
+    assert validator.admit(broker.replica(), memoryview(data), BatchSource()).error is ErrorCode.INVALID_RECORD
+
+
 async def test_logs_share_the_calls_in_the_executor_and_idle_ones_are_not_synced(broker):
     async def inline(work):
         handed_over.append(work)
