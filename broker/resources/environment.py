@@ -1,8 +1,11 @@
 """The interfaces through which a node uses disk, clock, randomness, network and threads. Tests replace them."""
 
 import asyncio
+import os
+import sys
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TypeVar
 
@@ -45,13 +48,20 @@ READ_WORKERS = 4
 SCHEMA_WORKERS = 2
 
 
+def _schedule_as_batch() -> None:
+    """Keep this thread from preempting the event loop that wakes it. Its share of the CPU stays the same."""
+    if sys.platform == "linux":
+        with suppress(OSError):
+            os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
+
+
 class Executors:
     """One thread for the Raft log, which takes one call at a time, and pools for partition logs, reads and schemas."""
 
     def __init__(self) -> None:
         self._raft = ThreadPoolExecutor(1, "raft-wal")
         self._logs = ThreadPoolExecutor(LOG_WORKERS, "log")
-        self._reads = ThreadPoolExecutor(READ_WORKERS, "read")
+        self._reads = ThreadPoolExecutor(READ_WORKERS, "read", initializer=_schedule_as_batch)
         self._schemas = ThreadPoolExecutor(SCHEMA_WORKERS, "schemas")
 
     def run_for_raft(self, call: Callable[[], T]) -> Awaitable[T]:

@@ -29,6 +29,8 @@ WRITE_PARTS_MAX = 1024
 """Linux's IOV_MAX: the most buffers that one pwritev call accepts."""
 NOWAIT_BYTES_MAX = 64 << 10
 """A non-blocking read copies its bytes twice. For more of them, it costs less to ask whether they are cached."""
+ADVICE_BYTES = 512 << 10
+"""Linux starts only a limited read for each POSIX_FADV_WILLNEED. Bytes that it leaves out are read on demand."""
 RECENT_BYTES = 8 << 20
 """If a file system does not report what is cached, so many of the bytes that this process appended last count."""
 
@@ -169,6 +171,7 @@ class SystemFile:
         self._lock = threading.RLock()  # a region may be collected as garbage while the lock is taken
         self._users = 0  # syncs and regions
         self._closed = False
+        self._kernel_reads_ahead = sys.platform == "linux"
         self._size = self._opened_size = os.fstat(descriptor).st_size
 
     def append(self, data: Buffer) -> None:
@@ -204,6 +207,8 @@ class SystemFile:
 
     def read(self, position: int, size: int) -> bytes:
         if (loader := ATTEMPT.loader) is not None and (existing := min(size, self._size - position)) > 0:
+            if self._kernel_reads_ahead:
+                self._stop_kernel_read_ahead()
             if existing <= NOWAIT_BYTES_MAX:
                 cached = read_resident(self.descriptor, position, existing)
                 if cached is not None and len(cached) == existing:
@@ -246,13 +251,23 @@ class SystemFile:
     def loading(self) -> Callable[[int, int], bool]:
         """Return ``load`` for a thread. The descriptor stays open for as long as that function exists."""
         self._lend()
+        if self._kernel_reads_ahead:
+            self._stop_kernel_read_ahead()
         return _Load(self)
+
+    def _stop_kernel_read_ahead(self) -> None:
+        """The kernel reads ahead in the thread that reads a marked page, even a cached one: in the event loop."""
+        self._kernel_reads_ahead = False
+        with contextlib.suppress(OSError):
+            os.posix_fadvise(self.descriptor, 0, 0, os.POSIX_FADV_RANDOM)
 
     def load(self, position: int, size: int) -> bool:
         """Read bytes into the page cache, and return whether they are there. Blocks."""
         end = position + size
         if sys.platform == "linux":  # without a copy; after an error, the read below finds out whose it is
             with contextlib.suppress(OSError), open(os.devnull, "wb", buffering=0) as sink:
+                for start in range(position, end, ADVICE_BYTES):
+                    os.posix_fadvise(self.descriptor, start, min(ADVICE_BYTES, end - start), os.POSIX_FADV_WILLNEED)
                 while position < end and (
                     sent := os.sendfile(sink.fileno(), self.descriptor, position, end - position)
                 ):
