@@ -267,9 +267,10 @@ class KafkaFetchSession(FetchSession):
         self._by_request.clear()
 
     def resolve_names(self, view: BrokerView) -> None:
-        """Look up the topics of partitions that had an error, since their name may belong to a new topic now."""
+        """Look up the names of topics that do not exist any more, since they may belong to new topics now."""
+        topic_by_id = view.image.topic_by_id
         for entry in self.dirty:
-            if entry.sent is None and entry.encoded_result is not None:
+            if topic_by_id(entry.fetch.topic_id) is None:
                 entry.fetch.topic_id = _topic_id(view, entry.topic, self.version)
 
 

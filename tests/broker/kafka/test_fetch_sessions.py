@@ -235,6 +235,19 @@ async def test_a_name_finds_a_topic_that_was_created_again():
     assert by_partition(await consumer.ask({}, session_id=session, session_epoch=2))[0].records
 
 
+@pytest.mark.parametrize("has_session", [True, False])
+async def test_a_topic_that_was_created_again_between_two_fetches_is_not_unknown(has_session):
+    node = await Node().start(1)
+    consumer = Consumer(node, 11)
+    session = (await consumer.ask({0: 0}, session_epoch=0 if has_session else -1)).session_id
+    node.quorum.decide(DeleteTopic(TOPIC))
+    node.quorum.create("t", OTHER, A)
+    await node.broker.see()
+    node.append(0, topic=OTHER)
+    asked = consumer.ask({}, session_id=session, session_epoch=1) if has_session else consumer.ask({0: 0})
+    assert by_partition(await asked)[0].records
+
+
 async def test_a_full_cache_declines_sessions_until_old_ones_are_evicted():
     node = await Node().start(10, memory_bytes=fetch_module.SESSIONS_FRACTION * 20 * fetch_session.PARTITION_BYTES)
     first, second, positions = Consumer(node), Consumer(node), dict.fromkeys(range(10), 0)
