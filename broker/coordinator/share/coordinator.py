@@ -20,6 +20,8 @@ Invariants:
 * A state belongs to the leader that read it last, so a deposed leader can neither deliver nor acknowledge.
 * Writes are numbered, and a repeated one changes nothing. So all operations can be retried.
 * A successful result is sent only when the records on which it is based are committed.
+* Records are deleted only when the snapshots and tombstones that replace them are committed. A new leader may lack
+  uncommitted ones, but would adopt the log start offset.
 """
 
 from collections.abc import Callable, Coroutine, Iterable
@@ -65,6 +67,8 @@ class ShareCoordinatorContext(
     ) -> None:
         super().__init__(replica, state, clock, commit_timeout_s)
         self._hold = hold
+        # As of the last sweep: the records below the first offset are obsolete once the second one is committed.
+        self._obsolete_below = self._replaced_below = Offset(0)
 
     @staticmethod
     def encode(record: StateRecord) -> EncodedRecord:
@@ -86,17 +90,16 @@ class ShareCoordinatorContext(
             self.state.note_offset(record, Offset(first + number))
 
     def sweep(self) -> None:
-        """Write new snapshots in place of old ones, and delete the log below the oldest snapshot that is needed."""
+        """Delete what was obsolete at the last sweep, and write new snapshots in place of old ones."""
         if not self.leads or not self.loaded or self._hold.keeps:
             return
         try:
+            is_committed = self.replica.high_watermark >= self._replaced_below
+            if is_committed and self._obsolete_below > self.replica.log.log_start_offset:
+                self.replica.delete_below(self._obsolete_below)
             self.apply_result(CoordinatorResult(self.state.old_snapshots(self._clock.now_ms())))
-            self.flush()  # the new snapshots must be in the log before the old ones are deleted
-            self.require_leader()
             needed = self.state.needed_from
-            wanted = min(self.replica.high_watermark, self.end if needed is None else needed)
-            if wanted > self.replica.log.log_start_offset:
-                self.replica.delete_below(wanted)
+            self._obsolete_below, self._replaced_below = self.end if needed is None else needed, self.end
         except ApiError as refused:
             log.warning("queues.not_swept", partition=str(self.replica.name), problem=str(refused))
 

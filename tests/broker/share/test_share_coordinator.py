@@ -1,5 +1,12 @@
-"""The stored state of a share group's progress when it begins anew or is removed."""
+"""The stored state of a share group's progress when it begins anew or is removed, and the sweep of its log."""
 
+import asyncio
+
+import pytest
+
+from ottla.broker.coordinator.runtime import BackupHold
+from ottla.broker.coordinator.share import shard
+from ottla.broker.coordinator.share.coordinator import ShareCoordinatorContext
 from ottla.broker.coordinator.share.shard import ShareCoordinatorShard
 from ottla.broker.peers.coordinator_messages import (
     DeleteState,
@@ -12,6 +19,10 @@ from ottla.broker.peers.coordinator_messages import (
 )
 from ottla.log.model import LeaderEpoch, Offset, TopicId
 from ottla.protocol.error_codes import ErrorCode
+
+from ..group.test_coordinator import Coordinating, here
+
+__all__ = ["here"]
 
 KEY = SharePartitionKey("workers", TopicId("J" * 21 + "A"), 0)
 
@@ -74,3 +85,38 @@ def test_a_late_removal_does_not_touch_reinitialized_state() -> None:
     assert coordinator.ask(ReadState(KEY, LeaderEpoch(3))).error is ErrorCode.NONE
     assert coordinator.ask(DeleteState(KEY, 6)).leader_epoch == 3
     assert coordinator.ask(ReadState(KEY, LeaderEpoch(3))).error is ErrorCode.GROUP_ID_NOT_FOUND
+
+
+@pytest.mark.parametrize(
+    "replacement",
+    [None, InitializeState(KEY, 6, Offset(7)), DeleteState(KEY, 5)],
+    ids=["snapshot of the sweep", "new state", "tombstone"],
+)
+async def test_records_are_deleted_only_after_their_replacement_is_committed(
+    here: Coordinating, monkeypatch: pytest.MonkeyPatch, replacement: StateOperation | None
+) -> None:
+    await here.loaded()
+    clock, log = here.broker.clock, here.replica.log
+    context = ShareCoordinatorContext(here.replica, ShareCoordinatorShard(), clock, 5.0, BackupHold(clock))
+    assert await context.load(here.broker.manager.run_blocking)
+
+    def write(operation: StateOperation) -> asyncio.Future:
+        future = context.submit((operation,), lambda waiter: context.state.decide((operation,), waiter, clock.now_ms()))
+        context.flush()
+        return future
+
+    written = [write(InitializeState(KEY, 5, Offset(0))), write(ReadState(KEY, LeaderEpoch(3)))]
+    here.followers_fetch()
+    assert [future.result()[0].error for future in written] == [ErrorCode.NONE] * 2
+    if replacement is None:
+        monkeypatch.setattr(shard, "SNAPSHOT_MS", 0)
+    else:
+        write(replacement)
+    for _ in range(3):
+        context.sweep()
+        context.flush()
+        assert (log.log_start_offset, here.replica.high_watermark, log.log_end_offset) == (0, 2, 3)
+    here.followers_fetch()
+    context.sweep()
+    assert log.log_start_offset == (3 if isinstance(replacement, DeleteState) else 2)
+    context.close()
