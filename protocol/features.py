@@ -46,3 +46,5 @@ SCHEMA_DRY_RUN_LEVEL = 3
 """Every node that leads the registry knows dry runs."""
 LENIENT_SCHEMAS_LEVEL = 3
 """The registry stores schemas that a node of level 2 could not parse."""
+AUTO_BALANCE_LEVEL = 3
+"""The controller moves replicas by itself, and the metadata has successors of brokers and pinned partitions."""

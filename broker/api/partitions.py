@@ -18,6 +18,7 @@ from ottla.protocol.admin import (
 )
 from ottla.protocol.dry_runs import ValidateDeleteRecordsRequest, ValidateRequest
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.features import AUTO_BALANCE_LEVEL
 from ottla.protocol.offsets import (
     DeleteRecordsPartition,
     DeleteRecordsRequest,
@@ -37,6 +38,7 @@ from ottla.protocol.replicas import (
 )
 from ottla.raft.metadata.commands import (
     AlterPartitionReassignments,
+    AlterPartitionReassignments2,
     Body,
     Election,
     ElectLeaders,
@@ -66,7 +68,12 @@ class PartitionsApi:
         """Start or cancel reassignments. Raises ApiError: UNKNOWN_TOPIC_OR_PARTITION."""
         ids = await self._ids(move.topic for move in request.moves)
         changes = tuple(Reassignment(ids[move.topic], move.partition, move.replicas) for move in request.moves)
-        return await self._decide(AlterPartitionReassignments(changes), ids, request)
+        body = AlterPartitionReassignments(changes)
+        if self._controller.level >= AUTO_BALANCE_LEVEL and request.placement != "keep":
+            body = AlterPartitionReassignments2(changes, pins=request.placement == "pin")
+        elif request.placement == "unpin":
+            return PartitionsChangedResponse(self._manager.image.index, 0, ())  # nothing is pinned at this level
+        return await self._decide(body, ids, request)
 
     async def elect(self, request: ElectLeadersRequest) -> PartitionsChangedResponse:
         """Elect leaders, preferred or unclean ones. Raises ApiError: UNKNOWN_TOPIC_OR_PARTITION."""

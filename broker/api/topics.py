@@ -6,11 +6,13 @@ from ottla.log.environment.randomness import RandomSource, new_id
 from ottla.log.model import TopicId
 from ottla.protocol.admin import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest, TopicChanged
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.features import AUTO_BALANCE_LEVEL
 from ottla.protocol.message import AUDIT_TOPIC, SCHEMA_TOPIC
 from ottla.raft.metadata.commands import (
     Body,
     Command,
     CreatePartitions,
+    CreatePartitions3,
     CreatePartitionsAssigned,
     CreateTopic3,
     CreateTopic4,
@@ -118,11 +120,13 @@ class TopicsApi:
             raise ApiError(ErrorCode.INVALID_PARTITIONS, f"{request.name} cannot be expanded: {reason}")
         topic = await self._controller.topic(request.name)
         seed = self._rng.randbelow(1 << 31)
-        body = (
-            CreatePartitions(topic.topic_id, request.count, seed)
-            if request.assignments is None
-            else CreatePartitionsAssigned(topic.topic_id, request.count, seed, request.assignments)
-        )
+        body: CreatePartitions
+        if self._controller.level >= AUTO_BALANCE_LEVEL:
+            body = CreatePartitions3(topic.topic_id, request.count, seed, request.assignments)
+        elif request.assignments is None:
+            body = CreatePartitions(topic.topic_id, request.count, seed)
+        else:
+            body = CreatePartitionsAssigned(topic.topic_id, request.count, seed, request.assignments)
         self._check_limit(body, request.count - len(topic.partitions))
         _, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)
         return TopicChanged(topic.name, topic.topic_id, index, request.count, topic.replication_factor)

@@ -18,7 +18,7 @@ from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId
 from ottla.protocol.features import READ_INDEX_LEVEL
 from ottla.raft.controller.controller import Controller, SubmitOutcome
 from ottla.raft.controller.log_elections import ENDS_MAX, LogEnd, LogReport
-from ottla.raft.controller.sessions import Heartbeat, HeartbeatResult
+from ottla.raft.controller.sessions import DiskUsage, Heartbeat, HeartbeatResult, ReplicaSizes
 from ottla.raft.membership.bootstrap import BootstrapResult
 from ottla.raft.membership.joining import JoinDelayed, JoinRefused
 from ottla.raft.metadata.commands import (
@@ -182,6 +182,7 @@ class ControllerChannel:
         sealed_level: Callable[[], int] = lambda: 1,
         level: Callable[[], int] = lambda: 1,
         on_response: Callable[[HeartbeatResult], None] = lambda response: None,
+        disks: Callable[[], tuple[DiskUsage | None, ReplicaSizes | None]] = lambda: (None, None),
     ) -> None:
         self._local = local
         self._leader = leader
@@ -192,6 +193,7 @@ class ControllerChannel:
         self._sealed_level = sealed_level
         self._level = level  # whose messages may be sent
         self._on_response = on_response
+        self._disks = disks
         self._link: ControllerLink | None = None
         self.refusal = ""  # why the controller refuses this node, if it does
         self._linked_to: int | None = None
@@ -408,7 +410,7 @@ class ControllerChannel:
             self._drop(link)
 
     def _make_beat(self, epoch: BrokerEpoch, applied_index: int) -> Heartbeat:
-        return Heartbeat(self._local, epoch, applied_index, self._digest(), KNOWN, self._sealed_level())
+        return Heartbeat(self._local, epoch, applied_index, self._digest(), KNOWN, self._sealed_level(), *self._disks())
 
     async def close(self) -> None:
         """Cancel all unresolved commands and close the connection."""

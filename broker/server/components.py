@@ -66,6 +66,7 @@ from ..peers.node_streams import CoordinatorClient, ReplicaLink, RpcChannel
 from ..replication.alter_partition_manager import AlterPartitionManager, OfflineReporter
 from ..replication.damaged_replicas import DamagedReplicas, log_ends
 from ..replication.directory_moves import DirectoryMoves
+from ..replication.disk_monitor import DiskMonitor
 from ..replication.log_cleaner import LogCleaner, LogCleanerSettings
 from ..replication.removed_replicas import RemovedReplicas
 from ..replication.replica_fetcher import ReplicaFetcher, ReplicaFetcherManager
@@ -202,6 +203,7 @@ class Components(QuorumComponents):
             directory.time_syncs(metrics.partition_syncs.observe)
         self.manager = self._make_manager()
         self.directory_moves = DirectoryMoves(self.manager, self.logs, environment.storage, environment.rng)
+        self.disk_monitor = DiskMonitor(self.manager, self.logs, environment.storage, environment.run_for_logs)
         self.scrubber = self._make_scrubber()
         self.backup_hold = BackupHold(environment.clock)
         metrics.add_gauges(self.backup_hold)
@@ -591,6 +593,7 @@ class Components(QuorumComponents):
 
     async def stop(self) -> None:
         """Stop all components that communicate with clients or other nodes."""
+        await self.disk_monitor.stop()
         await self.group_metrics.stop()
         await self.groups.stop()
         await self.queues.stop()

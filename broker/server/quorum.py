@@ -30,6 +30,7 @@ from ottla.raft.membership.observer_snapshots import ObserverSnapshots
 from ottla.raft.membership.observer_transport import TailClient
 from ottla.raft.membership.quorum import MetadataQuorum, QuorumSettings
 from ottla.raft.membership.quorum_role import QuorumRole, find_removal
+from ottla.raft.metadata.commands import AutomaticMove, RetireNode
 from ottla.raft.metadata.events import Event, PartitionChanged
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage, empty_image
@@ -46,6 +47,7 @@ from ..peers.controller_channel import (
     probe,
 )
 from ..peers.node_streams import ControlLink, Dialer
+from ..replication.disk_monitor import DiskMonitor
 from ..resources.environment import Environment
 from ..settings import Settings
 from .startup import is_old_copy, note_old_copy
@@ -76,6 +78,8 @@ class QuorumComponents(ABC):
 
     Each new image is passed to ``_take`` when it is applied.
     """
+
+    disk_monitor: DiskMonitor  # set by the subclass
 
     def __init__(
         self,
@@ -271,7 +275,17 @@ class QuorumComponents(ABC):
             probe=probe,
             voters=lambda: self.voters.keys(),
             voter_manager=VoterManager(self.quorum, VoterPolicy()),
+            run_blocking=self._environment.run_for_logs,
+            on_balanced=self._log_balanced,
         )
+
+    def _log_balanced(self, change: AutomaticMove | RetireNode) -> None:
+        if isinstance(change, RetireNode):
+            log.info("balance.node_removed", node=change.broker_id)
+            return
+        name = f"{self.machine.image.topic_names.get(change.topic_id, change.topic_id)}-{change.partition}"
+        event = "balance.move_cancelled" if change.after is None else "balance.move_started"
+        log.info(event, partition=name, reason=change.reason, before=change.before, after=change.after)
 
     def _make_channel(self) -> ControllerChannel:
         return ControllerChannel(
@@ -284,11 +298,14 @@ class QuorumComponents(ABC):
             sealed_level=lambda: self.downgrade_guard.level,
             level=lambda: level_to_use(self.machine.image),
             on_response=self._on_heartbeat_response,
+            disks=lambda: self.disk_monitor.report(),
         )
 
     def _on_heartbeat_response(self, response: HeartbeatResult) -> None:
         """Act on the controller's heartbeat response."""
         self.quorum.wanted(response.takes_part)
+        if response.balance is not None:
+            self.disk_monitor.poll(with_sizes=response.wants_sizes)
         if response.wants_logs and (self._reporting is None or self._reporting.done()):
             self._reporting = asyncio.create_task(self.channel.report_logs(self._log_ends()), name="report-logs")
 

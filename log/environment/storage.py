@@ -16,7 +16,7 @@ import sys
 import threading
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from pathlib import Path
-from typing import Protocol, TypeAlias
+from typing import NamedTuple, Protocol, TypeAlias
 
 from .file_region import Content, FileRegion
 from .page_cache import ATTEMPT, is_resident, read_resident
@@ -37,6 +37,14 @@ RECENT_BYTES = 8 << 20
 
 class DirectoryLocked(OSError):
     """Another process has locked this data directory."""
+
+
+class DiskSpace(NamedTuple):
+    """A file system. Directories with the same ``device`` share it."""
+
+    device: int
+    total_bytes: int
+    free_bytes: int
 
 
 class File(Protocol):
@@ -136,6 +144,10 @@ class Storage(Protocol):
 
     def free_bytes(self, path: Path) -> int:
         """Return the free bytes of the file system that has ``path``."""
+        ...
+
+    def disk_space(self, path: Path) -> DiskSpace:
+        """Return the size and the free bytes of the file system that has ``path``."""
         ...
 
     def modified_ms(self, path: Path) -> int | None:
@@ -404,6 +416,11 @@ class SystemStorage:
     def free_bytes(self, path: Path) -> int:
         stats = os.statvfs(path)
         return stats.f_bavail * stats.f_frsize
+
+    def disk_space(self, path: Path) -> DiskSpace:
+        stats = os.statvfs(path)
+        blocks = stats.f_blocks - stats.f_bfree + stats.f_bavail  # without those reserved for root, as df counts
+        return DiskSpace(path.stat().st_dev, blocks * stats.f_frsize, stats.f_bavail * stats.f_frsize)
 
     def modified_ms(self, path: Path) -> int | None:
         try:

@@ -11,7 +11,8 @@ Heartbeats are kept in memory only. Just their consequences are proposed::
 
 ``run`` is a reconciliation loop. Each pass compares the current state with the desired one and proposes the difference:
 fencing, enabling a feature level, preferred leader elections, more replicas for internal topics, elections after an
-unsafe recovery, and changes of the voters. So a later pass retries a proposal whose outcome is FAILED or UNKNOWN.
+unsafe recovery, changes of the voters, and automatic moves. So a later pass retries a proposal whose outcome is FAILED
+or UNKNOWN.
 
 Invariants:
 
@@ -30,27 +31,33 @@ import structlog
 from msgspec.structs import replace
 
 from ottla.log.environment.clock import Clock
+from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.model import BrokerEpoch, BrokerId
-from ottla.protocol.features import VOTER_CHANGES_LEVEL
+from ottla.protocol.features import AUTO_BALANCE_LEVEL, VOTER_CHANGES_LEVEL
 
 from ..consensus.proposals import QuorumUnavailable
 from ..metadata.commands import (
     MAX_COMMAND_BYTES,
+    AutomaticMove,
     Body,
     Command,
+    CreatePartitions3,
+    CreateTopic4,
     ElectLeaders,
     FenceBroker,
+    RetireNode,
     encode_command,
 )
 from ..metadata.digests import DigestVotes
 from ..metadata.image import Broker, MetadataImage
 from ..metadata.results import CommandResult, Refused, decode_result, encode_result
 from ..metadata.state_machine import MetadataStateMachine
+from .balance_manager import BalanceManager
 from .interfaces import ControllerSettings, Probe, QuorumPort, SubmitOutcome, Submitted
 from .log_elections import LogElections, LogReport
 from .maintenance import Balancer, next_replicas
 from .member_levels import MemberLevels
-from .sessions import BrokerSessions, Heartbeat, HeartbeatResult
+from .sessions import BrokerSessions, Heartbeat, HeartbeatResult, PauseReason
 from .voter_manager import VoterManager
 
 __all__ = [
@@ -73,7 +80,8 @@ _CLUSTER, _TOPICS, _RECOVERED = BrokerId(0), BrokerId(-1), BrokerId(-2)
 class Controller:
     """The controller, which manages broker sessions and proposes metadata commands on the quorum's leader.
 
-    Without ``voter_manager`` the voters never change.
+    Without ``voter_manager`` the voters never change. Without ``run_blocking``, in which moves are planned, replicas
+    move only on request. ``on_balanced`` gets each automatic change that has taken effect.
 
     On other nodes it only reports the leader's id.
     """
@@ -88,6 +96,8 @@ class Controller:
         probe: Probe,
         voters: Callable[[], Collection[int]] = lambda: {1},
         voter_manager: VoterManager | None = None,
+        run_blocking: RunBlocking | None = None,
+        on_balanced: Callable[[AutomaticMove | RetireNode], None] = lambda change: None,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:
         self._quorum = quorum
@@ -102,6 +112,13 @@ class Controller:
         self._levels = MemberLevels(voters, settings.session_s)
         self._balancer = None if settings.balance_s is None else Balancer(settings.balance_s)
         self._balancing: asyncio.Task[None] | None = None
+        self._on_balanced = on_balanced
+        self._moves = (
+            None
+            if run_blocking is None
+            else BalanceManager(self._decide, run_blocking, settings.grown_topics, self._balanced)
+        )
+        self._active_since = 0.0
         self._log_elections = LogElections()
         self._streams: Counter[tuple[BrokerId, BrokerEpoch]] = Counter()
         self._active_term: int | None = None
@@ -119,8 +136,9 @@ class Controller:
             self._digests.note(beat.broker_id, beat.digest)
         broker = self._machine.image.brokers.get(beat.broker_id)
         known = broker is not None and broker.broker_epoch == beat.broker_epoch
-        now = self._clock.monotonic()
+        now, wants_sizes = self._clock.monotonic(), False
         if self._active_term is not None and broker is not None and known:
+            wants_sizes = self._moves is not None and self._moves.note(beat)
             self._sessions.renew(beat, now)
             self._levels.note(beat, now)
             self._settle(broker)
@@ -136,6 +154,8 @@ class Controller:
             stale=not known,
             takes_part=self._wants_part(beat.broker_id) if self._active_term is not None and known else None,
             wants_logs=known and self._log_elections.wants(beat.broker_id, beat.broker_epoch),
+            wants_sizes=wants_sizes,
+            balance=None if self._moves is None else self._moves.status,
         )
 
     def note_logs(self, report: LogReport) -> None:
@@ -171,7 +191,10 @@ class Controller:
         ) is not None:
             refused = encode_result(Refused("UNSUPPORTED_VERSION", reason))
             return Submitted(SubmitOutcome.OK, self._leader_id(), self._machine.image.index, refused)
-        data = encode_command(replace(command, proposed_at_ms=self._clock.now_ms()))
+        body = command.body
+        if isinstance(body, CreateTopic4 | CreatePartitions3) and self._moves is not None:
+            body = replace(body, full=self._moves.full(self._machine.image))
+        data = encode_command(replace(command, proposed_at_ms=self._clock.now_ms(), body=body))
         if len(data) > MAX_COMMAND_BYTES:
             return Submitted(SubmitOutcome.FAILED, self._leader_id(), reason="COMMAND_TOO_LARGE")
         proposal = await self._quorum.propose(data, self._settings.propose_timeout_s)
@@ -225,10 +248,30 @@ class Controller:
                 self._start(self._probing, broker.broker_id, partial(self._probe_one, broker))
         self._open_level(image)
         self._balance(image, now)
-        self._grow_topics(image)
+        if self._moves is not None and image.open_level >= AUTO_BALANCE_LEVEL:
+            self._moves.poll(image, self._machine.replicas, self._pause_reason(image, now), now)
+        if self._moves is None or self._moves.status is None or self._moves.status.mode == "off":
+            self._grow_topics(image)
         self._elect_by_logs(image, now)
         if self._voter_manager is not None and image.open_level >= VOTER_CHANGES_LEVEL:
             self._voter_manager.poll(image, self._sessions, self._levels, now)
+
+    def _pause_reason(self, image: MetadataImage, now: float) -> PauseReason:
+        """Return why no replica may move by itself. Until a session has passed, absent brokers may not be fenced."""
+        is_stable = self._voter_manager is None or self._voter_manager.is_stable
+        if not is_stable or now - self._active_since < self._settings.session_s:
+            return "quorum"
+        return "upgrade" if image.open_level < image.feature_level or self._levels.is_upgrading(image) else ""
+
+    async def _decide(self, body: Body) -> CommandResult | None:
+        submitted = await self.submit(_unrequested(body))
+        self._wake.set()
+        return None if submitted.result is None else decode_result(submitted.result)
+
+    def _balanced(self, change: AutomaticMove | RetireNode) -> None:
+        if self._balancer is not None:
+            self._balancer.check_soon(self._clock.monotonic())
+        self._on_balanced(change)
 
     def _open_level(self, image: MetadataImage) -> None:
         """Propose to enable the feature level once all members are sealed, with one proposal at a time."""
@@ -270,7 +313,9 @@ class Controller:
         """
         term = self._quorum.term if self._quorum.is_active else None
         if term != self._active_term:
-            self._active_term = term
+            self._active_term, self._active_since = term, self._clock.monotonic()
+            if self._moves is not None:
+                self._moves.clear()
             self._sessions.clear()
             self._levels.clear()
             self._log_elections = LogElections()
@@ -285,6 +330,7 @@ class Controller:
         """Restart all sessions after this process was paused, because heartbeats may be waiting unread."""
         if self._last_pass is not None and now - self._last_pass > self._settings.lull_s + self._settings.pause_s:
             self._sessions.clear()
+            self._active_since = now
         self._last_pass = now
 
     def _settle(self, broker: Broker) -> None:
@@ -340,7 +386,7 @@ class Controller:
             timer.cancel()
 
     async def _stop_tasks(self) -> None:
-        tasks = [*self._proposing.values(), *self._probing.values()]
+        tasks = [*self._proposing.values(), *self._probing.values(), *(self._moves.tasks() if self._moves else ())]
         if self._voter_manager is not None:
             self._voter_manager.clear()
         if self._balancing is not None:

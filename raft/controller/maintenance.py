@@ -55,6 +55,10 @@ class Balancer:
         self._came.clear()
         self._next_s = None
 
+    def check_soon(self, now_s: float) -> None:
+        """Look for elections in the next round, because preferred leaders have changed."""
+        self._next_s = min(self._next_s or now_s + ROUND_S, now_s + ROUND_S)
+
     def round(self, image: MetadataImage, now_s: float) -> ElectLeaders | None:
         """Return the elections to propose now, or None."""
         self._note(image, now_s)

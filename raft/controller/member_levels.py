@@ -56,6 +56,11 @@ class MemberLevels:
             "nodes, or remove those that are gone for good: ottla node decommission N"
         )
 
+    def is_upgrading(self, image: MetadataImage) -> bool:
+        """Return whether a member runs a newer release than the cluster's feature level needs."""
+        reports = (self._current(image, member) for member in image.brokers)
+        return any(report is not None and report.levels.newest > image.open_level for report in reports)
+
     def opening(self, image: MetadataImage) -> OpenLevel | None:
         """Return the command that enables the feature level, once all members are sealed against downgrades."""
         is_due = image.open_level < image.feature_level and self.all_sealed(image)

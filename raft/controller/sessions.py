@@ -1,14 +1,54 @@
 """Broker sessions, from which the controller decides about fencing and unfencing (pure functions)."""
 
 from collections.abc import Container
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import Annotated, Literal, NamedTuple
 
-from ottla.log.model import BrokerEpoch, BrokerId
+import msgspec
+
+from ottla.log.model import BrokerEpoch, BrokerId, TopicId
 
 from ..metadata.commands import FenceBroker, UnfenceBroker
 from ..metadata.digests import ImageDigest
 from ..metadata.image import Broker
 from ..peers.feature_levels import FIRST, SupportedLevels
+
+SIZES_MAX = 2_000
+
+
+class DiskUsage(NamedTuple):
+    """The file systems of a broker's log directories, together."""
+
+    total_bytes: int
+    free_bytes: int
+    deleting_bytes: int = 0  # of removed replicas, whose files will be deleted
+
+    @property
+    def kept_bytes(self) -> int:
+        """The bytes that stay in use."""
+        return self.total_bytes - self.free_bytes - self.deleting_bytes
+
+
+class ReplicaSizes(NamedTuple):
+    """The sizes of a broker's largest replicas as of a metadata index, and the average size of the others."""
+
+    applied_index: int
+    largest: Annotated[list[tuple[TopicId, int, int]], msgspec.Meta(max_length=SIZES_MAX)]
+    average_bytes: int
+
+
+PauseReason = Literal["", "quorum", "upgrade", "nodes_away"]
+"""Why no automatic move starts."""
+
+
+@dataclass(frozen=True, slots=True)
+class BalanceStatus:
+    """The state of automatic moves. Those that run are in the metadata image."""
+
+    mode: str
+    paused: str = ""  # a PauseReason
+    waiting: dict[str, int] = field(default_factory=dict)  # the planned moves, by reason
+    obstacles: dict[str, int] = field(default_factory=dict)  # see balance_planner.Obstacle
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +63,8 @@ class Heartbeat:
         FIRST  # of its release; the first one sends neither this field nor the next, and ignores both
     )
     sealed_level: int = 1  # releases that do not know this feature level do not start on its data directory
+    disks: DiskUsage | None = None  # from level 3, as the next field
+    sizes: ReplicaSizes | None = None  # only if the controller wants them
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +80,8 @@ class HeartbeatResult:
     stale: bool = False  # this broker epoch is not registered (any more), so the broker must register again
     takes_part: bool | None = None  # whether the node should get the quorum's log; None: its role is unchanged
     wants_logs: bool = False  # the broker should report the ends of its logs
+    wants_sizes: bool = False  # the broker should report the sizes of its replicas
+    balance: BalanceStatus | None = None  # None: the cluster is below level 3, or the controller has just begun
 
 
 @dataclass(slots=True)

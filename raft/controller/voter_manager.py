@@ -76,6 +76,13 @@ class VoterManager:
         """Return whether a node should get the quorum's log."""
         return node_id in self._quorum.voters or node_id in self._learners
 
+    @property
+    def is_stable(self) -> bool:
+        """Whether a majority of the voters responds to the leader, and no change of voters is in progress."""
+        quorum = self._quorum
+        responsive = sum(voter == quorum.leader_id or quorum.is_responsive(voter) for voter in quorum.voters)
+        return 2 * responsive > len(quorum.voters) and (self._changing is None or self._changing.done())
+
     def clear(self) -> None:
         """Forget the learners, because this node becomes or stops being the controller."""
         self._learners, self._slow = {}, SlowLearners()

@@ -6,6 +6,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ottla.log.model import BrokerEpoch, BrokerId, PartitionEpoch, TopicId, TopicIdPartition
+from ottla.protocol.features import AUTO_BALANCE_LEVEL
 
 from .commands import (
     AssignNodeId,
@@ -22,19 +23,22 @@ from .commands import (
     SetLevel,
     UnfenceBroker,
 )
+from .config_tables import AUTO_BALANCE
 from .decision import Decision, DecisionContext, current_broker, moved, moved_each, refuse
 from .election import Brokers, ElectionResult, drained, elected, returned, taken_offline, without, without_unclean
 from .events import (
     BrokerChanged,
     BrokerRegistered,
     BrokerRetired,
+    ConfigsChanged,
     Event,
     LevelOpened,
     LevelSet,
     NodeIdGiven,
     PartitionChanged,
+    SuccessorJoined,
 )
-from .image import Broker, MetadataImage, Partition, Rules, Topic
+from .image import ALL_BROKERS, Broker, MetadataImage, Partition, Rules, Topic
 from .placement import colocation_error
 from .results import Done, NodeIdAssigned, Registered
 
@@ -83,12 +87,26 @@ def register(context: DecisionContext, body: Registration) -> Decision:
         return refuse("POLICY_VIOLATION", f"a cluster has at most {MAX_BROKERS} brokers")
     broker = _incarnation(body, context.index, old)
     events: list[Event] = [BrokerRegistered(broker)]
+    if image.open_level >= AUTO_BALANCE_LEVEL:
+        events += (SuccessorJoined(each.broker_id, body.broker_id) for each in _predecessors(image, broker, old))
     if old is not None:
         brokers = _with(image, broker)
         if broker.machine != old.machine and (reason := _machine_error(context, broker, brokers)) is not None:
             return refuse("INVALID_REQUEST", reason)
         events += _come_back(context, old, body, brokers)
     return Decision(events, Registered(broker.broker_epoch))
+
+
+def _predecessors(image: MetadataImage, broker: Broker, old: Broker | None) -> Iterator[Broker]:
+    """Yield the brokers whose place a new run takes.
+
+    For a new data directory, these are all others at its address. A known one may just have got the address of another
+    node that is restarting, so it only takes its own place back from its successor.
+    """
+    for _, other in sorted(image.brokers.items()):
+        is_there = other.broker_id != broker.broker_id and (other.host, other.port) == (broker.host, broker.port)
+        if is_there and (old is None or image.successors.get(old.broker_id) == other.broker_id):
+            yield other
 
 
 def _machine_error(context: DecisionContext, broker: Broker, brokers: Brokers) -> str | None:
@@ -323,7 +341,11 @@ def open_level(context: DecisionContext, body: OpenLevel) -> Decision:
     image = context.image
     if body.level != image.feature_level:
         return refuse("INVALID_REQUEST", f"the cluster is at level {image.feature_level}")
-    return Decision([] if image.open_level == body.level else [LevelOpened(body.level)], Done())
+    events: list[Event] = [] if image.open_level == body.level else [LevelOpened(body.level)]
+    if image.open_level < AUTO_BALANCE_LEVEL <= body.level:  # it is not known which replicas an operator has placed
+        configs = {**image.broker_configs.get(ALL_BROKERS, {}), AUTO_BALANCE: "off"}
+        events.append(ConfigsChanged(None, ALL_BROKERS, configs))
+    return Decision(events, Done())
 
 
 def retire_node(context: DecisionContext, body: RetireNode) -> Decision:

@@ -10,7 +10,7 @@ import msgspec
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, PartitionEpoch, TopicId
 
-from .image import Listener
+from .image import Listener, MoveReason
 from .security.commands import SecurityCommand
 
 MAX_COMMAND_BYTES = 1024 * 1024
@@ -38,6 +38,7 @@ _TopicId = Annotated[TopicId, msgspec.Meta(pattern=r"\A[A-Za-z0-9_-]{22}\Z")]
 _ChangeId = Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
 _Short = Annotated[str, msgspec.Meta(min_length=1, max_length=255)]
 _Replicas = Annotated[tuple[_BrokerId, ...], msgspec.Meta(max_length=MAX_REPLICAS)]
+_Brokers = Annotated[tuple[_BrokerId, ...], msgspec.Meta(max_length=1_000)]
 _Configs = Annotated[dict[str, str], msgspec.Meta(max_length=64)]
 
 
@@ -185,7 +186,12 @@ class CreateTopic3(CreateTopicWithConfigs, frozen=True, forbid_unknown_fields=Tr
 
 
 class CreateTopic4(CreateTopic3, frozen=True, forbid_unknown_fields=True, tag="CreateTopic/4"):
-    """Create a topic. Version 4 supports the topic configs of level 3, and parses their values as Kafka does."""
+    """Create a topic. Version 4 supports the topic configs of level 3, and parses their values as Kafka does.
+
+    Assigned partitions are pinned. Others avoid the brokers in ``full``, which the controller sets.
+    """
+
+    full: _Brokers = ()
 
 
 class ConfigChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -260,6 +266,16 @@ class CreatePartitionsAssigned(CreatePartitions, frozen=True, forbid_unknown_fie
     assignments: Annotated[tuple[_Replicas, ...], msgspec.Meta(max_length=100_000)] = ()
 
 
+class CreatePartitions3(CreatePartitionsAssigned, frozen=True, forbid_unknown_fields=True, tag="CreatePartitions/3"):
+    """Add partitions to a topic.
+
+    Version 3 pins assigned ones. Without assignments, they avoid the brokers in ``full``.
+    """
+
+    assignments: Annotated[tuple[_Replicas, ...], msgspec.Meta(max_length=100_000)] | None = None  # type: ignore[assignment]
+    full: _Brokers = ()
+
+
 class AlterPartition(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="AlterPartition/1"):
     """A leader changes the ISR.
 
@@ -293,6 +309,33 @@ class AlterPartitionReassignments(
     """Move partitions to other replicas, or cancel that (KIP-455). Each partition is decided by itself."""
 
     changes: Annotated[tuple[Reassignment, ...], msgspec.Meta(max_length=MAX_PARTITIONS_AT_ONCE)]
+
+
+class AlterPartitionReassignments2(
+    AlterPartitionReassignments, frozen=True, forbid_unknown_fields=True, tag="AlterPartitionReassignments/2"
+):
+    """Move partitions. Version 2 also pins them, or with ``pins`` false only unpins them, and moves nothing."""
+
+    pins: bool = True
+
+
+class AutomaticMove(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A move that the controller has planned for a partition with the replicas ``before``.
+
+    ``after`` None cancels it.
+    """
+
+    topic_id: _TopicId
+    partition: int
+    before: _Replicas
+    after: _Replicas | None
+    reason: MoveReason
+
+
+class MoveReplicas(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="MoveReplicas/1"):
+    """Start or cancel automatic moves. Each is decided by itself, and refused if its reason no longer holds."""
+
+    moves: Annotated[tuple[AutomaticMove, ...], msgspec.Meta(max_length=MAX_PARTITIONS_AT_ONCE)]
 
 
 class Election(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -369,9 +412,12 @@ Body = (
     | DeleteTopic
     | CreatePartitions
     | CreatePartitionsAssigned
+    | CreatePartitions3
     | AlterPartition
     | AllocateProducerIds
     | AlterPartitionReassignments
+    | AlterPartitionReassignments2
+    | MoveReplicas
     | ElectLeaders
     | SetDrained
     | SetLevel

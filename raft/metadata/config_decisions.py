@@ -2,11 +2,11 @@
 
 from collections.abc import Mapping, Sequence
 
-from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL
+from ottla.protocol.features import AUTO_BALANCE_LEVEL, CANONICAL_CONFIGS_LEVEL
 
 from .commands import AlterConfigs, AlterConfigs2, ConfigChange
 from .config_rules import CLUSTER_ONLY, ConfigRule, canonical, canonical_configs, elements, validation_error
-from .config_tables import tables_at
+from .config_tables import BALANCE_CONFIGS, tables_at
 from .decision import Decision, DecisionContext, ordered_topics, refuse
 from .election import settle
 from .events import ConfigsChanged, Event, PartitionChanged
@@ -104,7 +104,7 @@ def _alter_broker(image: MetadataImage, body: AlterConfigs | AlterConfigs2) -> D
     if body.broker != ALL_BROKERS:
         if int(body.broker) not in image.brokers:
             return refuse("BROKER_ID_NOT_REGISTERED", f"broker {body.broker} is not registered")
-        _refuse_cluster_only(body.changes)
+        _refuse_cluster_only(body.changes, level_of(body))
     name = str(int(body.broker)) if body.broker else ALL_BROKERS
     present = image.broker_configs.get(name, {})
     level = level_of(body)
@@ -116,9 +116,9 @@ def _alter_broker(image: MetadataImage, body: AlterConfigs | AlterConfigs2) -> D
     return Decision([ConfigsChanged(None, name, configs), *events], Done())
 
 
-def _refuse_cluster_only(changes: Sequence[ConfigChange]) -> None:
+def _refuse_cluster_only(changes: Sequence[ConfigChange], level: int) -> None:
     for change in changes:
-        if change.key in CLUSTER_ONLY:
+        if change.key in CLUSTER_ONLY or (level >= AUTO_BALANCE_LEVEL and change.key in BALANCE_CONFIGS):
             raise IllegalConfigs(f"broker config {change.key} is the same for all brokers: set it for the cluster")
 
 

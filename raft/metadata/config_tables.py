@@ -274,9 +274,29 @@ _DEFAULTS_3: Mapping[str, str] = {
     "max.decompressed.message.bytes": "max.decompressed.message.bytes",
     "unclean.leader.election.enable": "unclean.leader.election.enable",
 }
+AUTO_BALANCE, AWAY_MS = "auto.balance", "auto.balance.away.ms"
+DISK_PERCENT, MOVES_MAX = "auto.balance.disk.percent", "auto.balance.moves.max"
+BALANCE_CONFIGS: Mapping[str, ConfigRule] = {
+    AUTO_BALANCE: ConfigRule(
+        "string",
+        "balance",
+        choices=("off", "repair", "balance"),
+        description="repair: the replicas of lost nodes are rebuilt; balance: nodes and disks are evened out, too",
+    ),
+    AWAY_MS: ConfigRule(
+        "long", "1800000", 1000, LONG_MAX, description="how long a node is away until others rebuild its replicas"
+    ),
+    DISK_PERCENT: ConfigRule("int", "85", 20, 100, description="replicas leave a disk that is fuller than this"),
+    MOVES_MAX: ConfigRule("int", "4", 1, 100, description="automatic moves to or from one node at the same time"),
+}
+"""They can be set only for the whole cluster."""
 _LEVEL_3 = ConfigTables(
     topic=_TOPIC_3,
-    broker={**_LEVEL_2.broker, **{name: _TOPIC_3[topic_name] for name, topic_name in _DEFAULTS_3.items()}},
+    broker={
+        **_LEVEL_2.broker,
+        **BALANCE_CONFIGS,
+        **{name: _TOPIC_3[topic_name] for name, topic_name in _DEFAULTS_3.items()},
+    },
     defaults=_DEFAULTS_3,
 )
 """Its rules judge canonical values (config_rules.py)."""

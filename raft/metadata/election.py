@@ -171,7 +171,10 @@ def settle(
     """
     before = old if before is None else before
     if _is_reassigned(old, isr, rules):
-        old, rules = replace(old, replicas=old.target, adding=(), removing=()), rules._replace(minimum=rules.goal)
+        old, rules = (
+            replace(old, replicas=old.target, adding=(), removing=(), move=""),
+            rules._replace(minimum=rules.goal),
+        )
     isr, elr = set(isr).intersection(old.replicas), set(elr).intersection(old.replicas)
     choice = _choose(old, isr, elr, brokers, rules)
     # A leader from outside the ISR is the only member in sync; the others must catch up with it.

@@ -24,6 +24,13 @@ class BrokerChanged(msgspec.Struct, frozen=True, tag="BrokerChanged/1"):
     broker: Broker
 
 
+class SuccessorJoined(msgspec.Struct, frozen=True, tag="SuccessorJoined/1"):
+    """Another broker has taken the place of one, until that registers again."""
+
+    broker_id: BrokerId
+    successor: BrokerId
+
+
 class NodeIdGiven(msgspec.Struct, frozen=True, tag="NodeIdGiven/1"):
     """A data directory got its node id."""
 
@@ -118,6 +125,7 @@ class BrokerRetired(msgspec.Struct, frozen=True, tag="BrokerRetired/1"):
 Event = (
     BrokerRegistered
     | BrokerChanged
+    | SuccessorJoined
     | NodeIdGiven
     | TopicCreated
     | TopicDeleted

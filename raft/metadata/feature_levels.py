@@ -15,9 +15,12 @@ from .commands import (
     AlterConfigs3,
     AlterGroupConfigs,
     AlterGroupConfigs2,
+    AlterPartitionReassignments2,
     Body,
+    CreatePartitions3,
     CreateTopic3,
     CreateTopic4,
+    MoveReplicas,
     OpenLevel,
     RegisterBroker4,
     ReplicasReturn,
@@ -40,7 +43,9 @@ _COMMANDS: Mapping[type, int] = dict.fromkeys(
         *get_args(SecurityCommand),
     ),
     2,
-) | dict.fromkeys((AlterConfigs3, AlterGroupConfigs2, CreateTopic4), 3)
+) | dict.fromkeys(
+    (AlterConfigs3, AlterGroupConfigs2, AlterPartitionReassignments2, CreatePartitions3, CreateTopic4, MoveReplicas), 3
+)
 
 
 def level_of(body: Body) -> int:

@@ -335,6 +335,7 @@ class Broker(msgspec.Struct, frozen=True, omit_defaults=True):
     ] = ()  # epochs that its disk may still have: the last one in which it was unfenced, and later ones
     machine: str = ""  # the machine that it may share with other brokers; "": it shares none
     eligible: bool = True  # whether it may become a voter of the quorum
+    # A 16th field would change the header of its encoding, and so every digest, even if it is omitted.
 
     @property
     def failure_domain(self) -> str | BrokerId:
@@ -369,6 +370,11 @@ class Rules(NamedTuple):
     last_known: bool = True  # whether the last known leader may lead again if ISR and ELR are empty
 
 
+MoveReason = Literal["", "replace", "repair", "replication", "disk", "rack", "balance", "leader"]
+"""Why the controller moves a partition by itself; see controller/balance_planner.py."""
+REPAIRS = frozenset({"replace", "repair"})
+
+
 class Partition(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache_hash=True):
     """The replicas of one partition, and their roles."""
 
@@ -382,6 +388,8 @@ class Partition(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache
     adding: tuple[BrokerId, ...] = ()  # replicas that a reassignment adds (KIP-455)
     removing: tuple[BrokerId, ...] = ()  # replicas that are removed when the reassignment is complete
     offline: tuple[BrokerId, ...] = ()  # replicas that their running broker cannot serve (KIP-112)
+    pinned: bool = False  # an operator has chosen the replicas; from level 3, as the next field
+    move: MoveReason = ""  # of the reassignment in progress; "" if there is none, or if an operator has requested it
     # Invariants: leader is None or in isr; isr and elr are disjoint and within replicas;
     # elr is empty when isr has min.insync members; adding and removing are disjoint and within replicas;
     # offline replicas are in neither isr nor elr.
@@ -445,6 +453,8 @@ class MetadataImage(msgspec.Struct, frozen=True):
     open_level: int = 1
     security: Security = NO_SECURITY
     quotas: Quotas = NO_QUOTAS
+    # for absent brokers, the one that has joined at the same address with an empty disk; from feature level 3 on
+    successors: Mapping[BrokerId, BrokerId] = MappingProxyType({})
 
     def topic_by_id(self, topic_id: TopicId) -> Topic | None:
         """Return the topic with this id, or None."""
@@ -522,6 +532,7 @@ def _canonical(image: MetadataImage) -> list[object]:
         sorted((name, sorted(configs.items())) for name, configs in image.group_configs.items()),
         stored(image.security),
         stored_quotas(image.quotas),
+        sorted(image.successors.items()),
     ]
     while later and not later[-1]:
         later.pop()

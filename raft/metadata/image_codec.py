@@ -3,7 +3,7 @@
     msgpack   [format, index, cluster id, feature level, [broker ...], [topic ...], next producer id, [window ...],
               [[directory id, node id] ...], [[change id, result] ...], [[broker, {config: value ...}] ...],
               [retired directory id ...], open level, [[group, {config: value ...}] ...], security,
-              [[entity, [[quota, limit] ...]] ...]]
+              [[entity, [[quota, limit] ...]] ...], [[broker id, its successor] ...]]
     broker, topic   maps by field name, sorted by id and by name; a topic's configs are sorted
     security  [mode, [[name, user] ...], [ACL entry ...], [[digest, token] ...]], all sorted
     window    [broker id, broker epoch, highest sequence, [[sequence, result] ...]], sorted by broker, by sequence
@@ -15,8 +15,9 @@ key "" is for all brokers.
 Format 1 ends before the directory ids, format 2 before the brokers' configs, formats up to 5 before the retired
 directories, format 6 before the open level, format 7 before the groups' configs, format 8 before security, and format
 9 before the quotas. Format 4 is format 3 with reassignments, offline replicas or drained brokers. Format 5 also has
-listeners or disk epochs of brokers. Format 11 is format 10 with brokers that share machines, or may not vote. An image
-is written in the lowest format that can store it, so that voters of the release before can read it.
+listeners or disk epochs of brokers. Format 11 is format 10 with brokers that share machines, or may not vote. Format 12
+also has successors of brokers, pinned partitions or automatic moves. An image is written in the lowest format that can
+store it, so that voters of the release before can read it.
 """
 
 from collections.abc import Iterator, Mapping
@@ -24,6 +25,7 @@ from collections.abc import Iterator, Mapping
 import msgspec
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId
+from ottla.protocol.features import AUTO_BALANCE_LEVEL
 
 from .feature_levels import NEWEST
 from .image import (
@@ -42,8 +44,8 @@ from .image import (
 
 TOPICS_PER_PIECE = 500
 
-_FORMAT = 11
-_FIELDS_MISSING = {1: 8, 2: 6, 3: 5, 4: 5, 5: 5, 6: 4, 7: 3, 8: 2, 9: 1}
+_FORMAT = 12
+_FIELDS_MISSING = {1: 9, 2: 7, 3: 6, 4: 6, 5: 6, 6: 5, 7: 4, 8: 3, 9: 2, 10: 1, 11: 1}
 """Number of fields at the end that each older format does not have."""
 
 
@@ -75,6 +77,7 @@ class _Image(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     group_configs: list[tuple[str, dict[str, str]]] = []
     security: StoredSecurity | None = None
     quotas: list[tuple[QuotaEntity, list[tuple[str, float]]]] = []
+    successors: list[tuple[BrokerId, BrokerId]] = []
 
 
 _DECODER = msgspec.msgpack.Decoder(_Image)
@@ -118,6 +121,8 @@ def image_pieces(image: MetadataImage) -> Iterator[bytes]:
         tail.append(stored(image.security))
     if written > 9:
         tail.append(stored_quotas(image.quotas))
+    if written > 11:
+        tail.append(sorted(image.successors.items()))
     yield b"".join(map(encode, tail))
 
 
@@ -126,6 +131,11 @@ def _sorted(configs: Mapping[str, dict[str, str]]) -> list[tuple[str, dict[str, 
 
 
 def _format_for(image: MetadataImage) -> int:
+    if image.feature_level >= AUTO_BALANCE_LEVEL and (
+        image.successors
+        or any(each.pinned or each.move for topic in image.topics.values() for each in topic.partitions)
+    ):
+        return 12
     if any(broker.machine or not broker.eligible for broker in image.brokers.values()):
         return 11
     if image.quotas:
@@ -188,6 +198,7 @@ def decode_image(data: bytes) -> MetadataImage:
         open_level=found.open_level,
         security=restored(found.security),
         quotas=restored_quotas(found.quotas),
+        successors=dict(found.successors),
     )
 
 

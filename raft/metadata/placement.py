@@ -4,7 +4,7 @@ The same seed always gives the same placement.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import chain
 from typing import NamedTuple
 
@@ -56,19 +56,21 @@ def place(
     topic: Load,
     cluster: Load,
     first_partition: int = 0,
+    full: Collection[BrokerId] = (),
 ) -> list[tuple[BrokerId, ...]]:
     """Return replica lists for ``partition_count`` new partitions.
 
     They are even within the topic first, then over the cluster; the seed decides the rest. A fenced, draining or
     drained broker is a first replica only if no other broker can be one, and gets replicas only if there are too few
-    others. Requires 1 <= replication_factor <= count_machines(brokers).
+    others. The same holds for one whose disks are ``full``. Requires 1 <= replication_factor <=
+    count_machines(brokers).
     """
     assert 1 <= replication_factor <= count_machines(brokers)
     within, overall = _copy(topic), _copy(cluster)
     placed = []
     for partition in range(first_partition, first_partition + partition_count):
         ranks = {broker: _mix(seed, partition, broker) for broker in brokers}
-        replicas = _place_one(brokers, replication_factor, ranks, within, overall)
+        replicas = _place_one(brokers, replication_factor, ranks, within, overall, full)
         for load in (within, overall):
             load.leaders[replicas[0]] += 1
             load.replicas.update(replicas)
@@ -77,11 +79,16 @@ def place(
 
 
 def _place_one(
-    brokers: Mapping[BrokerId, Broker], count: int, ranks: Mapping[BrokerId, int], topic: Load, cluster: Load
+    brokers: Mapping[BrokerId, Broker],
+    count: int,
+    ranks: Mapping[BrokerId, int],
+    topic: Load,
+    cluster: Load,
+    full: Collection[BrokerId],
 ) -> tuple[BrokerId, ...]:
     def as_leader(broker: BrokerId) -> tuple[int, int, int, int, int, int]:
         return (
-            _reluctance(brokers[broker]),
+            _reluctance(brokers[broker], full),
             topic.leaders[broker],
             topic.replicas[broker],
             cluster.leaders[broker],
@@ -93,7 +100,7 @@ def _place_one(
         rack = brokers[broker].rack
         return (
             rack is not None and rack in racks,
-            _reluctance(brokers[broker]),
+            _reluctance(brokers[broker], full),
             topic.replicas[broker],
             cluster.replicas[broker],
             ranks[broker],
@@ -111,8 +118,8 @@ def _place_one(
     return tuple(chosen)
 
 
-def _reluctance(broker: Broker) -> int:
-    return 0 if broker.willing else 1 if broker.active else 2
+def _reluctance(broker: Broker, full: Collection[BrokerId]) -> int:
+    return int(broker.broker_id in full) if broker.willing else 2 if broker.active else 3
 
 
 def _copy(load: Load) -> Load:

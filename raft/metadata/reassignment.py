@@ -4,20 +4,33 @@ A reassignment adds replicas, lets them catch up, and then removes the old ones.
 the target, followed by those that will be removed. The election rules (``election.settle``) complete the reassignment
 in the step in which all new replicas, and enough of the target, are in sync. The same step moves the leadership, so
 that no leader is removed before another one leads.
+
+The controller's automatic moves are such reassignments, too. They are planned from an older image, so their conditions
+are checked here again.
 """
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from ottla.log.model import BrokerId, TopicId
+from ottla.log.model import BrokerId, PartitionEpoch, TopicId
 
-from .commands import MAX_REPLICAS, AlterPartitionReassignments, ElectLeaders, SetDrained
+from .commands import (
+    MAX_REPLICAS,
+    AlterPartitionReassignments,
+    AlterPartitionReassignments2,
+    AutomaticMove,
+    ElectLeaders,
+    MoveReplicas,
+    SetDrained,
+)
+from .config_tables import AUTO_BALANCE
 from .decision import Decision, DecisionContext, moved, refuse
 from .election import ElectionResult, preferred, settle, unclean
 from .events import BrokerChanged, Event, PartitionChanged
-from .image import ANY_REPLICA, Broker, MetadataImage, Partition, Rules, Topic
+from .image import ALL_BROKERS, ANY_REPLICA, REPAIRS, Broker, MetadataImage, MoveReason, Partition, Rules, Topic
 from .placement import colocation_error
 from .results import Done, PartitionRefusal, PartitionsChanged
 
@@ -35,10 +48,66 @@ def alter_reassignments(context: DecisionContext, body: AlterPartitionReassignme
     """Move each partition, or cancel its move. A refusal of one does not affect the others."""
     targets = {(change.topic_id, change.partition): change.replicas for change in body.changes}
 
+    pins = body.pins if isinstance(body, AlterPartitionReassignments2) else None
+
     def decide(key: _PartitionKey) -> _Decide:
-        return lambda topic, partition: _reassigned(context.image, topic, partition, targets[key])
+        if pins is False:
+            return _unpinned
+        return lambda topic, partition: _reassigned(context.image, topic, partition, targets[key], pins=bool(pins))
 
     return _each(context.image, [(change.topic_id, change.partition) for change in body.changes], decide)
+
+
+def _unpinned(topic: Topic, partition: Partition) -> ElectionResult:
+    epoch = PartitionEpoch(partition.partition_epoch + partition.pinned)
+    return ElectionResult(replace(partition, pinned=False, partition_epoch=epoch), None)
+
+
+def move_replicas(context: DecisionContext, body: MoveReplicas) -> Decision:
+    """Start or cancel each automatic move whose conditions still hold."""
+    moves = {(move.topic_id, move.partition): move for move in body.moves}
+
+    def decide(key: _PartitionKey) -> _Decide:
+        return lambda topic, partition: _moved(context.image, topic, partition, moves[key])
+
+    return _each(context.image, [(move.topic_id, move.partition) for move in body.moves], decide)
+
+
+def move_error(image: MetadataImage, move: AutomaticMove) -> str | None:
+    """Return why an automatic move or its cancellation would be refused, or None."""
+    step = _one(image, (move.topic_id, move.partition), lambda _: partial(_moved, image, move=move))
+    return step.message if isinstance(step, _Refused) else None
+
+
+def _moved(image: MetadataImage, topic: Topic, partition: Partition, move: AutomaticMove) -> ElectionResult | _Refused:
+    if partition.replicas != move.before or (partition.reassigning if move.after else not partition.move):
+        return _Refused("INVALID_REQUEST", "its replicas have changed")
+    if move.after is None:
+        return _reassigned(image, topic, partition, None)
+    if (reason := _caution_error(image, partition, move.after, move.reason)) is not None:
+        return _Refused("INVALID_REQUEST", reason)
+    return _reassigned(image, topic, partition, move.after, move.reason)
+
+
+def _caution_error(
+    image: MetadataImage, partition: Partition, target: tuple[BrokerId, ...], reason: MoveReason
+) -> str | None:
+    """Return why the controller may not start this move by itself, or None."""
+    leaving = [image.brokers[replica] for replica in partition.replicas if replica not in target]
+    coming = [image.brokers.get(replica) for replica in target if replica not in partition.replicas]
+    if not reason or image.broker_configs.get(ALL_BROKERS, {}).get(AUTO_BALANCE) == "off":
+        return f"{AUTO_BALANCE} is off"
+    if partition.leader is None or len(target) < len(partition.replicas):
+        return "it could lose its last copy"
+    if partition.pinned and (
+        reason != "replace" or any(image.successors.get(broker.broker_id) not in target for broker in leaving)
+    ):
+        return "an operator has chosen its replicas"
+    if any(broker.drained for broker in leaving) or not all(broker and broker.willing for broker in coming):
+        return "a broker is drained or fenced"
+    if reason in REPAIRS:
+        return None if all(broker.fenced for broker in leaving) else "the broker is back"
+    return None if len(partition.isr) == len(partition.replicas) else "not all replicas are in sync"
 
 
 def elect_leaders(context: DecisionContext, body: ElectLeaders) -> Decision:
@@ -115,7 +184,13 @@ def _elected(image: MetadataImage, topic: Topic, partition: Partition, body: Ele
 
 
 def _reassigned(
-    image: MetadataImage, topic: Topic, partition: Partition, target: tuple[BrokerId, ...] | None
+    image: MetadataImage,
+    topic: Topic,
+    partition: Partition,
+    target: tuple[BrokerId, ...] | None,
+    move: MoveReason = "",
+    *,
+    pins: bool = False,
 ) -> ElectionResult | _Refused:
     if target is None:
         if not partition.reassigning:
@@ -127,6 +202,7 @@ def _reassigned(
         adding = tuple(replica for replica in target if replica not in partition.settled)
         removing = tuple(replica for replica in partition.settled if replica not in target)
         requested = replace(partition, replicas=(*target, *removing), adding=adding, removing=removing)
+    requested = replace(requested, pinned=partition.pinned or pins, move=move if requested.reassigning else "")
     rules = image.rules(topic, requested)
     if (reason := _removal_error(partition, requested, rules)) is not None:
         return _Refused("INVALID_REPLICA_ASSIGNMENT", reason)

@@ -24,6 +24,7 @@ from .events import (
     PartitionsAdded,
     ProducerIdsAllocated,
     ResultRecorded,
+    SuccessorJoined,
     TopicCreated,
     TopicDeleted,
 )
@@ -83,6 +84,7 @@ class _Delta:
         self._retired = image.retired
         self._security = image.security
         self._quotas = image.quotas
+        self._successors = image.successors
 
     def replay(self, event: Event) -> None:
         """Apply one event, except a PartitionChanged."""
@@ -90,6 +92,9 @@ class _Delta:
             case BrokerRegistered(broker=broker):
                 self._writable_brokers()[broker.broker_id] = broker
                 self._writable_results().pop(broker.broker_id, None)
+                self._successors = {old: new for old, new in self._successors.items() if old != broker.broker_id}
+            case SuccessorJoined(broker_id=broker_id, successor=successor):
+                self._successors = {**self._successors, broker_id: successor}
             case BrokerChanged(broker=broker):
                 self._writable_brokers()[broker.broker_id] = broker
             case NodeIdGiven(directory_id=directory_id, node_id=node_id):
@@ -150,6 +155,7 @@ class _Delta:
             retired=self._retired,
             security=self._security,
             quotas=self._quotas,
+            successors=self._successors,
         )
 
     def _record(self, event: ResultRecorded) -> None:
@@ -164,6 +170,7 @@ class _Delta:
 
     def _retire(self, event: BrokerRetired) -> None:
         self._retired |= {event.directory_id}
+        self._successors = dict(pair for pair in self._successors.items() if event.broker_id not in pair)
         self._writable_brokers().pop(event.broker_id, None)
         self._writable_results().pop(event.broker_id, None)
         configs = self._broker_configs or self._base.broker_configs

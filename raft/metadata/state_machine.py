@@ -36,6 +36,7 @@ from .commands import (
     DrainBroker,
     ElectLeaders,
     FenceBroker,
+    MoveReplicas,
     OpenLevel,
     RegisterBroker,
     RegisterBroker2,
@@ -58,7 +59,7 @@ from .group_configs import alter_group_configs
 from .image import RESULT_WINDOW, MetadataImage, empty_image
 from .partition_decisions import alter_partition
 from .placement import ReplicaIndex
-from .reassignment import alter_reassignments, elect_leaders, set_drained
+from .reassignment import alter_reassignments, elect_leaders, move_replicas, set_drained
 from .replay import replay, replay_all
 from .results import ProducerIdBlock, Refused, decode_result, encode_result
 from .security.commands import SecurityCommand
@@ -220,6 +221,8 @@ def _decide_body(context: DecisionContext, command: Command) -> Decision:
             return _allocate(context, body)
         case AlterPartitionReassignments() as body:
             return alter_reassignments(context, body)
+        case MoveReplicas() as body:
+            return move_replicas(context, body)
         case ElectLeaders() as body:
             return elect_leaders(context, body)
         case SetDrained() as body:

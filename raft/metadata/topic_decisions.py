@@ -9,6 +9,7 @@ from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch
 from .commands import (
     MAX_REPLICAS,
     CreatePartitions,
+    CreatePartitions3,
     CreatePartitionsAssigned,
     CreateTopic,
     CreateTopic3,
@@ -90,7 +91,8 @@ def create_topic(context: DecisionContext, body: CreateTopic) -> Decision:
     replicas = _assigned(context, body) if body.assignments is not None else _placed(context, body)
     if isinstance(replicas, Decision):
         return replicas
-    topic = Topic(body.name, body.topic_id, _new_partitions(image, replicas), dict(configs))
+    pinned = isinstance(body, CreateTopic4) and body.assignments is not None
+    topic = Topic(body.name, body.topic_id, _new_partitions(image, replicas, pinned=pinned), dict(configs))
     return Decision([TopicCreated(topic)], _creation(topic, created=True))
 
 
@@ -114,13 +116,15 @@ def create_partitions(context: DecisionContext, body: CreatePartitions) -> Decis
         return refusal
     if not _anyone_active(image):
         return _no_active_broker()
-    if isinstance(body, CreatePartitionsAssigned):
+    pinned = False
+    if isinstance(body, CreatePartitionsAssigned) and body.assignments is not None:
+        pinned = isinstance(body, CreatePartitions3)
         if (refusal := _added_assignment_error(image, topic, body)) is not None:
             return refusal
         replicas = body.assignments
     else:
         replicas = _placed_more(context, topic, body)
-    added = _new_partitions(image, replicas, first_epoch(image))
+    added = _new_partitions(image, replicas, first_epoch(image), pinned=pinned)
     return Decision([PartitionsAdded(topic.topic_id, added)], PartitionCreation(topic.topic_id, body.new_count))
 
 
@@ -135,6 +139,7 @@ def _placed_more(context: DecisionContext, topic: Topic, body: CreatePartitions)
             topic=load_of(partition.replicas for partition in topic.partitions),
             cluster=context.replicas.load,
             first_partition=present,
+            full=body.full if isinstance(body, CreatePartitions3) else (),
         )
     )
 
@@ -184,8 +189,8 @@ def _placed(context: DecisionContext, body: CreateTopic) -> _Replicas | Decision
         return refuse("INVALID_REPLICATION_FACTOR", reason)
     if not _anyone_active(image):
         return _no_active_broker()
-    load = context.replicas.load
-    return tuple(place(image.brokers, count, factor, body.placement_seed, topic=load_of(()), cluster=load))
+    load, full = context.replicas.load, body.full if isinstance(body, CreateTopic4) else ()
+    return tuple(place(image.brokers, count, factor, body.placement_seed, topic=load_of(()), cluster=load, full=full))
 
 
 def _assigned(context: DecisionContext, body: CreateTopic) -> _Replicas | Decision:
@@ -238,7 +243,9 @@ def _no_active_broker() -> Decision:
     return refuse("INVALID_REPLICATION_FACTOR", "all brokers are fenced or draining; try again when one is back")
 
 
-def _new_partitions(image: MetadataImage, assignments: _Replicas, epoch: int = 0) -> tuple[Partition, ...]:
+def _new_partitions(
+    image: MetadataImage, assignments: _Replicas, epoch: int = 0, *, pinned: bool
+) -> tuple[Partition, ...]:
     created: dict[tuple[BrokerId, ...], Partition] = {}  # equal partitions share one object
     for replicas in assignments:
         if replicas in created:
@@ -246,7 +253,9 @@ def _new_partitions(image: MetadataImage, assignments: _Replicas, epoch: int = 0
         isr = tuple(replica for replica in replicas if image.brokers[replica].active)
         assert isr
         leader = next((member for member in isr if image.brokers[member].willing), isr[0])
-        created[replicas] = Partition(replicas, isr, (), None, leader, LeaderEpoch(epoch), PartitionEpoch(epoch))
+        created[replicas] = Partition(
+            replicas, isr, (), None, leader, LeaderEpoch(epoch), PartitionEpoch(epoch), pinned=pinned
+        )
     return tuple(created[replicas] for replicas in assignments)
 
 

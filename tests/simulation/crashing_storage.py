@@ -27,7 +27,7 @@ from pathlib import Path
 
 from ottla.log.environment.page_cache import ATTEMPT
 from ottla.log.environment.randomness import RandomSource
-from ottla.log.environment.storage import NOWAIT_BYTES_MAX, Buffer, DirectoryLocked
+from ottla.log.environment.storage import NOWAIT_BYTES_MAX, Buffer, DirectoryLocked, DiskSpace
 
 SECTOR = 512
 PAGE = 4096
@@ -479,6 +479,9 @@ class CrashingStorage:
     def free_bytes(self, path: Path) -> int:
         self._check_alive()
         return 1 << 50 if self.capacity is None else max(0, self.capacity - self._used(self._root))
+
+    def disk_space(self, path: Path) -> DiskSpace:
+        return DiskSpace(0, 1 << 50 if self.capacity is None else self.capacity, self.free_bytes(path))
 
     def modified_ms(self, path: Path) -> int | None:
         self._check_alive()

@@ -20,7 +20,7 @@ from ottla.protocol.admin import (
 )
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.config_rules import CLUSTER_ONLY, LONG_MAX
-from ottla.raft.metadata.config_tables import NEWEST_TABLES, tables_at
+from ottla.raft.metadata.config_tables import BALANCE_CONFIGS, NEWEST_TABLES, tables_at
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS, group_configs_at
 from ottla.raft.metadata.image import ALL_BROKERS, KAFKA, KAFKA_EXTERNAL, MetadataImage
@@ -338,7 +338,9 @@ def _is_no_op(change: ConfigOp, target: _Resource, level: int) -> bool:
         return change.op == "delete" and change.key not in group_configs_at(level)
     tables = tables_at(level)
     rules = tables.broker if target.topic is None else tables.topic
-    return change.op == "delete" and (change.key not in rules or (bool(target.broker) and change.key in CLUSTER_ONLY))
+    return change.op == "delete" and (
+        change.key not in rules or (bool(target.broker) and change.key in (*CLUSTER_ONLY, *BALANCE_CONFIGS))
+    )
 
 
 async def list_config_resources(

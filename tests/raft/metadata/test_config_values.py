@@ -127,7 +127,7 @@ def test_elements_are_appended_and_subtracted_whatever_blanks_they_have(quorum: 
 def test_brokers_and_groups_parse_in_the_same_way(quorum: SmallQuorum) -> None:
     typed = {"log.retention.ms": " +5000", "log.cleaner.min.cleanable.ratio": ".01", "log.preallocate": "TRUE"}
     assert quorum.decide(AlterConfigs3(None, "", tuple(LongConfigChange(k, "set", typed[k]) for k in typed))) == Done()
-    assert list(quorum.image.broker_configs[""].values()) == ["5000", "0.01", "true"]
+    assert list(quorum.image.broker_configs[""].values()) == ["off", "5000", "0.01", "true"]
     typed = {
         "consumer.session.timeout.ms": " +50000",
         "share.renew.acknowledge.enable": "FALSE",

@@ -1,0 +1,89 @@
+"""Measures how full this node's disks are, and how large its replicas, for the controller's automatic moves."""
+
+import asyncio
+import heapq
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from operator import itemgetter
+from pathlib import Path
+
+import structlog
+
+from ottla.log.directory.directories import LogDirectories
+from ottla.log.environment.scheduling import RunBlocking
+from ottla.log.environment.storage import Storage
+from ottla.raft.controller.sessions import SIZES_MAX, DiskUsage, ReplicaSizes
+
+from .replica_manager import ReplicaManager
+
+log = structlog.get_logger(__name__)
+
+MEASURE_S = 10.0
+
+
+class DiskMonitor:
+    """Has the measurements for the next heartbeat. The responses to heartbeats drive it, so it needs no timer."""
+
+    def __init__(
+        self, manager: ReplicaManager, logs: LogDirectories, storage: Storage, run_blocking: RunBlocking
+    ) -> None:
+        self._manager = manager
+        self._logs = logs
+        self._storage = storage
+        self._run_blocking = run_blocking
+        self._usage: DiskUsage | None = None
+        self._sizes: ReplicaSizes | None = None
+        self._measuring: asyncio.Task[None] | None = None
+        self._due_s = 0.0
+
+    def report(self) -> tuple[DiskUsage | None, ReplicaSizes | None]:
+        """Return the last usage, and the sizes if they were not sent yet."""
+        sizes, self._sizes = self._sizes, None
+        return self._usage, sizes
+
+    def poll(self, *, with_sizes: bool) -> None:
+        """Measure if it is time, or if the controller wants the sizes."""
+        now_s = self._manager.clock.monotonic()
+        is_due = now_s >= self._due_s or (with_sizes and self._sizes is None)
+        if is_due and (self._measuring is None or self._measuring.done()):
+            self._due_s = now_s + MEASURE_S
+            self._measuring = asyncio.create_task(self._measure(with_sizes), name="measure-disks")
+
+    async def stop(self) -> None:
+        """Cancel a measurement."""
+        if self._measuring is not None:
+            self._measuring.cancel()
+            await asyncio.wait([self._measuring])
+
+    async def _measure(self, with_sizes: bool) -> None:
+        sizes = self._replica_sizes() if with_sizes else None
+        paths = [manager.path for manager in self._logs.healthy]
+        strays = [stray.path for stray in self._logs.strays()]
+        try:
+            self._usage = await self._run_blocking(lambda: disk_usage(self._storage, paths, strays))
+        except OSError as error:
+            log.warning("disk.not_measured", problem=str(error))
+            self._usage = None
+        self._sizes = sizes or self._sizes
+
+    def _replica_sizes(self) -> ReplicaSizes:
+        sizes = [(*key, replica.log.size_bytes) for key, replica in self._manager.replicas.items()]
+        largest = heapq.nlargest(SIZES_MAX, sizes, key=_SIZE)
+        rest_bytes = sum(map(_SIZE, sizes)) - sum(map(_SIZE, largest))
+        return ReplicaSizes(self._manager.image.index, largest, rest_bytes // max(1, len(sizes) - len(largest)))
+
+
+_SIZE = itemgetter(2)
+
+
+def disk_usage(storage: Storage, directories: Sequence[Path], strays: Sequence[Path]) -> DiskUsage:
+    """Return the usage of the file systems that have these directories. Blocks. Raises OSError."""
+    spaces = {space.device: space for space in map(storage.disk_space, directories)}.values()
+    deleting = 0
+    for stray in strays:
+        with suppress(FileNotFoundError):  # it is being deleted
+            for name in storage.listdir(stray):
+                if name.endswith(".log"):
+                    with closing(storage.open(stray / name)) as file:
+                        deleting += file.size()
+    return DiskUsage(sum(each.total_bytes for each in spaces), sum(each.free_bytes for each in spaces), deleting)

@@ -1,0 +1,284 @@
+"""Runs the automatic repair and balancing: collects the brokers' state, and executes the plans of balance_planner.py.
+
+Only the active controller calls ``poll``. All state here is lost with the leadership, and none is needed: the image has
+the running moves, and the time for which a broker is away begins again.
+
+A plan is made in a thread, because it reads every partition. It is made twice if there is something to do: the second
+time with the sizes of the partitions, which the brokers report only on request. Then it is a queue, which is dropped
+when a broker or a setting changes. The state machine checks each move again when it applies it.
+"""
+
+import asyncio
+import contextlib
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from functools import partial
+
+import structlog
+
+from ottla.log.environment.scheduling import RunBlocking
+from ottla.log.model import BrokerId, TopicIdPartition
+
+from ..metadata.commands import MAX_PARTITIONS_AT_ONCE, AutomaticMove, Body, MoveReplicas, RetireNode
+from ..metadata.image import MetadataImage
+from ..metadata.placement import ReplicaIndex
+from ..metadata.results import CommandResult, Done, PartitionsChanged
+from .balance_planner import (
+    BalancePlan,
+    BalancePolicy,
+    ClusterFacts,
+    PlannedMove,
+    cancellations,
+    full_brokers,
+    is_network_fault_likely,
+    lost_brokers,
+    next_moves,
+    plan,
+    successor_of,
+)
+from .sessions import BalanceStatus, DiskUsage, Heartbeat, PauseReason, ReplicaSizes
+
+log = structlog.get_logger(__name__)
+
+SETTLE_S = 10.0
+"""Balancing waits until no broker has come or gone for this long."""
+POLL_S = 1.0
+"""The time between two checks while nothing moves."""
+PARTITIONS_PER_S = 5_000
+"""After a change of partitions, the next plan waits for POLL_S, and for a further second for so many partitions."""
+REPLAN_S = 60.0
+"""A plan that has met obstacles is made again after this time, since disks may have more space then."""
+SIZES_WAIT_S = 5.0
+PROPOSED_S = 60.0
+"""A proposal with an unknown outcome may still take effect within this time."""
+
+Propose = Callable[[Body], Awaitable[CommandResult | None]]
+"""Proposes a command. Returns its result, or None if it failed or its outcome is unknown."""
+
+
+class BalanceManager:
+    """The controller's driver of automatic moves. ``on_change`` gets each command that has taken effect."""
+
+    def __init__(
+        self,
+        propose: Propose,
+        run_blocking: RunBlocking,
+        grown_topics: Collection[str],
+        on_change: Callable[[AutomaticMove | RetireNode], None],
+    ) -> None:
+        self._propose = propose
+        self._run_blocking = run_blocking
+        self._grown_topics = grown_topics
+        self._on_change = on_change
+        self._proposing: asyncio.Task[None] | None = None
+        self._planning: asyncio.Task[None] | None = None
+        self.clear()
+
+    def clear(self) -> None:
+        """Forget everything, because this node becomes or stops being the controller."""
+        for task in self.tasks():
+            task.cancel()
+        self._proposing = self._planning = None
+        self.status: BalanceStatus | None = None
+        self._image: MetadataImage | None = None  # of the last poll
+        self._away_since: dict[BrokerId, float] = {}
+        self._present: frozenset[tuple[BrokerId, int, bool]] = frozenset()
+        self._changed_s = self._polled_s = self._planned_s = 0.0
+        self._disks: dict[BrokerId, DiskUsage] = {}
+        self._unmeasured: set[BrokerId] = set()  # their sizes are wanted, as of the index ``_sizes_index``
+        self._sizes_index = 0
+        self._reports: list[ReplicaSizes] = []
+        self._has_reports = asyncio.Event()
+        self._running: dict[TopicIdPartition, int] = {}  # with the partition's size
+        self._proposed_s: dict[TopicIdPartition, float] = {}
+        self._plan = BalancePlan([], Counter())
+        self._conditions: object = None  # under which the plan was made
+        self._planned_topics: object = None
+
+    def tasks(self) -> list[asyncio.Task[None]]:
+        """Return the tasks that have not ended."""
+        return [task for task in (self._proposing, self._planning) if task is not None and not task.done()]
+
+    # --- heartbeats --------------------------------------------------------------------------------------------------
+
+    def note(self, beat: Heartbeat) -> bool:
+        """Store what a heartbeat reports about disks. Returns whether the broker should report its replicas' sizes."""
+        if beat.disks is not None:
+            self._disks[beat.broker_id] = beat.disks
+        if (
+            beat.sizes is not None
+            and beat.sizes.applied_index >= self._sizes_index
+            and beat.broker_id in self._unmeasured
+        ):
+            self._reports.append(beat.sizes)
+            self._unmeasured.remove(beat.broker_id)
+            if not self._unmeasured:
+                self._has_reports.set()
+        return beat.broker_id in self._unmeasured
+
+    def full(self, image: MetadataImage) -> tuple[BrokerId, ...]:
+        """Return the brokers that new partitions should avoid."""
+        return tuple(sorted(full_brokers(ClusterFacts({}, disks=self._disks), BalancePolicy.of(image))))
+
+    # --- passes ------------------------------------------------------------------------------------------------------
+
+    def poll(self, image: MetadataImage, index: ReplicaIndex, paused: PauseReason, now: float) -> None:
+        """Cancel, plan or start moves. ``paused`` is set if the controller sees a reason to do none of these."""
+        if image is self._image and now - self._polled_s < POLL_S and not self._plan.moves:
+            return
+        self._note_image(image, now)
+        policy = BalancePolicy.of(image)
+        if is_network_fault_likely(image, index.load.replicas):
+            self._away_since = dict.fromkeys(self._away_since, now)  # they all get their full time to return
+            paused = paused or "nodes_away"
+        away_s = {broker: now - since for broker, since in self._away_since.items()}
+        facts = ClusterFacts(away_s, now - self._changed_s >= SETTLE_S, dict(self._disks), {}, self._grown_topics)
+        conditions = (self._present, policy, paused, facts.is_settled)
+        self._drop_plan_unless((*conditions, lost_brokers(image, facts, policy), full_brokers(facts, policy)))
+        is_on = policy.mode != "off" and not paused
+        if is_on and self._is_plan_due(image, index, now):
+            self._planned_s, self._planned_topics = now, image.topics
+            self._planning = asyncio.create_task(self._make_plan(facts, policy), name="controller-plan")
+        if paused != "quorum" and (self._proposing is None or self._proposing.done()):
+            body = self._next_command(image, facts, policy, now) or (
+                _retirement(image, index, away_s, policy) if is_on else None
+            )
+            if body is not None:
+                self._proposing = asyncio.create_task(self._execute(body), name="controller-moves")
+        self._set_status(policy, paused)
+
+    def _note_image(self, image: MetadataImage, now: float) -> None:
+        if self._image is None:
+            self._running = {
+                TopicIdPartition(topic.topic_id, number): 0
+                for topic in image.topics.values()
+                for number, partition in enumerate(topic.partitions)
+                if partition.move
+            }
+        self._image, self._polled_s, brokers = image, now, image.brokers.values()
+        present = frozenset((each.broker_id, each.broker_epoch, each.drained) for each in brokers if each.active)
+        if present != self._present:
+            self._present, self._changed_s = present, now
+        self._away_since = {
+            each.broker_id: self._away_since.get(each.broker_id, now) for each in brokers if each.fenced
+        }
+        self._disks = {each: disk for each, disk in self._disks.items() if each not in self._away_since}
+        self._proposed_s = {key: at for key, at in self._proposed_s.items() if now - at < PROPOSED_S}
+        self._running = {
+            key: size
+            for key, size in self._running.items()
+            if key in self._proposed_s or ((partition := image.partition(*key)) is not None and partition.move)
+        }
+
+    def _drop_plan_unless(self, conditions: object) -> None:
+        if conditions != self._conditions:
+            if self._planning is not None:
+                self._planning.cancel()
+            self._conditions, self._planned_topics, self._planning = conditions, None, None
+            self._plan = BalancePlan([], Counter())
+
+    def _is_plan_due(self, image: MetadataImage, index: ReplicaIndex, now: float) -> bool:
+        if self._plan.moves or self.tasks():
+            return False
+        if self._planned_topics is None:
+            return True
+        has_changed = image.topics is not self._planned_topics
+        return now - self._planned_s >= (POLL_S + index.partition_count / PARTITIONS_PER_S if has_changed else REPLAN_S)
+
+    async def _make_plan(self, facts: ClusterFacts, policy: BalancePolicy) -> None:
+        assert self._image is not None
+        try:
+            found = await self._run_blocking(partial(plan, self._image, facts, policy, 1))
+            if found.moves or found.obstacles["no_space"] or found.obstacles["disk_full"]:
+                reports = await self._request_sizes(self._image)
+                facts = facts._replace(disks=dict(self._disks))
+                found = await self._run_blocking(partial(_plan_with_sizes, self._image, facts, policy, reports))
+        except Exception:
+            log.exception("balance.plan_failed")
+            return
+        if found.obstacles and found.obstacles != self._plan.obstacles:
+            log.warning("balance.blocked", **{str(name): count for name, count in found.obstacles.items()})
+        self._plan, self._polled_s = found, 0.0
+
+    async def _request_sizes(self, image: MetadataImage) -> list[ReplicaSizes]:
+        """Return the reports of the active brokers, except of those that do not send one in time."""
+        self._unmeasured = {number for number, broker in image.brokers.items() if broker.active}
+        self._sizes_index, self._reports = image.index, []
+        self._has_reports.clear()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(SIZES_WAIT_S):
+                await self._has_reports.wait()
+        reports, self._reports, self._unmeasured = self._reports, [], set()
+        return reports
+
+    def _next_command(
+        self, image: MetadataImage, facts: ClusterFacts, policy: BalancePolicy, now: float
+    ) -> MoveReplicas | None:
+        if cancelled := cancellations(image, self._running, facts, policy):
+            return MoveReplicas(tuple(cancelled[:MAX_PARTITIONS_AT_ONCE]))
+        starting, waiting = next_moves(image, self._plan.moves, self._running, policy)
+        self._plan = self._plan._replace(moves=waiting)
+        for each in starting:
+            key = TopicIdPartition(each.move.topic_id, each.move.partition)
+            self._running[key], self._proposed_s[key] = each.size_bytes, now
+        return MoveReplicas(tuple(each.move for each in starting)) if starting else None
+
+    async def _execute(self, body: MoveReplicas | RetireNode) -> None:
+        try:
+            result = await self._propose(body)
+        except Exception:
+            log.exception("balance.proposal_failed")
+            result = None
+        if isinstance(body, RetireNode) and isinstance(result, Done):
+            self._on_change(body)
+        elif isinstance(body, MoveReplicas) and isinstance(result, PartitionsChanged):
+            refused = {(each.topic_id, each.partition) for each in result.failed}
+            for move in body.moves:
+                self._proposed_s.pop(TopicIdPartition(move.topic_id, move.partition), None)
+                if (move.topic_id, move.partition) not in refused:
+                    self._on_change(move)
+        else:
+            await asyncio.sleep(POLL_S)  # a later pass tries again
+
+    def _set_status(self, policy: BalancePolicy, paused: PauseReason) -> None:
+        status = BalanceStatus(
+            mode=policy.mode,
+            paused=paused if policy.mode != "off" else "",
+            waiting=_by_reason(self._plan.moves),
+            obstacles={str(name): count for name, count in sorted(self._plan.obstacles.items())},
+        )
+        if status.paused and (self.status is None or self.status.paused != status.paused) and paused != "quorum":
+            log.warning("balance.paused", reason=status.paused)
+        self.status = status
+
+
+def _by_reason(moves: Sequence[PlannedMove]) -> dict[str, int]:
+    return dict(Counter[str](each.move.reason for each in moves))
+
+
+def _plan_with_sizes(
+    image: MetadataImage, facts: ClusterFacts, policy: BalancePolicy, reports: Sequence[ReplicaSizes]
+) -> BalancePlan:
+    """Return the plan. A partition is as large as its largest replica, or as the average of those not listed."""
+    sizes: dict[TopicIdPartition, int] = {}
+    for report in reports:
+        for topic_id, number, size in report.largest:
+            key = TopicIdPartition(topic_id, number)
+            sizes[key] = max(size, sizes.get(key, 0))
+    if average := max((report.average_bytes for report in reports), default=0):
+        for topic in image.topics.values():
+            for number in range(len(topic.partitions)):
+                sizes.setdefault(TopicIdPartition(topic.topic_id, number), average)
+    return plan(image, facts._replace(sizes=sizes), policy)
+
+
+def _retirement(
+    image: MetadataImage, index: ReplicaIndex, away_s: Mapping[BrokerId, float], policy: BalancePolicy
+) -> RetireNode | None:
+    """Return the command that removes a broker whose successor has all its replicas, once it has been away for long."""
+    for number, seconds in away_s.items():
+        broker = image.brokers[number]
+        is_needless = not index.load.replicas[number] and not broker.drained and successor_of(image, broker)
+        if is_needless and seconds >= policy.away_s:
+            return RetireNode(number)
+    return None

@@ -1,0 +1,506 @@
+"""Plans the moves by which a cluster repairs and balances itself (pure functions).
+
+Kafka leaves this to an operator or to Cruise Control. Here the controller plans moves (``plan``), starts a few at a
+time (``next_moves``) and cancels those that have lost their purpose (``cancellations``); balance_manager.py runs these
+steps. A move is an ordinary reassignment with a reason. The first reason that has moves gives the plan, except that the
+first three are planned together:
+
+    replace       a node with an empty disk runs at the address of an absent one, and takes over its replicas
+    repair        a node has been away for ``auto.balance.away.ms``, and others rebuild its replicas
+    replication   an internal topic has fewer than three replicas, although there are three machines
+    disk          a node's disks are fuller than ``auto.balance.disk.percent``
+    rack          a partition is in fewer racks than it could be
+    balance       a node has more replicas than another
+    leader        a node is the preferred leader of more partitions than another; only the order of replicas changes
+
+Invariants:
+
+- Only partitions with a leader move, and a replica leaves only when its replacement is in sync. For the last four
+  reasons, all replicas must be in sync.
+- A drained node neither gets nor loses a replica. A pinned partition changes only by ``replace``.
+- No move but ``replace`` leaves a partition in fewer racks, and none puts two replicas on one machine.
+- Moves end. A repair removes a replica of a lost node, a rack move adds a rack, and the last two reasons narrow a
+  difference. No move fills a disk up to the limit at which replicas leave it.
+- A plan depends on the arguments only, so a new controller resumes where the previous one stopped.
+"""
+
+from collections import Counter, deque
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import islice
+from typing import Literal, NamedTuple, TypeAlias
+
+from ottla.log.model import BrokerId, TopicIdPartition
+
+from ..metadata.commands import AutomaticMove
+from ..metadata.config_tables import AUTO_BALANCE, AWAY_MS, DISK_PERCENT, MOVES_MAX, NEWEST_TABLES
+from ..metadata.decision import ordered_topics
+from ..metadata.image import ALL_BROKERS, REPAIRS, Broker, MetadataImage, MoveReason, Partition
+from ..metadata.placement import count_machines
+from ..metadata.reassignment import move_error
+from .maintenance import REPLICAS
+from .sessions import DiskUsage
+
+Replicas: TypeAlias = tuple[BrokerId, ...]
+Obstacle: TypeAlias = Literal["no_leader", "pinned", "no_machine", "no_rack", "no_space", "disk_full"]
+"""Why a replica stays on a lost node. The last one is a node with full disks, none of whose replicas can leave."""
+
+PLAN_MOVES_MAX = 500
+"""The most moves of one plan. The next plan has further ones."""
+CANDIDATES = 32
+"""A balancing move is the best of so many."""
+TOLERANCE = 0.05
+"""Nodes are balanced if they differ by less than this part of the average, or by one."""
+DISK_MARGIN, BALANCE_MARGIN = 0.05, 0.10
+"""A move leaves its target's disks so much below the limit: one that frees another disk, and one that balances."""
+REPAIR_FREE_SHARE, REPAIR_FREE_BYTES = 0.02, 1 << 30
+"""A repair may exceed the limit, but leaves the smaller one of these free."""
+TARGET_AWAY_S = 60.0
+"""A move waits so long for a target that restarts."""
+SMALL_BYTES, SMALL_REPAIRS = 16 << 20, 4
+"""So many repairs of small partitions count as one move."""
+
+
+class BalancePolicy(NamedTuple):
+    """The cluster's settings."""
+
+    mode: str  # off, repair or balance
+    away_s: float
+    disk_share: float
+    moves_max: int  # at once, for each node that sends or receives
+
+    @classmethod
+    def of(cls, image: MetadataImage) -> "BalancePolicy":
+        """Return the settings in an image."""
+        configs = image.broker_configs.get(ALL_BROKERS, {})
+        mode, away_ms, percent, moves = (
+            configs.get(name, NEWEST_TABLES.broker[name].default)
+            for name in (AUTO_BALANCE, AWAY_MS, DISK_PERCENT, MOVES_MAX)
+        )
+        return cls(mode, int(away_ms) / 1000, int(percent) / 100, int(moves))
+
+
+class ClusterFacts(NamedTuple):
+    """What the controller knows besides the image."""
+
+    away_s: Mapping[BrokerId, float]  # for how long each fenced broker has been away
+    is_settled: bool = True  # no broker has come or gone recently
+    disks: Mapping[BrokerId, DiskUsage] = {}
+    sizes: Mapping[TopicIdPartition, int] = {}  # in bytes; unknown ones count as 0
+    grown_topics: Collection[str] = ()  # the internal topics whose number of replicas the operator has not chosen
+
+
+class PlannedMove(NamedTuple):
+    """A move with its priority, the lowest first, and the size of its partition."""
+
+    priority: int
+    move: AutomaticMove
+    size_bytes: int
+
+
+class BalancePlan(NamedTuple):
+    """The next moves in their order, and the number of partitions or nodes that each obstacle holds back."""
+
+    moves: list[PlannedMove]
+    obstacles: Counter[Obstacle]
+
+
+# --- caution ----------------------------------------------------------------------------------------------------------
+
+
+def successor_of(image: MetadataImage, broker: Broker) -> Broker | None:
+    """Return the broker that runs in place of an absent one, or None."""
+    if not broker.fenced or broker.broker_id not in image.successors:
+        return None
+    successor = image.brokers[image.successors[broker.broker_id]]
+    return successor if successor.active and (successor.host, successor.port) == (broker.host, broker.port) else None
+
+
+def absent_brokers(image: MetadataImage, replicas: Mapping[BrokerId, int]) -> list[Broker]:
+    """Return the fenced brokers that have replicas, except those in maintenance and those that have a successor."""
+    return [
+        broker
+        for broker in image.brokers.values()
+        if broker.fenced and replicas.get(broker.broker_id) and not broker.drained and not successor_of(image, broker)
+    ]
+
+
+def is_network_fault_likely(image: MetadataImage, replicas: Mapping[BrokerId, int]) -> bool:
+    """Return whether several machines are away, and more than a third of all. ``replicas`` counts those of each."""
+    present = {broker.failure_domain for broker in image.brokers.values() if not broker.fenced}
+    away = {broker.failure_domain for broker in absent_brokers(image, replicas)} - present
+    return len(away) > 1 and 3 * len(away) > len(away) + len(present)
+
+
+def lost_brokers(image: MetadataImage, facts: ClusterFacts, policy: BalancePolicy) -> frozenset[BrokerId]:
+    """Return the brokers whose replicas are rebuilt."""
+    return frozenset(
+        broker_id
+        for broker_id, broker in image.brokers.items()
+        if broker.fenced and not broker.drained
+        if successor_of(image, broker) or facts.away_s.get(broker_id, 0.0) >= policy.away_s
+    )
+
+
+def full_brokers(facts: ClusterFacts, policy: BalancePolicy) -> frozenset[BrokerId]:
+    """Return the brokers whose disks are above the limit."""
+    return frozenset(
+        each for each, disk in facts.disks.items() if disk.kept_bytes > policy.disk_share * disk.total_bytes
+    )
+
+
+def cancellations(
+    image: MetadataImage, running: Iterable[TopicIdPartition], facts: ClusterFacts, policy: BalancePolicy
+) -> list[AutomaticMove]:
+    """Return the commands that cancel those of the running moves which are not needed any more, or cannot end."""
+    found = []
+    for key in running:
+        partition = image.partition(*key)
+        if partition is not None and partition.move and _is_pointless(image, partition, facts, policy):
+            cancel = AutomaticMove(*key, partition.replicas, None, partition.move)
+            if move_error(image, cancel) is None:
+                found.append(cancel)
+    return found
+
+
+def _is_pointless(image: MetadataImage, partition: Partition, facts: ClusterFacts, policy: BalancePolicy) -> bool:
+    brokers, is_repair = image.brokers, partition.move in REPAIRS
+    for target in (brokers[each] for each in partition.adding):
+        disk = facts.disks.get(target.broker_id)
+        is_gone = facts.away_s.get(target.broker_id, 0.0) >= min(TARGET_AWAY_S, policy.away_s)
+        if is_gone or successor_of(image, target) or target.drained or target.broker_id in partition.offline:
+            return True
+        if disk is not None and disk.total_bytes - disk.kept_bytes < _reserve(disk, policy, partition.move) / 2:
+            return True
+    if any(brokers[each].drained or (is_repair and not brokers[each].fenced) for each in partition.removing):
+        return True
+    return not is_repair and any(brokers[each].fenced for each in partition.settled)
+
+
+def next_moves(
+    image: MetadataImage, planned: Sequence[PlannedMove], running: Mapping[TopicIdPartition, int], policy: BalancePolicy
+) -> tuple[list[PlannedMove], list[PlannedMove]]:
+    """Return the planned moves that may start now, and those that wait. Others no longer fit the image.
+
+    ``running`` has the size of each partition that moves. Repairs do not wait for moves of other reasons.
+    """
+    busy: dict[bool, Counter[BrokerId]] = {False: Counter(), True: Counter()}  # by whether they are repairs
+    for key, size in running.items():
+        if (partition := image.partition(*key)) is not None and partition.move:
+            _count_move(busy, partition.move, size, [partition.leader, *partition.adding])
+    starting: list[PlannedMove] = []
+    waiting: list[PlannedMove] = []
+    for number, each in enumerate(planned):
+        if waiting and (each.priority > waiting[0].priority or len(waiting) > 4 * CANDIDATES):
+            return starting, [*waiting, *planned[number:]]
+        move = each.move
+        if (partition := image.partition(move.topic_id, move.partition)) is None:
+            continue
+        involved = [partition.leader, *(target for target in move.after or () if target not in move.before)]
+        slots = busy[move.reason in REPAIRS]
+        limit = SMALL_REPAIRS * policy.moves_max - _weight(move.reason, each.size_bytes)
+        if any(broker is not None and slots[broker] > limit for broker in involved):
+            waiting.append(each)
+        elif move_error(image, move) is None:
+            _count_move(busy, move.reason, each.size_bytes, involved)
+            starting.append(each)
+    return starting, waiting
+
+
+def _weight(reason: MoveReason, size_bytes: int) -> int:
+    return 1 if reason in REPAIRS and size_bytes < SMALL_BYTES else SMALL_REPAIRS
+
+
+def _count_move(
+    busy: Mapping[bool, Counter[BrokerId]], reason: MoveReason, size_bytes: int, brokers: Iterable[BrokerId | None]
+) -> None:
+    for broker in brokers:
+        if broker is not None:
+            for counts in busy.values() if reason in REPAIRS else [busy[False]]:
+                counts[broker] += _weight(reason, size_bytes)
+
+
+def _reserve(disk: DiskUsage, policy: BalancePolicy, reason: MoveReason) -> float:
+    """Return the bytes that a move of this reason leaves free on its target."""
+    if reason in REPAIRS or reason == "replication":
+        return min(REPAIR_FREE_SHARE * disk.total_bytes, REPAIR_FREE_BYTES)
+    return (1 - policy.disk_share + (DISK_MARGIN if reason == "disk" else BALANCE_MARGIN)) * disk.total_bytes
+
+
+# --- plans ------------------------------------------------------------------------------------------------------------
+
+
+def plan(image: MetadataImage, facts: ClusterFacts, policy: BalancePolicy, limit: int = PLAN_MOVES_MAX) -> BalancePlan:
+    """Return the next moves, at most ``limit``, by the rules in the module's docstring. Each partition has one."""
+    layout = _ClusterLayout(image, facts, policy)
+    steps = [layout.repairs]
+    if policy.mode == "balance" and facts.is_settled and not layout.is_repairing:
+        steps.append(layout.disk_moves)
+        if not any(each.broker_id not in layout.lost for each in absent_brokers(image, layout.held)):
+            steps += layout.rack_moves, layout.balancing_moves, layout.leader_moves
+    for step in steps if policy.mode != "off" else ():
+        if moves := list(islice(step(), limit)):
+            return BalancePlan(moves, layout.obstacles)
+    return BalancePlan([], layout.obstacles)
+
+
+class _ClusterLayout:
+    """Where replicas and bytes will be after the running moves, and after those that were planned so far."""
+
+    def __init__(self, image: MetadataImage, facts: ClusterFacts, policy: BalancePolicy) -> None:
+        self._image, self._facts, self._policy = image, facts, policy
+        self._brokers = image.brokers
+        self._willing = sorted(number for number, broker in image.brokers.items() if broker.willing)
+        self.lost = lost_brokers(image, facts, policy)
+        self.obstacles: Counter[Obstacle] = Counter()
+        self.held: Counter[BrokerId] = Counter()
+        self._leading: Counter[BrokerId] = Counter()
+        self._by_topic: Counter[tuple[str, BrokerId]] = Counter()
+        self._bytes: Counter[BrokerId] = Counter()
+        self._arriving: Counter[BrokerId] = Counter()  # bytes
+        self._leaving: Counter[BrokerId] = Counter()
+        self._idle: dict[TopicIdPartition, Partition] = {}  # those that do not move
+        self.is_repairing = self._is_moving = False
+        for topic in ordered_topics(image):
+            for number, partition in enumerate(topic.partitions):
+                self._add(TopicIdPartition(topic.topic_id, number), partition)
+
+    def _add(self, key: TopicIdPartition, partition: Partition) -> None:
+        size, target = self._facts.sizes.get(key, 0), partition.replicas
+        if partition.adding or partition.removing:
+            target, self._is_moving = partition.target, True
+            self.is_repairing |= partition.move in REPAIRS and partition.leader is not None
+            self._arriving.update(dict.fromkeys(partition.adding, size))
+            self._leaving.update(dict.fromkeys(partition.removing, size))
+        else:
+            self._idle[key] = partition
+        self._count(key, target, 1)
+
+    def _count(self, key: TopicIdPartition, replicas: Replicas, sign: int) -> None:
+        size = sign * self._facts.sizes.get(key, 0)
+        self._leading[replicas[0]] += sign
+        for broker in replicas:
+            self.held[broker] += sign
+            self._by_topic[key.topic_id, broker] += sign
+            self._bytes[broker] += size
+
+    def _move(self, key: TopicIdPartition, after: Replicas, reason: MoveReason, priority: int) -> PlannedMove:
+        before, size = self._idle.pop(key).replicas, self._facts.sizes.get(key, 0)
+        self._count(key, before, -1)
+        self._count(key, after, 1)
+        self._arriving.update({broker: size for broker in after if broker not in before})
+        self._leaving.update({broker: size for broker in before if broker not in after})
+        return PlannedMove(priority, AutomaticMove(*key, before, after, reason), size)
+
+    def _may_move(self, key: TopicIdPartition) -> bool:
+        """Return whether a partition may move although it needs no repair."""
+        partition = self._idle.get(key)
+        return partition is not None and not partition.pinned and len(partition.isr) == len(partition.replicas)
+
+    def _movable_by_broker(self) -> dict[BrokerId, deque[TopicIdPartition]]:
+        """Return the partitions that each broker may give up. Topics alternate, so that a few are a fair sample."""
+        found = {broker: deque[TopicIdPartition]() for broker in self._willing}
+        for key in sorted(filter(self._may_move, self._idle), key=lambda key: key.partition):
+            for broker in self._idle[key].replicas:
+                if broker in found:
+                    found[broker].append(key)
+        return found
+
+    # --- targets -----------------------------------------------------------------------------------------------------
+
+    def _racks(self, replicas: Iterable[BrokerId]) -> int:
+        """Return in how many racks these replicas are. A broker without a rack counts as one."""
+        return len({self._brokers[broker].rack or broker for broker in replicas})
+
+    def _is_apart(self, replicas: Replicas) -> bool:
+        return len({self._brokers[broker].failure_domain for broker in replicas}) == len(replicas)
+
+    def _has_space(self, broker: BrokerId, size: int, reason: MoveReason) -> bool:
+        disk = self._facts.disks.get(broker)
+        if disk is None:
+            return reason in REPAIRS or reason == "replication"
+        return disk.free_bytes - self._arriving[broker] - size >= _reserve(disk, self._policy, reason)
+
+    def _share(self, broker: BrokerId) -> float:
+        """Return how full a broker's disks will be."""
+        disk = self._facts.disks.get(broker)
+        if disk is None:
+            return 1.0
+        return (disk.kept_bytes + self._arriving[broker] - self._leaving[broker]) / max(1, disk.total_bytes)
+
+    def _target(
+        self, key: TopicIdPartition, replicas: Replicas, source: BrokerId | None, reason: MoveReason
+    ) -> BrokerId | Obstacle:
+        """Return the best broker for a further replica, or for the one of ``source``."""
+        rest = tuple(broker for broker in replicas if broker != source)
+        free = [broker for broker in self._willing if broker != source and self._is_apart((*rest, broker))]
+        if reason == "disk" and source is not None:  # the brokers of a machine may share its disks
+            free = [broker for broker in free if self._is_apart((source, broker))]
+        racks = self._racks(replicas) + (reason == "rack")
+        spread = [broker for broker in free if self._racks((*rest, broker)) >= racks]
+        roomy = [broker for broker in spread if self._has_space(broker, self._facts.sizes.get(key, 0), reason)]
+        if not roomy:
+            return "no_space" if spread else "no_rack" if free else "no_machine"
+
+        def cost(broker: BrokerId) -> tuple[int, float, int, int]:
+            share = self._share(broker)
+            crowding = share if reason == "disk" else max(share, self._policy.disk_share - BALANCE_MARGIN)
+            return -self._racks((*rest, broker)), crowding, self.held[broker], self._bytes[broker]
+
+        return min(roomy, key=cost)
+
+    # --- reasons -----------------------------------------------------------------------------------------------------
+
+    def repairs(self) -> Iterator[PlannedMove]:
+        """Yield the moves off lost brokers and those that extend internal topics, with the fewest copies first."""
+        topics, willing = self._image.topics, {number: self._brokers[number] for number in self._willing}
+        grown = {topics[name].topic_id for name in self._facts.grown_topics if name in topics}
+        wanted = REPLICAS if count_machines(willing) >= REPLICAS else 0
+        needy = [
+            (len(partition.isr), key)
+            for key, partition in self._idle.items()
+            if not self.lost.isdisjoint(partition.replicas)
+            or (len(partition.replicas) < wanted and key.topic_id in grown and not partition.pinned)
+        ]
+        for copies, key in sorted(needy, key=lambda each: each[0]):
+            partition = self._idle[key]
+            if partition.leader is None:
+                self.obstacles["no_leader"] += 1
+            elif (found := self._repaired(key, partition)) is not None:
+                yield self._move(key, *found, copies)
+
+    def _repaired(self, key: TopicIdPartition, partition: Partition) -> tuple[Replicas, MoveReason] | None:
+        replicas = partition.replicas
+        reason: MoveReason = "replace"
+        if self.lost.isdisjoint(replicas):
+            while len(replicas) < REPLICAS and isinstance(
+                more := self._target(key, replicas, None, "replication"), int
+            ):
+                replicas = (*replicas, more)
+            return (replicas, "replication") if replicas != partition.replicas and self._may_move(key) else None
+        obstacle: Obstacle | None = None
+        for source in (broker for broker in partition.replicas if broker in self.lost):
+            if (successor := self._successor(key, replicas, source)) is not None:
+                replicas = _replaced(replicas, source, successor)
+            elif self._facts.away_s.get(source, 0.0) >= self._policy.away_s:
+                target = "pinned" if partition.pinned else self._target(key, replicas, source, "repair")
+                if isinstance(target, str):
+                    obstacle = target
+                else:
+                    replicas, reason = _replaced(replicas, source, target), "repair"
+        if obstacle is not None:
+            self.obstacles[obstacle] += 1
+        return (replicas, reason) if replicas != partition.replicas else None
+
+    def _successor(self, key: TopicIdPartition, replicas: Replicas, source: BrokerId) -> BrokerId | None:
+        successor = successor_of(self._image, self._brokers[source])
+        if successor is None or successor.drained:
+            return None
+        number, size = successor.broker_id, self._facts.sizes.get(key, 0)
+        fits = self._is_apart(_replaced(replicas, source, number)) and self._has_space(number, size, "replace")
+        return number if fits else None
+
+    def disk_moves(self) -> Iterator[PlannedMove]:
+        """Yield moves off full disks: the smallest replica that is enough, or else the largest ones."""
+        full = [broker for broker in self._willing if broker in full_brokers(self._facts, self._policy)]
+        movable, sizes = self._movable_by_broker() if full else {}, self._facts.sizes
+        for source in sorted(full, key=self._share, reverse=True):
+            by_size = sorted((key for key in movable[source] if sizes.get(key)), key=sizes.__getitem__, reverse=True)
+            for number, key in enumerate(by_size):
+                excess = (self._share(source) - self._policy.disk_share) * self._facts.disks[source].total_bytes
+                if excess <= 0:
+                    break
+                smaller = (each for each in islice(by_size, number + 1, None) if sizes[each] >= excess)
+                for each in [*reversed(list(islice(smaller, CANDIDATES))), key]:
+                    replicas = self._idle[each].replicas if each in self._idle else ()
+                    if replicas and isinstance(target := self._target(each, replicas, source, "disk"), int):
+                        yield self._move(each, _replaced(replicas, source, target), "disk", _LATER)
+                        break
+            if self._share(source) > self._policy.disk_share:
+                self.obstacles["disk_full"] += 1
+
+    def rack_moves(self) -> Iterator[PlannedMove]:
+        """Yield moves that separate replicas in one rack."""
+        racks = self._racks(self._willing)
+        if not any(self._brokers[broker].rack for broker in self._willing):
+            return
+        for key in list(filter(self._may_move, self._idle)):
+            replicas = self._idle[key].replicas
+            if self._racks(replicas) >= min(racks, len(replicas)):
+                continue
+            for source in sorted(filter(self._willing.__contains__, replicas), key=lambda each: -self.held[each]):
+                if isinstance(target := self._target(key, replicas, source, "rack"), int):
+                    yield self._move(key, _replaced(replicas, source, target), "rack", _LATER)
+                    break
+
+    def balancing_moves(self) -> Iterator[PlannedMove]:
+        """Yield moves from the brokers with the most replicas to those with the fewest."""
+        if not any(self._uneven_pairs(self.held)):
+            return
+        movable = self._movable_by_broker()
+        hopeless: set[tuple[BrokerId, BrokerId]] = set()
+        while (
+            pair := next((each for each in self._uneven_pairs(self.held) if each not in hopeless), None)
+        ) is not None:
+            source, target = pair
+            if (key := self._best_for_balance(movable[source], source, target)) is None:
+                hopeless.add(pair)
+            else:
+                yield self._move(key, _replaced(self._idle[key].replicas, source, target), "balance", _LATER)
+
+    def _uneven_pairs(self, counts: Counter[BrokerId]) -> Iterator[tuple[BrokerId, BrokerId]]:
+        """Yield each broker that has too many, the most first, with each one that has too few."""
+        order = sorted(self._willing, key=counts.__getitem__)
+        least = max(2.0, TOLERANCE * sum(counts[broker] for broker in order) / max(1, len(order)))
+        for source in reversed(order):
+            for target in order:
+                if counts[source] - counts[target] < least:
+                    break
+                yield source, target
+
+    def _best_for_balance(
+        self, movable: deque[TopicIdPartition], source: BrokerId, target: BrokerId
+    ) -> TopicIdPartition | None:
+        """Choose the replica that also evens out its topic, the bytes and the leaders of the two brokers."""
+        sizes, found = self._facts.sizes, list[TopicIdPartition]()
+        for _ in range(len(movable) if self._has_space(target, 0, "balance") else 0):
+            key = movable[0]
+            movable.rotate(-1)
+            if (partition := self._idle.get(key)) is None or target in partition.replicas:
+                continue
+            after = _replaced(partition.replicas, source, target)
+            is_spread = self._is_apart(after) and self._racks(after) >= self._racks(partition.replicas)
+            if is_spread and self._has_space(target, sizes.get(key, 0), "balance"):
+                found.append(key)
+                if len(found) == CANDIDATES:
+                    break
+        ideal = (self._bytes[source] - self._bytes[target]) / (self.held[source] - self.held[target])
+        leads_more = self._leading[source] > self._leading[target] + 1
+
+        def cost(key: TopicIdPartition) -> tuple[int, int, bool]:
+            surplus = self._by_topic[key.topic_id, source] - self._by_topic[key.topic_id, target]
+            distance = int(abs(sizes.get(key, 0) - ideal)) // SMALL_BYTES
+            return -min(surplus, 2), distance, (self._idle[key].replicas[0] == source) != leads_more
+
+        return min(found, key=cost, default=None)
+
+    def leader_moves(self) -> Iterator[PlannedMove]:
+        """Yield new orders of replicas that even out the preferred leaders, once no replica moves."""
+        if self._is_moving or not any(self._uneven_pairs(self._leading)):
+            return
+        by_pair: dict[tuple[BrokerId, BrokerId], list[TopicIdPartition]] = {}
+        for key in sorted(filter(self._may_move, self._idle), key=lambda key: key.partition):
+            first, *others = self._idle[key].replicas
+            for other in others:
+                by_pair.setdefault((first, other), []).append(key)
+        while (pair := next(filter(by_pair.get, self._uneven_pairs(self._leading)), None)) is not None:
+            if (key := by_pair[pair].pop()) in self._idle:
+                others = [broker for broker in self._idle[key].replicas if broker != pair[1]]
+                yield self._move(key, (pair[1], *others), "leader", _LATER)
+
+
+_LATER = 100
+"""The priority of moves that are no repairs. That of a repair is the number of its copies in sync."""
+
+
+def _replaced(replicas: Replicas, source: BrokerId, target: BrokerId) -> Replicas:
+    return tuple(target if broker == source else broker for broker in replicas)

@@ -1,0 +1,396 @@
+"""Automatic moves, planned by the pure functions and decided by the real state machine."""
+
+import random
+from collections import Counter
+
+import pytest
+
+from ottla.log.model import TopicId, TopicIdPartition
+from ottla.raft.controller.balance_planner import (
+    BalancePolicy,
+    ClusterFacts,
+    cancellations,
+    is_network_fault_likely,
+    next_moves,
+    plan,
+)
+from ottla.raft.controller.sessions import DiskUsage
+from ottla.raft.metadata.commands import (
+    AlterConfigs3,
+    AlterPartition,
+    AlterPartitionReassignments,
+    AlterPartitionReassignments2,
+    AutomaticMove,
+    Command,
+    CreatePartitions3,
+    CreateTopic4,
+    FenceBroker,
+    LongConfigChange,
+    MoveReplicas,
+    OpenLevel,
+    Reassignment,
+    RegisterBroker4,
+    Requester,
+    SetDrained,
+    SetLevel,
+    UnfenceBroker,
+    encode_command,
+)
+from ottla.raft.metadata.image import empty_image
+from ottla.raft.metadata.image_codec import decode_image, encode_image
+from ottla.raft.metadata.results import Refused, decode_result
+from ottla.raft.metadata.state_machine import MetadataStateMachine
+
+GB, LONG = 1 << 30, 10_000.0
+
+
+class Cluster:
+    """Brokers with disks of 1,000 GB, whose moves complete when the test says so."""
+
+    def __init__(self, brokers, racks=(), machines=(), level=3):
+        self.machine = MetadataStateMachine(empty_image("c", level))
+        self.sizes, self.away_s, self.other_bytes, self.copied = {}, {}, Counter(), 0
+        self.racks, self.machines = dict(enumerate(racks, 1)), dict(enumerate(machines, 1))
+        for broker in range(1, brokers + 1):
+            self.start(broker)
+
+    @property
+    def image(self):
+        return self.machine.image
+
+    @property
+    def policy(self):
+        return BalancePolicy.of(self.image)
+
+    def decide(self, body, broker=None):
+        index = self.image.index + 1
+        requester = broker and Requester(broker, self.image.brokers[broker].broker_epoch, index)
+        result = decode_result(self.machine.apply(index, 1, encode_command(Command(0, requester, body))))
+        assert not isinstance(result, Refused), result
+        return result
+
+    def start(self, broker, at=None):
+        where = {"host": f"h{at or broker}", "port": 1, "rack": self.racks.get(broker)}
+        body = RegisterBroker4(
+            broker,
+            f"run{self.image.index}",
+            f"d{broker}",
+            **where,
+            unclean=False,
+            machine=self.machines.get(broker, ""),
+        )
+        self.decide(UnfenceBroker(broker, self.decide(body).broker_epoch))
+        self.away_s.pop(broker, None)
+        self.catch_up(moves=False)
+
+    def stop(self, broker, away_s=0.0):
+        self.decide(FenceBroker(broker, self.image.brokers[broker].broker_epoch))
+        self.away_s[broker] = away_s
+
+    def set(self, name, value):
+        self.decide(AlterConfigs3(None, "", (LongConfigChange(name, "set", str(value)),)))
+
+    def create(self, name, partitions=None, factor=3, size=0, **more):
+        topic_id = TopicId(name.ljust(22, "_"))
+        self.decide(CreateTopic4(name, topic_id, partitions, None if "assignments" in more else factor, **more))
+        self.sizes |= {key: size for key, _ in self.partitions() if key.topic_id == topic_id}
+        return topic_id
+
+    def place(self, name, *replicas, size=0):
+        """Create a topic with these replicas, which are not pinned."""
+        topic_id = self.create(name, assignments=replicas, size=size)
+        changes = tuple(Reassignment(topic_id, number, ()) for number in range(len(replicas)))
+        self.decide(AlterPartitionReassignments2(changes, pins=False))
+        return topic_id
+
+    def partitions(self):
+        topics = self.image.topics.values()
+        return [(TopicIdPartition(t.topic_id, n), each) for t in topics for n, each in enumerate(t.partitions)]
+
+    def replicas(self, name):
+        return [each.replicas for each in self.image.topics[name].partitions]
+
+    def held(self):
+        return Counter(broker for _, each in self.partitions() for broker in each.replicas)
+
+    def used(self):
+        found = Counter(self.other_bytes)
+        for key, each in self.partitions():
+            found.update(dict.fromkeys(each.settled, self.sizes.get(key, 0)))
+        return found
+
+    def facts(self):
+        used, active = self.used(), [number for number, each in self.image.brokers.items() if each.active]
+        disks = {broker: DiskUsage(1_000 * GB, 1_000 * GB - used[broker]) for broker in active}
+        return ClusterFacts(self.away_s, True, disks, self.sizes, {"__internal"})
+
+    def plan(self):
+        return plan(self.image, self.facts(), self.policy)
+
+    def begin(self, planned):
+        running = {key: self.sizes.get(key, 0) for key, each in self.partitions() if each.move}
+        starting, waiting = next_moves(self.image, planned, running, self.policy)
+        assert not self.decide(MoveReplicas(tuple(each.move for each in starting))).failed
+        self.copied += sum(len(set(each.move.after) - set(each.move.before)) for each in starting)
+        return [each.move for each in starting], waiting
+
+    def cancel(self):
+        found = cancellations(self.image, [key for key, _ in self.partitions()], self.facts(), self.policy)
+        assert not self.decide(MoveReplicas(tuple(found))).failed
+        return len(found)
+
+    def catch_up(self, moves=True):
+        brokers = self.image.brokers
+        for key, each in self.partitions():
+            isr = [broker for broker in (each.replicas if moves else each.settled) if brokers[broker].active]
+            if each.leader is not None and not set(isr) <= set(each.isr):
+                members = tuple((broker, brokers[broker].broker_epoch) for broker in isr)
+                self.decide(AlterPartition(*key, each.leader_epoch, each.partition_epoch, members), each.leader)
+
+    def settle(self):
+        """Run plans until nothing moves. Returns the obstacles."""
+        for _ in range(20):
+            self.cancel()
+            self.catch_up()
+            planned, obstacles = self.plan()
+            if not planned:
+                return obstacles
+            while planned:
+                _, planned = self.begin(planned)
+                self.catch_up()
+        raise AssertionError("the moves do not end")
+
+
+def test_an_empty_node_at_the_address_of_a_lost_one_takes_over_at_once_even_pinned_replicas():
+    cluster = Cluster(4)
+    cluster.create("pinned", assignments=((1, 2, 3),))
+    cluster.place("t", (2, 1, 3))
+    cluster.stop(2)
+    assert not cluster.plan().moves
+    cluster.set("auto.balance", "repair")
+    cluster.start(5, at=2)
+    assert not cluster.settle()
+    assert cluster.replicas("pinned") + cluster.replicas("t") == [(1, 5, 3), (5, 1, 3)]
+    assert decode_image(encode_image(cluster.image)).digest() == cluster.image.digest()
+
+
+def test_a_known_node_that_gets_the_address_of_another_does_not_take_over():
+    cluster = Cluster(4)
+    cluster.place("t", (1, 2, 3))
+    cluster.stop(2)
+    cluster.start(4, at=2)
+    assert not cluster.plan().moves
+
+
+def test_the_old_disk_takes_its_place_back():
+    cluster = Cluster(3)
+    cluster.place("t", (1, 2, 3), (1, 2, 3))
+    cluster.stop(2)
+    cluster.start(4, at=2)
+    cluster.begin(cluster.plan().moves[:1])
+    cluster.catch_up()
+    cluster.begin(cluster.plan().moves)
+    cluster.stop(4)
+    cluster.start(2)
+    cluster.settle()
+    assert [set(each) for each in cluster.replicas("t")] == [{1, 2, 3}] * 2
+
+
+def test_replicas_are_rebuilt_after_the_set_time_unless_something_holds_them():
+    cluster = Cluster(5, racks="abcaa")
+    cluster.set("auto.balance", "repair")
+    cluster.place("free", (1, 2, 3))
+    cluster.create("pinned", assignments=((1, 2, 3),))
+    cluster.place("alone", (1,))
+    cluster.place("wide", (1, 2, 3, 4, 5))
+    cluster.stop(1, away_s=1_799)
+    assert cluster.plan() == ([], {})
+    cluster.away_s[1] = 1_800
+    assert cluster.settle() == {"pinned": 1, "no_leader": 1, "no_machine": 1}
+    assert cluster.replicas("free") == [(4, 2, 3)]
+    cluster.start(1)
+    cluster.stop(2, LONG)
+    assert cluster.settle()["no_rack"] == 1
+
+
+def test_a_drained_node_and_the_mode_off_are_left_alone():
+    cluster = Cluster(5)
+    cluster.place("t", *[(1, 2, 3)] * 10)
+    cluster.decide(SetDrained(1, True))
+    cluster.decide(SetDrained(5, True))
+    cluster.set("auto.balance", "off")
+    assert not cluster.plan().moves
+    cluster.set("auto.balance", "balance")
+    cluster.settle()
+    assert (cluster.held()[1], cluster.held()[5], cluster.held()[4]) == (10, 0, 6)
+    cluster.stop(1, LONG)
+    assert not cluster.plan().moves
+
+
+def test_the_fewest_copies_go_first_and_few_at_once():
+    cluster = Cluster(7)
+    cluster.set("auto.balance.moves.max", 2)
+    cluster.place("a", *[(3, 1, 4)] * 9, size=GB)
+    urgent = cluster.place("b", *[(3, 1, 2)] * 3, size=GB)
+    cluster.stop(1, LONG)
+    cluster.stop(2, LONG)
+    started, waiting = cluster.begin(cluster.plan().moves)
+    assert [move.topic_id for move in started] == [urgent] * 2
+    assert not cluster.begin(waiting)[0]
+
+
+def test_a_repair_does_not_wait_for_balancing():
+    cluster = Cluster(4)
+    cluster.place("a", *[(1, 2)] * 20, size=GB)
+    cluster.place("b", (1, 3), size=GB)
+    cluster.begin(cluster.plan().moves)
+    cluster.stop(3, LONG)
+    assert [move.reason for move in cluster.begin(cluster.plan().moves)[0]] == ["repair"]
+
+
+def test_moves_that_have_lost_their_purpose_are_cancelled():
+    cluster = Cluster(4)
+    topic = cluster.place("t", (1, 2, 3))
+    cluster.stop(3, LONG)
+    cluster.begin(cluster.plan().moves)
+    assert not cluster.cancel()
+    cluster.stop(4, away_s=59)
+    assert not cluster.cancel()
+    cluster.away_s[4] = 60
+    assert cluster.cancel()
+    cluster.start(4)
+    cluster.begin(cluster.plan().moves)
+    cluster.other_bytes[4] = 1_000 * GB
+    assert cluster.cancel()
+    assert cluster.plan() == ([], {"no_space": 1, "disk_full": 1})
+    cluster.other_bytes.clear()
+    cluster.begin(cluster.plan().moves)
+    cluster.start(3)
+    assert cluster.cancel()
+    assert cluster.replicas("t") == [(1, 2, 3)]
+    cluster.decide(AlterPartitionReassignments((Reassignment(topic, 0, (1, 2, 4)),)))
+    cluster.stop(4, LONG)
+    assert not cluster.cancel(), "an operator's move waits"
+
+
+@pytest.mark.parametrize(
+    ("prepare", "after", "reason"),
+    [
+        (lambda cluster: None, (1, 2, 4), "repair"),
+        (lambda cluster: None, (1, 2), "balance"),
+        (lambda cluster: cluster.stop(2), (1, 2, 4), "balance"),
+        (lambda cluster: cluster.stop(4), (1, 2, 4), "balance"),
+        (lambda cluster: [cluster.stop(broker) for broker in (1, 2, 3)], (1, 2, 4), "repair"),
+        (lambda cluster: cluster.decide(SetDrained(3, True)), (1, 2, 4), "balance"),
+        (lambda cluster: cluster.set("auto.balance", "off"), (1, 2, 4), "balance"),
+        (lambda c: c.decide(AlterPartitionReassignments2((Reassignment(T, 0, (1, 2, 3)),))), (1, 2, 4), "balance"),
+        (lambda c: c.decide(AlterPartitionReassignments((Reassignment(T, 0, (2, 1, 3)),))), (1, 2, 4), "balance"),
+    ],
+)
+def test_the_state_machine_refuses_a_move_from_an_old_plan(prepare, after, reason):
+    cluster = Cluster(4)
+    cluster.place("t", (1, 2, 3))
+    prepare(cluster)
+    assert cluster.decide(MoveReplicas((AutomaticMove(T, 0, (1, 2, 3), after, reason),))).failed
+
+
+T = TopicId("t".ljust(22, "_"))
+
+
+@pytest.mark.parametrize(("brokers", "away", "is_likely"), [(3, 1, False), (5, 2, True), (6, 2, False), (9, 4, True)])
+def test_many_absent_machines_are_a_network_fault(brokers, away, is_likely):
+    cluster = Cluster(brokers)
+    cluster.create("t", 12)
+    for broker in range(1, away + 1):
+        cluster.stop(broker)
+    assert is_network_fault_likely(cluster.image, cluster.held()) == is_likely
+
+
+def test_growth_moves_no_more_than_necessary_and_evens_out_topics_bytes_and_leaders():
+    cluster = Cluster(3)
+    cluster.create("wide", 100)
+    for number in range(50):
+        cluster.create(f"s{number}", 1, size=10 * GB if number % 5 == 0 else 1)
+    cluster.start(4)
+    cluster.start(5)
+    cluster.settle()
+    leading = Counter(each.replicas[0] for _, each in cluster.partitions())
+    wide = Counter(broker for replicas in cluster.replicas("wide") for broker in replicas)
+    assert cluster.copied <= 2 * 90
+    assert max(cluster.held().values()) - min(cluster.held().values()) <= 4
+    assert min(leading[broker] for broker in range(1, 6)) >= 29
+    assert min(wide.values()) >= 45
+    assert min(cluster.used().values()) >= 40 * GB
+
+
+def test_balancing_waits_for_a_node_that_may_return():
+    cluster = Cluster(5)
+    cluster.place("t", *[(1, 2)] * 10, (3, 1))
+    cluster.stop(3)
+    assert not cluster.plan().moves
+    assert not plan(cluster.image, cluster.facts()._replace(away_s={3: LONG}, is_settled=False), cluster.policy).moves[
+        1:
+    ]
+
+
+def test_internal_topics_reach_three_replicas_and_new_racks_get_some():
+    cluster = Cluster(2, racks="aabb", machines=["m1", "m2", "m3", "m3"])
+    cluster.create("__internal", 4, factor=2)
+    cluster.create("t", 4, factor=2)
+    cluster.start(3)
+    cluster.start(4)
+    cluster.settle()
+    assert {len(each) for each in cluster.replicas("__internal")} == {3}
+    assert all(len(each) == 2 and len({3, 4} & set(each)) == 1 for each in cluster.replicas("t"))
+
+
+def test_replicas_leave_a_full_disk_only_for_one_with_space():
+    cluster = Cluster(3)
+    for number, size in enumerate((400, 300, 60, 30)):
+        cluster.place(f"t{number}", (1,), size=size * GB)
+    cluster.place("many", *[(2,), (3,)] * 4)
+    cluster.other_bytes.update({1: 100 * GB, 2: 790 * GB, 3: 790 * GB})
+    assert cluster.settle() == {"disk_full": 1}
+    assert cluster.copied == 0
+    cluster.other_bytes[3] = 0
+    assert [each.size_bytes for each in cluster.plan().moves] == [60 * GB]
+    assert not cluster.settle()
+
+
+def test_new_partitions_avoid_full_disks_and_assigned_ones_are_pinned():
+    cluster = Cluster(4)
+    topic = cluster.create("t", 8, full=(2,))
+    cluster.decide(CreatePartitions3(topic, 12, full=(2,)))
+    assert not cluster.held()[2]
+    cluster.decide(CreatePartitions3(topic, 13, assignments=((2, 3, 4),)))
+    assert [each.pinned for _, each in cluster.partitions()] == [False] * 12 + [True]
+
+
+def test_an_upgraded_cluster_begins_with_off():
+    cluster = Cluster(1, level=2)
+    cluster.decide(SetLevel(3))
+    cluster.decide(OpenLevel(3))
+    assert (cluster.policy.mode, Cluster(1).policy.mode) == ("off", "balance")
+
+
+@pytest.mark.parametrize("seed", range(25))
+def test_moves_end_and_keep_machines_and_racks_apart(seed):
+    rng = random.Random(seed)
+    racks = [rng.choice("abc") for _ in range(9)] if seed % 2 else ()
+    cluster = Cluster(4, racks, ["", "", "", *(rng.choice(["", "m"]) for _ in range(6))])
+    for number in range(6):
+        cluster.create(f"t{number}", rng.randint(1, 8), rng.randint(1, 3), size=rng.choice([0, GB, 40 * GB]))
+    spread = {key: len({cluster.racks.get(broker) for broker in each.replicas}) for key, each in cluster.partitions()}
+    factors = [len(each.replicas) for _, each in cluster.partitions()]
+    for broker in range(5, 10):
+        cluster.start(broker)
+        cluster.begin(cluster.plan().moves)
+        cluster.other_bytes[rng.randint(1, broker)] = rng.choice([0, 600, 800]) * GB
+        cluster.stop(lost := rng.randint(1, broker), LONG)
+        cluster.settle()
+        cluster.start(lost)
+    cluster.settle()
+    assert [len(each.replicas) for _, each in cluster.partitions()] == factors
+    for key, each in cluster.partitions():
+        assert len({cluster.racks.get(broker) for broker in each.replicas}) >= spread[key]
+        assert sum(cluster.machines[broker] == "m" for broker in each.replicas) <= 1
