@@ -17,6 +17,7 @@ Invariants:
 
 - Only partitions with a leader move, and a replica leaves only when its replacement is in sync. For the last four
   reasons, all replicas must be in sync.
+- A repair replaces one replica. With two targets it could neither end nor be cancelled if one of them were lost.
 - A drained node neither gets nor loses a replica. A pinned partition changes only by ``replace``.
 - No move but ``replace`` leaves a partition in fewer racks, and none puts two replicas on one machine.
 - Moves end. A repair removes a replica of a lost node, a rack move adds a rack, and the last two reasons narrow a
@@ -127,7 +128,8 @@ def absent_brokers(image: MetadataImage, replicas: Mapping[BrokerId, int]) -> li
 def is_network_fault_likely(image: MetadataImage, replicas: Mapping[BrokerId, int]) -> bool:
     """Return whether several machines are away, and more than a third of all. ``replicas`` counts those of each."""
     present = {broker.failure_domain for broker in image.brokers.values() if not broker.fenced}
-    away = {broker.failure_domain for broker in absent_brokers(image, replicas)} - present
+    by_address = {(broker.host, broker.port): broker for broker in absent_brokers(image, replicas)}
+    away = {broker.failure_domain for broker in by_address.values()} - present  # a successor is no further machine
     return len(away) > 1 and 3 * len(away) > len(away) + len(present)
 
 
@@ -181,11 +183,12 @@ def next_moves(
 ) -> tuple[list[PlannedMove], list[PlannedMove]]:
     """Return the planned moves that may start now, and those that wait. Others no longer fit the image.
 
-    ``running`` has the size of each partition that moves. Repairs do not wait for moves of other reasons.
+    ``running`` has the size of each partition that moves. Repairs do not wait for moves of other reasons, and nothing
+    waits for a move without a leader, which copies nothing.
     """
     busy: dict[bool, Counter[BrokerId]] = {False: Counter(), True: Counter()}  # by whether they are repairs
     for key, size in running.items():
-        if (partition := image.partition(*key)) is not None and partition.move:
+        if (partition := image.partition(*key)) is not None and partition.move and partition.leader is not None:
             _count_move(busy, partition.move, size, [partition.leader, *partition.adding])
     starting: list[PlannedMove] = []
     waiting: list[PlannedMove] = []
@@ -370,7 +373,6 @@ class _ClusterLayout:
 
     def _repaired(self, key: TopicIdPartition, partition: Partition) -> tuple[Replicas, MoveReason] | None:
         replicas = partition.replicas
-        reason: MoveReason = "replace"
         if self.lost.isdisjoint(replicas):
             while len(replicas) < REPLICAS and isinstance(
                 more := self._target(key, replicas, None, "replication"), int
@@ -378,18 +380,17 @@ class _ClusterLayout:
                 replicas = (*replicas, more)
             return (replicas, "replication") if replicas != partition.replicas and self._may_move(key) else None
         obstacle: Obstacle | None = None
-        for source in (broker for broker in partition.replicas if broker in self.lost):
+        for source in (broker for broker in replicas if broker in self.lost):
             if (successor := self._successor(key, replicas, source)) is not None:
-                replicas = _replaced(replicas, source, successor)
-            elif self._facts.away_s.get(source, 0.0) >= self._policy.away_s:
+                return _replaced(replicas, source, successor), "replace"
+            if self._facts.away_s.get(source, 0.0) >= self._policy.away_s:
                 target = "pinned" if partition.pinned else self._target(key, replicas, source, "repair")
-                if isinstance(target, str):
-                    obstacle = target
-                else:
-                    replicas, reason = _replaced(replicas, source, target), "repair"
+                if not isinstance(target, str):
+                    return _replaced(replicas, source, target), "repair"
+                obstacle = target
         if obstacle is not None:
             self.obstacles[obstacle] += 1
-        return (replicas, reason) if replicas != partition.replicas else None
+        return None
 
     def _successor(self, key: TopicIdPartition, replicas: Replicas, source: BrokerId) -> BrokerId | None:
         successor = successor_of(self._image, self._brokers[source])

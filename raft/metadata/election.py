@@ -31,7 +31,7 @@ from msgspec.structs import replace
 
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch
 
-from .image import Broker, Partition, Rules
+from .image import REPAIRS, Broker, Partition, Rules
 
 Brokers = Mapping[BrokerId, Broker]
 ElectedFrom = Literal["isr", "elr", "last_known_leader", "unclean"]
@@ -205,10 +205,13 @@ def settle(
 def _is_reassigned(partition: Partition, isr: Collection[BrokerId], rules: Rules) -> bool:
     """Return whether a reassignment is complete, so that the old replicas can be removed (KIP-455).
 
-    All added replicas must be in sync, and enough of the target replicas for safe writes.
+    All added replicas must be in sync, and enough of the target replicas for safe writes. An automatic repair also
+    ends with fewer, if no replica in sync leaves: the target may have a further lost replica, whose repair is next.
     """
     if not partition.reassigning or not all(member in isr for member in partition.adding):
         return False
+    if partition.move in REPAIRS and not any(member in isr for member in partition.removing):
+        return True
     return sum(member in isr for member in partition.target) >= max(1, rules.goal)
 
 

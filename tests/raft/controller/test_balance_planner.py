@@ -239,6 +239,53 @@ def test_the_fewest_copies_go_first_and_few_at_once():
     assert not cluster.begin(waiting)[0]
 
 
+@pytest.mark.parametrize("minimum", [2, 3])
+def test_a_repair_ends_although_a_further_node_is_lost(minimum):
+    cluster = Cluster(7)
+    cluster.set("min.insync.replicas", minimum)
+    cluster.place("t", (1, 2, 3))
+    cluster.stop(2, LONG)
+    cluster.begin(cluster.plan().moves)
+    cluster.stop(3, LONG)
+    cluster.settle()
+    assert cluster.replicas("t") == [(1, 4, 5)]
+
+
+def test_the_repair_of_two_replicas_ends_although_a_target_is_lost():
+    cluster = Cluster(9)
+    cluster.set("min.insync.replicas", 2)
+    cluster.place("t", (1, 2, 3))
+    cluster.stop(2, LONG)
+    cluster.stop(3, LONG)
+    cluster.begin(cluster.plan().moves)
+    cluster.stop(5, LONG)
+    cluster.catch_up()
+    cluster.settle()
+    assert cluster.replicas("t") == [(1, 4, 6)]
+
+
+def test_a_move_without_a_leader_holds_up_no_repair():
+    cluster = Cluster(4)
+    cluster.set("auto.balance.moves.max", 1)
+    cluster.place("a", (1, 2), size=GB)
+    waiting = cluster.place("b", (3, 2), size=GB)
+    cluster.stop(2, LONG)
+    cluster.start(5, at=2)
+    cluster.begin(cluster.plan().moves)
+    cluster.stop(1)
+    assert [move.topic_id for move in cluster.begin(cluster.plan().moves)[0]] == [waiting]
+
+
+def test_a_lost_node_and_its_absent_successor_are_one_machine():
+    cluster = Cluster(4)
+    cluster.create("t", 12)
+    cluster.stop(4)
+    cluster.start(5, at=4)
+    cluster.begin(cluster.plan().moves)
+    cluster.stop(5)
+    assert not is_network_fault_likely(cluster.image, cluster.held())
+
+
 def test_a_repair_does_not_wait_for_balancing():
     cluster = Cluster(4)
     cluster.place("a", *[(1, 2)] * 20, size=GB)
