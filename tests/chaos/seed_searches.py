@@ -13,6 +13,19 @@ SNAPSHOTS = {"raft_snapshot_entries": 20, "raft_log_entries_kept": 0}
 SMALL_FETCHES = {"replica_fetch_max_bytes": 512}
 """With this setting, a follower that was away needs many answers."""
 
+BALANCING_TESTS = {
+    "moves_without_limit": "test_an_empty_node_takes_over",
+    "most_copies_first": "test_an_empty_node_takes_over",
+    "copy_dropped_before_repair": "test_an_empty_node_takes_over",
+    "moves_in_doubtful_quorum": "test_a_new_controller_waits_before_it_repairs",
+    "moves_during_upgrade": "test_nothing_is_repaired_during_an_upgrade",
+    "moves_in_network_fault": "test_nothing_is_repaired_while_many_nodes_are_away",
+    "needless_repair_continues": "test_a_returning_node_cancels_repairs",
+    "pin_ignored": "test_the_replicas_of_a_node_that_is_gone_are_rebuilt_except_pinned_ones",
+    "drained_node_repaired": "test_a_drained_node_keeps_its_replicas",
+}
+"""The directed tests for bugs in automatic moves, which need the faults of tests/simulation/balancing.py."""
+
 SEARCHES: dict[str, SeedSearch] = {
     "deletion_told_before_written": SeedSearch(
         "kill-all,comeback", workload="deletion", seconds=40.0, seed=88, found_by="came-back", median=1.0
@@ -140,6 +153,10 @@ SEARCHES: dict[str, SeedSearch] = {
     "commits_what_was_lost": SeedSearch("coordinator", workload="group", seed=1, found_by="commit-unowned"),
     "revokes_under_the_handler": SeedSearch("coordinator", workload="group", seed=2, found_by="two-owners"),
     "fenced_member_keeps_all": SeedSearch("coordinator", workload="group", seed=4, found_by="two-owners"),
+    **{
+        bug: SeedSearch("member,kill", nodes=5, test=f"tests/simulation/test_balancing.py::{test}")
+        for bug, test in BALANCING_TESTS.items()
+    },
     **TXN_SEARCHES,
     **QUEUE_SEARCHES,
     "permission_is_remembered": SeedSearch(

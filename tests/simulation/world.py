@@ -85,6 +85,7 @@ class Member:
     node: Node | None = None
     skew_s: float = 0.0
     ends: list[str] = field(default_factory=list)
+    settings: dict[str, Any] = field(default_factory=dict)  # in addition to those of all nodes
 
     @property
     def ready(self) -> bool:
@@ -182,7 +183,7 @@ class SimulatedCluster:
             insecure=not self._secured,
             secret_file=str(SECRET_FILE) if self._secured else None,
             kafka=f"{member.address.partition(':')[0]}:{KAFKA_PORT}" if self._kafka else "off",
-            **{"disk_ballast_bytes": 0, **self._settings},  # a simulated disk is in memory
+            **{"disk_ballast_bytes": 0, **self._settings, **member.settings},  # a simulated disk is in memory
         )
         member.node = node = Node(
             settings,

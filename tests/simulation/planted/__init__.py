@@ -4,6 +4,7 @@ python -m tests.chaos bugs --only ack_early                         search for o
 python -m tests.simulation.run --seeds 0:20 --plant ack_early       the same in the simulation's own story
 """
 
+from .balancing import BALANCING
 from .base import Bug
 from .cleaning import CLEANING
 from .groups import GROUPS
@@ -21,6 +22,7 @@ BUGS: dict[str, Bug] = {
     **MEMBERSHIP,
     **METADATA,
     **MOVES,
+    **BALANCING,
     **LOG,
     **CLEANING,
     **GROUPS,
