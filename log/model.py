@@ -4,7 +4,9 @@ They are distinct types so that they cannot be mixed. ``None`` means absent insi
 Kafka's ``-1``.
 """
 
-from typing import NamedTuple, NewType
+from typing import NamedTuple, NewType, TypeAlias
+
+Buffer: TypeAlias = bytes | bytearray | memoryview
 
 Offset = NewType("Offset", int)
 """Position of a record in a partition, from 0. An offset is never used for two records of one topic id."""

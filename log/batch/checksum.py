@@ -2,7 +2,7 @@
 
 from typing import Protocol
 
-from ..environment.storage import Buffer
+from ..model import Buffer
 
 
 class _Checksum(Protocol):

@@ -9,8 +9,8 @@ import zlib
 from collections.abc import Callable
 from enum import IntEnum
 
-from ..environment.storage import Buffer
 from ..errors import CorruptBatch, DecompressionLimitExceeded
+from ..model import Buffer
 
 
 class Compression(IntEnum):

@@ -8,9 +8,8 @@ import struct
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from ..environment.storage import Buffer
 from ..errors import CorruptBatch, InvalidBatch
-from ..model import LeaderEpoch
+from ..model import Buffer, LeaderEpoch
 from .batch_builder import decode_varint, encode_varint
 from .batch_format import (
     CODEC_MASK,

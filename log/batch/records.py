@@ -7,9 +7,8 @@ import struct
 from collections.abc import Iterator
 from typing import Any
 
-from ..environment.storage import Buffer
 from ..errors import CorruptBatch
-from ..model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
+from ..model import Buffer, LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from .batch_format import (
     CODEC_MASK,
     CONTROL_BIT,

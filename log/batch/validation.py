@@ -3,9 +3,8 @@
 from typing import NamedTuple
 
 from ..config import LogConfig
-from ..environment.storage import Buffer
 from ..errors import BatchTooLarge, CorruptBatch, DecompressionLimitExceeded, InvalidBatch, UnexpectedOffset
-from ..model import LeaderEpoch, Offset, new_tuple
+from ..model import Buffer, LeaderEpoch, Offset, new_tuple
 from .batch_builder import decode_varint
 from .batch_format import (
     CODEC_MASK,

@@ -16,12 +16,11 @@ import sys
 import threading
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from pathlib import Path
-from typing import NamedTuple, Protocol, TypeAlias
+from typing import NamedTuple, Protocol
 
+from ..model import Buffer as Buffer
 from .file_region import Content, FileRegion
 from .page_cache import ATTEMPT, is_resident, read_resident
-
-Buffer: TypeAlias = bytes | bytearray | memoryview
 
 WRITE_BYTES_MAX = 1 << 20
 """Limit of one write call, and so of the time for which the copy into the page cache blocks the event loop."""
