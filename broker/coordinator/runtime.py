@@ -173,13 +173,17 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
 
     # --- loading -----------------------------------------------------------------------------------------------------
 
+    def _read(self, offset: Offset) -> bytes:
+        stored = self.replica.log
+        return stored.read(offset, LOAD_BYTES, stored.log_end_offset) if self.leads else b""
+
     async def load(self, run_blocking: RunBlocking) -> bool:
         """Replay the log. Returns whether the leader epoch is still valid at the end. Raises LogError or OSError."""
         started_s = self._clock.monotonic()
         offset = self.replica.log.log_start_offset
         records = 0
         while self.leads and offset < self.replica.log.log_end_offset:
-            data = self.replica.log.read(offset, LOAD_BYTES, self.replica.log.log_end_offset)
+            data = await self.replica.loader.read(self._read, offset)
             if not data:
                 break
             decoded, offset = await run_blocking(lambda data=data: self.decode(data))  # type: ignore[misc]

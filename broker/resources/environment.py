@@ -3,6 +3,7 @@
 import asyncio
 import os
 import sys
+import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -43,16 +44,18 @@ class Environment:
 T = TypeVar("T")
 
 LOG_WORKERS = 2
-READ_WORKERS = 4
+READ_WORKERS = 2
 """They load what readers miss in the page cache. So no replay delays a sync, and no sync a reader."""
 SCHEMA_WORKERS = 2
+LOWEST_PRIORITY = 19
 
 
-def _schedule_as_batch() -> None:
-    """Keep this thread from preempting the event loop that wakes it. Its share of the CPU stays the same."""
+def _lower_priority() -> None:
+    """Let the event loop have the CPU before this thread. Only Linux has priorities for single threads."""
     if sys.platform == "linux":
         with suppress(OSError):
             os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
+            os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), LOWEST_PRIORITY)
 
 
 class Executors:
@@ -61,7 +64,7 @@ class Executors:
     def __init__(self) -> None:
         self._raft = ThreadPoolExecutor(1, "raft-wal")
         self._logs = ThreadPoolExecutor(LOG_WORKERS, "log")
-        self._reads = ThreadPoolExecutor(READ_WORKERS, "read", initializer=_schedule_as_batch)
+        self._reads = ThreadPoolExecutor(READ_WORKERS, "read", initializer=_lower_priority)
         self._schemas = ThreadPoolExecutor(SCHEMA_WORKERS, "schemas")
 
     def run_for_raft(self, call: Callable[[], T]) -> Awaitable[T]:
