@@ -217,7 +217,7 @@ class RequestProcessor(Protocol):
 
 class _Request:
     __slots__ = (
-        *("begun", "fast_produce", "frame", "header", "is_pipelined", "long_poll", "parts", "response", "size"),
+        *("begun", "delayed", "frame", "header", "is_pipelined", "long_poll", "parts", "response", "size"),
         "timing",
     )
 
@@ -229,13 +229,13 @@ class _Request:
         self.is_pipelined = header.key is _PRODUCE
         self.begun = False
         self.response: Awaitable[ResponseBuffers | None] | None = None
-        self.fast_produce: DelayedProduce | DelayedCommit | None = None  # only fast paths set this and the next two
+        self.delayed: DelayedProduce | DelayedCommit | None = None  # only fast paths set this and the next two
         self.long_poll: LongPoll | None = None
         self.parts: ResponseBuffers | None = None  # the response, once it is known
 
     @property
     def is_unacknowledged(self) -> bool:
-        return self.fast_produce is None and is_unacknowledged(self.header, self.frame)
+        return self.delayed is None and is_unacknowledged(self.header, self.frame)
 
 
 class KafkaConnection(asyncio.BufferedProtocol):
@@ -480,12 +480,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
         queue, self._is_appending = self._queue, True
         try:
             if len(queue) == 1 or (
-                queue[-2].fast_produce is not None and queue[-2].is_pipelined and len(queue) <= self._limits.requests
+                queue[-2].delayed is not None and queue[-2].is_pipelined and len(queue) <= self._limits.requests
             ):
                 on_done = partial(self._on_fast_response, request)
                 begin = self._server.begin_fast_produce if request.is_pipelined else self._server.begin_fast_commit
-                request.fast_produce = begin(self.caller, request.header, request.frame, on_done)
-            if request.fast_produce is None:
+                request.delayed = begin(self.caller, request.header, request.frame, on_done)
+            if request.delayed is None:
                 self._begin_produces()
             else:
                 request.begun, request.frame = True, _NO_FRAME  # the next request can use the memory
@@ -518,7 +518,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if not queue:
             if self._finishing and not writer.unread_bytes:
                 self._close_output()
-        elif queue[0].fast_produce is None and queue[0].long_poll is None and not writer.unread_bytes:
+        elif queue[0].delayed is None and queue[0].long_poll is None and not writer.unread_bytes:
             self._serving = self._loop.create_task(self._serve())
             self._serving.add_done_callback(self._on_task_done)
 
@@ -622,8 +622,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         while self._queue:
             request = self._queue.popleft()
             self._complete(request)
-            if request.fast_produce is not None:
-                request.fast_produce.forget()
+            if request.delayed is not None:
+                request.delayed.forget()
             elif request.long_poll is not None:
                 request.long_poll.cancel()
             elif isinstance(request.response, Coroutine):

@@ -646,22 +646,31 @@ def read(
     If ``committed`` is true, the records end below the last stable offset. Errors are part of the response; they are
     not raised.
     """
-    try:
-        leader = check_epoch(replica, fetch.current_leader_epoch)
-        diverging = check_position(replica, fetch)
-        note_damage(replica, fetch)
-    except ApiError as refused:
-        return refusal(replica, fetch, refused.error, str(refused)), b""
-    stable = replica.log.last_stable_offset(leader.high_watermark)
-    if diverging is not None:
-        result = response_of(replica, fetch, leader, 0, diverging)
-        result.last_stable_offset = stable
-        return result, b""
+    leader, stored, diverging = replica.leader, replica.log, None
+    if (
+        leader is None
+        or fetch.damaged
+        or fetch.current_leader_epoch not in (None, replica.leader_epoch)
+        or not stored.log_start_offset <= fetch.fetch_offset <= stored.log_end_offset
+        or (fetch.last_fetched_epoch is not None and fetch.last_fetched_epoch != stored.latest_epoch)
+    ):  # otherwise these checks would find nothing
+        try:
+            leader = check_epoch(replica, fetch.current_leader_epoch)
+            diverging = check_position(replica, fetch)
+            note_damage(replica, fetch)
+        except ApiError as refused:
+            return refusal(replica, fetch, refused.error, str(refused)), b""
+    stable = stored.last_stable_offset(leader.high_watermark)
     limit = stable if committed else leader.high_watermark
-    result, data = read_checked(replica, fetch, leader, max_bytes, limit, skips_empty)
-    if result.error:
-        return result, data
-    return with_transactions(replica, fetch, (result, data), stable, committed=committed)
+    try:
+        data = b"" if diverging is not None else read_data(replica, fetch, max_bytes, limit, skips_empty)
+    except (LogError, OSError) as error:
+        return failed_read(replica, fetch, error), b""
+    result = response_of(replica, fetch, leader, len(data), diverging)
+    result.last_stable_offset = stable
+    if committed and diverging is None:
+        return with_transactions(replica, fetch, (result, data), stable, committed=True)
+    return result, data
 
 
 def with_transactions(

@@ -82,7 +82,9 @@ _PARTITION = {
     **dict.fromkeys(range(9, 12), struct.Struct(">iiq8xi")),
     **dict.fromkeys(range(12, SUPPORTED_VERSIONS[ApiKey.FETCH].newest + 1), struct.Struct(">iiqi8xi")),
 }
-_FAST_END = b"\x01\x01\x00"  # no forgotten topics, no rack, no tags
+_ONE_TOPIC = struct.Struct(f"{_LIMITS_AND_SESSION.format}B16sB")  # with the counts of topics and of partitions
+_ONE_TOPIC_SINCE_15 = struct.Struct(f"{_LIMITS_SINCE_15.format}B16sB")
+_NOTHING_ELSE = b"\x00\x01\x01\x00"  # no tags of the topic, no forgotten topics, no rack, no tags
 
 
 class DecodedFetch(NamedTuple):
@@ -101,25 +103,10 @@ def decode_fetch(frame: memoryview, position: int, version: int) -> DecodedFetch
 
     Limits below 1 count as 1, because the first batch is returned whatever they are (KIP-74).
     """
-    flexible = version >= _FLEXIBLE_SINCE
-    cursor = BoundedCursor(frame, position)
-    if version >= 7:
-        limits = cursor.fields(_LIMITS_SINCE_15 if version >= 15 else _LIMITS_AND_SESSION)
-    else:
-        limits = (*cursor.fields(_LIMITS), 0, FINAL_EPOCH)
+    limits, topics, forgotten, rack = _fields_of_one_topic(frame, position, version) or _fields(
+        frame, position, version
+    )
     max_wait_ms, min_bytes, max_bytes, isolation, session_id, session_epoch = limits
-    topics: list[tuple[bytes, Sequence[bytes]]] = []
-    for _ in range(cursor.counted(flexible) or 0):
-        topics.append((_label(cursor, version), _partitions(cursor, frame, version)))
-        cursor.tags(flexible)
-    forgotten: list[tuple[bytes, Sequence[int]]] = []
-    rack = ""
-    if version >= 7 and not (flexible and frame[cursor.position :] == _FAST_END):
-        for _ in range(cursor.counted(flexible) or 0):
-            label = _label(cursor, version)
-            forgotten.append((label, [cursor.int32() for _ in range(cursor.counted(flexible) or 0)]))
-            cursor.tags(flexible)
-        rack = (cursor.string(flexible) or "") if version >= 11 else ""
     request = FetchRequest(
         max_wait_ms=max_wait_ms if max_wait_ms > 0 else 0,
         min_bytes=min_bytes if min_bytes > 0 else 0,
@@ -132,6 +119,48 @@ def decode_fetch(frame: memoryview, position: int, version: int) -> DecodedFetch
         session_epoch=session_epoch,
     )
     return new_tuple(DecodedFetch, (request, topics, forgotten))
+
+
+_Fields: TypeAlias = tuple[Sequence[int], list[tuple[bytes, Sequence[bytes]]], list[tuple[bytes, Sequence[int]]], str]
+
+
+def _fields(frame: memoryview, position: int, version: int) -> _Fields:
+    """Return the limits with the session, the topics, the forgotten topics and the rack."""
+    flexible = version >= _FLEXIBLE_SINCE
+    cursor = BoundedCursor(frame, position)
+    if version >= 7:
+        limits = cursor.fields(_LIMITS_SINCE_15 if version >= 15 else _LIMITS_AND_SESSION)
+    else:
+        limits = (*cursor.fields(_LIMITS), 0, FINAL_EPOCH)
+    topics: list[tuple[bytes, Sequence[bytes]]] = []
+    for _ in range(cursor.counted(flexible) or 0):
+        topics.append((_label(cursor, version), _partitions(cursor, frame, version)))
+        cursor.tags(flexible)
+    forgotten: list[tuple[bytes, Sequence[int]]] = []
+    for _ in range((cursor.counted(flexible) or 0) if version >= 7 else 0):
+        label = _label(cursor, version)
+        forgotten.append((label, [cursor.int32() for _ in range(cursor.counted(flexible) or 0)]))
+        cursor.tags(flexible)
+    return limits, topics, forgotten, (cursor.string(flexible) or "") if version >= 11 else ""
+
+
+def _fields_of_one_topic(frame: memoryview, position: int, version: int) -> _Fields | None:
+    """Return the same in one step, if the request has one topic id, few partitions and nothing else. Otherwise None."""
+    layout = _ONE_TOPIC_SINCE_15 if version >= 15 else _ONE_TOPIC
+    start = position + layout.size
+    if version < TOPIC_IDS_SINCE or start > len(frame):
+        return None
+    *limits, topics, label, number = layout.unpack_from(frame, position)
+    length = _PARTITION[version].size
+    end = start + (number - 1) * (length + 1)
+    if (
+        topics != 2
+        or not 0 < number < 0x80
+        or frame[end:] != _NOTHING_ELSE
+        or any(frame[start + length : end : length + 1])
+    ):
+        return None
+    return limits, [(label, _slices(length, True, number - 1).unpack_from(frame, start))], [], ""
 
 
 def _label(cursor: BoundedCursor, version: int) -> bytes:

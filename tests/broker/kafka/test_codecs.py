@@ -128,11 +128,18 @@ def test_produce_responses_are_written_as_kio_reads_them(version: int, data: st.
                 assert (read.current_leader.leader_id, read.current_leader.leader_epoch) == (result.leader, 3)
 
 
+@pytest.mark.parametrize("is_plain", [False, True])
 @pytest.mark.parametrize("version", versions(ApiKey.FETCH))
 @settings(deadline=None, max_examples=FEW, suppress_health_check=list(HealthCheck))
 @given(data=st.data())
-def test_fetch_requests_are_read_as_kio_writes_them(version: int, data: st.DataObject) -> None:
+def test_fetch_requests_are_read_as_kio_writes_them(version: int, is_plain: bool, data: st.DataObject) -> None:
     entity = data.draw(values_for(request_class(ApiKey.FETCH, version)))
+    if is_plain and version >= 13:  # the fast path: one topic and nothing else
+        entity = type(entity)(
+            **{name: getattr(entity, name) for name in ("max_wait", "min_bytes", "max_bytes", "session_id")},
+            topics=entity.topics[:1],
+            forgotten_topics_data=(),
+        )
     partitions = [partition for topic in entity.topics for partition in topic.partitions]
     written = body_of(entity)
     found = decode_fetch(memoryview(b"head" + written), 4, version)

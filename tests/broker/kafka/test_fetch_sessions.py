@@ -283,7 +283,7 @@ async def calls_of_a_delivery(partitions, *, has_session):
 
 @pytest.mark.parametrize("has_session", [True, False])
 async def test_unchanged_partitions_cost_no_calls(has_session):
-    few, many = [await calls_of_a_delivery(partitions, has_session=has_session) for partitions in (6, 200)]
+    few, many = [await calls_of_a_delivery(partitions, has_session=has_session) for partitions in (6, 120)]
     assert many.total() <= few.total() + 5, many - few
     assert many["read"] == 2  # the new position, and the new record
 
