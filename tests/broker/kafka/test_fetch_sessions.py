@@ -16,6 +16,7 @@ from ottla.broker.kafka.codec.frames import read_header
 from ottla.broker.kafka.request_context import BrokerView, KafkaClient
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.security.quotas import QuotaManager
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.records import batches_in
 from ottla.log.environment.file_region import content_bytes
 from ottla.protocol.error_codes import ErrorCode
@@ -169,6 +170,16 @@ async def test_incremental_responses_have_exactly_what_has_changed(version):
         known = full
         advance(node, positions, full)
     assert node.reads.metrics.bytes_to_consumers > 500_000
+
+
+async def test_another_isolation_level_reads_an_unchanged_partition_again():
+    node, builder = await Node().start(1), BatchBuilder()
+    builder.append(None, b"open", timestamp_ms=1)
+    batch = memoryview(builder.build(7, 0, 0, transactional=True))
+    node.broker.replica(TOPIC).append(batch, need_all=True, in_transaction=True)
+    consumer = Consumer(node)
+    assert not by_partition(await consumer.ask({0: 0}, isolation_level=1))[0].records
+    assert b"open" in by_partition(await consumer.ask({0: 0}))[0].records
 
 
 async def test_the_errors_and_the_end_of_a_session_are_those_of_kafka():
