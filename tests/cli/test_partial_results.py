@@ -23,6 +23,7 @@ from tests.client.time_limit import limited
 async def prepare(servers: LocalCluster) -> None:
     """Put the only replica of ``orders`` and of the transactions' state on node 3, and kill that."""
     async with connect(servers) as client:
+        await client.admin.alter_broker_config(None, {"auto.balance": "off"})
         await client.admin.create_topic("orders", partitions=1, replication=1)
         await client.admin.create_topic("bills", partitions=1, replication=2)
         async with client.transaction("writer") as transaction:

@@ -30,6 +30,7 @@ async def test_a_node_gets_a_second_process_and_gives_it_up(tmp_path: Path) -> N
     async with started(machine):
         await machine.until_ready()
         async with connect([machine.address]) as client:
+            await client.admin.alter_broker_config(None, {"auto.balance": "off"})  # "old" is to stay on node 1
             await client.admin.create_topic("old", partitions=2, replication=1)
             async with client.producer() as producer:
                 await asyncio.gather(*(producer.send("old", b"x", partition=n % 2) for n in range(10)))
