@@ -15,6 +15,7 @@ from ottla.protocol.admin import (
     DeleteTopicRequest,
     TopicChanged,
 )
+from ottla.protocol.balance import BalanceDescription
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import BrokerEndpoint, MetadataRequest, MetadataResponse, PartitionMetadata, TopicMetadata
 from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
@@ -30,8 +31,10 @@ from .administration.permissions import check_permission
 from .administration.queues import QueueDescription, describe_queue, pause_queue, set_queue
 from .administration.reassignment import (
     Changed,
+    ReplicasAdded,
     ReplicaState,
     TargetDirectories,
+    add_replicas,
     drain,
     elect,
     log_directories,
@@ -111,6 +114,12 @@ class ClusterDescription:
     quorum_leader: BrokerId | None
     quorum_term: int
     nodes: tuple[NodeDescription, ...]
+
+    @property
+    def balance(self) -> BalanceDescription | None:
+        """The state of automatic moves, from the quorum's leader if it responds. None below level 3."""
+        nodes = sorted(self.nodes, key=lambda node: node.endpoint.broker_id != self.quorum_leader)
+        return next((node.details.balance for node in nodes if node.details is not None), None)
 
 
 class Admin(GroupAdmin, SecurityAdmin):
@@ -266,15 +275,35 @@ class Admin(GroupAdmin, SecurityAdmin):
     # --- partitions and nodes ----------------------------------------------------------------------------------------
 
     async def move_partitions(
-        self, moves: Mapping[tuple[str, int], Sequence[int] | None], *, validate_only: bool = False
+        self, moves: Mapping[tuple[str, int], Sequence[int] | None], *, pin: bool = True, validate_only: bool = False
     ) -> Changed:
         """Start to move partitions, given as (topic, number), to these brokers, the preferred leader first.
 
         None cancels a move. The method returns when the quorum has accepted the moves. ``list_topics`` shows which
-        replicas are being added and removed. ``validate_only`` only checks the moves.
+        replicas are being added and removed. The partitions are pinned, so that the cluster does not move them by
+        itself; with ``pin=False``, their pins stay as they are. ``validate_only`` only checks the moves.
         Raises TopicNotFound, RequestFailed.
         """
-        return await move(self._cluster, moves, validate_only=validate_only)
+        return await move(self._cluster, moves, placement="pin" if pin else "keep", validate_only=validate_only)
+
+    async def unpin_partitions(self, partitions: Iterable[tuple[str, int]], *, validate_only: bool = False) -> Changed:
+        """Let the cluster move these partitions by itself again. Raises TopicNotFound, RequestFailed."""
+        return await move(self._cluster, dict.fromkeys(partitions, ()), placement="unpin", validate_only=validate_only)
+
+    async def add_replicas(
+        self, topic: str, replicas: int, *, partitions: Iterable[int] | None = None, validate_only: bool = False
+    ) -> ReplicasAdded:
+        """Start to add replicas to a topic's partitions, or to some of them, until each has ``replicas``.
+
+        The new ones are spread evenly over machines and racks, and nothing is pinned. Raises ConfigError,
+        TopicNotFound, RequestFailed, and OttlaError if a partition has more replicas or the machines are too few.
+        """
+        check_topic_name(topic)
+        check_integer("replicas", replicas)
+        found = await self._cluster.current_topic(topic)
+        metadata = await self._metadata(None, current=True)
+        found = next((each for each in metadata.topics if each.name == topic), found)
+        return await add_replicas(self._cluster, metadata, found, partitions, replicas, validate_only=validate_only)
 
     async def move_to_directories(
         self, node: int, moves: TargetDirectories, *, validate_only: bool = False

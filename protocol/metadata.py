@@ -54,6 +54,8 @@ class PartitionMetadata(Message):
     last_known_leader: BrokerId | None = None
     adding: tuple[BrokerId, ...] = ()  # replicas that a reassignment adds
     removing: tuple[BrokerId, ...] = ()  # replicas that are removed when the reassignment is complete
+    pinned: bool = False  # an operator has chosen the replicas, so the cluster does not move them by itself
+    move: str = ""  # why the cluster moves it (balance.REASONS); "" for no move, or one that an operator has requested
 
 
 class TopicMetadata(Message):

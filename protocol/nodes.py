@@ -6,6 +6,7 @@ import msgspec
 
 from ottla.log.model import BrokerId
 
+from .balance import BalanceDescription
 from .message import Message, Name
 
 
@@ -74,7 +75,7 @@ class DescribeNodeResponse(Message, tag="describe_node"):
     ``levels`` are the lowest and the highest feature level that its release supports, and ``cluster_level`` is the
     current one. ``sealed`` means that the downgrade guard is set: no release without this level starts on its data
     directory. ``open_level`` is the level whose features the node can use; it rises to the cluster's when all nodes
-    have set the guard. ``tls`` is None for releases without TLS.
+    have set the guard. ``tls`` is None for releases without TLS, and ``balance`` below level 3.
     """
 
     node_id: BrokerId
@@ -99,6 +100,7 @@ class DescribeNodeResponse(Message, tag="describe_node"):
     offline_replicas: int = 0
     offline_reason: str = ""  # of one of them
     files_problem: str = ""  # what the limit of open files prevents
+    balance: BalanceDescription | None = None
 
 
 # --- clients ----------------------------------------------------------------------------------------------------------

@@ -95,7 +95,8 @@ class LogOnDisk(Message):
     """The log of one replica, or with ``is_future`` its copy in the directory to which it moves.
 
     ``offset_lag`` is the distance from its end to the high watermark known to this broker; for a copy, to the end of
-    the log. ``move_problem`` is the reason if the log's last move to another directory has failed.
+    the log. ``move_problem`` is the reason if the log's last move to another directory has failed. A copy has a
+    ``move_reason`` if the broker has begun the move by itself.
     """
 
     topic: str
@@ -105,6 +106,7 @@ class LogOnDisk(Message):
     offset_lag: int = 0
     is_future: bool = False
     move_problem: str = ""
+    move_reason: str = ""
 
 
 class LogDirectory(Message):

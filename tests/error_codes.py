@@ -253,6 +253,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Between nodes: a request came too late.",
         "Nothing: the node asks again.",
     ),
+    "BALANCE-BLOCKED": (
+        "In `GET /v1/cluster`: automatic moves are paused, or an obstacle holds them back.",
+        "`hint` names the remedy.",
+    ),
     "BEHIND FILE-LIMIT NODE-SILENT NO-LEADER NO-QUORUM-LEADER REPLICAS-OFFLINE": (
         "In `GET /v1/cluster`: replicas are behind or offline, a node is silent or lacks files, or no node leads.",
         "`hint` names the remedy.",

@@ -48,7 +48,9 @@ class LogDirectoriesApi:
             lag, problem = max(0, replica.high_watermark - log.log_end_offset), self._moves.problems.get(replica, "")
             listed[self._logs.home_of(replica.name)].append(on_disk(log.size_bytes, lag, move_problem=problem))
             if (move := self._moves.pending(replica)) is not None:
-                listed[move.target].append(on_disk(move.copied_bytes, move.offset_lag, is_future=True))
+                listed[move.target].append(
+                    on_disk(move.copied_bytes, move.offset_lag, is_future=True, move_reason=move.reason)
+                )
         # The file system reports free space, and that may block.
         return await self._manager.run_blocking(lambda: self._directories(listed))
 

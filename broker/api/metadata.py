@@ -64,6 +64,8 @@ def describe_topic(topic: Topic) -> TopicMetadata:
                 last_known_leader=None if state.last_known_leader == ANY_REPLICA else state.last_known_leader,
                 adding=state.adding,
                 removing=state.removing,
+                pinned=state.pinned,
+                move=state.move,
             )
             for number, state in enumerate(topic.partitions)
         ),

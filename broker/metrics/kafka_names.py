@@ -227,7 +227,7 @@ def add_partitions(
             yield
             if state.leader == local:
                 led += 1
-                behind += len(state.isr) < len(state.replicas)
+                behind += state.under_replicated
             elif state.leader is not None or not leads_quorum:
                 continue
             if number == 0:

@@ -12,6 +12,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.scheduling import RunBlocking
+from ottla.protocol.balance import OBSTACLES, PAUSES, REASONS, BalanceDescription
 from ottla.protocol.security.requests import token_id_of
 from ottla.raft.consensus.wal import WriteAheadLog
 from ottla.raft.metadata.feature_levels import NEWEST, level_to_use
@@ -122,6 +123,7 @@ class ClusterView(NamedTuple):
     image: MetadataImage
     voters: Collection[int]
     has_leader: bool
+    balance: BalanceDescription | None = None
 
 
 def spare_voters(view: ClusterView) -> int:
@@ -147,8 +149,10 @@ class ClusterCollector:
         silent = GaugeMetricFamily(
             "ottla_node_silent", "1 if the quorum gets no heartbeats from this node", labels=["id"]
         )
+        needless = {each.node for each in view.balance.replaced if not each.replicas} if view.balance else set()
         for number, broker in view.image.brokers.items() if view.has_leader else ():
-            silent.add_metric([str(number)], float(broker.fenced))
+            if number not in needless:
+                silent.add_metric([str(number)], float(broker.fenced))
         yield silent
         build = GaugeMetricFamily("ottla_build_info", "The release of this node", labels=["version"])
         build.add_metric([self._version], 1)
@@ -157,6 +161,24 @@ class ClusterCollector:
             "ottla_release_level", "Highest feature level that this node's release supports", NEWEST
         )
         yield GaugeMetricFamily("ottla_cluster_level", "Feature level of the cluster", level_to_use(view.image))
+        if view.balance is not None:
+            yield from _balance_metrics(view.balance)
+
+
+def _balance_metrics(balance: BalanceDescription) -> Iterator[Metric]:
+    """Yield the metrics of automatic moves. Every value of a label has a sample, so that series have no gaps."""
+    families: tuple[tuple[str, str, str, Iterable[str], Mapping[str, int]], ...] = (
+        ("mode", "1 for the value of auto.balance", "mode", ("off", "repair", "balance"), {balance.mode: 1}),
+        ("paused", "1 if no automatic move starts for this reason", "reason", PAUSES, {balance.paused: 1}),
+        ("moving", "Partitions that the cluster moves by itself", "reason", REASONS, balance.moving),
+        ("waiting", "Automatic moves that are planned and have not started", "reason", REASONS, balance.waiting),
+        ("blocked", "Partitions, or full nodes, that an obstacle holds back", "obstacle", OBSTACLES, balance.obstacles),
+    )
+    for name, description, label, values, counts in families:
+        family = GaugeMetricFamily(f"ottla_balance_{name}", description, labels=[label])
+        for value in values:
+            family.add_metric([value], counts.get(value, 0))
+        yield family
 
 
 # --- Expiry and disk space --------------------------------------------------------------------------------------------

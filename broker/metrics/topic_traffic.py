@@ -75,7 +75,7 @@ class UnderReplicatedCount:
         topics = self._image().topics
         if topics is not self._topics:
             states = (state for topic in topics.values() for state in topic.partitions)
-            self._topics, self._count = topics, sum(len(state.isr) < len(state.replicas) for state in states)
+            self._topics, self._count = topics, sum(state.under_replicated for state in states)
         return self._count
 
 

@@ -7,7 +7,7 @@ only: a restart ends all moves that have not switched.
 import asyncio
 from dataclasses import dataclass
 from functools import partial
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 import structlog
 
@@ -35,6 +35,7 @@ class RequestedMove:
     replica: Replica
     target: LogManager
     move: LogMove | None = None
+    reason: str = ""  # of an automatic move
 
     @property
     def copied_bytes(self) -> int:
@@ -50,16 +51,26 @@ class RequestedMove:
 
 
 class DirectoryMoves:
-    """The moves of one broker. ``problems`` has the reason for each replica whose last move has failed."""
+    """The moves of one broker. ``problems`` has the reason for each replica whose last move has failed.
+
+    ``placed`` has the replicas whose directory an operator has chosen during this run.
+    """
 
     def __init__(self, manager: ReplicaManager, logs: LogDirectories, storage: Storage, rng: RandomSource) -> None:
         self.logs = logs
         self.problems: WeakKeyDictionary[Replica, str] = WeakKeyDictionary()
+        self.placed: WeakSet[Replica] = WeakSet()
+        self._is_working = False
         self._manager = manager
         self._storage = storage
         self._rng = rng
         self._requested_moves: dict[Replica, RequestedMove] = {}
         self._wished = asyncio.Event()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no move waits, copies, or deletes its old files."""
+        return not self._requested_moves and not self._is_working
 
     def pending(self, replica: Replica) -> RequestedMove | None:
         """Return the replica's move if it waits or copies."""
@@ -70,14 +81,19 @@ class DirectoryMoves:
             else requested_move
         )
 
-    def want(self, replica: Replica, target: LogManager) -> None:
-        """Request a move of the replica to ``target``. This ends its move to any other directory."""
+    def want(self, replica: Replica, target: LogManager, *, reason: str = "") -> None:
+        """Request a move of the replica to ``target``. This ends its move to any other directory.
+
+        Only automatic moves have a ``reason``.
+        """
+        if not reason:
+            self.placed.add(replica)
         self.problems.pop(replica, None)
         if (requested_move := self.pending(replica)) is not None and requested_move.target is target:
             return
         self._requested_moves.pop(replica, None)
         if target is not self.logs.home_of(replica.name):
-            self._requested_moves[replica] = RequestedMove(replica, target)
+            self._requested_moves[replica] = RequestedMove(replica, target, reason=reason)
             self._wished.set()
 
     async def run(self) -> None:
@@ -90,8 +106,10 @@ class DirectoryMoves:
         while True:
             await self._wished.wait()
             self._wished.clear()
+            self._is_working = True
             while self._requested_moves:
                 await self._fulfil(next(iter(self._requested_moves.values())))
+            self._is_working = False
 
     def _is_wanted(self, requested_move: RequestedMove) -> bool:
         manager, replica = self._manager, requested_move.replica

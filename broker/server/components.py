@@ -20,7 +20,7 @@ from ottla.protocol.offsets import ListOffsetsRequest, ListOffsetsResponse, Offs
 from ottla.raft.controller.log_elections import LogEnd
 from ottla.raft.membership.bootstrap import BootstrapResult
 from ottla.raft.membership.identity import DowngradeGuard
-from ottla.raft.metadata.commands import Body
+from ottla.raft.metadata.commands import AutomaticMove, Body, RetireNode
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage, Topic
 from ottla.raft.metadata.results import CommandResult
@@ -37,7 +37,7 @@ from ..api.list_offsets import list_offsets
 from ..api.log_directories import LogDirectoriesApi
 from ..api.metadata import MetadataApi
 from ..api.partitions import PartitionsApi
-from ..api.security.audited_changes import changes_of
+from ..api.security.audited_changes import automatic_change, changes_of
 from ..api.security.handlers import SecurityApi
 from ..api.share import QueueDefaults
 from ..api.topics import TopicsApi, check_replica_limit
@@ -65,6 +65,7 @@ from ..peers.coordinator_messages import (
 from ..peers.node_streams import CoordinatorClient, ReplicaLink, RpcChannel
 from ..replication.alter_partition_manager import AlterPartitionManager, OfflineReporter
 from ..replication.damaged_replicas import DamagedReplicas, log_ends
+from ..replication.directory_balance import DirectoryBalancer
 from ..replication.directory_moves import DirectoryMoves
 from ..replication.disk_monitor import DiskMonitor
 from ..replication.log_cleaner import LogCleaner, LogCleanerSettings
@@ -204,6 +205,9 @@ class Components(QuorumComponents):
         self.manager = self._make_manager()
         self.directory_moves = DirectoryMoves(self.manager, self.logs, environment.storage, environment.rng)
         self.disk_monitor = DiskMonitor(self.manager, self.logs, environment.storage, environment.run_for_logs)
+        self.directory_balancer = DirectoryBalancer(
+            self.manager, self.directory_moves, environment.storage, security_log.audit
+        )
         self.scrubber = self._make_scrubber()
         self.backup_hold = BackupHold(environment.clock)
         metrics.add_gauges(self.backup_hold)
@@ -512,6 +516,10 @@ class Components(QuorumComponents):
         for change in changes_of(body, result, before):
             self._security_log.audit.changed(*change)
 
+    def _log_balanced(self, change: AutomaticMove | RetireNode) -> None:
+        super()._log_balanced(change)
+        self._security_log.audit.changed(*automatic_change(change, self.machine.image))
+
     def _make_levels(self, controller: ControllerClient) -> FeatureLevelsApi:
         return FeatureLevelsApi(
             manager=self.manager,
@@ -594,6 +602,7 @@ class Components(QuorumComponents):
     async def stop(self) -> None:
         """Stop all components that communicate with clients or other nodes."""
         await self.disk_monitor.stop()
+        await self.directory_balancer.stop()
         await self.group_metrics.stop()
         await self.groups.stop()
         await self.queues.stop()

@@ -1,15 +1,21 @@
 """The facts that a node reports about itself: for `ottla status`, `/v1/node` and `/metrics`."""
 
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.scheduling import in_turns
 from ottla.log.environment.storage import Storage
 from ottla.log.model import BrokerId
+from ottla.protocol.balance import BalanceDescription, ReplacedNode
+from ottla.protocol.features import AUTO_BALANCE_LEVEL
 from ottla.protocol.nodes import DescribeNodeResponse, TlsDescription
+from ottla.raft.controller.balance_planner import BalancePolicy, successor_of
+from ottla.raft.controller.sessions import BalanceStatus
 from ottla.raft.metadata.feature_levels import level_to_use
+from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.peers.feature_levels import KNOWN
 
 from ..metrics.node_metrics import ClusterView
@@ -26,6 +32,7 @@ class PartitionTotals:
     leaderless: int = 0
     log_bytes: int = 0
     unstable_records: int = 0
+    moving: Counter[str] = field(default_factory=Counter)  # automatic moves of the cluster, by reason
 
 
 class NodeReporter:
@@ -60,6 +67,7 @@ class NodeReporter:
             tally.log_bytes += sum(replica.log.size_bytes for replica in replicas)
         async for topics in in_turns(manager.image.topics.values()):
             tally.leaderless += sum(state.leader is None for topic in topics for state in topic.partitions)
+            tally.moving.update(state.move for topic in topics for state in topic.partitions if state.move)
         self._tally = tally
 
     async def describe(self, state: str) -> DescribeNodeResponse:
@@ -90,12 +98,21 @@ class NodeReporter:
             offline_replicas=len(components.manager.offline),
             offline_reason=str(next(iter(components.manager.offline.values()), "")),
             files_problem=components.budgets.files.problem(),
+            balance=self._balance(),
         )
+
+    def _balance(self) -> BalanceDescription | None:
+        components = self._components
+        response = components.channel.last_response if components.quorum.leader_id is not None else None
+        status = None if response is None else response.balance
+        machine = components.machine
+        return describe_balance(machine.image, machine.replicas.load.replicas, status, self._tally.moving)
 
     def view(self) -> ClusterView:
         """Return what this node knows of its cluster now."""
         components = self._components
-        return ClusterView(components.manager.image, components.voters.keys(), components.quorum.leader_id is not None)
+        has_leader = components.quorum.leader_id is not None
+        return ClusterView(components.manager.image, components.voters.keys(), has_leader, self._balance())
 
     def directories(self) -> list[Path]:
         """Return the data directory, and the log directories that are in service."""
@@ -147,6 +164,30 @@ class NodeReporter:
         )
 
 
+def describe_balance(
+    image: MetadataImage, replicas: Mapping[BrokerId, int], status: BalanceStatus | None, moving: Mapping[str, int]
+) -> BalanceDescription | None:
+    """Return the state of automatic moves, or None if the cluster's level has none.
+
+    ``replicas`` counts those of each broker. ``status`` is the controller's, or None if no controller reports one.
+    """
+    if level_to_use(image) < AUTO_BALANCE_LEVEL:
+        return None
+    mode = BalancePolicy.of(image).mode
+    if mode == "off" or status is None:
+        status = BalanceStatus(mode, paused="" if mode == "off" else "quorum")
+    replaced = tuple(_replaced_nodes(image, replicas, is_on=mode != "off"))
+    return BalanceDescription(mode, status.paused, dict(moving), status.waiting, status.obstacles, replaced)
+
+
+def _replaced_nodes(image: MetadataImage, replicas: Mapping[BrokerId, int], *, is_on: bool) -> Iterator[ReplacedNode]:
+    for number, broker in sorted(image.brokers.items()):
+        if (successor := successor_of(image, broker)) is not None:
+            count = replicas.get(number, 0)
+            is_automatic = is_on and not broker.drained and not (count and successor.drained)
+            yield ReplacedNode(number, successor.broker_id, count, is_automatic)
+
+
 def _unstable_records(replica: Replica) -> int:
     high_watermark = replica.high_watermark
     return high_watermark - replica.log.last_stable_offset(high_watermark)
@@ -154,4 +195,4 @@ def _unstable_records(replica: Replica) -> int:
 
 def _under_replicated(replica: Replica) -> bool:
     leader = replica.leader
-    return leader is not None and len(leader.isr.committed) < 1 + len(leader.followers)
+    return leader is not None and len(leader.isr.committed) < 1 + len(leader.followers) - len(leader.adding)

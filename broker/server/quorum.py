@@ -47,6 +47,7 @@ from ..peers.controller_channel import (
     probe,
 )
 from ..peers.node_streams import ControlLink, Dialer
+from ..replication.directory_balance import DirectoryBalancer
 from ..replication.disk_monitor import DiskMonitor
 from ..resources.environment import Environment
 from ..settings import Settings
@@ -79,7 +80,8 @@ class QuorumComponents(ABC):
     Each new image is passed to ``_take`` when it is applied.
     """
 
-    disk_monitor: DiskMonitor  # set by the subclass
+    disk_monitor: DiskMonitor  # set by the subclass, as the next one
+    directory_balancer: DirectoryBalancer
 
     def __init__(
         self,
@@ -306,6 +308,7 @@ class QuorumComponents(ABC):
         self.quorum.wanted(response.takes_part)
         if response.balance is not None:
             self.disk_monitor.poll(with_sizes=response.wants_sizes)
+            self.directory_balancer.poll(response.balance)
         if response.wants_logs and (self._reporting is None or self._reporting.done()):
             self._reporting = asyncio.create_task(self.channel.report_logs(self._log_ends()), name="report-logs")
 

@@ -12,14 +12,23 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ottla.client.errors import NotAuthorized, OttlaError
 from ottla.protocol.features import RETIRE_NODE_LEVEL
-from ottla.protocol.message import SHARE
+from ottla.protocol.message import INTERNAL_TOPICS, SHARE
 from ottla.protocol.transactions import OPEN_STATES
 
 from ..output import Output, counted, show_document, visible
 from ..problems import EXIT_DONE, EXIT_FAILED
 from ..sdk import advise, describe_cluster, missing_permission, with_client
 from .kafka_probe import kafka_addresses, probe_kafka
-from .status import describe_stranger, is_behind, lost_voters, replaced_nodes, spare_voters, voters_of
+from .status import (
+    automatic_replacement,
+    describe_stranger,
+    describe_takeover,
+    is_behind,
+    lost_voters,
+    replaced_nodes,
+    spare_voters,
+    voters_of,
+)
 from .upgrade import is_usable, mixed_for_s, responses_of
 
 if TYPE_CHECKING:
@@ -147,6 +156,7 @@ FREE_BYTES_LOW = 1 << 30
 FREE_BYTES_FULL = 1 << 20
 """With less free space than this, a node refuses batches of the default maximum size."""
 NAMES_MAX = 5
+REPLICAS_ADVISED = 3
 OVERDUE_S = 10
 """After its timeout, a transaction has this long to end."""
 
@@ -236,10 +246,13 @@ def examine(
 ) -> list[DoctorFinding]:
     """Return all findings. ``kafka`` has the result of each tried Kafka port by node: the problem, or None."""
     gone = [node for node in cluster.nodes if _has_left(node, cluster, topics)]
-    cluster = replace(cluster, nodes=tuple(node for node in cluster.nodes if node not in gone))
+    cluster = replace(
+        cluster, nodes=tuple(node for node in cluster.nodes if node not in gone and not _is_removed_soon(node, cluster))
+    )
     return [
         *_left_behind(gone, cluster),
-        *_nodes(cluster),
+        *_nodes(cluster, topics),
+        *_balance(cluster),
         *_quorum(cluster),
         *_partitions(cluster, topics),
         *_topics(cluster, topics),
@@ -266,10 +279,17 @@ def _hanging(transactions: "Iterable[HangingTransaction]") -> Iterator[DoctorFin
         yield DoctorFinding(ERROR, what, then)
 
 
+def _is_removed_soon(node: "NodeDescription", cluster: "ClusterDescription") -> bool:
+    """Return whether another node has taken over all replicas of this one, which the controller will remove."""
+    replaced = automatic_replacement(cluster, node.endpoint.broker_id)
+    return replaced is not None and not replaced.replicas
+
+
 def _has_left(node: "NodeDescription", cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> bool:
-    """Return whether this node was decommissioned and stopped, but the cluster still lists it."""
+    """Return whether this node was decommissioned or replaced, and only a command removes it."""
     number = node.endpoint.broker_id
-    if node.details is not None or not node.endpoint.drained:
+    is_replaced = cluster.balance is not None and cluster.balance.replacement_of(number) is not None
+    if node.details is not None or not (node.endpoint.drained or is_replaced) or automatic_replacement(cluster, number):
         return False
     if number in voters_of(cluster) and not is_usable(cluster, RETIRE_NODE_LEVEL):
         return False
@@ -287,8 +307,10 @@ def _left_behind(gone: "list[NodeDescription]", cluster: "ClusterDescription") -
 # --- Nodes and quorum -------------------------------------------------------------------------------------------------
 
 
-def _nodes(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
+def _nodes(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[DoctorFinding]:
     replaced = replaced_nodes(cluster)
+    repairs = cluster.balance is not None and cluster.balance.mode != "off"
+    holders = {replica for topic in topics for partition in topic.partitions for replica in partition.replicas}
     there = [f"{each.endpoint.host}:{each.endpoint.port}" for each in cluster.nodes if each.details is not None]
     for node in cluster.nodes:
         if node.other_cluster is not None:
@@ -300,12 +322,19 @@ def _nodes(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
         elif new := replaced.get(node.endpoint.broker_id):
             old = node.endpoint.broker_id
             then = f"Move the replicas of n{old} to other nodes, and remove it: ottla node decommission {old}"
+            if (automatic := automatic_replacement(cluster, old)) is not None:
+                then = describe_takeover(automatic)
             yield DoctorFinding(
                 WARNING, f"n{old} is gone: n{new} runs at its address, with another data directory.", then
             )
         else:
-            yield from _node(node)
+            yield from _node(node, repairs=repairs, has_replicas=node.endpoint.broker_id in holders)
     yield from _releases(cluster)
+
+
+def _balance(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
+    for problem in () if cluster.balance is None else cluster.balance.problems():
+        yield DoctorFinding(WARNING, problem.text, problem.remedy)
 
 
 def _releases(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
@@ -322,7 +351,7 @@ def _releases(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
         yield DoctorFinding(WARNING, what, "Update all to the newest one. To see what is missing: ottla upgrade status")
 
 
-def _node(node: "NodeDescription") -> Iterator[DoctorFinding]:
+def _node(node: "NodeDescription", *, repairs: bool, has_replicas: bool) -> Iterator[DoctorFinding]:
     name, endpoint, details = f"n{node.endpoint.broker_id}", node.endpoint, node.details
     address = f"{endpoint.host}:{endpoint.port}"
     if details is None:
@@ -330,6 +359,11 @@ def _node(node: "NodeDescription") -> Iterator[DoctorFinding]:
         then = "Start it, or read its log."
         if endpoint.drained:
             then = f"Start it. If it is not to come back, move its replicas away: ottla node decommission {name[1:]}"
+        elif repairs:
+            replicas = (
+                "After auto.balance.away.ms, others rebuild its replicas" if has_replicas else "It has no replicas"
+            )
+            then += f" {replicas}. If it is gone for good: ottla node decommission {name[1:]}"
         yield DoctorFinding(ERROR, f"{name} at {address} does not answer{reason}.", then)
     elif endpoint.fenced:
         then = "It leads nothing until its heartbeats reach the controller. Read its log, and check the network."
@@ -403,6 +437,9 @@ def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
     behind = [name for name, _, p in partitions if p.leader is not None and is_behind(p) and name not in starved]
     if behind:
         then = "Start their nodes: replicas then catch up automatically. To see which are missing: ottla partition ls"
+        missing = {replica for _, _, p in partitions for replica in p.replicas if replica not in (*p.isr, *p.adding)}
+        if all(automatic_replacement(cluster, replica) for replica in missing):
+            then = "They are repaired automatically. To watch this: ottla partition ls --reassigning"
         yield DoctorFinding(WARNING, f"{_few_have(behind)} replicas that are not in sync (under-replicated).", then)
     drained = {node.endpoint.broker_id for node in cluster.nodes if node.endpoint.drained}
     moved = sum(
@@ -424,17 +461,37 @@ def _min_insync(topic: "TopicMetadata", partition: "PartitionMetadata") -> int:
 
 
 def _topics(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[DoctorFinding]:
-    single = [topic.name for topic in topics if topic.partitions and len(topic.partitions[0].replicas) == 1]
-    if single and len({node.endpoint.machine or node.endpoint.broker_id for node in cluster.nodes}) > 1:
-        then = "A lost disk loses their records. To add replicas: ottla partition move TOPIC --to N,N,N"
-        what = f"{_few_have(single)} only one replica in a cluster of {len(cluster.nodes)} nodes."
-        yield DoctorFinding(WARNING, what, then)
+    yield from _few_copies(cluster, topics)
     risky = [topic.name for topic in topics if topic.partitions and _acknowledges_alone(topic)]
     if risky:
         then = (
             "An acknowledged record may be on one disk only. To change it: ottla topic set NAME min.insync.replicas=2"
         )
         yield DoctorFinding(ADVICE, f"{_few_have(risky)} several replicas, but min.insync.replicas=1.", then)
+
+
+def _few_copies(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[DoctorFinding]:
+    """Name the topics with fewer replicas than the machines allow, up to three.
+
+    Internal topics grow by themselves on three machines, so they are named only while they have a single replica.
+    """
+    replaced = replaced_nodes(cluster)
+    nodes = [node.endpoint for node in cluster.nodes if node.endpoint.broker_id not in replaced]
+    possible = min(REPLICAS_ADVISED, len({each.machine or each.broker_id for each in nodes}))
+    copies = {
+        topic.name: min(len(each.replicas) - len(each.removing) for each in topic.partitions)
+        for topic in topics
+        if topic.partitions
+    }
+    for count, severity, amount, risk in (
+        (1, WARNING, "one replica", "A lost disk loses their records."),
+        (2, ADVICE, "two replicas", "While one node is down, new records have a single copy."),
+    ):
+        names = [name for name in copies if copies[name] == count and (count == 1 or name not in INTERNAL_TOPICS)]
+        if names and count < possible:
+            command = f"ottla partition move {names[0] if len(names) == 1 else 'TOPIC'} --replicas {possible}"
+            what = f"{_few_have(names)} only {amount} in a cluster of {len(nodes)} nodes."
+            yield DoctorFinding(severity, what, f"{risk} To add replicas: {command}")
 
 
 def _acknowledges_alone(topic: "TopicMetadata") -> bool:

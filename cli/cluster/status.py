@@ -5,6 +5,8 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from ottla.protocol.balance import REASONS, TURN_ON
+
 from ..output import Output, counted, show_bytes, show_document, show_rows, show_table
 from ..sdk import describe_cluster, missing_permission, with_client
 from .upgrade import response_of, responses_of
@@ -13,6 +15,7 @@ if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription, NodeDescription
     from ottla.client.client import Client
     from ottla.client.errors import OttlaError
+    from ottla.protocol.balance import ReplacedNode
     from ottla.protocol.metadata import PartitionMetadata, TopicMetadata
 
 NODE_COLUMNS: tuple[str, ...] = (
@@ -87,8 +90,22 @@ def describe_all(
         "partitions": sum(row["partitions"] for row in summaries),
         "under_replicated": sum(row["under_replicated"] for row in summaries),
         "leaderless": sum(row["leaderless"] for row in summaries),
+        "balance": _balance(cluster),
         "nodes": [describe_node(node, cluster) for node in cluster.nodes],
         "problems": [*_problems(cluster), *(() if sees_all else (HIDDEN_TOPICS,))],
+    }
+
+
+def _balance(cluster: "ClusterDescription") -> dict[str, Any] | None:
+    if (balance := cluster.balance) is None:
+        return None
+    pause = balance.pause()
+    return {
+        "mode": balance.mode,
+        "paused": None if pause is None else {"reason": pause.name, "text": pause.text, "remedy": pause.remedy},
+        "moving": balance.moving,
+        "waiting": balance.waiting,
+        "obstacles": balance.obstacles,
     }
 
 
@@ -97,8 +114,13 @@ def _problems(cluster: "ClusterDescription") -> Iterator[str]:
         yield "The quorum has no leader, so the partition counts may be out of date. For the remedy: ottla doctor"
     yield from lost_voters(cluster)
     for old, new in replaced_nodes(cluster).items():
-        if old not in voters_of(cluster):
+        if (replaced := automatic_replacement(cluster, old)) is not None:
+            if replaced.replicas:
+                yield f"n{old} is gone: n{new} runs at its address. {describe_takeover(replaced)}"
+        elif old not in voters_of(cluster):
             yield f"n{old} is gone: n{new} runs at its address. To remove it: ottla node decommission {old}"
+    if cluster.balance is not None:
+        yield from (f"{each.text} {each.remedy}" for each in cluster.balance.problems())
     yield from map(describe_stranger, strangers(cluster))
 
 
@@ -144,6 +166,20 @@ def replaced_nodes(cluster: "ClusterDescription") -> dict[int, int]:
     running = {(each.host, each.port): each.broker_id for each in endpoints if not each.fenced}
     found = {each.broker_id: running.get((each.host, each.port)) for each in endpoints if each.fenced}
     return {old: new for old, new in found.items() if new is not None}
+
+
+def automatic_replacement(cluster: "ClusterDescription", node: int) -> "ReplacedNode | None":
+    """Return the replacement of a node if the cluster completes it without a command."""
+    replaced = None if cluster.balance is None else cluster.balance.replacement_of(node)
+    return replaced if replaced is not None and replaced.is_automatic else None
+
+
+def describe_takeover(replaced: "ReplacedNode") -> str:
+    """Return the message that the replicas of a replaced node move by themselves."""
+    return (
+        f"n{replaced.successor} takes over its {counted(replaced.replicas, 'replica')} automatically. "
+        "To watch this: ottla partition ls --reassigning"
+    )
 
 
 def lost_voters(cluster: "ClusterDescription") -> list[str]:
@@ -197,6 +233,7 @@ def describe_node(node: "NodeDescription", cluster: "ClusterDescription") -> dic
         "version": details.version if details is not None else None,
         "uptime_s": round(details.uptime_s, 3) if details is not None else None,
         "problem": node.problem,
+        "replaced_by": replaced_nodes(cluster).get(endpoint.broker_id),
     }
 
 
@@ -204,6 +241,7 @@ def _readable(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
     return [
         {
             **row,
+            "state": f"replaced by n{row['replaced_by']}" if row["replaced_by"] else row["state"],
             "kafka": ", ".join(filter(None, (row["kafka"], row["kafka_external"]))) or None,
             "log": None if row["log_bytes"] is None else show_bytes(row["log_bytes"]),
             "free": None if row["free_bytes"] is None else show_bytes(row["free_bytes"]),
@@ -224,10 +262,26 @@ def _show(document: dict[str, Any], output: Output) -> None:
     print(f"quorum      {named}; {counted(len(voters), 'voter')}, {fail}")
     print(f"topics      {document['topics']}, partitions {document['partitions']}")
     print(f"partitions  under-replicated {document['under_replicated']}, leaderless {document['leaderless']}")
+    if document["balance"] is not None:
+        first, *others = _balance_lines(document["balance"], document["problems"])
+        print(f"balance     {first}", *(f"{'':<12}{line}" for line in others), sep="\n")
     print()
     show_table(_readable(document["nodes"]), with_machine(NODE_COLUMNS, document["nodes"]), SPARE_COLUMNS)
     for problem in document["problems"]:
         print(f"\nproblem     {problem}")
+
+
+def _balance_lines(balance: Mapping[str, Any], problems: Sequence[str]) -> Iterator[str]:
+    moving, waiting, pause = balance["moving"], balance["waiting"], balance["paused"]
+    if balance["mode"] == "off":
+        yield f"off; to turn it on: {TURN_ON}"
+    else:
+        yield f"mode {balance['mode']}; moving {sum(moving.values())}, waiting {sum(waiting.values())}"
+    for reason in moving | waiting:
+        counts = f"moving {moving.get(reason, 0)}, waiting {waiting.get(reason, 0)}"
+        yield f"{reason}: {counts} ({REASONS.get(reason, reason)})"
+    if pause is not None and (line := f"{pause['text']} {pause['remedy']}") not in problems:
+        yield line
 
 
 def is_behind(partition: "PartitionMetadata") -> bool:

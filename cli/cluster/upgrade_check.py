@@ -9,6 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from ottla.client.errors import OttlaError
+from ottla.protocol.balance import TURN_ON
+from ottla.protocol.features import AUTO_BALANCE_LEVEL
 
 from ..options import confirm
 from ..output import Output, counted, show_document, show_table, talk
@@ -171,6 +173,8 @@ async def _carry_out(client: "Client", target: int, without: Sequence[int]) -> N
     for number, path in (await client.admin.finalize_upgrade(without=without)).items():
         talk(f"n{number} saved the metadata in {path}")
     talk(f"The cluster is at level {target}.")
+    if target == AUTO_BALANCE_LEVEL:
+        talk(f"auto.balance is off, so the cluster does not repair and balance itself. To turn it on: {TURN_ON}")
     for _ in range(round(SEAL_WAIT_S / POLL_S)):
         if is_usable(await describe_cluster(client), target):
             return

@@ -57,6 +57,12 @@ groups:
       - alert: OttlaUnderReplicated
         expr: sum(ottla_partitions_under_replicated) > 0
         for: 10m
+      - alert: OttlaBalanceBlocked
+        expr: max by (obstacle) (ottla_balance_blocked) > 0
+        for: 15m
+      - alert: OttlaBalancePaused
+        expr: min by (reason) (ottla_balance_paused{reason!="upgrade"}) > 0
+        for: 30m
       - alert: OttlaDiskFailed
         expr: ottla_log_directories_failed > 0
       - alert: OttlaLogDamaged

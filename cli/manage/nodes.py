@@ -6,6 +6,15 @@ from collections.abc import Collection, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
+from ottla.client.administration.rebalancing import (
+    DoesNotFit,
+    Move,
+    machines_of,
+    racks_of,
+    replicas_of,
+    target_of,
+    vacate,
+)
 from ottla.client.errors import OttlaError
 from ottla.protocol.features import RETIRE_NODE_LEVEL
 
@@ -16,11 +25,10 @@ from ..output import Output, counted, show_rows, talk
 from ..problems import NotFound
 from ..sdk import describe_cluster, missing_permission, require_permission, validating, with_client
 from .partitions import report, until_moved, validate_moves
-from .rebalance import COLUMNS, machines_of, racks_of, replicas_of, row_of
+from .rebalance import COLUMNS, row_of
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription, NodeDescription
-    from ottla.client.administration.rebalancing import Move
     from ottla.client.client import Client
     from ottla.log.model import TopicPartitionKey
     from ottla.protocol.metadata import TopicMetadata
@@ -87,8 +95,9 @@ class DecommissionPlan(NamedTuple):
 
     chosen: SelectedNodes
     moves: "list[Move]"
-    under_way: "list[TopicPartitionKey]"  # partitions that an earlier command began to move away
+    under_way: "list[TopicPartitionKey]"  # partitions that are moving away already
     leaderless: list[str]  # partitions there that cannot be copied now
+    adopted: "dict[TopicPartitionKey, list[int]]"  # automatic moves away, which the drain would cancel, with targets
 
 
 def drain(servers: str, where: str, dry_run: bool) -> None:
@@ -175,7 +184,7 @@ def decommission(
     if leaves:
         question += f" The cluster then forgets {name}, and its data directory can never join again."
     confirm(question, yes)
-    with_client(servers, lambda client: _carry_out(client, plan, watch))
+    with_client(servers, lambda client: _carry_out(client, plan, where, by, watch))
     if leaves:
         for node in nodes:
             with_client(servers, partial(_retire, node=node))
@@ -222,7 +231,6 @@ async def _retire(client: "Client", node: int) -> None:
 
 
 async def _plan(client: "Client", where: str, by: int | None) -> DecommissionPlan:
-    from ottla.client.administration.rebalancing import DoesNotFit, vacate
     from ottla.log.model import BrokerId
 
     chosen = await _choose(client, where)
@@ -250,7 +258,12 @@ async def _plan(client: "Client", where: str, by: int | None) -> DecommissionPla
     held = [(topic.name, state) for topic in topics for state in topic.partitions if {*state.replicas} & {*nodes}]
     under_way = [(topic, state.partition) for topic, state in held if {*state.removing} & {*nodes}]
     leaderless = [f"{topic}-{state.partition}" for topic, state in held if state.leader is None]
-    return DecommissionPlan(chosen, moves, under_way, leaderless)
+    adopted: dict[TopicPartitionKey, list[int]] = {
+        (topic, state.partition): list(target_of(state))
+        for topic, state in held
+        if state.move and {*state.removing} & {*nodes}
+    }
+    return DecommissionPlan(chosen, moves, under_way, leaderless, adopted)
 
 
 async def _validate(client: "Client", plan: DecommissionPlan) -> None:
@@ -258,15 +271,16 @@ async def _validate(client: "Client", plan: DecommissionPlan) -> None:
     await validate_moves(client, {move.topic_partition: list(move.after) for move in plan.moves})
 
 
-async def _carry_out(client: "Client", plan: DecommissionPlan, watch: bool) -> None:
+async def _carry_out(client: "Client", plan: DecommissionPlan, where: str, by: int | None, watch: bool) -> None:
     for node in plan.chosen.nodes:
         await client.admin.drain_node(node)
+    plan = await _plan(client, where, by)  # until the drain, automatic moves may have brought further replicas
     if not plan.moves and not plan.under_way:
         talk(f"{plan.chosen.name} is drained, and has no replicas.")
         return
-    assignments = {move.topic_partition: list(move.after) for move in plan.moves}
+    assignments = plan.adopted | {move.topic_partition: list(move.after) for move in plan.moves}
     if assignments:
-        report(await client.admin.move_partitions(assignments))
+        report(await client.admin.move_partitions(assignments, pin=False))
     if watch:
         await until_moved(client, {**dict.fromkeys(plan.under_way), **assignments})
     else:

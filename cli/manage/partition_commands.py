@@ -6,6 +6,7 @@ import typer
 
 from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, Topic, Watch, Yes, examples, node_number
 from ..output import Output
+from ..problems import UsageProblem
 
 Numbers = Annotated[
     list[int] | None,
@@ -33,9 +34,10 @@ def partition_app() -> typer.Typer:
     )(_show)
     app.command(
         "move",
-        help="Move partitions to other nodes or to another disk of a node, or cancel a move.",
+        help="Move partitions to other nodes or to another disk of a node, add replicas, cancel a move, or unpin.",
         epilog=examples(
             "ottla partition move orders -p 0 --to 2,3,1",
+            "ottla partition move orders --replicas 3",
             "ottla partition move orders -p 0 --node 2 --dir /disk2",
         ),
     )(_move)
@@ -77,8 +79,21 @@ def _move(
     partitions: Numbers = None,
     to: Annotated[
         str | None,
-        typer.Option("--to", metavar="N,N,...", help="Nodes of the new replicas, the preferred leader first."),
+        typer.Option(
+            "--to",
+            metavar="N,N,...",
+            help="Nodes of the new replicas, the preferred leader first. Pins the partitions.",
+        ),
     ] = None,
+    replicas: Annotated[
+        int | None,
+        typer.Option(
+            "--replicas", metavar="COUNT", min=1, help="Add replicas on evenly chosen nodes, up to this number."
+        ),
+    ] = None,
+    unpin: Annotated[
+        bool, typer.Option("--unpin", help="Let the cluster move the partitions by itself again.")
+    ] = False,
     node: Annotated[
         int | None,
         typer.Option("--node", metavar="N", parser=node_number, help="With --dir or --cancel: the replica's node."),
@@ -96,9 +111,18 @@ def _move(
     output: OutputOption = Output.table,
 ) -> None:
     from .directory_moves import check_options, move_to_directory
-    from .partitions import move_partitions
+    from .partitions import add_replicas, move_partitions, unpin_partitions
 
     numbers = partitions or []
+    has_target = cancel or to is not None or node is not None or directory is not None
+    if has_target + unpin + (replicas is not None) > 1:
+        raise UsageProblem("--replicas and --unpin exclude each other, and --to, --node, --dir and --cancel")
+    if unpin:
+        unpin_partitions(servers, topic, numbers, dry_run=dry_run, output=output)
+        return
+    if replicas is not None:
+        add_replicas(servers, topic, numbers, replicas, watch=watch, dry_run=dry_run, output=output)
+        return
     if node is None and directory is None:
         move_partitions(servers, topic, numbers, to, cancel=cancel, watch=watch, dry_run=dry_run, output=output)
         return
@@ -131,6 +155,9 @@ def _elect(
 
 def rebalance_command(
     watch: Annotated[bool, typer.Option("-w", "--watch", help="Wait until all replicas are moved.")] = False,
+    include_pinned: Annotated[
+        bool, typer.Option("--include-pinned", help="Also move pinned partitions. They stay pinned.")
+    ] = False,
     dry_run: DryRun = False,
     yes: Yes = False,
     servers: Servers = DEFAULT_SERVERS,
@@ -139,4 +166,4 @@ def rebalance_command(
     """`ottla rebalance`: spread replicas and leaders evenly over nodes and racks."""
     from .rebalance import rebalance
 
-    rebalance(servers, watch=watch, dry_run=dry_run, yes=yes, output=output)
+    rebalance(servers, watch=watch, dry_run=dry_run, yes=yes, output=output, with_pinned=include_pinned)

@@ -4,11 +4,13 @@ import asyncio
 import sys
 import time
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ottla.client.administration.permissions import is_unknown_request
 from ottla.client.errors import NotAuthorized, OttlaError
 from ottla.log.model import BrokerId, TopicPartitionKey
+from ottla.protocol.balance import REASONS
 
 from ..cluster.status import CLEAR, REDRAW_S
 from ..incomplete import check_complete, incomplete, some_of
@@ -39,6 +41,7 @@ class ReplicaLocation(NamedTuple):
     moving_to: str | None = None
     lag: int | None = None
     lag_bytes: int | None = None
+    reason: str = ""  # of an automatic move
 
 
 async def replicas_of(client: "Client", node: int) -> dict[TopicPartitionKey, ReplicaLocation]:
@@ -54,7 +57,7 @@ async def replicas_of(client: "Client", node: int) -> dict[TopicPartitionKey, Re
         if topic_partition in copies:
             target, copy = copies[topic_partition]
             found[topic_partition] = ReplicaLocation(
-                path, "", target, copy.offset_lag, max(0, log.size_bytes - copy.size_bytes)
+                path, "", target, copy.offset_lag, max(0, log.size_bytes - copy.size_bytes), copy.move_reason
             )
     return found
 
@@ -82,6 +85,8 @@ async def replicas_by_node(
 
 COLUMNS = ("topic", "partition", "leader", "epoch", "replicas", "isr", "adding", "removing", "left")
 SPARE_COLUMNS = ("adding", "removing", "left", "epoch")
+OPTIONAL_COLUMNS = ("reason", "pinned")
+"""A table has them only if a row has a value."""
 REPLICA_COLUMNS = ("node", "role", "in_sync", "log_end", "lag", "left", "directory")
 POLL_S = 0.5
 
@@ -116,7 +121,8 @@ def list_partitions(servers: str, topic: str | None, reassigning: bool, watch: b
         if reassigning and not rows and output is Output.table:
             talk("No partition is being moved between nodes." if errors else "No partition is being moved.")
         else:
-            show_rows(shown, COLUMNS, output, SPARE_COLUMNS)
+            used = tuple(name for name in OPTIONAL_COLUMNS if any(row[name] for row in rows))
+            show_rows(shown, COLUMNS + used, output, SPARE_COLUMNS)
         if not watch:
             _check_directories(errors, is_needed=reassigning)
             return
@@ -167,6 +173,10 @@ def _show_replicas(topic: str, state: "PartitionMetadata", document: Mapping[str
         [{**row, "left": None if row["lag_bytes"] is None else show_bytes(row["lag_bytes"])} for row in rows],
         REPLICA_COLUMNS,
     )
+    if reason := document["reason"]:
+        print(visible(f"The cluster moves it by itself: {REASONS.get(reason, reason)}."))
+    if state.pinned:
+        print(f"It is pinned to these nodes. To end this: ottla partition move {topic} -p {number} --unpin")
     for move in document["directory_moves"]:
         print(visible(f"Node {move['node']} moves it to {move['to']}: {show_bytes(move['lag_bytes'])} left to copy."))
     for row in rows:
@@ -189,7 +199,7 @@ def move_partitions(
     if cancel == (to is not None):
         raise UsageProblem(
             "the command needs either --to or --cancel",
-            hint="Name the nodes with --to N,N,..., or a disk with --node N --dir PATH, or cancel a move.",
+            hint="Use --to N,N,..., --node N --dir PATH, --replicas COUNT, --unpin or --cancel.",
         )
     target = None if to is None else parse_nodes(to)
 
@@ -205,6 +215,10 @@ def move_partitions(
             after = "the replicas before its move" if target is None else ",".join(map(str, target))
             talk(f"{'Would move' if dry_run else 'Moving'} {topic}-{state.partition}: {before} -> {after}")
         report(changed)
+        if not dry_run and any(
+            state.pinned and (topic, state.partition) in moves for state in (await find_topic(client, topic)).partitions
+        ):
+            talk(f"Pinned against automatic moves. To end this: ottla partition move {topic} --unpin")
         if output is not Output.table:
             rows = [
                 {"topic": topic, "partition": each.partition, "from": list(each.replicas), "to": target}
@@ -213,6 +227,51 @@ def move_partitions(
             show_document(rows, output)
         if watch and not dry_run:
             await until_moved(client, moves)
+
+    with_client(servers, work)
+
+
+def unpin_partitions(servers: str, topic: str, numbers: Sequence[int], *, dry_run: bool, output: Output) -> None:
+    """Let the cluster move partitions of a topic by itself again."""
+
+    async def work(client: "Client") -> list[int]:
+        known = await find_topic(client, topic)
+        chosen = [partition_of(known, number) for number in numbers] if numbers else list(known.partitions)
+        keys = [(topic, state.partition) for state in chosen]
+        with validating() if dry_run else nullcontext():
+            report(await client.admin.unpin_partitions(keys, validate_only=dry_run))
+        return sorted({state.partition for state in chosen if state.pinned})
+
+    unpinned = with_client(servers, work)
+    if output is not Output.table:
+        show_document([{"topic": topic, "partition": number} for number in unpinned], output)
+    verb = "Would unpin" if dry_run else "Unpinned"
+    talk(f"{verb} {counted(len(unpinned), 'partition')}." if unpinned else "Nothing changed: no partition is pinned.")
+
+
+def add_replicas(
+    servers: str, topic: str, numbers: Sequence[int], count: int, *, watch: bool, dry_run: bool, output: Output
+) -> None:
+    """Raise partitions of a topic to ``count`` replicas. ``watch`` waits until these are in sync."""
+
+    async def work(client: "Client") -> None:
+        known = await find_topic(client, topic)
+        chosen = [partition_of(known, number).partition for number in numbers] or None
+        added = await client.admin.add_replicas(topic, count, partitions=chosen, validate_only=dry_run)
+        refused = {each.partition for each in added.failed}
+        rows = []
+        for (_, number), before, after in added.moves:
+            rows.append({"topic": topic, "partition": number, "from": list(before), "to": list(after)})
+            if number not in refused:
+                change = f"{','.join(map(str, before))} -> {','.join(map(str, after))}"
+                talk(f"{'Would move' if dry_run else 'Moving'} {topic}-{number}: {change}")
+        report(added)
+        if output is not Output.table:
+            show_document(rows, output)
+        if not added.moves:
+            talk(f"Nothing changed: each partition has {counted(count, 'replica')}, or is getting them.")
+        elif watch and not dry_run:
+            await until_moved(client, {move.topic_partition: move.after for move in added.moves})
 
     with_client(servers, work)
 
@@ -316,9 +375,7 @@ async def check_nodes(client: "Client", numbers: Iterable[int]) -> None:
 async def until_moved(client: "Client", moves: Mapping[TopicPartitionKey, Sequence[int] | None]) -> None:
     """Report the progress of moves until all have ended. Raises OttlaError if one has not reached its target."""
     with progress("copying", None, in_bytes=True) as bar:
-        await _watch_moves(client, moves, bar)
-    topics = await client.admin.list_topics()
-    replicas = {(topic.name, state.partition): state.replicas for topic in topics for state in topic.partitions}
+        replicas = await _watch_moves(client, moves, bar)
     missed = [
         f"{topic}-{number}"
         for (topic, number), target in moves.items()
@@ -332,19 +389,24 @@ async def until_moved(client: "Client", moves: Mapping[TopicPartitionKey, Sequen
     talk("Done.")
 
 
-async def _watch_moves(client: "Client", moves: Mapping[TopicPartitionKey, Sequence[int] | None], bar: Bar) -> None:
+async def _watch_moves(
+    client: "Client", moves: Mapping[TopicPartitionKey, Sequence[int] | None], bar: Bar
+) -> dict[TopicPartitionKey, set[BrokerId]]:
+    """Return the replicas of each partition at the end of its move. An automatic move may follow at once."""
+    ended: dict[TopicPartitionKey, set[BrokerId]] = {}
     last_report = ""
     most = 0
     while True:
         topics = [topic for topic in await client.admin.list_topics() if topic.name in {name for name, _ in moves}]
-        pending = {
-            (topic.name, state.partition): state
-            for topic in topics
-            for state in topic.partitions
-            if (topic.name, state.partition) in moves and (state.adding or state.removing)
-        }
+        pending = {}
+        for key, state in (((topic.name, each.partition), each) for topic in topics for each in topic.partitions):
+            if key in moves and key not in ended:
+                if (state.adding or state.removing) and not state.move:
+                    pending[key] = state
+                else:
+                    ended[key] = {*state.replicas} - {*state.adding}
         if not pending:
-            return
+            return ended
         states = await client.admin.replica_states(topics)
         known = [
             r.lag_bytes for topic_partition, state in pending.items() for r in _added(state, states[topic_partition])
@@ -400,6 +462,8 @@ def _row(topic: str, state: "PartitionMetadata", replicas: Sequence["ReplicaStat
         "elr": list(state.elr),
         "adding": list(state.adding),
         "removing": list(state.removing),
+        "reason": state.move or next((each.reason for each in on_disk.values() if each and each.reason), None),
+        "pinned": state.pinned,
         "progress": [
             {"node": replica.broker, "lag": replica.lag, "lag_bytes": replica.lag_bytes}
             for replica in _added(state, replicas)

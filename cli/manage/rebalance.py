@@ -1,9 +1,10 @@
 """`ottla rebalance`: spreads replicas and leaders evenly over nodes and racks."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from ottla.client.administration.rebalancing import Move, machines_of, plan, racks_of, replicas_of
 from ottla.client.errors import OttlaError
 from ottla.protocol.error_codes import ErrorCode
 
@@ -13,17 +14,15 @@ from ..sdk import describe_cluster, require_permission, with_client
 from .partitions import report, until_moved, validate_moves
 
 if TYPE_CHECKING:
-    from ottla.client.administration.rebalancing import Machines, Move, Racks, Replicas
     from ottla.client.client import Client
-    from ottla.log.model import TopicPartitionKey
-    from ottla.protocol.metadata import BrokerEndpoint, PartitionMetadata, TopicMetadata
 
 COLUMNS = ("topic", "partition", "before", "after", "copies")
 
 
-def rebalance(servers: str, *, watch: bool, dry_run: bool, yes: bool, output: Output) -> None:
-    """Print the planned moves, ask for confirmation, and start them."""
-    from ottla.client.administration.rebalancing import plan
+def rebalance(
+    servers: str, *, watch: bool, dry_run: bool, yes: bool, output: Output, with_pinned: bool = False
+) -> None:
+    """Print the planned moves, ask for confirmation, and start them. Pinned partitions move only ``with_pinned``."""
 
     async def fetch_plan(client: "Client") -> "list[Move]":
         cluster = await describe_cluster(client)
@@ -38,7 +37,10 @@ def rebalance(servers: str, *, watch: bool, dry_run: bool, yes: bool, output: Ou
                 code="OTTLA-NODE-AWAY",
                 hint=f"Start it, or use ottla node undrain {away[0]}, or ottla node decommission {away[0]}.",
             )
-        return plan(partitions, racks, machines_of(endpoints))
+        pinned = [(each.name, state.partition) for each in topics for state in each.partitions if state.pinned]
+        if pinned and not with_pinned:
+            talk(f"Leaving out {counted(len(pinned), 'pinned partition')}. To move them too: --include-pinned")
+        return plan(partitions, racks, machines_of(endpoints), () if with_pinned else pinned)
 
     moves = with_client(servers, fetch_plan)
     if not moves:
@@ -62,7 +64,7 @@ def rebalance(servers: str, *, watch: bool, dry_run: bool, yes: bool, output: Ou
 async def execute_moves(client: "Client", moves: "Sequence[Move]", *, watch: bool) -> None:
     """Start the moves. Their new leaders are elected at once if no replica must be copied, else after the copying."""
     assignments = {move.topic_partition: list(move.after) for move in moves}
-    report(await client.admin.move_partitions(assignments))
+    report(await client.admin.move_partitions(assignments, pin=False))
     in_place = [move.topic_partition for move in moves if not move.adds]
     elected = await client.admin.elect_leaders(in_place)
     if watch:
@@ -72,26 +74,6 @@ async def execute_moves(client: "Client", moves: "Sequence[Move]", *, watch: boo
         talk("The replicas move in the background. To watch them: ottla partition ls --reassigning")
     failed = tuple(each for each in elected.failed if each.error is not ErrorCode.ELECTION_NOT_NEEDED)
     report(replace(elected, failed=failed))
-
-
-def racks_of(endpoints: "Iterable[BrokerEndpoint]") -> "Racks":
-    """Return the racks of the nodes that can receive replicas: those that run and are not drained."""
-    return {node.broker_id: node.rack for node in endpoints if not (node.fenced or node.draining or node.drained)}
-
-
-def machines_of(endpoints: "Iterable[BrokerEndpoint]") -> "Machines":
-    """Return the machines of the nodes that may share one."""
-    return {node.broker_id: node.machine for node in endpoints if node.machine}
-
-
-def replicas_of(topics: "Iterable[TopicMetadata]") -> "dict[TopicPartitionKey, Replicas]":
-    """Return the replicas of each partition, as they will be after the moves under way."""
-    return {(topic.name, state.partition): target_of(state) for topic in topics for state in topic.partitions}
-
-
-def target_of(state: "PartitionMetadata") -> "Replicas":
-    """Return the replicas that a partition will have after its current move."""
-    return tuple(broker for broker in state.replicas if broker not in state.removing)
 
 
 def row_of(move: "Move") -> dict[str, Any]:

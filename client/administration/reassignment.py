@@ -4,7 +4,7 @@ import asyncio
 import os
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
+from typing import Literal, TypeVar
 
 from ottla.log.environment.randomness import new_id
 from ottla.log.model import BrokerId, Offset, TopicId
@@ -30,7 +30,7 @@ from ottla.protocol.dry_runs import ValidateDrainRequest, ValidateElectionsReque
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import DIRECTORY_MOVES_LEVEL
 from ottla.protocol.message import MAX_REQUEST_PARTITIONS
-from ottla.protocol.metadata import TopicMetadata
+from ottla.protocol.metadata import MetadataResponse, TopicMetadata
 from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
 from ottla.protocol.replicas import (
     PATH_LENGTH_MAX,
@@ -45,8 +45,9 @@ from ottla.protocol.replicas import (
 from ottla.protocol.requests import Request
 
 from ..cluster.metadata import Cluster, check_topic_name
-from ..errors import ConfigError, OttlaError, RequestFailed
+from ..errors import ConfigError, OttlaError, RequestFailed, TopicNotFound
 from .configs import CHANGE_TIMEOUT_S, TIMEOUT_S, refusal
+from .rebalancing import DoesNotFit, Move, extend, machines_of, racks_of, replicas_of
 
 DESCRIBE_TIMEOUT_S = 5.0
 
@@ -60,6 +61,13 @@ class Changed:
 
     changed: int
     failed: tuple[PartitionFailure, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicasAdded(Changed):
+    """The result of ``add_replicas``. ``moves`` has the replicas before and after, also of the refused partitions."""
+
+    moves: tuple[Move, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,19 +86,53 @@ class ReplicaState:
 
 
 async def move(
-    cluster: Cluster, moves: Mapping[tuple[str, int], Sequence[int] | None], *, validate_only: bool = False
+    cluster: Cluster,
+    moves: Mapping[tuple[str, int], Sequence[int] | None],
+    *,
+    placement: Literal["pin", "keep", "unpin"] = "pin",
+    validate_only: bool = False,
 ) -> Changed:
-    """Start partition reassignments, or cancel them with None. Raises TopicNotFound, RequestFailed."""
+    """Start partition reassignments, or cancel them with None, or unpin. Raises TopicNotFound, RequestFailed."""
     requested = [
         PartitionMove(topic, partition, None if to is None else tuple(map(BrokerId, to)))
         for (topic, partition), to in moves.items()
     ]
     kind = ValidateReassignmentsRequest if validate_only else AlterPartitionReassignmentsRequest
     parts = [
-        kind(tuple(requested[first : first + MAX_PARTITION_ENTRIES]), new_id(cluster.rng))
+        kind(tuple(requested[first : first + MAX_PARTITION_ENTRIES]), new_id(cluster.rng), placement)
         for first in range(0, len(requested), MAX_PARTITION_ENTRIES)
     ]
     return await _change(cluster, parts)
+
+
+async def add_replicas(
+    cluster: Cluster,
+    metadata: MetadataResponse,
+    topic: TopicMetadata,
+    numbers: Iterable[int] | None,
+    count: int,
+    *,
+    validate_only: bool,
+) -> ReplicasAdded:
+    """Raise partitions to ``count`` replicas, without pinning them. Raises TopicNotFound, RequestFailed, OttlaError."""
+    name, replicas = topic.name, replicas_of((*metadata.topics, topic))
+    keys = [(name, number) for number in (range(len(topic.partitions)) if numbers is None else numbers)]
+    for key in keys:
+        if key not in replicas:
+            raise TopicNotFound(f"{name} has partitions 0 to {len(topic.partitions) - 1}, not {key[1]!r:.100}.")
+        if len(replicas[key]) > count:
+            raise OttlaError(
+                f"{name}-{key[1]} has {len(replicas[key])} replicas, which is more than {count}.",
+                code="OTTLA-INVALID-REQUEST",
+                hint="To remove replicas, name those that stay: ottla partition move TOPIC -p N --to N,N",
+            )
+    try:
+        moves = extend(replicas, racks_of(metadata.brokers), keys, count, machines_of(metadata.brokers))
+    except DoesNotFit as reason:
+        raise OttlaError(f"{reason}.", code="OTTLA-DOES-NOT-FIT", hint="Add, start or undrain a node.") from reason
+    targets = {each.topic_partition: each.after for each in moves}
+    changed = await move(cluster, targets, placement="keep", validate_only=validate_only)
+    return ReplicasAdded(changed.changed, changed.failed, tuple(moves))
 
 
 async def elect(

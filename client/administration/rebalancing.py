@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from ottla.log.model import BrokerId, TopicPartitionKey
+from ottla.protocol.metadata import BrokerEndpoint, PartitionMetadata, TopicMetadata
 
 Replicas = tuple[BrokerId, ...]
 
@@ -45,23 +46,23 @@ class DoesNotFit(ValueError):
 
 
 def plan(
-    partitions: Mapping[TopicPartitionKey, Replicas], racks: Racks, machines: Machines | None = None
+    partitions: Mapping[TopicPartitionKey, Replicas],
+    racks: Racks,
+    machines: Machines | None = None,
+    pinned: Collection[TopicPartitionKey] = (),
 ) -> list[Move]:
     """Return the moves that balance replicas and leaders, sorted by partition.
 
     All replicas leave brokers that are not in ``racks``. Replicas are spread over as many racks as possible, and never
-    over fewer than before. Raises DoesNotFit.
+    over fewer than before. The ``pinned`` partitions count as load, and stay as they are. Raises DoesNotFit.
     """
     after = _Layout(partitions, racks, machines)
+    after.pin(pinned)
     after.vacate()
     after.spread_over_racks()
     after.even_replicas()
     after.balance_leaders()
-    return [
-        Move(key, before, after.replicas[key])
-        for key, before in sorted(partitions.items())
-        if after.replicas[key] != before
-    ]
+    return after.moves_from(partitions)
 
 
 def vacate(
@@ -78,11 +79,43 @@ def vacate(
     """
     after = _Layout(partitions, racks, machines, by)
     after.vacate(leaving if isinstance(leaving, Collection) else (leaving,))
-    return [
-        Move(key, before, after.replicas[key])
-        for key, before in sorted(partitions.items())
-        if after.replicas[key] != before
-    ]
+    return after.moves_from(partitions)
+
+
+def extend(
+    partitions: Mapping[TopicPartitionKey, Replicas],
+    racks: Racks,
+    chosen: Iterable[TopicPartitionKey],
+    count: int,
+    machines: Machines | None = None,
+) -> list[Move]:
+    """Return the moves that add replicas to the ``chosen`` partitions until each has ``count``. Raises DoesNotFit.
+
+    New replicas go to unused racks first, and are even among the chosen partitions, then over the cluster.
+    """
+    after = _Layout(partitions, racks, machines)
+    after.extend(sorted(set(chosen)), count)
+    return after.moves_from(partitions)
+
+
+def racks_of(endpoints: Iterable[BrokerEndpoint]) -> Racks:
+    """Return the racks of the nodes that can receive replicas: those that run and are not drained."""
+    return {node.broker_id: node.rack for node in endpoints if not (node.fenced or node.draining or node.drained)}
+
+
+def machines_of(endpoints: Iterable[BrokerEndpoint]) -> Machines:
+    """Return the machines of the nodes that may share one."""
+    return {node.broker_id: node.machine for node in endpoints if node.machine}
+
+
+def replicas_of(topics: Iterable[TopicMetadata]) -> dict[TopicPartitionKey, Replicas]:
+    """Return the replicas of each partition, as they will be after the moves under way."""
+    return {(topic.name, state.partition): target_of(state) for topic in topics for state in topic.partitions}
+
+
+def target_of(state: PartitionMetadata) -> Replicas:
+    """Return the replicas that a partition will have after its current move."""
+    return tuple(broker for broker in state.replicas if broker not in state.removing)
 
 
 class _Layout:
@@ -102,6 +135,33 @@ class _Layout:
         self.held: Counter[BrokerId] = Counter(dict.fromkeys(racks, 0))
         for replicas in self.replicas.values():
             self.held.update(broker for broker in replicas if broker in racks)
+        self._pinned_leads: Counter[BrokerId] = Counter()
+
+    def pin(self, keys: Iterable[TopicPartitionKey]) -> None:
+        """Exempt partitions from all later steps. Their replicas and leaders still count."""
+        self._pinned_leads.update(self.replicas.pop(key)[0] for key in keys if key in self.replicas)
+
+    def moves_from(self, before: Mapping[TopicPartitionKey, Replicas]) -> list[Move]:
+        """Return the differences to an earlier layout, sorted by partition."""
+        return [Move(key, before[key], after) for key, after in self.replicas.items() if after != before[key]]
+
+    def extend(self, keys: Sequence[TopicPartitionKey], count: int) -> None:
+        """Add replicas to these partitions until each has ``count``."""
+        among = Counter(broker for key in keys for broker in self.replicas[key])
+        for key in keys:
+            while len(replicas := self.replicas[key]) < count:
+                machines, racks = {*map(self._machine, replicas)}, {*map(self.racks.get, replicas)} - {None}
+                costs = [
+                    (rack in racks, among[broker], self.held[broker], broker)
+                    for broker, rack in self.racks.items()
+                    if self._machine(broker) not in machines
+                ]
+                if not costs:
+                    raise DoesNotFit(f"{key[0]}-{key[1]} needs {count} machines, but can use only {len(machines)}")
+                target = min(costs)[-1]
+                self.replicas[key] = (*replicas, target)
+                among[target] += 1
+                self.held[target] += 1
 
     def vacate(self, leaving: Collection[BrokerId] | None = None) -> None:
         """Move all replicas off ``leaving``, or off all brokers that are not in ``racks`` if it is None."""
@@ -192,6 +252,7 @@ class _Layout:
         Brokers between them on the path lead as many partitions as before.
         """
         leads: Counter[BrokerId] = Counter(dict.fromkeys(self.racks, 0))
+        leads.update(self._pinned_leads)
         by_leader: dict[BrokerId, list[TopicPartitionKey]] = {}
         for key, replicas in self.replicas.items():
             leads[replicas[0]] += 1

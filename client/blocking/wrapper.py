@@ -101,6 +101,8 @@ class Admin(BlockingWrapper):
     set_offsets = blocking(_admin.Admin.set_offsets)
     delete_offsets = blocking(_admin.Admin.delete_offsets)
     move_partitions = blocking(_admin.Admin.move_partitions)
+    unpin_partitions = blocking(_admin.Admin.unpin_partitions)
+    add_replicas = blocking(_admin.Admin.add_replicas)
     move_to_directories = blocking(_admin.Admin.move_to_directories)
     log_directories = blocking(_admin.Admin.log_directories)
     elect_leaders = blocking(_admin.Admin.elect_leaders)

@@ -1,7 +1,8 @@
 """All log directories of a node (``log.dirs``). If one fails, the others stay in service (KIP-112).
 
-A partition is in one directory; a new one is created where the fewest are. Until the node has registered, a partition
-that none of the directories has may be lost instead of new: its directory could not be opened, or was lost or replaced.
+A partition is in one directory; a new one is created where the fewest are, avoiding ``full`` ones. Until the node has
+registered, a partition that none of the directories has may be lost instead of new: its directory could not be opened,
+or was lost or replaced.
 
 A directory that appears at the path of another one may be a new disk, or the mount point of a disk that is not mounted.
 It takes the lost replicas at once, because they have other copies. New partitions avoid it for ``PROBATION_MS``: a
@@ -153,6 +154,7 @@ class LogDirectories:
         self.lost = list(lost)
         self.unused = list(unused)
         self.returned = list(returned)
+        self.full: frozenset[LogManager] = frozenset()  # new partitions avoid them; the broker sets this
         self.on_failed: Callable[[LogManager], None] = _nothing
         self._registered = False  # once true, a partition without a directory is new
         self._lock = threading.Lock()  # several executors open logs
@@ -305,7 +307,7 @@ class LogDirectories:
         if not self.healthy:
             raise StorageFailed("every log directory has failed; repair a disk, then restart the node")
         if self._registered or not self.lost:
-            return min(self._for_new_partitions(), key=self._held.__getitem__)
+            return min(self._for_new_partitions(), key=lambda each: (each in self.full, self._held[each]))
         home = min(self.healthy, key=self._held.__getitem__)
         home.note_missing(topic_partition, topic_id, f"{', '.join(self.lost)} is gone, and it may have been there")
         return home

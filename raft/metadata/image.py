@@ -405,6 +405,11 @@ class Partition(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache
         return tuple(replica for replica in self.replicas if replica not in self.adding)
 
     @property
+    def under_replicated(self) -> bool:
+        """Whether fewer replicas are in sync than it should have. As in Kafka, those being added are not missed."""
+        return len(self.isr) < len(self.replicas) - len(self.adding)
+
+    @property
     def reassigning(self) -> bool:
         """Whether a reassignment is in progress."""
         return bool(self.adding or self.removing)

@@ -75,11 +75,12 @@ class Shell:
 async def fill(servers: list[str]) -> dict[str, str]:
     async with connect(servers) as client:
         admin = client.admin
+        await admin.alter_broker_config(None, {"auto.balance": "off"})  # `rebalance` must have something to do
         for name in ("orders", "doomed", "dlq.orders"):
             await admin.create_topic(name, partitions=1)
         await admin.create_topic("compacted", partitions=1, config={"cleanup.policy": "compact"})
         await admin.create_topic("single", partitions=3, replication=1)
-        await admin.move_partitions({("single", number): [1] for number in range(3)})
+        await admin.move_partitions({("single", number): [1] for number in range(3)}, pin=False)
         async with client.producer() as producer:
             for topic in ("orders", "compacted"):
                 await producer.send(topic, b"tea", b"key")

@@ -1,6 +1,6 @@
-"""Describes the changes of the metadata that the audit log has: users, permissions, quotas, topics and settings."""
+"""Describes the audit log's changes of the metadata: users, permissions, quotas, topics, moves and settings."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from ottla.log.model import TopicId
@@ -8,13 +8,24 @@ from ottla.raft.metadata.commands import (
     AlterConfigs,
     AlterConfigs2,
     AlterGroupConfigs,
+    AlterPartitionReassignments,
+    AlterPartitionReassignments2,
+    AutomaticMove,
     Body,
     CreatePartitions,
     CreateTopic,
     DeleteTopic,
+    RetireNode,
 )
 from ottla.raft.metadata.image import MetadataImage
-from ottla.raft.metadata.results import AclsDeleted, CommandResult, QuotasAltered, TopicCreation, UsersAltered
+from ottla.raft.metadata.results import (
+    AclsDeleted,
+    CommandResult,
+    PartitionsChanged,
+    QuotasAltered,
+    TopicCreation,
+    UsersAltered,
+)
 from ottla.raft.metadata.security.commands import (
     AddToken,
     AlterQuotas,
@@ -56,8 +67,39 @@ def changes_of(body: Body, result: CommandResult, before: MetadataImage) -> Iter
             )
         case AlterGroupConfigs(group_id=group_id), _:
             yield AuditedChange("alter-configs", f"group:{group_id}", _set(body))
+        case AlterPartitionReassignments() as moves, PartitionsChanged() as changed:
+            yield from _of_moves(moves, changed, before)
         case _:
             yield from _of_security(body, result)
+
+
+def automatic_change(change: AutomaticMove | RetireNode, image: MetadataImage) -> AuditedChange:
+    """Return a change that the controller has made by itself."""
+    if isinstance(change, RetireNode):
+        return AuditedChange("delete", f"node:{change.broker_id}", "reason=replace")
+    detail = (
+        f"partition={change.partition} before={_nodes(change.before)} {_target(change.after)} reason={change.reason}"
+    )
+    return AuditedChange("alter", _topic(change.topic_id, image), detail)
+
+
+def _of_moves(
+    body: AlterPartitionReassignments, result: PartitionsChanged, before: MetadataImage
+) -> Iterator[AuditedChange]:
+    refused = {(each.topic_id, each.partition) for each in result.failed}
+    pins = body.pins if isinstance(body, AlterPartitionReassignments2) else None
+    for each in body.changes if result.changed else ():
+        if (each.topic_id, each.partition) not in refused:
+            what = "pinned=false" if pins is False else f"{_target(each.replicas)}{' pinned=true' if pins else ''}"
+            yield AuditedChange("alter", _topic(each.topic_id, before), f"partition={each.partition} {what}")
+
+
+def _target(replicas: Sequence[int] | None) -> str:
+    return "move=cancelled" if replicas is None else f"replicas={_nodes(replicas)}"
+
+
+def _nodes(replicas: Sequence[int]) -> str:
+    return ",".join(map(str, replicas))
 
 
 def _topic(topic_id: TopicId, before: MetadataImage) -> str:

@@ -15,20 +15,38 @@ function Drain({ node, close, done }) {
     <menu><button type="button" onClick=${close}>Cancel</button><button class="main">${node.drained ? 'Undrain' : 'Drain'}</button></menu></form><//>`;
 }
 
+const MODES = {
+  off: 'replicas move only on request.',
+  repair: 'the replicas of lost nodes are rebuilt.',
+  balance: 'the replicas of lost nodes are rebuilt, and nodes and disks are evened out.',
+};
+
+function Balance({ balance, problems }) {
+  const blocked = problems.filter((each) => each.code === 'OTTLA-BALANCE-BLOCKED' && each.about !== balance.paused?.about);
+  return html`<h2>Automatic moves</h2>
+    <p class="soft"><code>auto.balance=${balance.mode}</code>: ${MODES[balance.mode]}${balance.mode === 'off' && html` To turn them on: <code>ottla config set auto.balance=balance</code>`}</p>
+    ${[balance.paused, ...blocked].filter(Boolean).map((each) => html`<p class="note" key=${each.about}>${each.text} <span class="soft">${each.hint}</span></p>`)}
+    ${balance.moves.length === 0 ? html`<p class="soft">No automatic move is running or planned.</p>`
+    : html`<table><thead><tr><th>Reason</th><th class="number">Moving</th><th class="number">Waiting</th></tr></thead>
+      <tbody>${balance.moves.map((each) => html`<tr class="row" key=${each.reason}><td>${each.reason} <span class="soft small">${each.text}</span></td>
+        <td class="number">${whole(each.moving)}</td><td class="number">${whole(each.waiting)}</td></tr>`)}</tbody></table>`}`;
+}
+
 export function Nodes() {
   const poll = usePoll('v1/cluster');
   const refusal = useRefusal('alter', 'cluster');
   const [changing, setChanging] = useState(null);
-  return html`<h1>Nodes</h1><${Loaded} of=${poll}>${({ nodes, unanswered }) => html`<table>
+  return html`<h1>Nodes</h1><${Loaded} of=${poll}>${({ nodes, unanswered, balance, problems }) => html`<table>
     <thead><tr><th>Node</th><th>State</th><th>Quorum</th><th class="number">Leaders</th><th class="number small">Replicas</th><th class="number small">Log size</th><th class="number">Free disk</th><th class="number small">Uptime</th><td></td></tr></thead>
     <tbody>${nodes.map((node) => html`<tr class="row" key=${node.node}>
       <td>n${node.node} <span class="soft mono small">${node.address}</span>${node.rack && html` <span class="soft small">${node.rack}</span>`}${nodes.some((other) => other !== node && node.machine && other.machine === node.machine) && html` <span class="soft small">on ${node.machine}</span>`}</td>
-      <td class=${node.state === 'ready' ? (node.drained ? 'warn' : 'good') : 'bad'}>${node.drained ? 'drained' : node.state}</td>
+      <td class=${node.replaced_by ? 'soft' : node.state === 'ready' ? (node.drained ? 'warn' : 'good') : 'bad'}>${node.replaced_by ? `replaced by n${node.replaced_by}` : node.drained ? 'drained' : node.state}</td>
       <td>${node.leads_quorum ? 'leader' : node.voter ? 'voter' : 'observer'}${node.quorum_lag > 10 && html` <span class="warn">${whole(node.quorum_lag)} behind</span>`}</td>
       <td class="number">${whole(node.leads)}</td><td class="number small">${whole(node.holds)}</td>
       <td class="number small">${bytes(node.log_bytes)}</td><td class="number">${bytes(node.free_bytes)}</td><td class="number small">${duration(node.uptime_s)}</td>
       <td class="number"><${Action} refusal=${refusal} onClick=${() => setChanging(node)} aria-label=${`${node.drained ? 'Undrain' : 'Drain'} n${node.node}`}>${node.drained ? 'Undrain' : 'Drain'}<//></td></tr>`)}</tbody></table>
     <p class="soft">To remove a node permanently: <code>ottla node decommission 2</code></p>
     ${changing && html`<${Drain} node=${changing} close=${() => setChanging(null)} done=${poll.refresh} />`}
-    ${unanswered.map((each) => html`<p class="note" key=${each.node}>The metrics of n${each.node} are missing: ${each.problem}.</p>`)}`}<//>`;
+    ${unanswered.map((each) => html`<p class="note" key=${each.node}>The metrics of n${each.node} are missing: ${each.problem}.</p>`)}
+    ${balance && html`<${Balance} balance=${balance} problems=${problems} />`}`}<//>`;
 }

@@ -28,10 +28,13 @@ export function Overview() {
   const poll = usePoll('v1/cluster');
   const before = useMetrics();
   return html`<h1>Overview</h1><${Loaded} of=${poll}>${(cluster) => {
-    const running = cluster.nodes.filter((node) => node.state !== 'silent').length;
+    const nodes = cluster.nodes.filter((node) => !node.replaced_by);
+    const moving = (cluster.balance?.moves ?? []).filter((each) => each.moving > 0);
+    const running = nodes.filter((node) => node.state !== 'silent').length;
     const { leader, term } = cluster.quorum;
     const slow = last(before.produce_p99_ms);
     return html`${cluster.problems.slice(0, 5).map((each) => html`<p class="note" key=${each.about + each.code}>${each.text} <span class="soft">${each.hint}</span></p>`)}
+      ${moving.map((each) => html`<p class="soft" key=${each.reason}><a href=${link('nodes')}>Moving ${whole(each.moving)} ${each.moving === 1 ? 'partition' : 'partitions'}</a>: ${each.text}.</p>`)}
       <dl class="facts">
         <${Stat} name="Bytes in" value=${rate(cluster.bytes_in_per_s, bytes)} series=${before.bytes_in || []} />
         <${Stat} name="Bytes out" value=${rate(cluster.bytes_out_per_s, bytes)} series=${before.bytes_out || []} />
@@ -41,7 +44,7 @@ export function Overview() {
         <${Stat} name="Produce p99" value=${slow === null ? '–' : `${slow < 10 ? slow.toFixed(1) : whole(slow)} ms`} series=${before.produce_p99_ms || []} />
         <${Stat} name="CPU" value=${last(before.cpu) === null ? '–' : `${whole(100 * last(before.cpu))} %`} series=${before.cpu || []} />
         <${Stat} name="Under-replicated partitions" value=${whole(cluster.partitions.under_replicated)} series=${before.under_replicated || []} tone=${cluster.partitions.under_replicated ? 'warn' : ''} />
-        <${Stat} name="Nodes" value=${`${running} of ${cluster.nodes.length}`} tone=${running < cluster.nodes.length ? 'bad' : ''} />
+        <${Stat} name="Nodes" value=${`${running} of ${nodes.length}`} tone=${running < nodes.length ? 'bad' : ''} />
         <${Stat} name="Partitions" value=${whole(cluster.partitions.total)} />
         <${Stat} name="Quorum" value=${leader === null ? 'no leader' : `n${leader}, term ${term}`} tone=${leader === null ? 'bad' : ''} />
         <${Stat} name="Version" value=${cluster.version ?? 'unknown'} />

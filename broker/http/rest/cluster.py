@@ -7,12 +7,23 @@ import msgspec
 
 from ottla.client.admin import ClusterDescription, NodeDescription
 from ottla.log.model import BrokerId
+from ottla.protocol.balance import REASONS, BalanceDescription
 from ottla.protocol.nodes import HistoryRequest, HistoryResponse
-from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.image import REPAIRS, MetadataImage, Partition
 
 from ..authentication import current_caller
 from .context import RestContext, query_all_nodes
-from .documents import ClusterState, Done, Finding, NodeRow, PartitionCounts, QuorumState, Unanswered
+from .documents import (
+    AutomaticMoves,
+    BalanceState,
+    ClusterState,
+    Done,
+    Finding,
+    NodeRow,
+    PartitionCounts,
+    QuorumState,
+    Unanswered,
+)
 
 PROBLEMS_MAX = 50
 
@@ -37,21 +48,59 @@ async def show_cluster(context: RestContext, query: Nothing) -> ClusterState:
         nodes=nodes,
         partitions=PartitionCounts(
             len(states),
-            sum(len(state.isr) < len(state.replicas) for state in states),
+            sum(state.under_replicated for state in states),
             sum(state.leader is None for state in states),
         ),
         bytes_in_per_s=rate(now, lambda sample: sum(topic.bytes_in for topic in sample.topics.values())),
         bytes_out_per_s=rate(now, lambda sample: sample.bytes_out),
         records_per_s=rate(now, lambda sample: sum(topic.records_in for topic in sample.topics.values())),
         lag=sum(lag for topic in now.topics.values() for lag in topic.groups.values()),
-        problems=[*_node_problems(described), *_problems(nodes, image)][:PROBLEMS_MAX],
+        problems=[*_node_problems(described), *_balance_problems(described.balance), *_problems(nodes, image)][
+            :PROBLEMS_MAX
+        ],
         unanswered=[Unanswered(node, problem) for node, problem in now.unanswered.items()],
+        balance=None if described.balance is None else _balance(described.balance),
     )
+
+
+def _balance(balance: BalanceDescription) -> BalanceState:
+    pause = balance.pause()
+    return BalanceState(
+        mode=balance.mode,
+        paused=None if pause is None else Finding("OTTLA-BALANCE-BLOCKED", pause.text, pause.remedy, pause.name),
+        moves=[
+            AutomaticMoves(
+                reason, REASONS.get(reason, ""), balance.moving.get(reason, 0), balance.waiting.get(reason, 0)
+            )
+            for reason in balance.moving | balance.waiting
+        ],
+        obstacles=balance.obstacles,
+    )
+
+
+def _balance_problems(balance: BalanceDescription | None) -> Iterator[Finding]:
+    if balance is None:
+        return
+    for each in balance.problems():
+        yield Finding("OTTLA-BALANCE-BLOCKED", each.text, each.remedy, each.name)
+    for old in balance.replaced:
+        if old.replicas:
+            text = f"n{old.node} is gone: n{old.successor} runs at its address."
+            hint = f"To move its replicas and remove it: ottla node decommission {old.node}"
+            if old.is_automatic:
+                hint = f"n{old.successor} takes over its replicas automatically."
+            yield Finding("OTTLA-NODE-SILENT", text, hint, f"n{old.node}")
+
+
+def _behind(state: Partition) -> list[BrokerId]:
+    """Return the replicas that are not in sync. Those that a move is adding do not count."""
+    return [replica for replica in state.replicas if replica not in state.isr and replica not in state.adding]
 
 
 def _row(cluster: ClusterDescription, node: NodeDescription, voters: frozenset[int]) -> NodeRow:
     endpoint, details = node.endpoint, node.details
     leader = next((each.details for each in cluster.nodes if each.endpoint.broker_id == cluster.quorum_leader), None)
+    replaced = None if cluster.balance is None else cluster.balance.replacement_of(endpoint.broker_id)
     lag = None
     if details is not None and leader is not None:
         lag = max(0, leader.commit_index - details.applied_index)
@@ -71,6 +120,7 @@ def _row(cluster: ClusterDescription, node: NodeDescription, voters: frozenset[i
         free_bytes=None if details is None else details.free_bytes,
         uptime_s=None if details is None else details.uptime_s,
         quorum_lag=lag,
+        replaced_by=None if replaced is None else replaced.successor,
     )
 
 
@@ -87,7 +137,7 @@ def _node_problems(cluster: ClusterDescription) -> Iterator[Finding]:
 
 def _problems(nodes: list[NodeRow], image: MetadataImage) -> Iterator[Finding]:
     for node in nodes:
-        if node.state == "silent":
+        if node.state == "silent" and node.replaced_by is None:
             text = f"n{node.node} does not answer at {node.address}."
             yield Finding("OTTLA-NODE-SILENT", text, "Start it, or read its log.", f"n{node.node}")
     if not any(node.leads_quorum for node in nodes):
@@ -101,12 +151,12 @@ def _problems(nodes: list[NodeRow], image: MetadataImage) -> Iterator[Finding]:
                 yield Finding(
                     "OTTLA-NO-LEADER", f"{partition_name} has no leader, so it is offline.", hint, partition_name
                 )
-            elif missing := [replica for replica in state.replicas if replica not in state.isr]:
+            elif missing := _behind(state):
                 behind = ", ".join(f"n{replica}" for replica in missing)
                 yield Finding(
                     "OTTLA-BEHIND",
                     f"{partition_name}: {behind} is not in sync.",
-                    "Wait, or start the node.",
+                    "Wait: it is being repaired." if state.move in REPAIRS else "Wait, or start the node.",
                     partition_name,
                 )
 

@@ -44,7 +44,10 @@ class QuorumState(msgspec.Struct):
 
 
 class NodeRow(msgspec.Struct, kw_only=True):
-    """A node. ``state`` is "silent" if it does not respond. ``machine`` is null unless it shares one with others."""
+    """A node. ``state`` is "silent" if it does not respond. ``machine`` is null unless it shares one with others.
+
+    ``replaced_by`` is the node that runs at its address with another disk.
+    """
 
     node: int
     address: str
@@ -61,6 +64,7 @@ class NodeRow(msgspec.Struct, kw_only=True):
     free_bytes: int | None
     uptime_s: float | None
     quorum_lag: int | None
+    replaced_by: int | None = None
 
 
 class PartitionCounts(msgspec.Struct):
@@ -69,6 +73,24 @@ class PartitionCounts(msgspec.Struct):
     total: int
     under_replicated: int
     leaderless: int
+
+
+class AutomaticMoves(msgspec.Struct):
+    """The automatic moves of one reason: how many run, and how many are planned."""
+
+    reason: str
+    text: str
+    moving: int
+    waiting: int
+
+
+class BalanceState(msgspec.Struct, kw_only=True):
+    """Automatic repair and balancing. ``mode`` is off, repair or balance. ``paused`` is why no move starts."""
+
+    mode: str
+    paused: Finding | None
+    moves: list[AutomaticMoves]
+    obstacles: dict[str, int]
 
 
 class ClusterState(msgspec.Struct, kw_only=True):
@@ -87,6 +109,7 @@ class ClusterState(msgspec.Struct, kw_only=True):
     lag: int
     problems: list[Finding]
     unanswered: list[Unanswered]
+    balance: BalanceState | None = None
 
 
 # --- Topics -----------------------------------------------------------------------------------------------------------
@@ -124,7 +147,7 @@ class TopicList(msgspec.Struct):
 
 
 class PartitionRow(msgspec.Struct, kw_only=True):
-    """A partition of a topic."""
+    """A partition of a topic. ``move`` is the reason if the cluster moves it by itself, which a pin prevents."""
 
     partition: int
     leader: int | None
@@ -137,6 +160,8 @@ class PartitionRow(msgspec.Struct, kw_only=True):
     end: int | None
     bytes: int | None
     problem: str | None
+    pinned: bool = False
+    move: str | None = None
 
 
 class Setting(msgspec.Struct, kw_only=True):

@@ -76,7 +76,7 @@ def _row(context: RestContext, now: ClusterSample, topic: Topic) -> _Row:
         bytes=None if found is None else found.bytes,
         records_per_s=rate(now, lambda sample: None if (seen := of(sample)) is None else seen.records_in),
         bytes_per_s=rate(now, lambda sample: None if (seen := of(sample)) is None else seen.bytes_in),
-        under_replicated=sum(len(state.isr) < len(state.replicas) for state in topic.partitions),
+        under_replicated=sum(state.under_replicated for state in topic.partitions),
         leaderless=sum(state.leader is None for state in topic.partitions),
         groups=_groups(context, found),
     )
@@ -120,6 +120,8 @@ def _partition(described: PartitionDescription) -> PartitionRow:
         end=described.end_offset,
         bytes=described.size_bytes,
         problem=described.problem,
+        pinned=state.pinned,
+        move=state.move or None,
     )
 
 

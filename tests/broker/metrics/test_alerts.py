@@ -25,7 +25,7 @@ FUNCTIONS = {
     "predict_linear",
     "rate",
 }
-FROM_PROMETHEUS = {"up", "sum", "le", "id", "version", "user", "token"}
+FROM_PROMETHEUS = {"up", "sum", "le", "id", "version", "user", "token", "obstacle", "reason"}
 
 
 def rules() -> list[dict[str, Any]]:

@@ -38,6 +38,9 @@ CASES: list[tuple[str, int, dict[str, str], dict[str, str] | None]] = [
     ("OttlaNoSpareVoter", 10, quorum(3, 1, 1, 0), None),  # one node knows no leader
     ("OttlaNoSpareVoter", 10, quorum(1, 0), None),
     ("OttlaNodeSilent", 5, {'ottla_node_silent{id="1"}': "0", 'ottla_node_silent{id="2"}': "1"}, {"id": "2"}),
+    ("OttlaBalanceBlocked", 15, {'ottla_balance_blocked{obstacle="pinned"}': "2"}, {"obstacle": "pinned"}),
+    ("OttlaBalancePaused", 30, {'ottla_balance_paused{reason="nodes_away"}': "1"}, {"reason": "nodes_away"}),
+    ("OttlaBalancePaused", 30, {'ottla_balance_paused{reason="upgrade"}': "1"}, None),
     ("OttlaSlowQuorumDisk", 10, histogram(SYNCS, QUORUM, "0.25"), {"log": "quorum"}),
     ("OttlaSlowQuorumDisk", 10, histogram(SYNCS, QUORUM, "0.1"), None),
     ("OttlaNodeStalls", 10, histogram(LAG, "", "0.5"), {}),

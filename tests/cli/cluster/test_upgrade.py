@@ -118,7 +118,9 @@ def test_an_upgrade_is_finished_and_what_it_brings_works(capfd: pytest.CaptureFi
         assert run(["upgrade", "status", *servers]) == 0
         assert "All nodes know level 3." in capfd.readouterr().out
         assert run(["upgrade", "finalize", "--yes", *servers]) == 0
-        assert capfd.readouterr().err.endswith("The cluster is at level 3.\n")
+        output = capfd.readouterr().err
+        assert "The cluster is at level 3.\nauto.balance is off" in output
+        assert output.endswith("ottla config set auto.balance=balance\n")
         assert run(["upgrade", "status", *servers]) == 0
         shown = capfd.readouterr().out
         assert shown.startswith("level    3\n")

@@ -6,9 +6,9 @@ import pytest
 
 from ottla.cli.main import run
 from ottla.cli.manage.partitions import parse_nodes
-from ottla.cli.manage.rebalance import racks_of, replicas_of, target_of
 from ottla.cli.problems import EXIT_FAILED, EXIT_USAGE, UsageProblem
 from ottla.client.administration.reassignment import Changed
+from ottla.client.administration.rebalancing import racks_of, replicas_of, target_of
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import BrokerEndpoint, PartitionMetadata, TopicMetadata
@@ -29,6 +29,9 @@ def test_nodes_are_numbers_with_commas_between() -> None:
         "partition move t",  # neither --to nor --cancel
         "partition move t --to 1 --cancel",
         "partition move t --to x",
+        "partition move t --to 1 --replicas 3",
+        "partition move t --unpin --replicas 3",
+        "partition move t --unpin --node 1",
         "partition elect t --to 2",  # only an unclean election has a choice
         "node drain 0",
     ],

@@ -11,6 +11,7 @@ from ottla.client.administration.rebalancing import (
     Move,
     Racks,
     Replicas,
+    extend,
     plan,
     spread,
     vacate,
@@ -189,3 +190,19 @@ def test_a_new_broker_is_given_its_share() -> None:
 def test_what_does_not_fit_is_named() -> None:
     with pytest.raises(DoesNotFit, match="t-0 has 2 replicas, but only 1 nodes"):
         vacate({("t", 0): (BrokerId(1), BrokerId(2))}, {BrokerId(1): None}, BrokerId(2))
+
+
+def test_pinned_partitions_stay_but_count_as_load() -> None:
+    partitions = {("t", number): (1,) for number in range(4)}
+    moves = plan(partitions, {1: None, 2: None}, pinned=[("t", 0), ("t", 1)])
+    assert [(move.topic_partition, move.after) for move in moves] == [(("t", 2), (2,)), (("t", 3), (2,))]
+
+
+def test_added_replicas_are_even_and_on_other_machines_and_racks() -> None:
+    partitions = {("t", number): (1,) for number in range(4)} | {("other", 0): (1,)}
+    racks, chosen = {1: "a", 2: "a", 3: "a", 4: "b", 5: "b"}, [("t", number) for number in range(4)]
+    machines = {1: "m", 2: "m"}
+    assert [move.after for move in extend(partitions, racks, chosen, 2, machines)] == [(1, 4), (1, 5)] * 2
+    assert all(2 not in move.after for move in extend(partitions, racks, chosen, 4, machines))
+    with pytest.raises(DoesNotFit, match="t-0 needs 5 machines, but can use only 4"):
+        extend(partitions, racks, chosen, 5, machines)

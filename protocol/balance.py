@@ -1,0 +1,122 @@
+"""The state of automatic repair and balancing as a node reports it, and the texts with which tools explain it."""
+
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+import msgspec
+
+from ottla.log.model import BrokerId
+
+REASONS: Mapping[str, str] = {
+    "replace": "a node with an empty disk takes over from the lost one at its address",
+    "repair": "a node has been away for auto.balance.away.ms",
+    "replication": "an internal topic gets three replicas",
+    "disk": "a disk is fuller than auto.balance.disk.percent",
+    "rack": "the replicas can be in more racks",
+    "balance": "a node has more replicas than another",
+    "leader": "a node is the preferred leader of more partitions than another",
+}
+"""Why the cluster moves a partition by itself."""
+
+PAUSES: Mapping[str, tuple[str, str]] = {
+    "quorum": (
+        "the quorum has no leader, a new one, or changes its voters",
+        "This usually ends within seconds. Otherwise: ottla quorum ls",
+    ),
+    "upgrade": ("an upgrade is not finished", "To see what is missing: ottla upgrade status"),
+    "nodes_away": (
+        "so many machines are away that a network fault is likely",
+        "Check the network, and start the nodes. For each one that is gone for good: ottla node decommission N",
+    ),
+}
+"""Why no automatic move starts, and the remedy."""
+
+OBSTACLES: Mapping[str, tuple[str, str]] = {
+    "no_leader": (
+        "{partitions} of a lost node cannot be repaired without a leader.",
+        "Start a node that has the records. If these are lost for good: ottla node decommission N, then "
+        "ottla partition elect TOPIC --unclean",
+    ),
+    "pinned": (
+        "{partitions} of a lost node cannot be repaired because of a pin.",
+        "Start the node, or let the cluster choose another one: ottla partition move TOPIC --unpin",
+    ),
+    "no_machine": (
+        "{partitions} of a lost node cannot be repaired: every available machine has a replica already.",
+        "Start the node, or add one on another machine.",
+    ),
+    "no_rack": (
+        "{partitions} of a lost node cannot be repaired without using fewer racks.",
+        "Start the node, or add one in its rack. To accept fewer racks: ottla node decommission N",
+    ),
+    "no_space": (
+        "{partitions} of a lost node cannot be repaired: no other node has enough disk space.",
+        "Add a node or a disk, or shorten retention.ms.",
+    ),
+    "disk_full": (
+        "The disks of {nodes} stay fuller than auto.balance.disk.percent: no replica can move to another node.",
+        "Add a node or a disk, shorten retention.ms, or unpin partitions: ottla partition move TOPIC --unpin",
+    ),
+}
+"""What holds moves back, and the remedy."""
+
+TURN_ON = "ottla config set auto.balance=balance"
+
+
+class ReplacedNode(msgspec.Struct, array_like=True, frozen=True):
+    """An absent node that still has ``replicas``, and the node that runs at its address with another disk.
+
+    With ``is_automatic``, the cluster moves these replicas and then removes the absent node by itself.
+    """
+
+    node: BrokerId
+    successor: BrokerId
+    replicas: int
+    is_automatic: bool
+
+
+class BalanceProblem(NamedTuple):
+    """A pause or an obstacle by its name, with a sentence about it and the remedy."""
+
+    name: str
+    text: str
+    remedy: str
+
+
+class BalanceDescription(msgspec.Struct, array_like=True, frozen=True):
+    """The automatic moves of a cluster. ``mode`` is off, repair or balance, and ``paused`` a key of PAUSES or empty.
+
+    ``moving`` and ``waiting`` count the running and the planned moves by the keys of REASONS. A plan is limited, so
+    more may follow. ``obstacles`` counts partitions, or nodes for ``disk_full``, by the keys of OBSTACLES.
+    """
+
+    mode: str
+    paused: str = ""
+    moving: dict[str, int] = {}
+    waiting: dict[str, int] = {}
+    obstacles: dict[str, int] = {}
+    replaced: tuple[ReplacedNode, ...] = ()
+
+    def replacement_of(self, node: int) -> ReplacedNode | None:
+        """Return the entry of a node if another one has replaced it."""
+        return next((each for each in self.replaced if each.node == node), None)
+
+    def pause(self) -> BalanceProblem | None:
+        """Return why no move starts, or None."""
+        if not self.paused:
+            return None
+        cause, remedy = PAUSES.get(self.paused, (self.paused, _UNKNOWN))
+        return BalanceProblem(self.paused, f"Automatic moves are paused: {cause}.", remedy)
+
+    def problems(self) -> Iterator[BalanceProblem]:
+        """Yield what needs an operator: the obstacles, and a likely network fault."""
+        if self.paused == "nodes_away" and (pause := self.pause()) is not None:
+            yield pause
+        for name, count in self.obstacles.items():
+            text, remedy = OBSTACLES.get(name, ("{name} holds back {partitions}.", _UNKNOWN))
+            plural = "" if count == 1 else "s"
+            counts = {"partitions": f"{count:,} partition{plural}", "nodes": f"{count:,} node{plural}"}
+            yield BalanceProblem(name, text.format(name=name, **counts), remedy)
+
+
+_UNKNOWN = "Read the log of the quorum's leader."

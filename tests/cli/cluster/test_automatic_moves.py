@@ -1,0 +1,157 @@
+"""What the commands, the REST API and the metrics show of automatic moves, and how commands pin partitions."""
+
+import json
+import shutil
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any, get_args
+from urllib.request import urlopen
+
+import msgspec
+import pytest
+
+from ottla.broker.api.security.audited_changes import automatic_change
+from ottla.broker.security.audit import Audit
+from ottla.cli.cluster import status
+from ottla.cli.cluster.doctor import ADVICE, WARNING, examine
+from ottla.cli.main import run
+from ottla.client.admin import ClusterDescription
+from ottla.client.testing import cluster
+from ottla.protocol.balance import OBSTACLES, PAUSES, REASONS, BalanceDescription, ReplacedNode
+from ottla.raft.controller.balance_planner import Obstacle
+from ottla.raft.controller.sessions import PauseReason
+from ottla.raft.metadata.commands import AutomaticMove, RetireNode
+from ottla.raft.metadata.image import MoveReason, empty_image
+
+from .test_doctor import node, three, topic
+
+DEADLINE_S = 60.0
+
+
+def reporting(balance: BalanceDescription, known: ClusterDescription | None = None) -> ClusterDescription:
+    known = known or three()
+    nodes = (
+        replace(each, details=each.details and msgspec.structs.replace(each.details, balance=balance, open_level=3))
+        for each in known.nodes
+    )
+    return replace(known, nodes=tuple(nodes))
+
+
+def replaced(replicas: int, *, is_automatic: bool) -> ClusterDescription:
+    voters = ((2, "b", 1),)
+    known = three(node(1, runs=False, fenced=True), node(2, voters=voters), node(3, host="a", voters=voters), leader=2)
+    entry = ReplacedNode(1, 3, replicas, is_automatic)
+    return reporting(BalanceDescription("balance" if is_automatic else "off", replaced=(entry,)), known)
+
+
+def test_every_reason_pause_and_obstacle_has_a_text() -> None:
+    assert {*REASONS, ""} == {*get_args(MoveReason)}
+    assert {*PAUSES, ""} == {*get_args(PauseReason)}
+    assert {*OBSTACLES} == {*get_args(Obstacle)}
+
+
+def test_status_and_doctor_show_moves_pauses_and_obstacles(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    known = reporting(BalanceDescription("repair", "upgrade", {"repair": 2}, {"repair": 7}, {"pinned": 1}))
+    monkeypatch.setattr(status, "with_client", lambda servers, work: (status.describe_all(known, ()), None))
+    assert run(["status"]) == 0
+    shown = capsys.readouterr().out
+    assert "mode repair; moving 2, waiting 7" in shown
+    assert "repair: moving 2, waiting 7 (a node has been away" in shown
+    assert "paused: an upgrade is not finished. To see what is missing: ottla upgrade status" in shown
+    (finding,) = examine(known, (), {})
+    assert finding.what == "1 partition of a lost node cannot be repaired because of a pin."
+    assert finding.then.endswith("--unpin")
+    assert f"{finding.what} {finding.then}" in shown
+
+
+def test_a_replacement_needs_a_command_only_if_it_is_not_automatic() -> None:
+    (finding,) = examine(replaced(4, is_automatic=True), (), {})
+    (problem,) = status.describe_all(replaced(4, is_automatic=True), ())["problems"]
+    assert finding.then.startswith("n3 takes over its 4 replicas automatically.")
+    assert problem.endswith(finding.then)
+    behind = examine(replaced(1, is_automatic=True), (topic((2,), replicas=(2, 1), leader=2),), {})[-1]
+    assert behind.then.startswith("They are repaired automatically.")
+    assert examine(replaced(0, is_automatic=True), (), {}) == []
+    assert status.describe_all(replaced(0, is_automatic=True), ())["problems"] == []
+    (finding,) = examine(replaced(0, is_automatic=False), (), {})
+    assert (finding.severity, finding.then) == (ADVICE, "To remove it: ottla node decommission 1")
+
+
+@pytest.mark.parametrize(("replicas", "severity"), [((1,), WARNING), ((1, 2), ADVICE)])
+def test_doctor_names_the_command_that_adds_copies(replicas: tuple[int, ...], severity: str) -> None:
+    (finding,) = examine(three(), (topic(replicas, replicas=replicas),), {})
+    assert finding.severity == severity
+    assert finding.then.endswith("ottla partition move t --replicas 3")
+    two_machines = three(node(2, machine="m"), node(3, machine="m"))
+    commands = [each.then[-12:] for each in examine(two_machines, (topic(replicas, replicas=replicas),), {})]
+    assert commands == ["--replicas 2"] * (len(replicas) == 1)
+
+
+def test_audit_lines_of_automatic_changes() -> None:
+    image = empty_image("id", 3)
+    assert automatic_change(AutomaticMove("t", 4, (1, 2), None, "disk"), image).detail == (
+        "partition=4 before=1,2 move=cancelled reason=disk"
+    )
+    assert automatic_change(RetireNode(2), image) == ("delete", "node:2", "reason=replace")
+
+
+def until(is_done: Callable[[], object]) -> None:
+    deadline = time.monotonic() + DEADLINE_S
+    while not is_done():
+        assert time.monotonic() < deadline
+        time.sleep(0.1)
+
+
+def test_pins_more_replicas_and_a_lost_disk(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    def ottla(words: str, code: int = 0) -> str:
+        assert run([*words.split(), "--servers", running.servers[0]]) == code
+        printed = capfd.readouterr()
+        return printed.out if "-o json" in words else printed.out + printed.err
+
+    def partitions(field: str) -> list[Any]:
+        return [row[field] for row in json.loads(ottla("partition ls t -o json"))]
+
+    def get(path: str) -> str:
+        with urlopen(f"http://{running.servers[0]}{path}", timeout=DEADLINE_S) as response:
+            return response.read().decode()
+
+    audited: list[str] = []
+    monkeypatch.setattr(Audit, "changed", lambda self, *line: audited.append(" ".join(line)))
+    with cluster(nodes=3) as running:
+        ottla("config set auto.balance=repair")
+        ottla("topic create t -p 3 -r 1")
+        assert "ottla partition move t --unpin" in ottla("partition move t --to 1 --watch")
+        assert "PINNED" in ottla("partition ls t")
+        assert "It is pinned" in ottla("partition show t -p 1")
+        assert "Nothing to move" in ottla("rebalance -y")
+        assert "2 replicas to copy" in ottla("rebalance --include-pinned --dry-run")
+        assert "Would unpin 3 partitions" in ottla("partition move t --unpin --dry-run")
+        assert "Unpinned 2 partitions" in ottla("partition move t -p 1 -p 2 --unpin")
+        ottla("rebalance -y --watch")
+        assert partitions("replicas") == [[1], [2], [3]]
+        assert "needs 4 machines" in ottla("partition move t --replicas 4", code=1)
+        ottla("partition move t --replicas 3 --watch")
+        assert "more than 2" in ottla("partition move t --replicas 2", code=1)
+        assert [sorted(isr) for isr in partitions("isr")] == [[1, 2, 3]] * 3
+        assert partitions("pinned") == [True, False, False]
+        assert [row["pinned"] for row in json.loads(get("/v1/topics/t"))["partitions"]] == [True, False, False]
+
+        running.kill(3)
+        running._node(3).until_ended()
+        shutil.rmtree(running._directory / "n3")
+        running.start(3)
+        until(lambda: [sorted(replicas) for replicas in partitions("replicas")] == [[1, 2, 4]] * 3)
+        assert "replaced by n4" in ottla("node ls")
+        assert "decommission" not in ottla("status") + ottla("doctor")
+        state, metrics = json.loads(get("/v1/cluster")), get("/metrics")
+        assert (state["problems"], state["balance"]["mode"]) == ([], "repair")
+        assert [each["replaced_by"] for each in state["nodes"]] == [None, None, 4, None]
+        assert 'ottla_balance_mode{mode="repair"} 1' in metrics
+        assert 'ottla_node_silent{id="4"} 0' in metrics
+        assert 'ottla_node_silent{id="3"}' not in metrics
+    assert "alter topic:t partition=0 replicas=1 pinned=true" in audited
+    assert "alter topic:t partition=1 pinned=false" in audited
+    assert "alter topic:t partition=2 before=3,1,2 replicas=4,1,2 reason=replace" in audited
