@@ -9,6 +9,7 @@ import structlog
 from ..consensus.voter_changes import BEHIND_MAX
 from ..consensus.voter_set import VoterEndpoint, VoterSet
 from ..metadata.image import ALL_BROKERS, MetadataImage
+from .balance_planner import successor_of
 from .interfaces import ProposalView
 from .member_levels import MemberLevels
 from .sessions import BrokerSessions
@@ -123,6 +124,7 @@ class VoterManager:
                 self._quorum.is_responsive(int(broker.broker_id)),
                 broker.machine,
                 broker.eligible,
+                has_successor=successor_of(image, broker) is not None,
             )
             for broker in image.brokers.values()
         }

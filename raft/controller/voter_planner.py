@@ -31,7 +31,7 @@ from ..consensus.voter_set import VoterEndpoint, VoterSet
 
 AUTO = "auto"
 SUCCEEDED_S = 10.0
-"""How long a voter must be silent if another node runs at its address."""
+"""How long a voter must be silent if a node that the cluster already knew runs at its address."""
 LEARNING_S = 10.0
 """A learner that is not ready after this time gets the lowest priority. Its disk may be full."""
 
@@ -49,6 +49,7 @@ class QuorumMember(NamedTuple):
     machine: str = ""  # only one member of a machine votes; "": it shares none
     eligible: bool = True  # its settings let it vote
     failed_at: float = -inf  # when it was last found to be a learner that does not become ready
+    has_successor: bool = False  # it is fenced, and a node that began with an empty disk runs at its address
 
     @property
     def failure_domain(self) -> str | int:
@@ -220,6 +221,8 @@ def _is_dead(member: QuorumMember | None, members: Mapping[int, QuorumMember], p
     """Return whether a voter was silent for long. If another node runs at its address, its disk is lost."""
     if member is None or member.silent_s == 0:
         return False
+    if member.has_successor:  # its replicas move at once, and the next loss must not find the quorum one voter short
+        return True
     address = member.endpoint[:2]
     is_succeeded = any(m.endpoint[:2] == address and m.silent_s == 0 for m in members.values())
     return member.silent_s >= (min(SUCCEEDED_S, policy.replace_s) if is_succeeded else policy.replace_s)

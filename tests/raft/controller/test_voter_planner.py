@@ -139,6 +139,11 @@ def test_the_best_members_are_chosen(unfit: dict[str, Any], chosen: int) -> None
     assert found.voters is None or chosen in found.voters
 
 
+def test_a_voter_with_a_successor_is_replaced_at_once() -> None:
+    assert then((1, 2, 3), members(1, 2, 3, 4, n3={"silent_s": 0.5})) is None
+    assert then((1, 2, 3), members(1, 2, 3, 4, n3={"silent_s": 0.5, "has_successor": True})) == (1, 2)
+
+
 def test_a_voter_with_another_address_gets_a_new_record() -> None:
     moved = {"is_responsive": False}
     known = members(1, 2, 3, n3=moved)
