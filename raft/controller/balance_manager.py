@@ -20,7 +20,7 @@ from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.model import BrokerId, TopicIdPartition
 
 from ..metadata.commands import MAX_PARTITIONS_AT_ONCE, AutomaticMove, Body, MoveReplicas, RetireNode
-from ..metadata.image import MetadataImage
+from ..metadata.image import REPAIRS, MetadataImage
 from ..metadata.placement import ReplicaIndex
 from ..metadata.results import CommandResult, Done, PartitionsChanged
 from .balance_planner import (
@@ -48,6 +48,8 @@ PARTITIONS_PER_S = 5_000
 """After a change of partitions, the next plan waits for POLL_S, and for a further second for so many partitions."""
 REPLAN_S = 60.0
 """A plan that has met obstacles is made again after this time, since disks may have more space then."""
+MOVES_PER_S = 10
+"""The limit for moves that are no repairs. Small partitions would move as fast as the nodes' processors allow."""
 SIZES_WAIT_S = 5.0
 PROPOSED_S = 60.0
 """A proposal with an unknown outcome may still take effect within this time."""
@@ -83,7 +85,7 @@ class BalanceManager:
         self._image: MetadataImage | None = None  # of the last poll
         self._away_since: dict[BrokerId, float] = {}
         self._present: frozenset[tuple[BrokerId, int, bool]] = frozenset()
-        self._changed_s = self._polled_s = self._planned_s = 0.0
+        self._changed_s = self._polled_s = self._planned_s = self._resume_s = 0.0
         self._disks: dict[BrokerId, DiskUsage] = {}
         self._unmeasured: set[BrokerId] = set()  # their sizes are wanted, as of the index ``_sizes_index``
         self._sizes_index = 0
@@ -216,7 +218,10 @@ class BalanceManager:
     ) -> MoveReplicas | None:
         if cancelled := cancellations(image, self._running, facts, policy):
             return MoveReplicas(tuple(cancelled[:MAX_PARTITIONS_AT_ONCE]))
+        if self._plan.moves and self._plan.moves[0].move.reason not in REPAIRS and now < self._resume_s:
+            return None
         starting, waiting = next_moves(image, self._plan.moves, self._running, policy)
+        self._resume_s = now + sum(each.move.reason not in REPAIRS for each in starting) / MOVES_PER_S
         self._plan = self._plan._replace(moves=waiting)
         for each in starting:
             key = TopicIdPartition(each.move.topic_id, each.move.partition)
