@@ -9,7 +9,7 @@ TXN_SEARCHES: dict[str, SeedSearch] = {
     "txn_answered_early": SeedSearch(
         "coordinator", workload="txn", seed=3, found_by="int-poll-skip, lost-write, poll-skip"
     ),
-    "deposed_txn_coordinator_acks": SeedSearch("coordinator", workload="txn", seed=0, found_by="G1a"),
+    "deposed_txn_coordinator_acks": SeedSearch("coordinator", workload="txn", seed=2, found_by="G1a"),
     "prepare_forgotten": SeedSearch(
         "failpoint@transaction.decided.before", workload="txn", seed=0, found_by="every transaction ends"
     ),
