@@ -679,7 +679,9 @@ def with_transactions(
     """Add to a successful response the last stable offset and the aborted transactions."""
     result, data = response
     result.last_stable_offset = stable
-    if committed and replica.log.has_aborted:
+    if committed and not replica.log.has_aborted:
+        result.aborted = ()
+    elif committed:
         try:
             found = replica.loader.attempt(replica.log.aborted_in, Offset(fetch.fetch_offset), data)
         except (LogError, OSError) as error:
