@@ -38,7 +38,6 @@ def partition_app() -> typer.Typer:
         epilog=examples(
             "ottla partition move orders -p 0 --to 2,3,1",
             "ottla partition move orders --replicas 3",
-            "ottla partition move orders -p 0 --node 2 --dir /disk2",
         ),
     )(_move)
     app.command(

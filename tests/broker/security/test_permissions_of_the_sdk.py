@@ -17,7 +17,7 @@ from ottla.broker.security.authorizer import Filtered, NoPermission
 from ottla.protocol.committed_offsets import OffsetFetchRequest
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.fetch import FetchPartition, FetchRequest, FetchResponse, FetchResult
+from ottla.protocol.fetch import FetchRequest
 from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMetadata
 from ottla.protocol.produce import ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
 from ottla.protocol.requests import ErrorResponse, Request
@@ -60,8 +60,6 @@ class Behind:
             known = TOPICS if not request.allow_auto_create else {**TOPICS, **dict.fromkeys(names, "id-new")}
             found = (TopicMetadata(ErrorCode(0 if n in known else missing), n, known.get(n)) for n in names)
             return MetadataResponse("c", 1, 1, None, 1, (), tuple(found)), []
-        if isinstance(request, FetchRequest):
-            return FetchResponse(tuple(FetchResult(p.topic_id, p.partition, 0, size=1) for p in request.partitions)), []
         return SimpleNamespace(), []
 
     def ask(self, request: Any) -> Any:
@@ -119,13 +117,13 @@ def test_without_an_entry_a_user_gets_nothing(request_type: type) -> None:
         permitted = behind.checks.permitted(request, [memoryview(b"")])
         assert (permitted.request.partitions, permitted.batches) == ((), [])
         return
+    if request_type is FetchRequest:
+        assert behind.checks.unreadable(["id-secret"])["id-secret"].error is ErrorCode.TOPIC_AUTHORIZATION_FAILED
+        return
     response = behind.ask(request)
-    if request_type in (FetchRequest, MetadataRequest):
-        named = response.topics if request_type is MetadataRequest else response.partitions
-        assert [each.error for each in named] == [ErrorCode.TOPIC_AUTHORIZATION_FAILED]
-        assert all(
-            not (asked.topics if request_type is MetadataRequest else asked.partitions) for asked in behind.asked
-        )
+    if request_type is MetadataRequest:
+        assert [each.error for each in response.topics] == [ErrorCode.TOPIC_AUTHORIZATION_FAILED]
+        assert not any(asked.topics for asked in behind.asked)
         return
     assert response.error in DENIED
     assert behind.asked == []
@@ -139,19 +137,17 @@ def test_everybody_gets_through_in_mode_open(request_type: type) -> None:
 
 def test_an_unknown_id_is_not_looked_up() -> None:
     behind = Behind(entry("topic:*", "read"), entry("topic:*", "write"))
-    fetch = FetchRequest(0, 1, 1, (FetchPartition("id-unknown", 0, 0),))
-    assert behind.ask(fetch).partitions[0].error is ErrorCode.UNKNOWN_TOPIC_ID
+    assert behind.checks.unreadable(["id-unknown"])["id-unknown"].error is ErrorCode.UNKNOWN_TOPIC_ID
     produce = behind.checks.permitted(ProduceRequest(-1, 1, (ProducePartition("id-unknown", 0, 0),)), [memoryview(b"")])
     assert produce.request.partitions == ()
 
 
 def test_a_request_is_served_in_part() -> None:
     behind = Behind(entry("topic:orders", "read"), entry("topic:orders", "write"))
-    fetch = FetchRequest(500, 1, 1, tuple(FetchPartition(each, 0, 0) for each in ("id-secret", "id-orders")))
-    refused, served = behind.ask(fetch).partitions
-    assert (refused.error, served.error, served.topic_id) == (ErrorCode.TOPIC_AUTHORIZATION_FAILED, 0, "id-orders")
-    assert refused.message == "User:a may not read topic:secret"
-    assert behind.asked[-1].max_wait_ms == 0, "the refusal comes at once"
+    refused = behind.checks.unreadable(["id-secret", "id-orders"])
+    assert {topic: (error.error, str(error)) for topic, error in refused.items()} == {
+        "id-secret": (ErrorCode.TOPIC_AUTHORIZATION_FAILED, "User:a may not read topic:secret")
+    }
     targets = tuple(ProducePartition(each, 0, 1) for each in ("id-orders", "id-secret"))
     permitted = behind.checks.permitted(ProduceRequest(-1, 1, targets), [memoryview(b"o"), memoryview(b"s")])
     assert [bytes(batch) for batch in permitted.batches] == [b"o"]

@@ -176,9 +176,9 @@ async def test_a_worker_is_sent_only_the_jobs_that_it_takes(client):
         (state,) = client.cluster.known_topic("bytes").partitions
         connection = await client.cluster.connection(state.leader, "fetch")
         topic_id = client.cluster.known_topic("bytes").topic_id
-        request = TakeJobsRequest("bytes", topic_id, (0,), 1, 1 << 20, 0)
-        sizes = [len((await connection.request(request, timeout_s=10)).body) for _ in range(3)]
-        assert 100 < max(sizes) < 200
+        request = TakeJobsRequest("bytes", topic_id, (0,), 1, 1 << 20, 10_000)
+        sizes = [len((await connection.request(request, timeout_s=20)).body) for _ in range(3)]
+        assert all(100 < size < 200 for size in sizes)
 
 
 async def test_a_worker_that_is_gone_gets_no_job(server, client):
