@@ -172,7 +172,7 @@ def settle(
     before = old if before is None else before
     if _is_reassigned(old, isr, rules):
         old, rules = (
-            replace(old, replicas=old.target, adding=(), removing=(), move=""),
+            replace(old, replicas=old.target, adding=(), removing=(), move="", original=()),
             rules._replace(minimum=rules.goal),
         )
     isr, elr = set(isr).intersection(old.replicas), set(elr).intersection(old.replicas)

@@ -388,8 +388,9 @@ class Partition(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache
     adding: tuple[BrokerId, ...] = ()  # replicas that a reassignment adds (KIP-455)
     removing: tuple[BrokerId, ...] = ()  # replicas that are removed when the reassignment is complete
     offline: tuple[BrokerId, ...] = ()  # replicas that their running broker cannot serve (KIP-112)
-    pinned: bool = False  # an operator has chosen the replicas; from level 3, as the next field
+    pinned: bool = False  # an operator has chosen the replicas; from level 3, as the next two fields
     move: MoveReason = ""  # of the reassignment in progress; "" if there is none, or if an operator has requested it
+    original: tuple[BrokerId, ...] = ()  # the replicas before the reassignment in progress, if it has reordered them
     # Invariants: leader is None or in isr; isr and elr are disjoint and within replicas;
     # elr is empty when isr has min.insync members; adding and removing are disjoint and within replicas;
     # offline replicas are in neither isr nor elr.
@@ -402,7 +403,7 @@ class Partition(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache
     @property
     def settled(self) -> tuple[BrokerId, ...]:
         """The replicas without the reassignment in progress, if any."""
-        return tuple(replica for replica in self.replicas if replica not in self.adding)
+        return self.original or tuple(replica for replica in self.replicas if replica not in self.adding)
 
     @property
     def under_replicated(self) -> bool:

@@ -16,8 +16,8 @@ Format 1 ends before the directory ids, format 2 before the brokers' configs, fo
 directories, format 6 before the open level, format 7 before the groups' configs, format 8 before security, and format
 9 before the quotas. Format 4 is format 3 with reassignments, offline replicas or drained brokers. Format 5 also has
 listeners or disk epochs of brokers. Format 11 is format 10 with brokers that share machines, or may not vote. Format 12
-also has successors of brokers, pinned partitions or automatic moves. An image is written in the lowest format that can
-store it, so that voters of the release before can read it.
+also has successors of brokers, pinned partitions, automatic moves or the original order of moving replicas. An image is
+written in the lowest format that can store it, so that voters of the release before can read it.
 """
 
 from collections.abc import Iterator, Mapping
@@ -133,7 +133,9 @@ def _sorted(configs: Mapping[str, dict[str, str]]) -> list[tuple[str, dict[str, 
 def _format_for(image: MetadataImage) -> int:
     if image.feature_level >= AUTO_BALANCE_LEVEL and (
         image.successors
-        or any(each.pinned or each.move for topic in image.topics.values() for each in topic.partitions)
+        or any(
+            each.pinned or each.move or each.original for topic in image.topics.values() for each in topic.partitions
+        )
     ):
         return 12
     if any(broker.machine or not broker.eligible for broker in image.brokers.values()):

@@ -3,7 +3,8 @@
 A reassignment adds replicas, lets them catch up, and then removes the old ones. Until then a partition's replicas are
 the target, followed by those that will be removed. The election rules (``election.settle``) complete the reassignment
 in the step in which all new replicas, and enough of the target, are in sync. The same step moves the leadership, so
-that no leader is removed before another one leads.
+that no leader is removed before another one leads. From level 3, a cancellation also restores the order of the
+replicas, and with it the preferred leader.
 
 The controller's automatic moves are such reassignments, too. They are planned from an older image, so their conditions
 are checked here again.
@@ -16,6 +17,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ottla.log.model import BrokerId, PartitionEpoch, TopicId
+from ottla.protocol.features import AUTO_BALANCE_LEVEL
 
 from .commands import (
     MAX_REPLICAS,
@@ -195,13 +197,19 @@ def _reassigned(
     if target is None:
         if not partition.reassigning:
             return _Refused("NO_REASSIGNMENT_IN_PROGRESS", "nothing moves there")
-        requested = replace(partition, replicas=partition.settled, adding=(), removing=())
+        requested = replace(partition, replicas=partition.settled, adding=(), removing=(), original=())
     else:
         if (reason := _target_error(image, partition, target)) is not None:
             return _Refused("INVALID_REPLICA_ASSIGNMENT", reason)
         adding = tuple(replica for replica in target if replica not in partition.settled)
         removing = tuple(replica for replica in partition.settled if replica not in target)
-        requested = replace(partition, replicas=(*target, *removing), adding=adding, removing=removing)
+        requested = replace(partition, replicas=(*target, *removing), adding=adding, removing=removing, original=())
+        if (
+            image.feature_level >= AUTO_BALANCE_LEVEL
+            and requested.reassigning
+            and requested.settled != partition.settled
+        ):
+            requested = replace(requested, original=partition.settled)
     requested = replace(requested, pinned=partition.pinned or pins, move=move if requested.reassigning else "")
     rules = image.rules(topic, requested)
     if (reason := _removal_error(partition, requested, rules)) is not None:
