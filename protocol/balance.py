@@ -41,6 +41,10 @@ OBSTACLES: Mapping[str, tuple[str, str]] = {
         "{partitions} of a lost node cannot be repaired because of a pin.",
         "Start the node, or let the cluster choose another one: ottla partition move TOPIC --unpin",
     ),
+    "drained": (
+        "{partitions} of a replaced node cannot be repaired: that node, or the new one at its address, is drained.",
+        "To let the new node take over: ottla node undrain N",
+    ),
     "no_machine": (
         "{partitions} of a lost node cannot be repaired: every available machine has a replica already.",
         "Start the node, or add one on another machine.",
@@ -50,7 +54,7 @@ OBSTACLES: Mapping[str, tuple[str, str]] = {
         "Start the node, or add one in its rack. To accept fewer racks: ottla node decommission N",
     ),
     "no_space": (
-        "{partitions} of a lost node cannot be repaired: no other node has enough disk space.",
+        "{partitions} of a lost node cannot be repaired: the nodes that could take over lack the disk space.",
         "Add a node or a disk, or shorten retention.ms.",
     ),
     "disk_full": (
@@ -67,12 +71,26 @@ class ReplacedNode(msgspec.Struct, array_like=True, frozen=True):
     """An absent node that still has ``replicas``, and the node that runs at its address with another disk.
 
     With ``is_automatic``, the cluster moves these replicas and then removes the absent node by itself.
+    ``leaderless`` of the replicas cannot be copied, because their partitions have no leader.
     """
 
     node: BrokerId
     successor: BrokerId
     replicas: int
     is_automatic: bool
+    leaderless: int = 0
+
+    def takeover(self) -> str:
+        """Return which of the replicas move by themselves."""
+        total = f"{self.replicas:,} replica{'s' * (self.replicas != 1)}"
+        if not self.leaderless:
+            return f"n{self.successor} takes over its {total} automatically."
+        if self.leaderless >= self.replicas:
+            return f"n{self.successor} cannot take over its {total}: there is no leader to copy from."
+        return (
+            f"n{self.successor} takes over {self.replicas - self.leaderless:,} of its {total} automatically. "
+            "For the rest there is no leader to copy from."
+        )
 
 
 class BalanceProblem(NamedTuple):

@@ -71,7 +71,8 @@ class TlsDescription(msgspec.Struct, array_like=True, frozen=True):
 class DescribeNodeResponse(Message, tag="describe_node"):
     """The state of a node: its role, its view of the quorum, its partitions and its disk.
 
-    ``room_bytes`` is the free space of its fullest disk above the reserve. It may be negative; None means unknown.
+    ``free_bytes`` is the free space of its fullest disk, including that of the data directory. ``room_bytes`` is the
+    free space of its fullest log directory above the reserve. It may be negative; None means unknown.
     ``levels`` are the lowest and the highest feature level that its release supports, and ``cluster_level`` is the
     current one. ``sealed`` means that the downgrade guard is set: no release without this level starts on its data
     directory. ``open_level`` is the level whose features the node can use; it rises to the cluster's when all nodes

@@ -87,7 +87,7 @@ class NodeReporter:
             partitions_led=self._tally.led,
             partitions_held=len(components.manager.replicas),
             log_bytes=self._tally.log_bytes,
-            free_bytes=self._storage.free_bytes(self._path),
+            free_bytes=min(map(self._storage.free_bytes, self.directories())),
             uptime_s=self._clock.monotonic() - self._started_s,
             room_bytes=components.logs.usable_bytes(),
             levels=KNOWN,
@@ -185,7 +185,9 @@ def _replaced_nodes(image: MetadataImage, replicas: Mapping[BrokerId, int], *, i
         if (successor := successor_of(image, broker)) is not None:
             count = replicas.get(number, 0)
             is_automatic = is_on and not broker.drained and not (count and successor.drained)
-            yield ReplacedNode(number, successor.broker_id, count, is_automatic)
+            states = (state for topic in image.topics.values() for state in topic.partitions) if count else ()
+            leaderless = sum(state.leader is None and number in state.replicas for state in states)
+            yield ReplacedNode(number, successor.broker_id, count, is_automatic, leaderless)
 
 
 def _unstable_records(replica: Replica) -> int:

@@ -5,7 +5,7 @@
 
 import asyncio
 import ipaddress
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from shlex import quote
 from typing import TYPE_CHECKING, NamedTuple
@@ -309,8 +309,6 @@ def _left_behind(gone: "list[NodeDescription]", cluster: "ClusterDescription") -
 
 def _nodes(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[DoctorFinding]:
     replaced = replaced_nodes(cluster)
-    repairs = cluster.balance is not None and cluster.balance.mode != "off"
-    holders = {replica for topic in topics for partition in topic.partitions for replica in partition.replicas}
     there = [f"{each.endpoint.host}:{each.endpoint.port}" for each in cluster.nodes if each.details is not None]
     for node in cluster.nodes:
         if node.other_cluster is not None:
@@ -328,7 +326,7 @@ def _nodes(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -
                 WARNING, f"n{old} is gone: n{new} runs at its address, with another data directory.", then
             )
         else:
-            yield from _node(node, repairs=repairs, has_replicas=node.endpoint.broker_id in holders)
+            yield from _node(node, cluster, topics)
     yield from _releases(cluster)
 
 
@@ -351,7 +349,26 @@ def _releases(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
         yield DoctorFinding(WARNING, what, "Update all to the newest one. To see what is missing: ottla upgrade status")
 
 
-def _node(node: "NodeDescription", *, repairs: bool, has_replicas: bool) -> Iterator[DoctorFinding]:
+def _is_repair_held_back(cluster: "ClusterDescription", ignored: Collection[str] = ()) -> bool:
+    problems = () if cluster.balance is None else cluster.balance.problems()
+    return any(each.name not in ("disk_full", *ignored) for each in problems)
+
+
+def _describe_repair(node: int, cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> str:
+    """Return what the cluster does by itself about the replicas of an absent node."""
+    held = [partition for topic in topics for partition in topic.partitions if node in partition.replicas]
+    if not held:
+        return "It has no replicas"
+    if any(each.move == "repair" and node in each.removing for each in held):
+        return "Others are rebuilding its replicas"
+    if _is_repair_held_back(cluster):
+        return "Automatic repairs are held back: see the warning below"
+    return "After auto.balance.away.ms, others rebuild its replicas"
+
+
+def _node(
+    node: "NodeDescription", cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]"
+) -> Iterator[DoctorFinding]:
     name, endpoint, details = f"n{node.endpoint.broker_id}", node.endpoint, node.details
     address = f"{endpoint.host}:{endpoint.port}"
     if details is None:
@@ -359,10 +376,8 @@ def _node(node: "NodeDescription", *, repairs: bool, has_replicas: bool) -> Iter
         then = "Start it, or read its log."
         if endpoint.drained:
             then = f"Start it. If it is not to come back, move its replicas away: ottla node decommission {name[1:]}"
-        elif repairs:
-            replicas = (
-                "After auto.balance.away.ms, others rebuild its replicas" if has_replicas else "It has no replicas"
-            )
+        elif cluster.balance is not None and cluster.balance.mode != "off":
+            replicas = _describe_repair(endpoint.broker_id, cluster, topics)
             then += f" {replicas}. If it is gone for good: ottla node decommission {name[1:]}"
         yield DoctorFinding(ERROR, f"{name} at {address} does not answer{reason}.", then)
     elif endpoint.fenced:
@@ -436,10 +451,7 @@ def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
         yield DoctorFinding(ERROR, f"{_few_have(starved)} fewer in-sync replicas than min.insync.replicas.", then)
     behind = [name for name, _, p in partitions if p.leader is not None and is_behind(p) and name not in starved]
     if behind:
-        then = "Start their nodes: replicas then catch up automatically. To see which are missing: ottla partition ls"
-        missing = {replica for _, _, p in partitions for replica in p.replicas if replica not in (*p.isr, *p.adding)}
-        if all(automatic_replacement(cluster, replica) for replica in missing):
-            then = "They are repaired automatically. To watch this: ottla partition ls --reassigning"
+        then = _remedy_for_missing(cluster, [p for _, _, p in partitions if p.leader is not None])
         yield DoctorFinding(WARNING, f"{_few_have(behind)} replicas that are not in sync (under-replicated).", then)
     drained = {node.endpoint.broker_id for node in cluster.nodes if node.endpoint.drained}
     moved = sum(
@@ -454,8 +466,25 @@ def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
         )
 
 
+def _remedy_for_missing(cluster: "ClusterDescription", partitions: "list[PartitionMetadata]") -> str:
+    """Return what brings back the replicas of these partitions that are not in sync."""
+    missing = {replica for p in partitions for replica in p.replicas if replica not in (*p.isr, *p.adding)}
+    rebuilt = {replica for p in partitions if p.move == "repair" for replica in p.removing}
+    is_automatic = all(replica in rebuilt or automatic_replacement(cluster, replica) for replica in missing)
+    if is_automatic and not _is_repair_held_back(cluster, ignored=["no_leader"]):
+        return "They are repaired automatically. To watch this: ottla partition ls --reassigning"
+    if missing <= replaced_nodes(cluster).keys():
+        return "Their nodes are gone: see the warnings about these. To see which are missing: ottla partition ls"
+    return "Start their nodes: replicas then catch up automatically. To see which are missing: ottla partition ls"
+
+
+def _factor(partition: "PartitionMetadata") -> int:
+    """Return the number of replicas that sets the minimum: during a move, the smaller of those before and after it."""
+    return len(partition.replicas) - max(len(partition.adding), len(partition.removing))
+
+
 def _min_insync(topic: "TopicMetadata", partition: "PartitionMetadata") -> int:
-    factor = len(partition.replicas)
+    factor = _factor(partition)
     configured = topic.configs.get("min.insync.replicas")
     return min(factor, int(configured) if configured is not None else (2 if factor >= 3 else 1))
 
@@ -496,7 +525,7 @@ def _few_copies(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
 
 def _acknowledges_alone(topic: "TopicMetadata") -> bool:
     partition = topic.partitions[0]
-    return len(partition.replicas) >= 3 and _min_insync(topic, partition) == 1
+    return _factor(partition) >= 3 and _min_insync(topic, partition) == 1
 
 
 def _few(names: list[str]) -> str:

@@ -175,11 +175,9 @@ def automatic_replacement(cluster: "ClusterDescription", node: int) -> "Replaced
 
 
 def describe_takeover(replaced: "ReplacedNode") -> str:
-    """Return the message that the replicas of a replaced node move by themselves."""
-    return (
-        f"n{replaced.successor} takes over its {counted(replaced.replicas, 'replica')} automatically. "
-        "To watch this: ottla partition ls --reassigning"
-    )
+    """Return the message which replicas of a replaced node move by themselves."""
+    is_moving = replaced.leaderless < replaced.replicas
+    return replaced.takeover() + " To watch this: ottla partition ls --reassigning" * is_moving
 
 
 def lost_voters(cluster: "ClusterDescription") -> list[str]:
@@ -295,7 +293,7 @@ def summarize(topic: "TopicMetadata") -> dict[str, Any]:
         "name": topic.name,
         "topic_id": topic.topic_id,
         "partitions": len(topic.partitions),
-        "replication": max((len(state.replicas) for state in topic.partitions), default=0),
+        "replication": max((len(state.replicas) - len(state.removing) for state in topic.partitions), default=0),
         "under_replicated": sum(map(is_behind, topic.partitions)),
         "leaderless": sum(state.leader is None for state in topic.partitions),
         "configs": dict(topic.configs),

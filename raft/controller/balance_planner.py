@@ -42,7 +42,7 @@ from .maintenance import REPLICAS
 from .sessions import DiskUsage
 
 Replicas: TypeAlias = tuple[BrokerId, ...]
-Obstacle: TypeAlias = Literal["no_leader", "pinned", "no_machine", "no_rack", "no_space", "disk_full"]
+Obstacle: TypeAlias = Literal["no_leader", "pinned", "drained", "no_machine", "no_rack", "no_space", "disk_full"]
 """Why a replica stays on a lost node. The last one is a node with full disks, none of whose replicas can leave."""
 
 PLAN_MOVES_MAX = 500
@@ -358,6 +358,10 @@ class _ClusterLayout:
         topics, willing = self._image.topics, {number: self._brokers[number] for number in self._willing}
         grown = {topics[name].topic_id for name in self._facts.grown_topics if name in topics}
         wanted = REPLICAS if count_machines(willing) >= REPLICAS else 0
+        if drained := {
+            each for each, broker in self._brokers.items() if broker.drained and successor_of(self._image, broker)
+        }:
+            self.obstacles.update("drained" for each in self._idle.values() if not drained.isdisjoint(each.replicas))
         needy = [
             (len(partition.isr), key)
             for key, partition in self._idle.items()
@@ -381,24 +385,28 @@ class _ClusterLayout:
             return (replicas, "replication") if replicas != partition.replicas and self._may_move(key) else None
         obstacle: Obstacle | None = None
         for source in (broker for broker in replicas if broker in self.lost):
-            if (successor := self._successor(key, replicas, source)) is not None:
+            if isinstance(successor := self._successor(key, replicas, source), int):
                 return _replaced(replicas, source, successor), "replace"
+            obstacle = successor or obstacle
             if self._facts.away_s.get(source, 0.0) >= self._policy.away_s:
                 target = "pinned" if partition.pinned else self._target(key, replicas, source, "repair")
                 if not isinstance(target, str):
                     return _replaced(replicas, source, target), "repair"
-                obstacle = target
+                obstacle = successor or target
         if obstacle is not None:
             self.obstacles[obstacle] += 1
         return None
 
-    def _successor(self, key: TopicIdPartition, replicas: Replicas, source: BrokerId) -> BrokerId | None:
-        successor = successor_of(self._image, self._brokers[source])
-        if successor is None or successor.drained:
+    def _successor(self, key: TopicIdPartition, replicas: Replicas, source: BrokerId) -> BrokerId | Obstacle | None:
+        """Return the broker that takes over the replica of ``source``, why it cannot, or None if there is none."""
+        if (successor := successor_of(self._image, self._brokers[source])) is None:
             return None
+        if successor.drained:
+            return "drained"
         number, size = successor.broker_id, self._facts.sizes.get(key, 0)
-        fits = self._is_apart(_replaced(replicas, source, number)) and self._has_space(number, size, "replace")
-        return number if fits else None
+        if not self._is_apart(_replaced(replicas, source, number)):
+            return None  # its machine has a replica, so the partition waits for a repair
+        return number if self._has_space(number, size, "replace") else "no_space"
 
     def disk_moves(self) -> Iterator[PlannedMove]:
         """Yield moves off full disks: the smallest replica that is enough, or else the largest ones."""

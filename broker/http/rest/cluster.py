@@ -88,7 +88,7 @@ def _balance_problems(balance: BalanceDescription | None) -> Iterator[Finding]:
             text = f"n{old.node} is gone: n{old.successor} runs at its address."
             hint = f"To move its replicas and remove it: ottla node decommission {old.node}"
             if old.is_automatic:
-                hint = f"n{old.successor} takes over its replicas automatically."
+                hint = old.takeover()
             yield Finding("OTTLA-NODE-SILENT", text, hint, f"n{old.node}")
 
 

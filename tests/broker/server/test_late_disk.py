@@ -9,6 +9,7 @@ from ottla.broker.node import Node
 from ottla.broker.settings import Settings
 from ottla.cli.cluster.doctor import examine
 from ottla.client import Client, connect
+from ottla.log.environment.storage import SystemStorage
 
 PARTITIONS = 4
 
@@ -46,6 +47,13 @@ async def written(directory: Path) -> None:
         empty = await asyncio.to_thread(lambda: min(directory.glob("disk2/ottla/orders-*")))
         for number in {*range(PARTITIONS)} - {int(empty.name[-1])}:
             await producer.send("orders", b"tea", partition=number)
+
+
+async def test_the_free_space_of_a_node_is_that_of_its_fullest_disk(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(SystemStorage, "free_bytes", lambda self, path: (5 if "disk2" in path.parts else 9) << 30)
+    async with running(tmp_path) as client:
+        (node,) = (await client.admin.describe_cluster()).nodes
+        assert node.details.free_bytes == 5 << 30
 
 
 async def test_its_logs_lead_again(tmp_path: Path) -> None:

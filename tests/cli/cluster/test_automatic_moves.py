@@ -13,6 +13,7 @@ import pytest
 
 from ottla.broker.api.security.audited_changes import automatic_change
 from ottla.broker.security.audit import Audit
+from ottla.broker.server.node_report import describe_balance
 from ottla.cli.cluster import status
 from ottla.cli.cluster.doctor import ADVICE, WARNING, examine
 from ottla.cli.main import run
@@ -23,6 +24,7 @@ from ottla.raft.controller.balance_planner import Obstacle
 from ottla.raft.controller.sessions import PauseReason
 from ottla.raft.metadata.commands import AutomaticMove, RetireNode
 from ottla.raft.metadata.image import MoveReason, empty_image
+from tests.raft.controller.test_balance_planner import Cluster
 
 from .test_doctor import node, three, topic
 
@@ -78,6 +80,43 @@ def test_a_replacement_needs_a_command_only_if_it_is_not_automatic() -> None:
     assert status.describe_all(replaced(0, is_automatic=True), ())["problems"] == []
     (finding,) = examine(replaced(0, is_automatic=False), (), {})
     assert (finding.severity, finding.then) == (ADVICE, "To remove it: ottla node decommission 1")
+
+
+def test_a_takeover_is_not_promised_for_partitions_without_a_leader() -> None:
+    known = Cluster(2)
+    known.place("alone", (1,))
+    known.place("t", (1, 2))
+    known.stop(1)
+    known.start(3, at=1)
+    for text in "n3 takes over 1 of its 2 replicas automatically.", "n3 cannot take over its 1 replica:":
+        (entry,) = describe_balance(known.image, known.held(), None, {}).replaced
+        assert status.describe_takeover(entry).startswith(text)
+        known.settle()
+
+
+def rebuilding(*replicas: int) -> Any:
+    """Return a topic in which node 3 rebuilds the replica of node 1, the last one."""
+    whole = topic((2,), replicas=replicas, leader=2)
+    state = msgspec.structs.replace(whole.partitions[0], adding=(3,), removing=(1,), move="repair")
+    return msgspec.structs.replace(whole, partitions=(state,))
+
+
+def test_a_move_does_not_raise_the_replication_factor_or_the_minimum() -> None:
+    assert status.summarize(rebuilding(2, 3, 1))["replication"] == 2
+    assert not [each for each in examine(three(), (rebuilding(2, 3, 1),), {}) if "min.insync" in each.what]
+
+
+def test_doctor_says_whether_a_repair_runs_or_is_held_back() -> None:
+    def advice(known: Any, **obstacles: int) -> str:
+        absent = reporting(BalanceDescription("repair", obstacles=obstacles), three(node(1, runs=False, fenced=True)))
+        return " ".join(each.then for each in examine(absent, (known,), {}))
+
+    waiting = topic((2,), replicas=(2, 1), leader=2)
+    assert "After auto.balance.away.ms" in advice(waiting)
+    assert "repairs are held back" in advice(waiting, pinned=1)
+    assert "Others are rebuilding its replicas" in advice(rebuilding(2, 3, 1))
+    assert "They are repaired automatically" in advice(rebuilding(2, 3, 1))
+    assert "Their nodes are gone" in examine(replaced(1, is_automatic=False), (waiting,), {})[-1].then
 
 
 @pytest.mark.parametrize(("replicas", "severity"), [((1,), WARNING), ((1, 2), ADVICE)])

@@ -23,6 +23,7 @@ from ottla.raft.metadata.commands import (
     AutomaticMove,
     Command,
     CreatePartitions3,
+    CreateTopic,
     CreateTopic4,
     FenceBroker,
     LongConfigChange,
@@ -225,6 +226,49 @@ def test_a_drained_node_and_the_mode_off_are_left_alone():
     assert (cluster.held()[1], cluster.held()[5], cluster.held()[4]) == (10, 0, 6)
     cluster.stop(1, LONG)
     assert not cluster.plan().moves
+
+
+@pytest.mark.parametrize("drained", [2, 4])
+def test_a_drain_that_holds_back_a_takeover_is_an_obstacle(drained):
+    cluster = Cluster(3)
+    cluster.place("t", (1, 2), (1, 3))
+    cluster.stop(2)
+    cluster.start(4, at=2)
+    cluster.decide(SetDrained(drained, True))
+    cluster.set("auto.balance", "repair")
+    assert cluster.plan() == ([], {"drained": 1})
+    cluster.decide(SetDrained(drained, False))
+    cluster.other_bytes[4] = 1_000 * GB
+    assert cluster.plan() == ([], {"no_space": 1})
+    cluster.other_bytes.clear()
+    assert not cluster.settle()
+    assert cluster.replicas("t") == [(1, 4), (1, 3)]
+
+
+def test_a_cancelled_takeover_keeps_the_preferred_leader_of_a_pinned_partition():
+    cluster = Cluster(3)
+    cluster.create("t", assignments=((3, 1, 2),))
+    cluster.stop(3)
+    cluster.start(4, at=3)
+    cluster.begin(cluster.plan().moves)
+    assert decode_image(encode_image(cluster.image)).topics == cluster.image.topics
+    cluster.stop(4)
+    cluster.start(3)
+    assert cluster.cancel()
+    assert cluster.replicas("t") == [(3, 1, 2)]
+
+
+@pytest.mark.parametrize(("level", "restored"), [(2, (2, 1, 3)), (3, (3, 1, 2))])
+def test_an_operator_cancels_a_move_that_has_replaced_another(level, restored):
+    cluster = Cluster(5, level=level)
+    topic = TopicId("t".ljust(22, "_"))
+    cluster.decide(CreateTopic("t", topic, None, None, assignments=((3, 1, 2),)))
+    for target in (4, 1, 2), (5, 2, 1), None:
+        cluster.decide(AlterPartitionReassignments((Reassignment(topic, 0, target),)))
+    assert cluster.replicas("t") == [restored]
+    cluster.decide(AlterPartitionReassignments((Reassignment(topic, 0, (4, 1, 2)),)))
+    cluster.catch_up()
+    assert cluster.image.partition(topic, 0).settled == (4, 1, 2)
 
 
 def test_the_fewest_copies_go_first_and_few_at_once():
