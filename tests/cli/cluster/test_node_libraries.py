@@ -51,3 +51,21 @@ def test_no_ca_is_read_until_the_node_makes_a_context(has_own_cas: bool, tmp_pat
 
 def test_a_package_that_is_already_imported_stays() -> None:
     run_program(IMPORTED_BEFORE)
+
+
+def test_kafka_schemas_load_without_hypothesis(tmp_path) -> None:
+    program = """
+import sys
+from ottla.broker import main
+from ottla.broker.settings import Settings
+
+async def load(*arguments):
+    import kio.index
+    return 0
+
+main._run = load
+main.run_node(Settings(), version="test")
+print("hypothesis" in sys.modules)
+"""
+    done = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, capture_output=True, text=True, check=True)
+    assert done.stdout == "False\n"
