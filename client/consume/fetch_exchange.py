@@ -171,6 +171,7 @@ class FetchExchange:
         self._mute = mute
         self._fail = fail
         self._sessions: defaultdict[FetchTarget, FetchSessionHandler] = defaultdict(FetchSessionHandler)
+        self._fetch_order = 0
         self.last_problem: OttlaError | None = None
 
     async def send(self, source: FetchTarget, requested: RequestedPartitions, max_bytes: int) -> FetchReply:
@@ -287,6 +288,8 @@ class FetchExchange:
 
     def _buffer(self, partition: PartitionState, part: memoryview, aborted: Sequence[AbortedRange]) -> None:
         partition.failures = 0
+        if part:
+            self._fetch_order = partition.fetch_order = self._fetch_order + 1
         where = partition.fetch_offset
         try:
             for batch in batches_in(part):

@@ -17,12 +17,17 @@ Invariants: A seek, a pause, a failure or a removal raises the partition's ``gen
 an older generation are ignored. A partition has at most one fetch of its current generation in flight, so its batches
 are buffered in offset order. A fetch requests no more than ``prefetch_bytes`` minus the buffered and the requested
 bytes, and at most an equal share for each broker, so that a long poll at one broker does not starve the others.
+
+A backlog starves no partition. Free buffer space goes to the broker whose last request is the oldest, and a request
+begins with the partitions whose last records are the oldest, because a broker fills its response in that order
+(KIP-74).
 """
 
 import asyncio
 import logging
 import math
 from collections.abc import Callable, Collection, Iterable, Mapping
+from operator import attrgetter
 from typing import Protocol
 
 from ottla.log.batch.records import RecordBatch
@@ -45,6 +50,7 @@ log = logging.getLogger("ottla.client")
 LOOKUP_TIMEOUT_S = 5.0
 ENDS_AGE_S = 3.0
 """How often the ends of partitions are looked up that no fetch updates: paused, held back, or with a full buffer."""
+_FETCH_ORDER = attrgetter("fetch_order")
 
 
 class BatchMemory(Protocol):
@@ -76,6 +82,8 @@ class Fetcher:
         self.memory: BatchMemory | None = None
         self._fetches_again = False  # the batch for which memory is reserved
         self._requested_bytes = 0
+        self._requests = 0
+        self._last_request: dict[FetchTarget, int] = {}  # its number in ``_requests``
         self._jobs = TaskSupervisor(self._schedule)
         self._exchange = FetchExchange(cluster, options, self.read_ahead, mute=self._mute, fail=self.fail)
         self._scheduled = False
@@ -284,8 +292,8 @@ class Fetcher:
                 self._jobs.start_once("lookup", self._reset_positions)
             if leaderless or now_s - self._refreshed_s > METADATA_AGE_S:
                 self._jobs.start_once("refresh", self._refresh)
-            for source, partitions in by_source.items():
-                self._begin_fetch(source, partitions)
+            for source in sorted(by_source, key=lambda each: self._last_request.get(each, 0)):
+                self._begin_fetch(source, by_source[source])
             if now_s - self._ends_s > ENDS_AGE_S:
                 self._ends_s = now_s
                 self._jobs.start_once("ends", self._learn_ends)
@@ -417,6 +425,8 @@ class Fetcher:
         max_bytes = min(options.fetch_bytes, len(partitions) * options.partition_bytes, share, free_bytes)
         if max_bytes <= 0:
             return
+        self._requests = self._last_request[source] = self._requests + 1
+        partitions.sort(key=_FETCH_ORDER)
         for partition in partitions:
             partition.fetching = True
         self._requested_bytes += max_bytes

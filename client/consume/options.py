@@ -191,6 +191,7 @@ class PartitionState:
         "failure",
         "failures",
         "fetch_offset",
+        "fetch_order",
         "fetch_until",
         "fetching",
         "generation",
@@ -228,6 +229,7 @@ class PartitionState:
         self.restart_at = self._position  # where to read again if the user's transaction is aborted
         self.handout: CurrentBatch | None = None
         self.fetch_offset = self._position
+        self.fetch_order = 0  # rises when a response has records, so that other partitions come first next time
         self.fetch_until: Offset | None = None  # records from here on are not needed, for now
         self.last_epoch: LeaderEpoch | None = None  # of the record before ``fetch_offset``
         self.trail = ReadEpochs()

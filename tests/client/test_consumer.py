@@ -215,6 +215,24 @@ async def test_what_is_read_ahead_is_bounded() -> None:
             assert fetcher.read_ahead.buffered_bytes == 0
 
 
+@pytest.mark.parametrize(
+    ("brokers", "limit"), [(1, "fetch_bytes"), (1, "prefetch_bytes"), (3, "prefetch_bytes")], ids=str
+)
+async def test_a_backlog_starves_no_other_partition_and_no_other_broker(brokers: int, limit: str) -> None:
+    async with FakeCluster(brokers) as cluster, connect(cluster.servers) as client:  # it has no fetch sessions
+        topic = cluster.create("t", 6)
+        for partition in range(6):
+            fill(topic, partition, 60, per_batch=1, size=1_000)
+        async with client.consumer("t", **{limit: 3_000}) as consumer:
+            fetcher, records = consumer._fetcher, []
+            for _ in range(60):
+                records += await take(consumer, 1)
+                await asyncio.sleep(0)
+                while limit == "prefetch_bytes" and fetcher._requested_bytes:  # the handler is slower than the fetches
+                    await fetcher.read_ahead.wait()
+            assert {record.partition for record in records[30:]} == set(range(6))
+
+
 async def test_a_long_poll_at_one_broker_leaves_capacity_for_the_others() -> None:
     async with FakeCluster(3) as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t", 3)
