@@ -423,13 +423,20 @@ class ReplicaManager:
         return config
 
     def _throttle(self, replica: Replica, topic: Topic, state: Partition) -> None:
-        """Apply the topic's lists of throttled replicas. Without them, a reassignment's new replicas are throttled."""
+        """Apply the topic's lists of throttled replicas. Without them, a reassignment's new replicas are throttled.
+
+        Those of an automatic move always are, because a list that was written before the move cannot name them.
+        """
         follower_list = throttled_partitions(topic.configs, FOLLOWER_REPLICAS, self.local)
-        chosen = self.local in state.adding if follower_list is None else replica.partition in follower_list
+        is_listed = follower_list is not None and replica.partition in follower_list
+        chosen = is_listed or (self.local in state.adding and (follower_list is None or bool(state.move)))
         replica.is_throttled = chosen and self.local not in state.isr
         if replica.leader is not None:
             leader_list = throttled_partitions(topic.configs, LEADER_REPLICAS, self.local)
-            replica.leader.throttles = None if leader_list is None else replica.partition in leader_list
+            if leader_list is not None and replica.partition in leader_list:
+                replica.leader.throttles = True
+            else:
+                replica.leader.throttles = None if leader_list is None or state.move else False
 
     def _configure(self, replica: Replica, config: LogConfig) -> None:
         replica.log.config = config

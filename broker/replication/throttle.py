@@ -1,8 +1,8 @@
 """Throttles for replicas that copy a log (KIP-73), one for sending and one for receiving.
 
-They limit the replicas that a topic names, or, if it names none, those that a reassignment adds. Only data for replicas
-that are not in sync yet counts, so writes never wait for a throttle. One response may exceed the limit; then nothing is
-sent until the average is back below it.
+They limit the replicas that a topic names, or, if it names none, those that a reassignment adds. Those that an
+automatic move adds are always limited. Only data for replicas that are not in sync yet counts, so writes never wait for
+a throttle. One response may exceed the limit; then nothing is sent until the average is back below it.
 """
 
 from collections.abc import Callable, Container, Mapping

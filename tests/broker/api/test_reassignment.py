@@ -17,9 +17,12 @@ from ottla.protocol.fetch import FetchPartition, FetchRequest, FetchResult, Repl
 from ottla.raft.metadata.commands import (
     AlterConfigs,
     AlterConfigs2,
+    AlterConfigs3,
     AlterPartitionReassignments,
+    AutomaticMove,
     ConfigChange,
     LongConfigChange,
+    MoveReplicas,
     Reassignment,
 )
 from ottla.raft.metadata.results import Done
@@ -165,6 +168,21 @@ async def test_a_replica_that_is_being_added_is_throttled_unless_the_topic_names
     name_throttled(broker, "", "0:7")
     await broker.see()
     assert not broker.replica().is_throttled
+
+
+@pytest.mark.parametrize(("old", "new"), [(A, B), (B, A)])
+async def test_an_automatic_move_is_throttled_although_the_topic_names_others(old, new):
+    """kafka-reassign-partitions --throttle lists only the moves that it knows."""
+    quorum = SmallQuorum(A, B)
+    quorum.create("t", TOPIC, old)
+    quorum.finalize(3)
+    quorum.decide(AlterConfigs3(None, "", (LongConfigChange("auto.balance", "set", "balance"),)))
+    broker = OneBroker(quorum)
+    await broker.start()
+    name_throttled(broker, "1:1,1:2", "1:1,1:2")
+    assert not quorum.decide(MoveReplicas((AutomaticMove(TOPIC, 0, (old,), (new,), "balance"),))).failed
+    await broker.see()
+    assert broker.replica().leader.is_throttled(new) if old == A else broker.replica().is_throttled
 
 
 def test_a_bucket_fills_with_time_to_a_second_of_it():
