@@ -24,11 +24,14 @@ from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.requests import ErrorResponse
 from ottla.raft.metadata.image import MetadataImage
 
+from ..output import talk
 from .contents import image_in
 
 TIMEOUT_S = 30.0
 LEADER_TIMEOUT_S = 60.0
 """How long to wait for a partition's leader."""
+LEADER_REPORT_S = 3.0
+"""A longer wait for a leader is reported."""
 PAUSE_S = 0.1
 GONE = frozenset({ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION})
 
@@ -102,6 +105,7 @@ class Nodes:
     ) -> dict[TopicIdPartition, DescribedLog]:
         """Query the leaders for the extent of logs. Those that no longer exist are left out. Raises OttlaError."""
         until_s = self.clock.monotonic() + LEADER_TIMEOUT_S
+        report_s = self.clock.monotonic() + LEADER_REPORT_S
         found: dict[TopicIdPartition, DescribedLog] = {}
         missing = set(topic_partitions)
         while True:
@@ -116,6 +120,9 @@ class Nodes:
                 problem = log.message or problem
             if not missing:
                 return found
+            if self.clock.monotonic() >= report_s:
+                talk(f"Waiting up to {LEADER_TIMEOUT_S:.0f} s, because {problem.rstrip('.')}. See: ottla doctor")
+                report_s = float("inf")
             if self.clock.monotonic() > until_s:
                 raise OttlaError(f"{problem}.", code="OTTLA-LEADER-NOT-AVAILABLE", hint="See: ottla doctor")
             await asyncio.sleep(PAUSE_S)

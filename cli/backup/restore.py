@@ -120,6 +120,8 @@ async def _restore(
     machines = count_machines(client)
     if fewer := [each.name for each in topics if each.topic.replication_factor > machines]:
         talk(f"The replication factor of {some_of(fewer)} is now {machines}: one replica for each machine.")
+    if pinned := [f"{each.name}-{n}" for each in topics for n, old in enumerate(each.topic.partitions) if old.pinned]:
+        talk(f"No longer pinned: {some_of(pinned)}. To pin a partition: ottla partition move TOPIC -p N --to NODES")
     if image.security.shown_mode == "on" and (mode := await _security_mode(client)) != "on":
         talk(
             f"Warning: this cluster is open (mode {mode}): every client may read and change everything. The backup is "

@@ -201,11 +201,14 @@ def test_a_partition_without_a_leader_is_named(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("ottla.cli.backup.nodes.LEADER_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("ottla.cli.backup.nodes.LEADER_REPORT_S", 0)
     with cluster(3) as running, ottla_sync(running) as client:
         client.admin.create_topic("orders", partitions=1)
         client.admin.create_topic("lonely", partitions=3, replication=1)
         running.kill(2)
         create = ["backup", "create", str(tmp_path), "--servers", ",".join(running)]
         assert run(create) == 1
-        assert "OTTLA-LEADER-NOT-AVAILABLE: these partitions have no leader: lonely-" in capsys.readouterr().err
+        errors = capsys.readouterr().err
+        assert "Waiting up to 0 s, because " in errors
+        assert "OTTLA-LEADER-NOT-AVAILABLE: these partitions have no leader: lonely-" in errors
         assert run([*create, "--topic", "orders"]) == 0

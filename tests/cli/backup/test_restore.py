@@ -79,6 +79,7 @@ def backup(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Path, Loc
         client.admin.delete_records("orders", {0: 77})
         client.admin.delete_records("empty", {0: None})
         client.admin.set_offsets("billing", {("orders", 0): 80, ("orders", 1): 5, ("bills", 0): 10})
+        assert run(["partition", "move", "orders", "-p", "2", "--to", "1,2,3", "--servers", ",".join(servers)]) == 0
         assert run(["backup", "create", str(directory), "--servers", ",".join(servers)]) == 0
         yield directory, servers
 
@@ -86,7 +87,8 @@ def backup(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Path, Loc
 def test_records_offsets_and_groups_are_as_before(backup: tuple[Path, LocalCluster], shell: Shell) -> None:
     directory, old = backup
     with cluster(3) as new:
-        assert shell(new, "backup restore DIR", DIR=directory)[0] == 0
+        code, _, err = shell(new, "backup restore DIR", DIR=directory)
+        assert (code, "No longer pinned: orders-2. " in err) == (0, True)
         for topic in ("orders", "bills", "empty"):
             assert records(shell, new, topic) == records(shell, old, topic)
             assert ends(new, topic) == ends(old, topic)
