@@ -175,6 +175,10 @@ async def _carry_out(client: "Client", target: int, without: Sequence[int]) -> N
     talk(f"The cluster is at level {target}.")
     if target == AUTO_BALANCE_LEVEL:
         talk(f"auto.balance is off, so the cluster does not repair and balance itself. To turn it on: {TURN_ON}")
+        talk(
+            "Partitions that were placed by hand before this level are not pinned, so they may move then. "
+            "To pin one, name its replicas again: ottla partition move TOPIC -p N --to NODES"
+        )
     for _ in range(round(SEAL_WAIT_S / POLL_S)):
         if is_usable(await describe_cluster(client), target):
             return

@@ -120,7 +120,7 @@ def test_an_upgrade_is_finished_and_what_it_brings_works(capfd: pytest.CaptureFi
         assert run(["upgrade", "finalize", "--yes", *servers]) == 0
         output = capfd.readouterr().err
         assert "The cluster is at level 3.\nauto.balance is off" in output
-        assert output.endswith("ottla config set auto.balance=balance\n")
+        assert "ottla config set auto.balance=balance\nPartitions that were placed by hand before" in output
         assert run(["upgrade", "status", *servers]) == 0
         shown = capfd.readouterr().out
         assert shown.startswith("level    3\n")
