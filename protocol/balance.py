@@ -61,6 +61,10 @@ OBSTACLES: Mapping[str, tuple[str, str]] = {
         "The disks of {nodes} stay fuller than auto.balance.disk.percent: no replica can move to another node.",
         "Add a node or a disk, shorten retention.ms, or unpin partitions: ottla partition move TOPIC --unpin",
     ),
+    "directory_full": (
+        "A log directory of {nodes} stays fuller than auto.balance.disk.percent: no replica can move to another one.",
+        "Add a disk, shorten retention.ms, or move replicas: ottla partition move TOPIC --node N --dir DIR",
+    ),
 }
 """What holds moves back, and the remedy."""
 
@@ -105,7 +109,8 @@ class BalanceDescription(msgspec.Struct, array_like=True, frozen=True):
     """The automatic moves of a cluster. ``mode`` is off, repair or balance, and ``paused`` a key of PAUSES or empty.
 
     ``moving`` and ``waiting`` count the running and the planned moves by the keys of REASONS. A plan is limited, so
-    more may follow. ``obstacles`` counts partitions, or nodes for ``disk_full``, by the keys of OBSTACLES.
+    more may follow. ``obstacles`` counts partitions, or nodes for ``disk_full`` and ``directory_full``, by the keys of
+    OBSTACLES.
     """
 
     mode: str

@@ -18,7 +18,7 @@ from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId
 from ottla.protocol.features import READ_INDEX_LEVEL
 from ottla.raft.controller.controller import Controller, SubmitOutcome
 from ottla.raft.controller.log_elections import ENDS_MAX, LogEnd, LogReport
-from ottla.raft.controller.sessions import DiskUsage, Heartbeat, HeartbeatResult, ReplicaSizes
+from ottla.raft.controller.sessions import DirectoryStatus, DiskUsage, Heartbeat, HeartbeatResult, ReplicaSizes
 from ottla.raft.membership.bootstrap import BootstrapResult
 from ottla.raft.membership.joining import JoinDelayed, JoinRefused
 from ottla.raft.metadata.commands import (
@@ -183,6 +183,7 @@ class ControllerChannel:
         level: Callable[[], int] = lambda: 1,
         on_response: Callable[[HeartbeatResult], None] = lambda response: None,
         disks: Callable[[], tuple[DiskUsage | None, ReplicaSizes | None]] = lambda: (None, None),
+        directories: Callable[[], DirectoryStatus | None] = lambda: None,
     ) -> None:
         self._local = local
         self._leader = leader
@@ -194,6 +195,7 @@ class ControllerChannel:
         self._level = level  # whose messages may be sent
         self._on_response = on_response
         self._disks = disks
+        self._directories = directories
         self._link: ControllerLink | None = None
         self.refusal = ""  # why the controller refuses this node, if it does
         self._linked_to: int | None = None
@@ -410,7 +412,8 @@ class ControllerChannel:
             self._drop(link)
 
     def _make_beat(self, epoch: BrokerEpoch, applied_index: int) -> Heartbeat:
-        return Heartbeat(self._local, epoch, applied_index, self._digest(), KNOWN, self._sealed_level(), *self._disks())
+        storage = (*self._disks(), self._directories())
+        return Heartbeat(self._local, epoch, applied_index, self._digest(), KNOWN, self._sealed_level(), *storage)
 
     async def close(self) -> None:
         """Cancel all unresolved commands and close the connection."""

@@ -15,7 +15,7 @@ import structlog
 from ottla.log.directory.manager import LogManager
 from ottla.log.environment.storage import Storage
 from ottla.raft.controller.balance_planner import DISK_MARGIN, BalancePolicy
-from ottla.raft.controller.sessions import BalanceStatus, DiskUsage
+from ottla.raft.controller.sessions import BalanceStatus, DirectoryStatus, DiskUsage
 
 from ..security.audit import Audit
 from .directory_moves import DirectoryMoves
@@ -76,6 +76,12 @@ class DirectoryBalancer:
         self._checking: asyncio.Task[None] | None = None
         self._due_s = 0.0
         self._has_moved = False  # then the next check follows as soon as that move has ended
+        self._is_blocked = False
+
+    def report(self) -> DirectoryStatus | None:
+        """Return the state for a heartbeat, or None if nothing moves or is blocked."""
+        status = DirectoryStatus(self._moves.automatic_count, self._is_blocked)
+        return status if any(status) else None
 
     def poll(self, status: BalanceStatus) -> None:
         """Check the directories if it is time."""
@@ -103,6 +109,7 @@ class DirectoryBalancer:
         limit, broker = BalancePolicy.of(image).disk_share, image.brokers.get(self._manager.local)
         self._logs.full = frozenset(each for each in directories if spaces[each.path].bytes_above(limit) > 0)
         may_move = status.mode == "balance" and not status.paused and broker is not None and broker.willing
+        self._is_blocked = False
         if not (self._logs.full and may_move and was_idle and self._moves.is_idle):
             return
         if (found := next_directory_move(spaces, self._movable(), limit)) is not None:
@@ -112,6 +119,9 @@ class DirectoryBalancer:
             topic, number = replica.name
             detail = f"partition={number} node={self._manager.local} directory={path} reason=disk"
             self._audit.changed("alter", f"topic:{topic}", detail)
+        else:
+            replicas = self._manager.replicas.values()
+            self._is_blocked = any(self._logs.home_of(replica.name) in self._logs.full for replica in replicas)
 
     def _measure(self, directories: Sequence[LogManager], strays: Collection[Path]) -> dict[Path, DirectorySpace]:
         """Return the space of each directory. One on probation may be a mount point, so it has no room. Blocks."""

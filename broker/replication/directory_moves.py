@@ -72,6 +72,11 @@ class DirectoryMoves:
         """Whether no move waits, copies, or deletes its old files."""
         return not self._requested_moves and not self._is_working
 
+    @property
+    def automatic_count(self) -> int:
+        """The number of automatic moves that wait or run."""
+        return sum(bool(each.reason) for each in self._requested_moves.values())
+
     def pending(self, replica: Replica) -> RequestedMove | None:
         """Return the replica's move if it waits or copies."""
         requested_move = self._requested_moves.get(replica)

@@ -174,6 +174,8 @@ def describe_balance(
     if level_to_use(image) < AUTO_BALANCE_LEVEL:
         return None
     mode = BalancePolicy.of(image).mode
+    if status is not None and status.directory_moves:
+        moving = {**moving, "disk": moving.get("disk", 0) + status.directory_moves}
     if mode == "off" or status is None:
         status = BalanceStatus(mode, paused="" if mode == "off" else "quorum")
     replaced = tuple(_replaced_nodes(image, replicas, is_on=mode != "off"))

@@ -301,6 +301,7 @@ class QuorumComponents(ABC):
             level=lambda: level_to_use(self.machine.image),
             on_response=self._on_heartbeat_response,
             disks=lambda: self.disk_monitor.report(),
+            directories=lambda: self.directory_balancer.report(),
         )
 
     def _on_heartbeat_response(self, response: HeartbeatResult) -> None:

@@ -351,7 +351,7 @@ def _releases(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
 
 def _is_repair_held_back(cluster: "ClusterDescription", ignored: Collection[str] = ()) -> bool:
     problems = () if cluster.balance is None else cluster.balance.problems()
-    return any(each.name not in ("disk_full", *ignored) for each in problems)
+    return any(each.name not in ("disk_full", "directory_full", *ignored) for each in problems)
 
 
 def _describe_repair(node: int, cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> str:

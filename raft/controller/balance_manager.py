@@ -36,7 +36,7 @@ from .balance_planner import (
     plan,
     successor_of,
 )
-from .sessions import BalanceStatus, DiskUsage, Heartbeat, PauseReason, ReplicaSizes
+from .sessions import BalanceStatus, DirectoryStatus, DiskUsage, Heartbeat, PauseReason, ReplicaSizes
 
 log = structlog.get_logger(__name__)
 
@@ -87,6 +87,7 @@ class BalanceManager:
         self._present: frozenset[tuple[BrokerId, int, bool]] = frozenset()
         self._changed_s = self._polled_s = self._planned_s = self._resume_s = 0.0
         self._disks: dict[BrokerId, DiskUsage] = {}
+        self._directories: dict[BrokerId, DirectoryStatus] = {}
         self._unmeasured: set[BrokerId] = set()  # their sizes are wanted, as of the index ``_sizes_index``
         self._sizes_index = 0
         self._reports: list[ReplicaSizes] = []
@@ -107,6 +108,10 @@ class BalanceManager:
         """Store what a heartbeat reports about disks. Returns whether the broker should report its replicas' sizes."""
         if beat.disks is not None:
             self._disks[beat.broker_id] = beat.disks
+        if beat.directories is not None:
+            self._directories[beat.broker_id] = beat.directories
+        else:
+            self._directories.pop(beat.broker_id, None)
         if (
             beat.sizes is not None
             and beat.sizes.applied_index >= self._sizes_index
@@ -165,6 +170,8 @@ class BalanceManager:
             each.broker_id: self._away_since.get(each.broker_id, now) for each in brokers if each.fenced
         }
         self._disks = {each: disk for each, disk in self._disks.items() if each not in self._away_since}
+        active = {number for number, _, _ in present}
+        self._directories = {each: status for each, status in self._directories.items() if each in active}
         self._proposed_s = {key: at for key, at in self._proposed_s.items() if now - at < PROPOSED_S}
         self._running = {
             key: size
@@ -246,11 +253,18 @@ class BalanceManager:
             await asyncio.sleep(POLL_S)  # a later pass tries again
 
     def _set_status(self, policy: BalancePolicy, paused: PauseReason) -> None:
+        obstacles = {str(name): count for name, count in self._plan.obstacles.items()}
+        blocked = {broker for broker, each in self._directories.items() if each.is_blocked}
+        # The plan covers a broker that is full as a whole.
+        blocked -= set(full_brokers(ClusterFacts({}, disks=self._disks), policy))
+        if blocked and policy.mode == "balance":
+            obstacles["directory_full"] = len(blocked)
         status = BalanceStatus(
             mode=policy.mode,
             paused=paused if policy.mode != "off" else "",
             waiting=_by_reason(self._plan.moves),
-            obstacles={str(name): count for name, count in sorted(self._plan.obstacles.items())},
+            obstacles=dict(sorted(obstacles.items())),
+            directory_moves=sum(each.moving for each in self._directories.values()),
         )
         if status.paused and (self.status is None or self.status.paused != status.paused) and paused != "quorum":
             log.warning("balance.paused", reason=status.paused)

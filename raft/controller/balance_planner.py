@@ -42,8 +42,11 @@ from .maintenance import REPLICAS
 from .sessions import DiskUsage
 
 Replicas: TypeAlias = tuple[BrokerId, ...]
-Obstacle: TypeAlias = Literal["no_leader", "pinned", "drained", "no_machine", "no_rack", "no_space", "disk_full"]
-"""Why a replica stays on a lost node. The last one is a node with full disks, none of whose replicas can leave."""
+Obstacle: TypeAlias = Literal[
+    "no_leader", "pinned", "drained", "no_machine", "no_rack", "no_space", "disk_full", "directory_full"
+]
+"""Why a replica stays on a lost node. The last two are a node or one of its disks that is full, and that no replica can
+leave. Brokers report the last one."""
 
 PLAN_MOVES_MAX = 500
 """The most moves of one plan. The next plan has further ones."""

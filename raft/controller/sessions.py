@@ -37,18 +37,26 @@ class ReplicaSizes(NamedTuple):
     average_bytes: int
 
 
+class DirectoryStatus(NamedTuple):
+    """The automatic moves between a broker's log directories."""
+
+    moving: Annotated[int, msgspec.Meta(ge=0)] = 0
+    is_blocked: bool = False  # a directory is above the limit, and none of its replicas can move
+
+
 PauseReason = Literal["", "quorum", "upgrade", "nodes_away"]
 """Why no automatic move starts."""
 
 
 @dataclass(frozen=True, slots=True)
 class BalanceStatus:
-    """The state of automatic moves. Those that run are in the metadata image."""
+    """The state of automatic moves. Those that run between brokers are in the metadata image."""
 
     mode: str
     paused: str = ""  # a PauseReason
     waiting: dict[str, int] = field(default_factory=dict)  # the planned moves, by reason
     obstacles: dict[str, int] = field(default_factory=dict)  # see balance_planner.Obstacle
+    directory_moves: int = 0  # running within brokers
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,8 +71,9 @@ class Heartbeat:
         FIRST  # of its release; the first one sends neither this field nor the next, and ignores both
     )
     sealed_level: int = 1  # releases that do not know this feature level do not start on its data directory
-    disks: DiskUsage | None = None  # from level 3, as the next field
+    disks: DiskUsage | None = None  # from level 3, as the next fields
     sizes: ReplicaSizes | None = None  # only if the controller wants them
+    directories: DirectoryStatus | None = None  # only if there is something to report
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ from ottla.broker.replication.directory_balance import DirectoryBalancer, Direct
 from ottla.broker.security.audit import Audit
 from ottla.log.environment.storage import DiskSpace
 from ottla.log.model import TopicPartition
-from ottla.raft.controller.sessions import BalanceStatus, DiskUsage
+from ottla.raft.controller.sessions import BalanceStatus, DirectoryStatus, DiskUsage
 from tests.log.directory.moving import SOURCE, TARGET
 
 from ..small_quorum import OTHER
@@ -80,6 +80,28 @@ async def test_it_stays_where_an_operator_has_put_it(broker: TwoDisks) -> None:
     await broker.idle()
     await check(broker, BALANCE, full=TARGET)
     assert broker.disks.path_of(broker.replica().name) == TARGET
+
+
+async def test_heartbeats_report_a_move_and_a_directory_that_stays_full(broker: TwoDisks) -> None:
+    balancer = DirectoryBalancer(broker.manager, broker.moves, broker.storage, Audit(broker.clock.now_ms))
+
+    async def reports(*full: Path) -> set[DirectoryStatus | None]:
+        broker.storage.disk_space = lambda path: DiskSpace(hash(path), 1 << 30, 1 << (20 if path in full else 30))
+        seen = set()
+        broker.before_call = lambda: seen.add(balancer.report())
+        broker.clock.seconds += 60
+        balancer.poll(BALANCE)
+        await broker.idle()
+        return seen
+
+    assert DirectoryStatus(moving=1) in await reports(SOURCE)
+    await reports(SOURCE)
+    assert balancer.report() is None, "the full directory has no replica"
+    await reports(SOURCE, TARGET)
+    assert balancer.report() == DirectoryStatus(is_blocked=True)
+    await reports()
+    assert balancer.report() is None
+    await balancer.stop()
 
 
 async def test_a_new_replica_avoids_a_full_directory(broker: TwoDisks) -> None:

@@ -20,8 +20,9 @@ from ottla.cli.main import run
 from ottla.client.admin import ClusterDescription
 from ottla.client.testing import cluster
 from ottla.protocol.balance import OBSTACLES, PAUSES, REASONS, BalanceDescription, ReplacedNode
+from ottla.raft.controller.balance_manager import BalanceManager
 from ottla.raft.controller.balance_planner import Obstacle
-from ottla.raft.controller.sessions import PauseReason
+from ottla.raft.controller.sessions import DirectoryStatus, DiskUsage, Heartbeat, PauseReason
 from ottla.raft.metadata.commands import AutomaticMove, RetireNode
 from ottla.raft.metadata.image import MoveReason, empty_image
 from tests.raft.controller.test_balance_planner import Cluster
@@ -92,6 +93,24 @@ def test_a_takeover_is_not_promised_for_partitions_without_a_leader() -> None:
         (entry,) = describe_balance(known.image, known.held(), None, {}).replaced
         assert status.describe_takeover(entry).startswith(text)
         known.settle()
+
+
+def test_moves_and_obstacles_within_nodes_are_counted() -> None:
+    known, manager = Cluster(3), BalanceManager(None, None, (), None)
+
+    def described(now: float) -> tuple[dict[str, int], dict[str, int]]:
+        manager.poll(known.image, known.machine.replicas, "quorum", now)
+        found = describe_balance(known.image, {}, manager.status, {"disk": 1})
+        return found.moving, found.obstacles
+
+    blocked = DirectoryStatus(is_blocked=True)
+    manager.note(Heartbeat(1, 1, 0, directories=DirectoryStatus(moving=1)))
+    manager.note(Heartbeat(2, 1, 0, disks=DiskUsage(100, 50), directories=blocked))
+    manager.note(Heartbeat(3, 1, 0, disks=DiskUsage(100, 1), directories=blocked))  # the plan covers a full node
+    assert described(0) == ({"disk": 2}, {"directory_full": 1})
+    manager.note(Heartbeat(1, 1, 0))
+    known.stop(2)
+    assert described(5) == ({"disk": 1}, {})
 
 
 def rebuilding(*replicas: int) -> Any:
