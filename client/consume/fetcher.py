@@ -11,7 +11,8 @@ Every change schedules ``_step``, which starts the requests that are possible no
   poll of the other partitions.
 - Muted: it backs off after a retriable error.
 - Paused by the user, or held by the SDK. These are independent, and both drop its buffered batches.
-- Failed: reading raises its error until the consumer seeks.
+- Failed: reading raises its error until the consumer seeks. A refused login or permission is raised once, and the next
+  read tries again.
 
 Invariants: A seek, a pause, a failure or a removal raises the partition's ``generation``, and responses to requests of
 an older generation are ignored. A partition has at most one fetch of its current generation in flight, so its batches
@@ -40,7 +41,7 @@ from ..cluster.backoff import LONGEST_S, backoff_s
 from ..cluster.connection import ConnectionLost
 from ..cluster.metadata import Cluster
 from ..cluster.tasks import TaskSupervisor
-from ..errors import AuthenticationFailed, OttlaError, TopicNotFound
+from ..errors import AuthenticationFailed, NotAuthorized, OttlaError, TopicNotFound
 from .fetch_exchange import METADATA_AGE_S, FetchBuffer, FetchExchange, FetchTarget
 from .offsets import learn_ends, list_offsets
 from .options import ConsumerOptions, FetchedBatch, FetchFailure, PartitionState, consumer_closed
@@ -51,6 +52,7 @@ LOOKUP_TIMEOUT_S = 5.0
 ENDS_AGE_S = 3.0
 """How often the ends of partitions are looked up that no fetch updates: paused, held back, or with a full buffer."""
 _FETCH_ORDER = attrgetter("fetch_order")
+_ACCESS_ERRORS = NotAuthorized, AuthenticationFailed
 
 
 class BatchMemory(Protocol):
@@ -92,6 +94,7 @@ class Fetcher:
         self.continues_without: Callable[[str], bool] = lambda topic: False  # whether reading survives its deletion
         self.closed = False
         self._ended: OttlaError | None = None
+        self._denied: list[PartitionState] = []  # their access error has been raised; the next read tries them again
         self.has_reported = False  # whether a caller has seen the error that ended it
 
     # --- partitions --------------------------------------------------------------------------------------------------
@@ -134,7 +137,7 @@ class Fetcher:
     async def next(self, timeout_s: float | None) -> FetchedBatch | None:
         """Return the next batch, or None after ``timeout_s``.
 
-        If a partition has failed, raises its error, on every call until the consumer seeks.
+        If a partition has failed, raises its error, on every call until the consumer seeks or regains its access.
         """
         self._cluster.check_loop()
         try:
@@ -169,16 +172,38 @@ class Fetcher:
         if self.closed:
             raise consumer_closed()
         self.check()
+        if self._denied:
+            self._retry_denied()
         item = self.read_ahead.pop()
         if isinstance(item, FetchFailure):
-            raise item.error
+            raise self._reported(item.partition, item.error)
         if item is not None:
             self._schedule()
             return item
         for partition in self.partitions.values():
             if partition.failure is not None and not partition.paused and not partition.held:
-                raise partition.failure
+                raise self._reported(partition, partition.failure)
         return None
+
+    def _reported(self, partition: PartitionState, error: OttlaError) -> OttlaError:
+        """Return the error to raise. A refused permission stands for the whole topic, and a refused login for all."""
+        if isinstance(error, _ACCESS_ERRORS):
+            self._denied = [
+                each
+                for each in self.partitions.values()
+                if each.topic == partition.topic or isinstance(error, AuthenticationFailed)
+            ]
+        return error
+
+    def _retry_denied(self) -> None:
+        """Fetch the partitions again after a backoff, because access may have been granted meanwhile."""
+        denied, self._denied = self._denied, []
+        for partition in denied:
+            if isinstance(partition.failure, _ACCESS_ERRORS):
+                partition.rewind()  # this drops its buffered error
+                partition.failure = None
+                self._mute(partition, None)
+        self._schedule()
 
     def more_of(self, partition: PartitionState) -> FetchedBatch | None:
         """Return the next batch if it has arrived and is of this partition. Otherwise return None."""
@@ -195,6 +220,8 @@ class Fetcher:
 
     async def settle(self, timeout_s: float) -> None:
         """Wait until every partition has a position. Raises the reason if one gets none within ``timeout_s``."""
+        if self._denied:
+            self._retry_denied()
         try:
             async with asyncio.timeout(timeout_s):
                 while any(partition.position is None for partition in self.partitions.values()):
@@ -202,7 +229,7 @@ class Fetcher:
                         raise consumer_closed()
                     for partition in self.partitions.values():
                         if partition.failure is not None:
-                            raise partition.failure
+                            raise self._reported(partition, partition.failure)
                     await self.read_ahead.wait()
         except TimeoutError:
             raise self.stalled() from None
@@ -256,7 +283,7 @@ class Fetcher:
         self._schedule()
 
     def fail(self, partition: PartitionState, error: OttlaError) -> None:
-        """Stop the partition with an error until the consumer seeks."""
+        """Stop the partition with an error, which reading raises."""
         self.read_ahead.discard((partition,))
         partition.rewind()
         partition.failure = error

@@ -106,6 +106,7 @@ class FakeCluster:
         self.hints = True
         self.near: dict[str, int] = {}  # the follower in each rack
         self.near_error: ErrorCode | None = None  # its answer
+        self.fetch_error: ErrorCode | None = None  # of every partition
         self.nodes = {number: Node(self, number) for number in range(1, size + 1)}
         self.groups = FakeGroups(lambda: {n: (t.topic_id, len(t.partitions)) for n, t in self.topics.items()})
 
@@ -377,8 +378,8 @@ class Node:
     def _fetch_one(self, asked: FetchPartition, budget: int, rack: str) -> tuple[FetchResult, bytes]:
         result = FetchResult(asked.topic_id, asked.partition, ErrorCode.NONE)
         state = self.cluster.find(asked.topic_id, asked.partition)
-        if state is None:
-            result.error = ErrorCode.UNKNOWN_TOPIC_ID
+        if state is None or self.cluster.fetch_error is not None:
+            result.error = self.cluster.fetch_error or ErrorCode.UNKNOWN_TOPIC_ID
             return result, b""
         result.log_start_offset, result.high_watermark = Offset(state.start), Offset(state.end)
         near = self.cluster.near.get(rack)

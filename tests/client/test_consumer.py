@@ -2,13 +2,14 @@
 
 import asyncio
 import struct
+from contextlib import suppress
 from typing import Any
 
 import pytest
 
 from ottla.client.client import connect
 from ottla.client.consumer import Consumer, ConsumerRecord, LogTruncated
-from ottla.client.errors import ConfigError, CorruptBatchError, RequestFailed, TopicNotFound
+from ottla.client.errors import ConfigError, CorruptBatchError, NotAuthorized, RequestFailed, TopicNotFound
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.batch_format import CRC_START, HEADER_SIZE
 from ottla.log.batch.checksum import crc32c
@@ -313,6 +314,28 @@ async def test_an_offset_that_is_gone_is_an_error_or_reset(reset: str, first: in
             fill(topic, 0, 1)
             cluster.wake()
             assert offsets(await reading) == [first]
+
+
+async def test_reading_continues_when_a_revoked_permission_is_granted_again() -> None:
+    async with FakeCluster() as cluster, connect(cluster.servers) as client:
+        topic = cluster.create("t", 3)
+        fill(topic, 0, 2)
+        async with client.consumer("t") as consumer:
+            assert offsets(await take(consumer, 2)) == [0, 1]
+            cluster.fetch_error = ErrorCode.TOPIC_AUTHORIZATION_FAILED
+            for partition in range(3):
+                fill(topic, partition, 2)
+            cluster.wake()
+            for _ in range(2):
+                with pytest.raises(NotAuthorized) as caught:
+                    await take(consumer, 1)
+                assert caught.value in map(consumer.failure, range(3))
+            cluster.fetch_error = None
+            records: list[ConsumerRecord] = []
+            for _ in range(6 + 2):  # refusals for the two other partitions may be in flight
+                with suppress(NotAuthorized):
+                    records += await take(consumer, 1 if len(records) < 6 else 0)
+            assert [offsets(records, number) for number in range(3)] == [[2, 3], [0, 1], [0, 1]]
 
 
 async def test_a_start_beyond_the_end_waits_for_the_log_to_get_there() -> None:
