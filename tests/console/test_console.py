@@ -232,6 +232,20 @@ def test_a_node_is_drained(page: Page, servers: LocalCluster) -> None:
     expect(page.get_by_role("row", name=re.compile("^n3"))).to_contain_text("ready")
 
 
+def test_a_drained_node_that_is_away_is_shown_as_both(page: Page, servers: LocalCluster) -> None:
+    found = page.request.get(f"http://{next(iter(servers))}/v1/cluster").json()
+    found["nodes"][2].update(state="silent", drained=True, leads=None)
+    found["unanswered"] = [{"node": 3, "problem": "127.0.0.1:1: connection refused."}]
+    page.route("**/v1/cluster", lambda route: route.fulfill(json=found))
+    page.goto(url(servers, "nodes"))
+    expect(page.get_by_role("row", name=re.compile("^n3"))).to_contain_text("silent, drained")
+    expect(page.get_by_text("The metrics of n3")).to_have_text(re.compile(r"refused\.$"))
+    expect(page.get_by_text("ottla node decommission")).to_have_text("ottla node decommission N")  # not a healthy node
+    page.get_by_role("button", name="Drain n1").click()
+    expect(page.get_by_role("dialog")).to_contain_text("if they have a replica in sync")
+    page.unroute_all(behavior="ignoreErrors")
+
+
 def test_a_queue_shows_its_jobs(page: Page, servers: LocalCluster) -> None:
     def fill_queue(client: sync.Client) -> None:
         client.admin.create_topic("mails", partitions=1)

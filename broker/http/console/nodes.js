@@ -2,6 +2,15 @@ import { Action, Command, Dialog, Loaded, Problem, html, usePoll, useRefusal, us
 import { send } from './api.js';
 import { bytes, duration, whole } from './text.js';
 
+const DRAIN_EFFECT = 'Other nodes take over the partitions that it leads, if they have a replica in sync. '
+  + 'It keeps its replicas: they are not rebuilt automatically, even if it is lost.';
+
+function stateOf(node) {
+  if (node.replaced_by) return `replaced by n${node.replaced_by}`;
+  if (!node.drained) return node.state;
+  return node.state === 'ready' ? 'drained' : `${node.state}, drained`;
+}
+
 function Drain({ node, close, done }) {
   const [error, setError] = useState(null);
   const verb = node.drained ? 'undrain' : 'drain';
@@ -10,13 +19,13 @@ function Drain({ node, close, done }) {
     try { await send('POST', `v1/nodes/${node.node}/${verb}`); done(); close(); } catch (failed) { setError(failed); }
   };
   return html`<${Dialog} title=${`${node.drained ? 'Undrain' : 'Drain'} n${node.node}?`} close=${close}><form onSubmit=${run}><${Problem} error=${error} />
-    <p>${node.drained ? 'It leads partitions again.' : `Other nodes take over the ${whole(node.leads)} partitions that it leads. It keeps its replicas.`}</p>
+    <p>${node.drained ? 'It leads partitions again.' : DRAIN_EFFECT}</p>
     <${Command}>ottla node ${verb} ${node.node}<//>
     <menu><button type="button" onClick=${close}>Cancel</button><button class="main">${node.drained ? 'Undrain' : 'Drain'}</button></menu></form><//>`;
 }
 
 const MODES = {
-  off: 'replicas move only on request.',
+  off: 'replicas move only on request, but internal topics with a single replica get three.',
   repair: 'the replicas of lost nodes are rebuilt.',
   balance: 'the replicas of lost nodes are rebuilt, and nodes and disks are evened out.',
 };
@@ -40,13 +49,13 @@ export function Nodes() {
     <thead><tr><th>Node</th><th>State</th><th>Quorum</th><th class="number">Leaders</th><th class="number small">Replicas</th><th class="number small">Log size</th><th class="number">Free disk</th><th class="number small">Uptime</th><td></td></tr></thead>
     <tbody>${nodes.map((node) => html`<tr class="row" key=${node.node}>
       <td>n${node.node} <span class="soft mono small">${node.address}</span>${node.rack && html` <span class="soft small">${node.rack}</span>`}${nodes.some((other) => other !== node && node.machine && other.machine === node.machine) && html` <span class="soft small">on ${node.machine}</span>`}</td>
-      <td class=${node.replaced_by ? 'soft' : node.state === 'ready' ? (node.drained ? 'warn' : 'good') : 'bad'}>${node.replaced_by ? `replaced by n${node.replaced_by}` : node.drained ? 'drained' : node.state}</td>
+      <td class=${node.replaced_by ? 'soft' : node.state === 'ready' ? (node.drained ? 'warn' : 'good') : 'bad'}>${stateOf(node)}</td>
       <td>${node.leads_quorum ? 'leader' : node.voter ? 'voter' : 'observer'}${node.quorum_lag > 10 && html` <span class="warn">${whole(node.quorum_lag)} behind</span>`}</td>
       <td class="number">${whole(node.leads)}</td><td class="number small">${whole(node.holds)}</td>
       <td class="number small">${bytes(node.log_bytes)}</td><td class="number">${bytes(node.free_bytes)}</td><td class="number small">${duration(node.uptime_s)}</td>
       <td class="number"><${Action} refusal=${refusal} onClick=${() => setChanging(node)} aria-label=${`${node.drained ? 'Undrain' : 'Drain'} n${node.node}`}>${node.drained ? 'Undrain' : 'Drain'}<//></td></tr>`)}</tbody></table>
-    <p class="soft">To remove a node permanently: <code>ottla node decommission 2</code></p>
+    <p class="soft">To remove a node permanently: <code>ottla node decommission N</code></p>
     ${changing && html`<${Drain} node=${changing} close=${() => setChanging(null)} done=${poll.refresh} />`}
-    ${unanswered.map((each) => html`<p class="note" key=${each.node}>The metrics of n${each.node} are missing: ${each.problem}.</p>`)}
+    ${unanswered.map((each) => html`<p class="note" key=${each.node}>The metrics of n${each.node} are missing: ${each.problem}</p>`)}
     ${balance && html`<${Balance} balance=${balance} problems=${problems} />`}`}<//>`;
 }
