@@ -101,7 +101,8 @@ AT_ONCE = 10
 def next_replicas(image: MetadataImage, names: Collection[str]) -> AlterPartitionReassignments | None:
     """Return the next partitions of these topics that need more replicas, or None.
 
-    A topic that an operator has given fewer replicas later keeps what it has: only a single replica is extended.
+    A topic that an operator has given fewer replicas later keeps what it has: only a single replica is extended,
+    unless its partition is pinned.
     """
     able = {broker_id: broker for broker_id, broker in image.brokers.items() if broker.willing}
     topics = [image.topics[name] for name in sorted(names) if name in image.topics]
@@ -111,7 +112,8 @@ def next_replicas(image: MetadataImage, names: Collection[str]) -> AlterPartitio
     changes: list[Reassignment] = []
     for topic in topics:
         for number, partition in enumerate(topic.partitions):
-            if len(partition.replicas) == 1 and partition.leader is not None and len(changes) < AT_ONCE:
+            is_needed = len(partition.replicas) == 1 and not partition.pinned
+            if is_needed and partition.leader is not None and len(changes) < AT_ONCE:
                 replicas = _extended(image, partition.replicas, sorted(able, key=lambda b: (load[b], b)))
                 load.update(replicas[1:])
                 changes.append(Reassignment(topic.topic_id, number, replicas))

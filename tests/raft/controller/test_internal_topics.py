@@ -1,5 +1,7 @@
 """Internal topics get more replicas when there are more nodes."""
 
+from msgspec.structs import replace
+
 from ottla.log.model import BrokerId
 from ottla.raft.controller.maintenance import AT_ONCE, next_replicas
 from ottla.raft.metadata.commands import CreateTopic, SetDrained, SetLevel
@@ -42,6 +44,17 @@ def test_the_replicas_come_to_different_machines() -> None:
     assert [change.replicas for change in body.changes] == [(1, 2, 5), (1, 3, 5)]
     cluster(SetDrained(BrokerId(5), True))
     assert next_replicas(cluster.image, {OFFSETS}) is None, "only two machines are left"
+
+
+def test_a_pinned_partition_keeps_its_single_replica() -> None:
+    cluster = made_by_one_node(2)
+    cluster.start(2, 3)
+    topic = cluster.image.topics[OFFSETS]
+    first, second = topic.partitions
+    topics = {OFFSETS: replace(topic, partitions=(replace(first, pinned=True), second))}
+    body = next_replicas(replace(cluster.image, topics=topics), {OFFSETS})
+    assert body is not None
+    assert [change.partition for change in body.changes] == [1]
 
 
 def test_nothing_changes_without_need() -> None:
