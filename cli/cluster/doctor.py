@@ -502,7 +502,7 @@ def _topics(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") 
 def _few_copies(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[DoctorFinding]:
     """Name the topics with fewer replicas than the machines allow, up to three.
 
-    Internal topics grow by themselves on three machines, so they are named only while they have a single replica.
+    Internal topics with two replicas are named only if automatic moves are off. Otherwise they get the third one.
     """
     replaced = replaced_nodes(cluster)
     nodes = [node.endpoint for node in cluster.nodes if node.endpoint.broker_id not in replaced]
@@ -512,11 +512,12 @@ def _few_copies(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
         for topic in topics
         if topic.partitions
     }
+    growing = INTERNAL_TOPICS if cluster.balance is not None and cluster.balance.mode != "off" else frozenset()
     for count, severity, amount, risk in (
         (1, WARNING, "one replica", "A lost disk loses their records."),
         (2, ADVICE, "two replicas", "While one node is down, new records have a single copy."),
     ):
-        names = [name for name in copies if copies[name] == count and (count == 1 or name not in INTERNAL_TOPICS)]
+        names = [name for name in copies if copies[name] == count and (count == 1 or name not in growing)]
         if names and count < possible:
             command = f"ottla partition move {names[0] if len(names) == 1 else 'TOPIC'} --replicas {possible}"
             what = f"{_few_have(names)} only {amount} in a cluster of {len(nodes)} nodes."

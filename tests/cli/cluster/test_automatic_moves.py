@@ -148,6 +148,13 @@ def test_doctor_names_the_command_that_adds_copies(replicas: tuple[int, ...], se
     assert commands == ["--replicas 2"] * (len(replicas) == 1)
 
 
+@pytest.mark.parametrize("mode", ["off", "repair", "balance"])
+def test_doctor_names_internal_topics_that_get_no_third_replica(mode: str) -> None:
+    offsets = msgspec.structs.replace(topic((1, 2), replicas=(1, 2)), name="__consumer_offsets")
+    advice = [each.then for each in examine(reporting(BalanceDescription(mode)), (offsets,), {})]
+    assert any(each.endswith("move __consumer_offsets --replicas 3") for each in advice) == (mode == "off")
+
+
 def test_audit_lines_of_automatic_changes() -> None:
     image = empty_image("id", 3)
     assert automatic_change(AutomaticMove("t", 4, (1, 2), None, "disk"), image).detail == (
