@@ -69,6 +69,10 @@ class TopicCache:
         """Return the topic's cached metadata, or None."""
         return self._topics.get(name)
 
+    def name_of(self, topic_id: TopicId) -> str | None:
+        """Return the name of a cached topic, or None. This searches all topics."""
+        return next((name for name, topic in self._topics.items() if topic.topic_id == topic_id), None)
+
     def use(self, name: str) -> TopicMetadata | None:
         """Return the topic as ``find`` does, and keep it longer. An error is returned once, and then forgotten."""
         found = self._topics.pop(name, None)
@@ -217,6 +221,10 @@ class Cluster:
     def known_topic(self, name: str) -> TopicMetadata | None:
         """Return the topic's cached metadata, without a request."""
         return self._topics.find(name)
+
+    def topic_name(self, topic_id: TopicId) -> str:
+        """Return the name of a topic for an error message, or its id if it is not cached."""
+        return self._topics.name_of(topic_id) or topic_id
 
     @property
     def new_ids(self) -> int:

@@ -130,9 +130,8 @@ async def _send_once(
     for number in partitions:
         leader = cluster.leader(topic_id, number)
         if leader is None:
-            responses[number] = OttlaError(
-                f"partition {number} has no leader.", code="OTTLA-LEADER-NOT-AVAILABLE", retriable=True
-            )
+            problem = f"partition {number} of {cluster.topic_name(topic_id)} has no leader."
+            responses[number] = OttlaError(problem, code="OTTLA-LEADER-NOT-AVAILABLE", retriable=True)
         else:
             by_leader.setdefault(leader.broker, []).append(number)
     for part in await asyncio.gather(*(send(*requested) for requested in by_leader.items())):

@@ -7,7 +7,9 @@ import pytest
 
 from ottla.client import sync
 from ottla.client.client import connect
+from ottla.client.cluster.metadata import Cluster
 from ottla.client.consume import fetcher
+from ottla.client.consume.offsets import send_to_leaders
 from ottla.client.group_consumer import GroupConsumer
 from tests.client.fake_broker import FakeCluster
 from tests.client.test_consumer import fill
@@ -128,3 +130,15 @@ async def test_what_crossed_to_another_thread_is_before_the_handler() -> None:
 
         await asyncio.to_thread(in_a_group)
         await asyncio.to_thread(alone)
+
+
+async def test_the_error_about_a_missing_leader_names_the_topic(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def send(broker: int, partitions: list[int]) -> Any:
+        raise AssertionError("there is no leader to send to")
+
+    async with FakeCluster() as cluster, connect(cluster.servers) as client:
+        cluster.create("t")
+        topic = await client.cluster.topic("t")
+        monkeypatch.setattr(Cluster, "leader", lambda *_: None)
+        found = await send_to_leaders(client.cluster, topic.topic_id, [0], send, timeout_s=0)
+        assert "partition 0 of t has no leader" in str(found[0])
