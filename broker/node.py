@@ -405,6 +405,7 @@ class Node:
         self._spawn(self._flush(components), "flush")
         self._spawn(checkpoint_forever(components, self._workers.run_for_logs), "checkpoint")
         self._spawn(components.log_cleaner.run(), "housekeeping")
+        self._spawn(components.run_remote(), "remote-storage")
         self._spawn(components.groups.run(), "groups")
         self._spawn(components.transactions.coordinator.run(), "transactions")
         self._spawn(components.transactions.watch.run(), "hanging-transactions")

@@ -50,6 +50,11 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
     flush_messages: int | None = None  # flush at the latest after this many records
     flush_ms: int | None = None  # flush at the latest this long after an append
 
+    is_tiered: bool = False  # the cluster has a remote store, and the topic uses it
+    is_copy_disabled: bool = False  # remote.log.copy.disable
+    local_retention_ms: int | None = None  # these limit the uploaded segments of a tiered log
+    local_retention_bytes: int | None = None
+
     restore_backup: str = ""  # the backup that is, or was, restored into the topic
 
     confluent_key_schema_validation: str = "false"  # "true": every record names a registered schema
@@ -107,6 +112,11 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
     def is_restoring(self) -> bool:
         """Whether a backup is being restored into the topic, so that it takes no other records."""
         return self.restore_backup.startswith(RESTORING)
+
+    @property
+    def uploads(self) -> bool:
+        """Whether the leader copies records to the remote store."""
+        return self.is_tiered and not self.is_copy_disabled and not self.is_restoring
 
     @property
     def deletes(self) -> bool:

@@ -11,6 +11,12 @@ class LogError(Exception):
     code: str = "UNKNOWN_SERVER_ERROR"
 
 
+class RemoteUnavailable(LogError):
+    """Records in the remote store cannot be read now. They have not been deleted, so the reader must try again."""
+
+    code = "REPLICA_NOT_AVAILABLE"
+
+
 class CorruptBatch(LogError):
     """Bytes that are not a valid record batch: truncated, damaged, or never a batch."""
 

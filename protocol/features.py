@@ -48,3 +48,5 @@ LENIENT_SCHEMAS_LEVEL = 3
 """The registry stores schemas that a node of level 2 could not parse."""
 AUTO_BALANCE_LEVEL = 3
 """The controller moves replicas by itself, and the metadata has successors of brokers and pinned partitions."""
+REMOTE_STORAGE_LEVEL = 3
+"""Tiered storage: the metadata has a store's id, and pointers to remote records."""

@@ -8,6 +8,7 @@ from .error_codes import ErrorCode
 from .message import FetchOffset, Int32, Many, Message
 
 EARLIEST, LATEST = "earliest", "latest"
+EARLIEST_LOCAL, LATEST_TIERED = "earliest_local", "latest_tiered"
 AT_TIME, MAX_TIME = "time", "max_time"
 
 
@@ -15,7 +16,9 @@ class OffsetQuery(Message):
     """The offset to look up in one partition.
 
     ``position`` is ``earliest``, ``latest`` (the high watermark), ``time`` (the first record of ``timestamp_ms`` or
-    later) or ``max_time`` (the first record with the largest timestamp: KIP-734).
+    later) or ``max_time`` (the first record with the largest timestamp: KIP-734). For tiered storage there are
+    ``earliest_local``, the first offset on the leader's disk, and ``latest_tiered``, the last one in the store
+    (KIP-1005).
     """
 
     topic_id: TopicId

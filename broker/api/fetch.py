@@ -36,6 +36,7 @@ from ottla.log.environment.file_region import Content
 from ottla.log.environment.page_cache import ReadPending
 from ottla.log.errors import LogError
 from ottla.log.model import Offset, TopicIdPartition
+from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import (
     FINAL_EPOCH,
     INITIAL_EPOCH,
@@ -191,7 +192,8 @@ def _read_shared(
 
 def _is_urgent(result: FetchResult) -> bool:
     """Return whether the client must get this result without a wait."""
-    return bool(result.error) or result.diverging is not None or result.preferred_read_replica is not None
+    is_refused = bool(result.error) and result.error is not ErrorCode.REPLICA_NOT_AVAILABLE  # of the remote store
+    return is_refused or result.diverging is not None or result.preferred_read_replica is not None
 
 
 def _readable_end(result: FetchResult, request: FetchRequest) -> int:
@@ -447,7 +449,7 @@ class LongPoll:
                 self._size += result.size
             elif _is_urgent(result):
                 self._is_urgent = True
-            elif entry.fetch.fetch_offset >= _readable_end(result, request):
+            elif entry.fetch.fetch_offset >= _readable_end(result, request) and not result.error:
                 del dirty[entry]
         reader.pacer.count(len(turn), self._size - before)
 
@@ -508,7 +510,7 @@ class LongPoll:
                 entry.replica.traffic.bytes_out += result.size
                 sent_bytes += result.size
                 session.dirty[entry] = session.dirty.pop(entry, None)  # others come first next time
-            elif changed_only and sent == entry.sent and not _is_urgent(result):
+            elif changed_only and sent == entry.sent and not result.error and not _is_urgent(result):
                 continue
             entry.sent, found[entry] = sent, partition_read
         self._reader.metrics.bytes_to_consumers += sent_bytes

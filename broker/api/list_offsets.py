@@ -16,7 +16,9 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.offsets import (
     AT_TIME,
     EARLIEST,
+    EARLIEST_LOCAL,
     LATEST,
+    LATEST_TIERED,
     MAX_TIME,
     ListOffsetsRequest,
     ListOffsetsResponse,
@@ -67,6 +69,8 @@ async def first_at_time(
             offset = batch.next_offset
         await asyncio.sleep(0)
         offset = max(offset, replica.log.log_start_offset)
+        if offset < replica.log.local_start_offset:  # the index leaves out the remote blocks without such a record
+            offset = await replica.loader.read(replica.log.first_batch_at_time, timestamp_ms, offset)
     return None
 
 
@@ -76,6 +80,9 @@ async def newest_time(replica: Replica, limit: Offset, run_blocking: RunBlocking
     Raises LogError.
     """
     log = replica.log
+    if log.log_start_offset < log.local_start_offset:
+        newest_ms = await _largest_time_left(replica, limit, run_blocking)
+        return None if newest_ms < 0 else await first_at_time(replica, limit, newest_ms, run_blocking)
     offset = await replica.loader.read(lambda: log.largest_timestamp_offset)
     if offset is None or offset >= limit:
         return None
@@ -92,11 +99,15 @@ async def _largest_time_left(replica: Replica, limit: Offset, run_blocking: RunB
     """Return the largest timestamp from the log start offset on, or -1.
 
     This reads the segments whose indexes may have the times of removed records: the first one, and the compacted ones.
+    Of remote records it reads the first block.
     """
     log = replica.log
     offset = log.log_start_offset
 
     def of_whole_segments() -> tuple[int, Offset]:
+        if log.remote is not None and offset < log.local_start_offset:
+            remote_ms, end = log.remote.largest_timestamp_after(offset)
+            return max(remote_ms, *(segment.largest_timestamp_ms or -1 for segment in log.segments)), min(limit, end)
         whole = [segment for segment in log.segments if segment.base_offset >= max(offset, log.empty_batches_end)]
         largest_ms = max((segment.largest_timestamp_ms or -1 for segment in whole), default=-1)
         return largest_ms, min(limit, whole[0].base_offset) if whole else limit
@@ -215,6 +226,10 @@ async def _find(
     """Return the record that a query means, in a log that ends at ``end``. Raises ApiError, LogError."""
     if query.position == EARLIEST:
         return TimestampAndOffset(replica.log.log_start_offset, None)
+    if query.position == EARLIEST_LOCAL:
+        return TimestampAndOffset(replica.log.local_start_offset, None)
+    if query.position == LATEST_TIERED:
+        return TimestampAndOffset(Offset(replica.pointer.end_offset - 1), None) if replica.pointer.has_records else None
     if query.position == LATEST:
         _check_end(leader)
         return TimestampAndOffset(end, None)

@@ -36,14 +36,17 @@ from ottla.raft.metadata.commands import (
     DeleteTopic,
     DrainBroker,
     ElectLeaders,
+    NoteRemoteDeletion,
     RegisterBroker,
     RegisterBroker2,
     RegisterBroker3,
     ReplicasOffline,
     ReplicasReturn,
+    ReportRemoteStore,
     Requester,
     RetireNode,
     SetDrained,
+    UpdateRemotePointers,
 )
 from ottla.raft.metadata.digests import ImageDigest
 from ottla.raft.metadata.image import RESULT_WINDOW
@@ -503,6 +506,9 @@ _OF_BROKERS = (
     | ElectLeaders
     | SetDrained
     | RetireNode
+    | ReportRemoteStore
+    | UpdateRemotePointers
+    | NoteRemoteDeletion
     | SecurityCommand
 )
 

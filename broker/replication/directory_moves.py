@@ -47,7 +47,7 @@ class RequestedMove:
         """About how many offsets the copy lacks."""
         partition_log = self.replica.log
         copied_to = Offset(0) if self.move is None else self.move.copy.end_offset
-        return max(0, partition_log.log_end_offset - max(copied_to, partition_log.log_start_offset))
+        return max(0, partition_log.log_end_offset - max(copied_to, partition_log.local_start_offset))
 
 
 class DirectoryMoves:

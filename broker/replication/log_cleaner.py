@@ -14,7 +14,7 @@ from pathlib import Path
 import structlog
 
 from ottla.log.cleaning.cleaner import CleanableSegment, SegmentRewriter, note_dirty
-from ottla.log.cleaning.cleaning_plan import CleaningPlan, expired_count, groups_by_size, plan_cleaning
+from ottla.log.cleaning.cleaning_plan import CleaningPlan, expired_count, groups_by_size, offloaded_count, plan_cleaning
 from ottla.log.cleaning.compaction import CleanedTransactions, CleaningStats, CompactionRules, KeyMap
 from ottla.log.directory.directories import Logs
 from ottla.log.environment.clock import Clock
@@ -30,6 +30,8 @@ from ottla.log.segment.segment import Segment
 
 log = structlog.get_logger(__name__)
 
+OFFLOAD_SHARE = 0.8
+"""On a fuller disk, uploaded segments are deleted whatever the local retention is."""
 SEGMENTS_AT_ONCE = 64
 """Limit of segments that one step removes from a log."""
 _END = object()
@@ -136,30 +138,71 @@ class LogCleaner:
         """Delete all segments that exceed the time or size limits of their topics."""
         async for some in in_turns(self._logs.logs()):
             for partition_log in some:
-                if _may_expire(partition_log):
+                if partition_log.config.uploads:
                     await self._load_timestamps(partition_log)
-                while partition_log is not self._cleaning and self._retain_some(partition_log):  # noqa: ASYNC110
-                    await asyncio.sleep(0)  # let other tasks run between the steps
+                    self._roll_if_old(partition_log)  # only closed segments are uploaded
+                await self._retain_log(partition_log)
         await self.checkpoint()
+
+    async def offload(self, partition_log: PartitionLog) -> None:
+        """Delete the segments that a tiered log no longer needs, because its pointer has changed."""
+        count = partition_log.segment_count
+        await self._retain_log(partition_log)
+        if partition_log.segment_count < count:
+            await self.empty_garbage()
+
+    async def _retain_log(self, partition_log: PartitionLog) -> None:
+        if _may_expire(partition_log):
+            await self._load_timestamps(partition_log)
+        is_full = partition_log.remote is not None and await self._is_disk_full(partition_log)
+        while partition_log is not self._cleaning and self._retain_some(partition_log, is_full):  # noqa: ASYNC110
+            await asyncio.sleep(0)  # let other tasks run between the steps
+
+    async def _is_disk_full(self, partition_log: PartitionLog) -> bool:
+        if partition_log.segment_count < 2:
+            return False
+        try:
+            space = await self._run_blocking(lambda: self._storage.disk_space(partition_log.directory.parent))
+        except OSError:  # the next write reports a failed disk
+            return False
+        return space.free_bytes < (1 - OFFLOAD_SHARE) * space.total_bytes
+
+    def _offloaded_count(self, partition_log: PartitionLog, is_disk_full: bool) -> int:
+        """Return how many segments a tiered log deletes. The producers' snapshot after them must be durable."""
+        remote, now_ms, segments = partition_log.remote, self._clock.now_ms(), partition_log.segments
+        is_known = remote is not None and not remote.pointer.is_unverified
+        return offloaded_count(
+            partition_log.facts(),
+            partition_log.config,
+            log_start_offset=partition_log.log_start_offset,
+            uploaded_end=min(remote.pointer.end_offset, partition_log.recovery_point)
+            if remote and is_known
+            else Offset(0),
+            age_ms=lambda number: now_ms - (self._storage.modified_ms(segments[number].path) or now_ms),
+            is_disk_full=is_disk_full,
+        )
 
     async def _load_timestamps(self, partition_log: PartitionLog) -> None:
         """Let the segments read their timestamps, which they keep, without blocking. The next use reports errors."""
         with suppress(LogError, OSError):
             await self._loader.read(partition_log.facts)
 
-    def _retain_some(self, partition_log: PartitionLog) -> bool:
+    def _retain_some(self, partition_log: PartitionLog, is_disk_full: bool = False) -> bool:
         """Delete some expired segments of one log. Returns whether more may be left."""
         high_watermark = self._high_watermark(partition_log)
         if high_watermark is None or not _may_expire(partition_log):
             return False
         try:
-            count = expired_count(
-                partition_log.facts(),
-                partition_log.config,
-                now_ms=self._clock.now_ms(),
-                log_start_offset=partition_log.log_start_offset,
-                high_watermark=high_watermark,
-            )
+            if _is_tiered(partition_log):  # its leader applies the retention of the whole log
+                count = self._offloaded_count(partition_log, is_disk_full)
+            else:
+                count = expired_count(
+                    partition_log.facts(),
+                    partition_log.config,
+                    now_ms=self._clock.now_ms(),
+                    log_start_offset=partition_log.log_start_offset,
+                    high_watermark=high_watermark,
+                )
             gone = self._set_aside(partition_log, min(count, SEGMENTS_AT_ONCE)) if count else []
         except LogError as error:
             log.warning("retention.failed", partition=str(partition_log.topic_partition), problem=str(error))
@@ -210,7 +253,8 @@ class LogCleaner:
     # --- unused files ------------------------------------------------------------------------------------------------
 
     def _throw_away(self, partition_log: PartitionLog, segments: Sequence[Segment]) -> None:
-        due_s = self._clock.monotonic() + partition_log.config.file_delete_delay_ms / 1000
+        delay_ms = 0 if partition_log.remote is not None else partition_log.config.file_delete_delay_ms
+        due_s = self._clock.monotonic() + delay_ms / 1000
         for segment in segments:
             self._garbage.extend((due_s, path) for path in segment.paths)
 
@@ -249,7 +293,7 @@ class LogCleaner:
         for partition_log in self._logs.logs():
             name, config = partition_log.topic_partition, partition_log.config
             is_skipped = config.is_restoring or name in tried or partition_log in self._uncleanable
-            if config.compacts and not is_skipped:
+            if config.compacts and not is_skipped and partition_log.remote is None:
                 self._roll_if_old(partition_log)
                 plan = self._plan(partition_log)
                 if plan is not None and plan.is_due:
@@ -390,11 +434,17 @@ async def _awaited(work: Awaitable[None]) -> None:
     await work
 
 
+def _is_tiered(partition_log: PartitionLog) -> bool:
+    return partition_log.config.is_tiered or partition_log.remote is not None
+
+
 def _may_expire(partition_log: PartitionLog) -> bool:
     """Return whether the log can have expired segments. This check is cheap; scanning every segment is not."""
     config, first = partition_log.config, partition_log.segments[0]
     limited = config.deletes and not (config.retention_ms is None and config.retention_bytes is None)
-    return not config.is_restoring and (limited or first.next_offset <= partition_log.log_start_offset)
+    return not config.is_restoring and (
+        limited or partition_log.remote is not None or first.next_offset <= partition_log.log_start_offset
+    )
 
 
 __all__ = ["CleanerTotals", "LogCleaner", "LogCleanerSettings"]

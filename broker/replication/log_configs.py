@@ -7,10 +7,19 @@ also if a feature level below 3 has stored them as they were typed.
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
 from ottla.log.config import LogConfig
 from ottla.log.model import BrokerId
+from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.raft.metadata.config_rules import LONG_MAX, canonical, elements
-from ottla.raft.metadata.config_tables import INTERNAL_SEGMENT_BYTES, NEWEST_TABLES, RETENTION_GROUPS, tables_at
+from ottla.raft.metadata.config_tables import (
+    INTERNAL_SEGMENT_BYTES,
+    NEWEST_TABLES,
+    REMOTE_ENABLE,
+    RETENTION_GROUPS,
+    tables_at,
+)
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, Topic
 
@@ -22,6 +31,11 @@ _FIELDS: Mapping[str, str] = {
 _BY_AGE_AND_SIZE = {"retention.ms": "retention_ms", "retention.bytes": "retention_bytes"}
 _NEGATIVE, _LARGEST = range(-LONG_MAX - 1, 0), range(LONG_MAX, LONG_MAX + 1)
 _NO_LIMIT = {"retention.ms": _NEGATIVE, "retention.bytes": _NEGATIVE, "flush.messages": _LARGEST, "flush.ms": _LARGEST}
+_LOCAL_LIMITS = ("local.retention.ms", "local.retention.bytes")
+
+LOCAL_RETENTION_MS = TIERED_SEGMENT_MS = 24 * 3600 * 1000
+TIERED_SEGMENT_BYTES = 128 << 20
+"""Tiered logs roll at the latest at this size and this age, because only closed segments leave the disk."""
 
 
 class EffectiveConfig(NamedTuple):
@@ -48,7 +62,20 @@ def log_config(image: MetadataImage, topic: Topic, broker: BrokerId) -> LogConfi
     # Only what these groups have finished is deleted, and of the share state only what is not needed any more.
     if topic.configs.get(RETENTION_GROUPS) or topic.name == "__share_group_state":
         fields |= {field: None for name, field in _BY_AGE_AND_SIZE.items() if name not in topic.configs}
-    return LogConfig(**fields)
+    for field in _LOCAL_LIMITS:  # -2 and -1 keep on the disk what the whole retention keeps
+        fields[field.replace(".", "_")] = (
+            None if (limit := int(_topic_setting(image, topic, broker, field).value)) < 0 else limit
+        )
+    config = LogConfig(**fields)
+    if _topic_setting(image, topic, broker, REMOTE_ENABLE).value != "true" or config.compacts:
+        return config
+    return replace(
+        config,
+        is_tiered=True,
+        is_copy_disabled=topic.configs.get("remote.log.copy.disable") == "true",
+        segment_bytes=min(config.segment_bytes, TIERED_SEGMENT_BYTES),
+        segment_ms=min(config.segment_ms, TIERED_SEGMENT_MS),
+    )
 
 
 def _topic_setting(image: MetadataImage, topic: Topic, broker: BrokerId, name: str) -> EffectiveConfig:
@@ -57,6 +84,11 @@ def _topic_setting(image: MetadataImage, topic: Topic, broker: BrokerId, name: s
     default = default_setting(image, broker, name)
     if name == "min.insync.replicas" and default.source == "default":
         return EffectiveConfig(str(image.min_insync(topic)), "default")
+    if name == REMOTE_ENABLE and image.remote.store_id:
+        is_compacted = "compact" in elements(_topic_setting(image, topic, broker, "cleanup.policy").value)
+        return EffectiveConfig("false" if is_compacted or topic.name in INTERNAL_TOPICS else "true", "default")
+    if name == "local.retention.ms" and default.source == "default" and image.remote.store_id:
+        return EffectiveConfig(str(LOCAL_RETENTION_MS), "default")
     return default
 
 

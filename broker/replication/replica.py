@@ -5,7 +5,7 @@ Every method is one whole step between two awaits: when it returns, log, role an
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Generic, Protocol, TypeVar
 
 import structlog
@@ -19,7 +19,10 @@ from ottla.log.environment.page_cache import PageLoader
 from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.errors import CorruptLog, LogError
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId, TopicPartition
-from ottla.log.partition.partition_log import AppendResult, PartitionLog
+from ottla.log.partition.leader_epochs import EpochStart
+from ottla.log.partition.partition_log import AppendResult, PartitionLog, RemoteRecords
+from ottla.log.remote_pointer import NO_POINTER, RemotePointer
+from ottla.log.segment.producer_snapshot import SnapshotEntry
 from ottla.log.segment.txn_index import AbortedTransaction
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import AbortedRange, DivergingEpoch, FetchPartition, FetchResult
@@ -138,7 +141,9 @@ class Replica:
         self._durable: ProducePurgatory[AckWaiter] = ProducePurgatory()
         self.on_growth: Callable[[Replica], None] = _nothing
         self.on_deletion: Callable[[Replica], None] = _nothing  # records were deleted, but not yet permanently
-        self.on_suspicion: Callable[[Replica, Offset], None] = _ignore_suspicion
+        self.on_suspicion: Callable[[Replica, Offset], None] = _ignore_offset
+        self.pointer = NO_POINTER  # to its remote records
+        self.trim_remote: Callable[[Replica, Offset], None] = _ignore_offset  # asks for a pointer with this start
         self._log_readers: dict[LogReader, None] = {}
         self._readers: dict[DelayedFetch, None] = {}
         self._next_change: dict[DelayedFetch, None] = {}  # readers that are woken once
@@ -371,7 +376,8 @@ class Replica:
     def delete_below(self, offset: Offset | None, *, validate_only: bool = False) -> Offset:
         """Raise the log start offset for a DeleteRecords request, to ``offset`` or (None) to the high watermark.
 
-        Returns the new offset. Raises ApiError. The followers learn it with their next response.
+        Returns the new offset. Raises ApiError. The followers learn it with their next response. The start of a tiered
+        log rises only when the quorum has committed it.
         """
         leader = self.require_leader()
         if self.log.config.compacts and not self.log.config.deletes:
@@ -382,10 +388,32 @@ class Replica:
                 ErrorCode.OFFSET_OUT_OF_RANGE,
                 f"{self.name} has the high watermark {leader.high_watermark}: {wanted} is above it",
             )
-        if not validate_only and self.log.advance_log_start(wanted):
+        if validate_only:
+            return wanted
+        if self.log.config.is_tiered or self.log.remote is not None:
+            self.trim_remote(self, wanted)
+        elif self.log.advance_log_start(wanted):
             self._wake(self._log_readers)
             self.wake_readers()
         return wanted
+
+    def set_pointer(self, pointer: RemotePointer, remote: RemoteRecords | None) -> None:
+        """Apply a committed pointer. ``remote`` reads its records, and is None if it has none."""
+        start, self.pointer = self.log.log_start_offset, pointer
+        self.log.set_remote(pointer, remote)
+        self._high_watermark = max(self._high_watermark, self.log.log_start_offset)
+        if start != self.log.log_start_offset:
+            self._wake(self._log_readers)
+            self.wake_readers()
+            self._wake(self._trims)
+
+    def restart_at(self, offset: Offset, epochs: Sequence[EpochStart], producers: list[SnapshotEntry]) -> None:
+        """Drop the log of a replica that does not lead; see ``PartitionLog.restart_at``. Raises LogError."""
+        assert self.leader is None
+        self.log.end_truncation()
+        self.log.restart_at(offset, epochs, producers)
+        self._high_watermark = offset
+        self.wake_readers()
 
     def low_watermark(self, is_live: Callable[[BrokerId], bool]) -> Offset:
         """Return the smallest log start offset of all live replicas.
@@ -504,8 +532,8 @@ def _nothing(replica: Replica) -> None:
     """Default of ``on_growth`` and ``on_deletion``: only the regular syncs and checkpoints take place."""
 
 
-def _ignore_suspicion(replica: Replica, offset: Offset) -> None:
-    """Default of ``on_suspicion``: nothing checks the log."""
+def _ignore_offset(replica: Replica, offset: Offset) -> None:
+    """Default of ``on_suspicion`` and ``trim_remote``: nothing checks the log, and it is not tiered."""
 
 
 # --- flush policy -----------------------------------------------------------------------------------------------------

@@ -345,6 +345,8 @@ class ReplicaFetcher:
         batches: memoryview,
     ) -> None:
         appends = step.append
+        if appends and replica.log.remote is not None and _is_below_segments(replica, batches):
+            return  # it was fetched before the log began anew at the remote end
         if appends and follower.is_repeated(batches, replica.log.log_end_offset):
             appends, step = False, step._replace(append=False)
         try:
@@ -465,6 +467,12 @@ class _Named:
             and follower.reported_log_start == log.durable_log_start
             and (not log.may_need_syncs or replica.is_durable)
         )
+
+
+def _is_below_segments(replica: Replica, batches: memoryview) -> bool:
+    """Return whether batches begin among the remote records that a log continues."""
+    start = replica.log.local_start_offset
+    return replica.log.log_start_offset < start and int.from_bytes(batches[:8], "big") < start
 
 
 def _cuts(step: FollowerStep) -> bool:

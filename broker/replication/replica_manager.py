@@ -25,7 +25,7 @@ Invariants:
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from itertools import compress, filterfalse, islice
 from operator import is_not
 from pathlib import Path
@@ -50,8 +50,11 @@ from ottla.log.model import (
     new_tuple,
 )
 from ottla.log.partition.durability import NO_FILES, NO_SPACE
+from ottla.log.partition.leader_epochs import EpochStart
 from ottla.log.partition.partition_log import PartitionLog
+from ottla.log.segment.producer_snapshot import SnapshotEntry
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.produce import NO_REPLICA
 from ottla.raft.metadata.image import MetadataImage, Partition, Topic, empty_image
 
@@ -165,6 +168,19 @@ class Fetchers(Protocol):
         """Fetch for ``replica`` no more."""
 
 
+class RemoteLogs(Protocol):
+    """Tiered storage (remote/manager.py)."""
+
+    def image_changed(self, before: MetadataImage, image: MetadataImage) -> None:
+        """Give the logs their new pointers."""
+
+    def attach(self, replica: Replica) -> None:
+        """Give a log the pointer in the newest image."""
+
+    def may_lead(self, replica: Replica, epoch: LeaderEpoch) -> bool:
+        """Return whether an elected replica may lead now. If not, ``apply_role`` is called once it may."""
+
+
 class ReplicaManager:
     """All replicas of this broker, by topic id and partition."""
 
@@ -187,6 +203,7 @@ class ReplicaManager:
         self.traffic: dict[str, TopicStats] = {}  # by topic
         self.offline: dict[TopicIdPartition, LogError] = {}  # replicas whose logs could not be opened, or failed later
         self.fetchers: Fetchers | None = None
+        self.remote: RemoteLogs | None = None  # set before an image with a remote store is applied
         self.on_offline: Callable[[], None] = lambda: None
         self.on_roles: Callable[[], None] = lambda: None  # called if roles were taken after ``apply_image`` returned
         # limits the bytes sent to throttled replicas
@@ -203,7 +220,7 @@ class ReplicaManager:
         self._applying: asyncio.Task[None] | None = None  # applies those
         self._new_leaderships: list[tuple[TopicPartition, Partition]] = []  # not logged yet
         self.run_blocking = run_blocking
-        self._configs: dict[frozenset[tuple[str, str]], LogConfig] = {}  # by the settings of a topic
+        self._configs: dict[tuple[frozenset[tuple[str, str]], bool], LogConfig] = {}  # by the settings of a topic
         self._configs_under: object = None  # the broker configs on which that cache is based
         self.lag_s_max = lag_s_max
         self.on_bug: OnBug = lambda error: None
@@ -335,6 +352,8 @@ class ReplicaManager:
     def apply_image(self, image: MetadataImage) -> None:
         """Take the roles of a newer image. Partitions that have not changed are skipped."""
         before, self.image = self.image, image
+        if self.remote is not None and before.remote is not image.remote:
+            self.remote.image_changed(before, image)
         if not self.active:
             if self._took_roles and before.brokers is not image.brokers:
                 self._resign_replaced()
@@ -342,9 +361,12 @@ class ReplicaManager:
         everything, self._took_roles = not self._took_roles, True
         if everything:
             self._remove_forgotten()
-        elif before.topics is image.topics and before.broker_configs is image.broker_configs:
+        # A default affects every topic, and so does a remote store.
+        everything |= (
+            before.broker_configs is not image.broker_configs or before.remote.store_id != image.remote.store_id
+        )
+        if not everything and before.topics is image.topics:
             return
-        everything = everything or before.broker_configs is not image.broker_configs  # a default affects every topic
         changed = list(image.topics.values()) if everything else changed_topics(before.topics, image.topics)
         for name in replaced_topics(before.topics, image.topics, changed):
             self._remove_topic(before.topics[name])
@@ -403,6 +425,8 @@ class ReplicaManager:
     def _apply_state(self, replica: Replica, topic: Topic, state: Partition, config: LogConfig) -> None:
         min_insync = self.image.min_insync(topic, state)
         self._configure(replica, config)
+        if self.remote is not None:
+            self.remote.attach(replica)
         if state.leader_epoch > replica.leader_epoch:
             try:
                 self._take_role(replica, state, min_insync)
@@ -416,7 +440,8 @@ class ReplicaManager:
         """Return the effective configs of the topic's logs. Topics with equal settings share them."""
         if self._configs_under is not self.image.broker_configs or len(self._configs) > CONFIGS_KEPT:
             self._configs, self._configs_under = {}, self.image.broker_configs
-        settings = frozenset(topic.configs.items())
+        may_tier = bool(self.image.remote.store_id) and topic.name not in INTERNAL_TOPICS
+        settings = frozenset(topic.configs.items()), may_tier
         config = self._configs.get(settings)
         if config is None:
             config = self._configs[settings] = log_config(self.image, topic, self.local)
@@ -445,12 +470,37 @@ class ReplicaManager:
 
     def _take_role(self, replica: Replica, state: Partition, min_insync: int) -> None:
         self._unfollow(replica)
+        if (
+            state.leader == self.local
+            and self.remote is not None
+            and not self.remote.may_lead(replica, state.leader_epoch)
+        ):
+            replica.leave()
+            return
         if state.leader == self.local:
             now_s = self.clock.monotonic()
             replica.lead(self.local, state, min_insync=min_insync, now_s=now_s, lag_s_max=self.lag_s_max)
             self._new_leaderships.append((replica.name, state))
             return
         replica.follow(state)
+        self._report(replica)
+
+    def apply_role(self, replica: Replica) -> None:
+        """Let an elected replica lead that had to wait for the remote store."""
+        if self.active:
+            self._apply(NamedPartition(*replica.name))
+            self._log_leaderships()
+            self.on_roles()
+
+    def restart_log(
+        self, replica: Replica, offset: Offset, epochs: Sequence[EpochStart], producers: list[SnapshotEntry]
+    ) -> None:
+        """Let a replica that does not lead begin anew after remote records; see ``PartitionLog.restart_at``."""
+        self._unfollow(replica)
+        try:
+            replica.restart_at(offset, epochs, producers)
+        except LogError as error:
+            self.fail(replica, error)
         self._report(replica)
 
     def _log_leaderships(self) -> None:
@@ -549,6 +599,8 @@ class ReplicaManager:
         replica.loader, replica.run_blocking = self.loader, self.run_blocking
         replica.on_growth = self._group_sync.appended
         replica.on_deletion = self._deletions.write
+        if self.remote is not None:
+            self.remote.attach(replica)
         if self.suspect is not None:
             replica.on_suspicion = self.suspect
         if self.active:

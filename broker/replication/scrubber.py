@@ -103,7 +103,7 @@ class Scrubber:
         cuts, epochs = partition_log.cuts, partition_log.epochs
         try:
             # A reader below the log's start, or above its end, got an error and no data.
-            wanted = max(offset, partition_log.log_start_offset)
+            wanted = max(offset, partition_log.local_start_offset)
             data = b""
             if wanted < partition_log.log_end_offset:
                 data = await replica.loader.read(

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.randomness import RandomSource
@@ -18,6 +18,9 @@ from ottla.raft.peers.session import PeerSession, PeerTls
 
 from ..tls.certificates import Certificates
 from .file_budget import Budgets
+
+if TYPE_CHECKING:
+    from ottla.log.remote.store import RemoteStore
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +39,8 @@ class Environment:
     certificates: Certificates | None = None  # None: this node cannot use TLS
     peer_tls: PeerTls | None = None
     run_for_reads: RunBlocking | None = None  # None: reads of logs block
+    remote_store: "RemoteStore | None" = None
+    run_for_remote: RunBlocking | None = None  # reads the segments that are uploaded; None: ``run_for_logs``
 
 
 # --- Thread pools -----------------------------------------------------------------------------------------------------

@@ -34,7 +34,7 @@ from .idle_timer import PROGRESS_MIN
 
 log = structlog.get_logger(__name__)
 
-MemoryPurpose = Literal["incomplete_requests", "handlers", "decompression", "responses"]
+MemoryPurpose = Literal["incomplete_requests", "handlers", "decompression", "responses", "remote"]
 
 SIZE_CLASSES = (128 << 10, 4 << 20)
 """The largest small and the largest medium reservation."""

@@ -82,6 +82,7 @@ from .quorum import QuorumComponents
 if TYPE_CHECKING:
     from ..http.rest.cluster_metrics import ClusterMetrics
     from ..http.rest.context import NodeContext
+    from ..remote.manager import RemoteLogManager
 
 
 # --- group metrics ----------------------------------------------------------------------------------------------------
@@ -246,6 +247,11 @@ class Components(QuorumComponents):
         self.sdk_handlers.known_schema = self.schemas.known.get
         self._metrics: ClusterMetrics | None = None
         self.sdk_handlers.surroundings = partial(self._surroundings, formed.cluster_id)
+        self.remote: RemoteLogManager | None = None
+        self._has_remote = asyncio.Event()
+        self._add_gauges = metrics.add_gauges
+        if environment.remote_store is not None:
+            self._make_remote()
         self._connect(on_fatal)
 
     def _make_reporters(self, metrics: Metrics) -> None:
@@ -313,6 +319,32 @@ class Components(QuorumComponents):
             lag_s_max=self._settings.replica_lag_time_max_ms / 1000,
             run_for_reads=self._environment.run_for_reads,
         )
+
+    def _make_remote(self) -> None:
+        """Create tiered storage. A node without a store needs it, too, if the cluster has one."""
+        from ..remote.manager import RemoteLogManager
+
+        async def execute(body: Body) -> CommandResult:
+            result, index = await self.channel.submit(body)
+            await self.wait_applied(index)
+            return result
+
+        self.remote = self.manager.remote = RemoteLogManager(
+            self.manager,
+            self._environment,
+            self._settings,
+            execute=execute,
+            leads_quorum=lambda: self.quorum.is_leader,
+            delete_local=lambda replica: self.log_cleaner.offload(replica.log),
+        )
+        self._add_gauges(self.remote)
+        self._has_remote.set()
+
+    async def run_remote(self) -> None:
+        """Run tiered storage from the time at which the node or the cluster has a store, until cancelled."""
+        await self._has_remote.wait()
+        assert self.remote is not None
+        await self.remote.run()
 
     def _make_scrubber(self) -> Scrubber:
         environment = self._environment
@@ -576,6 +608,8 @@ class Components(QuorumComponents):
 
     def _take(self, image: MetadataImage) -> None:
         before = self.manager.image
+        if self.remote is None and image.remote.store_id:
+            self._make_remote()
         self.manager.apply_image(image)
         self.settling.follow(before.topics, image.topics)
         self._roles_changed()

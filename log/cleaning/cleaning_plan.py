@@ -3,7 +3,7 @@
 Pure functions, after Kafka's LogCleanerManager.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from ..config import LogConfig
@@ -118,6 +118,36 @@ def expired_count(
             excess -= segment.size_bytes
         count += 1
     return count
+
+
+def offloaded_count(
+    segments: Sequence[SegmentFacts],
+    config: LogConfig,
+    *,
+    log_start_offset: Offset,
+    uploaded_end: Offset,
+    age_ms: Callable[[int], int],
+    is_disk_full: bool,
+) -> int:
+    """Return how many segments of a tiered log to delete, from the first on.
+
+    Those below the log start offset go, and those below ``uploaded_end`` if they exceed the local limits. ``age_ms``
+    returns the time since a segment's last append, since records may have any timestamp.
+    """
+    after_bytes = sum(segment.size_bytes for segment in segments)
+    for number, segment in enumerate(segments):
+        after_bytes -= segment.size_bytes
+        if not segment.size_bytes:
+            return number
+        if segment.next_offset <= log_start_offset:
+            continue
+        if segment.next_offset > uploaded_end or number == len(segments) - 1:
+            return number
+        is_surplus = config.local_retention_bytes is not None and after_bytes >= config.local_retention_bytes
+        limit_ms = config.local_retention_ms
+        if not (is_surplus or is_disk_full or (limit_ms is not None and age_ms(number) >= limit_ms)):
+            return number
+    return len(segments)
 
 
 def _excess_bytes(segments: Sequence[SegmentFacts], config: LogConfig) -> int | None:

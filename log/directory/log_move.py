@@ -72,7 +72,7 @@ class LogMove:
         self._run_blocking = run_blocking
         self._is_wanted = is_wanted
         self._note = MoveNote(rng.token_bytes(ID_BYTES).hex(), *log.topic_partition, log.topic_id)
-        self.copy = LogCopy(storage, log.directory, target.path / self._note.name(FUTURE), log.log_start_offset)
+        self.copy = LogCopy(storage, log.directory, target.path / self._note.name(FUTURE), log.local_start_offset)
         self._unused: Path | None = self.copy.path  # None: the next start must see both directories
 
     async def begin(self) -> None:

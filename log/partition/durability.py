@@ -11,7 +11,7 @@ from ..environment.clock import Clock
 from ..environment.storage import Storage
 from ..errors import CorruptLog, LogError, StorageFailed, StorageFull
 from ..model import Offset
-from ..segment.producer_snapshot import ProducerSnapshots
+from ..segment.producer_snapshot import ProducerSnapshots, SnapshotEntry
 from ..segment.segments import SegmentList
 from .epoch_file import EpochFile
 from .producer_state import EXPIRATION_MS, ProducerStateManager
@@ -372,6 +372,11 @@ class Durability:
             self._snapshots.take(self._end, producers.capture())
         if self.sync() != self._end:
             raise StorageFull(f"{self._directory}: the disk is full, so the files beside the log could not be written")
+
+    def write_start(self, offset: Offset, producers: list[SnapshotEntry]) -> None:
+        """Sync the epochs, and the producers where an empty log will begin, but not their names. Raises OSError."""
+        self._snapshots.write_now(offset, producers)
+        self._epochs.sync()
 
     def promise_from_now(self) -> None:
         """Note that acknowledgements wait for syncs from here on."""

@@ -4,11 +4,12 @@ A leader appends with ``append_as_leader``, which validates a batch, detects dup
 appends with ``append_as_follower``, which stores the leader's bytes unchanged, and truncates where its log diverges.
 Unlike UnifiedLog, this class does not know the high watermark: each read is given its upper bound.
 
-Three offsets describe the log::
+Four offsets describe the log::
 
-    log_start_offset   the first readable offset; retention and DeleteRecords raise it
-    recovery_point     all records below it are durable; ``sync`` raises it, truncation lowers it
-    log_end_offset     the next offset to be assigned; appends raise it, truncation lowers it
+    log_start_offset    the first readable offset; retention and DeleteRecords raise it
+    recovery_point      all records below it are durable; ``sync`` raises it, truncation lowers it
+    local_start_offset  the first offset in the segments; in a tiered log, ``remote`` has the records below it
+    log_end_offset      the next offset to be assigned; appends raise it, truncation lowers it
 
 Life cycle: ``open`` runs recovery (recovery.py), and ``close`` ends it. If ``settle`` has run before, the stop is
 clean, and the next ``open`` need not scan the records. Compaction replaces segments in two steps, ``prepare_swap`` and
@@ -31,7 +32,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from itertools import islice
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from ..batch.batch_format import HEADER_SIZE
 from ..batch.markers import Marker, build_marker
@@ -44,6 +45,7 @@ from ..environment.file_region import Content, content_bytes
 from ..environment.storage import Buffer, File, Storage
 from ..errors import CorruptBatch, CorruptLog, OffsetOutOfRange, StorageFailed, StorageFull
 from ..model import LeaderEpoch, Offset, OffsetAndEpoch, ProducerEpoch, ProducerId, TopicId, TopicPartition, new_tuple
+from ..remote_pointer import RemotePointer
 from ..segment.producer_snapshot import SnapshotEntry
 from ..segment.segment import PIECE_BYTES_MIN, Segment, SegmentFacts, offset_after, without_empty_batches
 from ..segment.segments import SegmentList
@@ -51,7 +53,7 @@ from ..segment.txn_index import AbortedTransaction
 from .checkpoint import bind_to_topic
 from .damage import condemn, refuse_condemned
 from .durability import DataDirectory, Durability, SyncPoint
-from .leader_epochs import LeaderEpochCache
+from .leader_epochs import EpochStart, LeaderEpochCache
 from .producer_state import OpenTransaction, ProducerStateManager
 from .recovery import OFFSET_MAX, RecoveredLog, recover
 from .swap import PendingSwap, finish_swaps, is_compacted, mark_compacted
@@ -68,6 +70,24 @@ class AppendResult(NamedTuple):
     log_append_time_ms: int | None  # None: the producer's timestamps are kept
     log_start_offset: Offset
     is_duplicate: bool
+
+
+class RemoteRecords(Protocol):
+    """The records of a log in the remote store (log/remote/reader.py). Methods raise ReadPending, RemoteUnavailable."""
+
+    pointer: RemotePointer
+
+    def read(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> bytes:
+        """See ``PartitionLog.read``."""
+
+    def aborted_transactions(self, start: Offset, end: Offset) -> list[AbortedTransaction]:
+        """Return the aborted transactions with remote records in [start, end)."""
+
+    def first_block_at_time(self, timestamp_ms: int, offset: Offset) -> Offset | None:
+        """Return an offset from ``offset`` on, shortly before the first remote record of this time or later."""
+
+    def largest_timestamp_after(self, offset: Offset) -> tuple[int, Offset]:
+        """Return the largest remote timestamp from an offset shortly after ``offset`` on, and that offset."""
 
 
 class PartitionLog:
@@ -100,6 +120,7 @@ class PartitionLog:
         self._segments = segments
         self.log_start_offset = segments.start_offset
         self.log_end_offset = segments.active.next_offset
+        self.remote: RemoteRecords | None = None  # set while the store has records from the log start offset on
         self.empty_batches_end = Offset(0)  # all batches from this offset on have records
         self._epochs = recovered.epochs
         self._producers: ProducerStateManager = recovered.producers
@@ -192,6 +213,16 @@ class PartitionLog:
         return point if limit is None else min(point, limit.offset)
 
     @property
+    def local_start_offset(self) -> Offset:
+        """The first readable offset that the segments have."""
+        return max(self.log_start_offset, self._segments.start_offset)
+
+    @property
+    def active_segment(self) -> Segment:
+        """The last segment."""
+        return self._segments.active
+
+    @property
     def unsynced_bytes(self) -> int:
         """Bytes appended but not yet known to be durable."""
         return self._sync_point.unsynced_bytes
@@ -240,13 +271,17 @@ class PartitionLog:
             raise OffsetOutOfRange(offset, self.log_start_offset, self.log_end_offset)
         if offset >= upper_bound:
             return b""
+        if self.remote is not None and offset < self._segments.start_offset:
+            return self.remote.read(offset, max_bytes, upper_bound)
         active = self._segments.active
         segment = active if offset >= active.base_offset else self._segments.containing(offset)
         return segment.read(offset, max_bytes, upper_bound)
 
     def read_zero_copy(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> Content:
         """Return the same as ``read``, but large results as a FileRegion, for a caller that only sends them."""
-        if not self.log_start_offset <= offset < upper_bound <= self.log_end_offset:
+        if not self.log_start_offset <= offset < upper_bound <= self.log_end_offset or (
+            self.remote is not None and offset < self._segments.start_offset
+        ):
             return self.read(offset, max_bytes, upper_bound)
         active = self._segments.active
         segment = active if offset >= active.base_offset else self._segments.containing(offset)
@@ -258,6 +293,13 @@ class PartitionLog:
         Compaction and restores leave such batches, and some clients cannot read them. If no record follows below
         ``upper_bound``, the last empty batch is returned, so that the reader's position advances.
         """
+        if self.remote is not None and offset < self._segments.start_offset:
+            data = self.read(offset, max_bytes, upper_bound)
+            while data and not without_empty_batches(data) and (offset := offset_after(data)) < upper_bound:
+                if offset >= self._segments.start_offset:
+                    return self.read_without_empty(offset, max_bytes, upper_bound)
+                data = self.read(offset, max_bytes, upper_bound)
+            return without_empty_batches(data) or data
         if offset >= self.empty_batches_end:
             return self.read_zero_copy(offset, max_bytes, upper_bound)
         data = self.read(offset, max_bytes, upper_bound)
@@ -296,6 +338,11 @@ class PartitionLog:
         segment = self._segments.containing(upper_bound)
         return None if offset < segment.base_offset else segment.position_of(upper_bound) - segment.position_of(offset)
 
+    def bytes_from(self, offset: Offset) -> int:
+        """Return the size of the local batches from the one with ``offset`` on. Raises CorruptLog."""
+        segments = self._segments.from_offset(offset)
+        return sum(each.size_bytes - each.position_of(max(offset, each.base_offset)) for each in segments)
+
     def last_batch_from(self, offset: Offset) -> bytes | None:
         """Return everything from ``offset`` to the log's end if that is one small batch in memory. Otherwise None."""
         tail = self._segments.active.tail
@@ -329,6 +376,10 @@ class PartitionLog:
         Those that ended before ``start`` are left out: their producers' later records may be committed. Raises
         CorruptLog.
         """
+        if self.remote is not None and start < (local := self._segments.start_offset):
+            remote = self.remote.aborted_transactions(start, min(end, local))
+            later = self.aborted_transactions(local, end) if local < end else []
+            return sorted({*remote, *later}, key=_first_offset)
         found: list[AbortedTransaction] = []
         if not self.has_aborted:
             return found
@@ -349,11 +400,17 @@ class PartitionLog:
             return []
         return self.aborted_transactions(start, offset_after(content_bytes(data)))
 
-    def first_batch_at_time(self, timestamp_ms: int) -> Offset | None:
+    def first_batch_at_time(self, timestamp_ms: int, offset: Offset | None = None) -> Offset | None:
         """Return the offset from which to read to find the first record of ``timestamp_ms`` or later; None if none.
 
-        The record is in the batch at that offset or in a later one. Raises CorruptLog.
+        The record is in the batch at that offset or in a later one. Remote records below ``offset`` are left out.
+        Raises CorruptLog.
         """
+        start = self.log_start_offset if offset is None else max(offset, self.log_start_offset)
+        if self.remote is not None and start < self._segments.start_offset:
+            remote = self.remote.first_block_at_time(timestamp_ms, start)
+            if remote is not None and remote < self._segments.start_offset:
+                return remote
         for segment in self._segments:
             found = segment.find_time(timestamp_ms) if segment.next_offset > self.log_start_offset else None
             if found is not None:
@@ -390,6 +447,10 @@ class PartitionLog:
     def producers(self) -> list[SnapshotEntry]:
         """Return the remembered batches of every idempotent producer, each producer's oldest first."""
         return self._producers.capture()
+
+    def producer_snapshot(self, offset: Offset) -> tuple[Offset, list[SnapshotEntry]]:
+        """Return the newest snapshot of the producers that is not above ``offset``, with its offset."""
+        return self._snapshots.newest(offset) or (Offset(0), [])
 
     def epochs_of_markers(self) -> dict[ProducerId, ProducerEpoch]:
         """Return the epoch of each producer of which no batches are remembered, but a marker."""
@@ -526,7 +587,7 @@ class PartitionLog:
         ``offset`` is that for ``truncate_to``, or None for ``truncate_fully_and_start_at``. Call ``end_truncation``
         afterwards in any case. This method and the function raise StorageFull and StorageFailed.
         """
-        if offset is None or offset < self.log_start_offset:
+        if offset is None or offset < self.local_start_offset:
             offset = Offset(0)
         elif offset < self.log_end_offset:
             with self._shared.guarded():
@@ -541,10 +602,11 @@ class PartitionLog:
     def truncate_to(self, offset: Offset) -> None:
         """Remove the batch that contains ``offset`` and everything after it. Raises StorageFailed.
 
-        If the log starts above ``offset``, everything is removed.
+        If the segments start above ``offset``, everything is removed. A tiered log then begins at its log start offset,
+        since the state of the producers at ``offset`` is not known.
         """
-        if offset < self.log_start_offset:
-            self.truncate_fully_and_start_at(offset)
+        if offset < self.local_start_offset:
+            self.truncate_fully_and_start_at(min(offset, self.log_start_offset))
             return
         if offset >= self.log_end_offset:
             # Epochs that began at the log end offset without a record are removed too. Otherwise a follower would keep
@@ -578,6 +640,37 @@ class PartitionLog:
             self._sync_point.set(offset)
             self._snapshots.drop_all()
             self._forget_from(Offset(0))
+
+    def restart_at(self, offset: Offset, epochs: Sequence[EpochStart], producers: list[SnapshotEntry]) -> None:
+        """Remove everything, and continue the remote records that end at ``offset``. Raises StorageFailed.
+
+        ``epochs`` and ``producers`` are the state there. They are durable before the first segment has this offset, so
+        a crash leaves either an empty log at offset 0 or the whole new one. This waits for several small syncs.
+        """
+        start = offset if self.remote is None else min(self.remote.pointer.start_offset, offset)
+        if self.log_end_offset or self._epochs.entries:
+            self.truncate_fully_and_start_at(Offset(0))
+        with self._shared.guarded(fatal=True):
+            self._epochs.assign(epochs)
+            self._durability.write_start(offset, producers)
+            self._segments.reset_at(offset)  # it syncs the directory before it creates the segment
+            self.log_end_offset = self.first_dirty_offset = offset
+            self.log_start_offset = start
+            self._storage.sync_directory(self.directory)
+            self._sync_point.set(offset)
+            self._producers.restore(producers, self._clock.now_ms(), offset)
+            self.cuts += 1
+
+    def set_remote(self, pointer: RemotePointer, remote: RemoteRecords | None) -> None:
+        """Read the records below the segments from ``remote``, and start where the pointer says.
+
+        The start may fall: after it is opened, a log knows only its segments.
+        """
+        start = min(pointer.start_offset, self.log_end_offset)
+        self.remote = remote
+        self.advance_log_start(start)
+        if remote is not None:
+            self.log_start_offset, self.has_aborted = start, True
 
     def advance_log_start(self, offset: Offset) -> bool:
         """Raise the log start offset to ``offset``. Returns whether it was lower.
@@ -718,7 +811,7 @@ class PartitionLog:
 
     @failpoint("log.delete_segments")
     def detach_first(self, count: int) -> list[Segment]:
-        """Remove the first ``count`` segments from the log, which then starts above them, and return them.
+        """Remove the first ``count`` segments from the log, and return them. It starts above them, unless it is tiered.
 
         The caller deletes their files. If these are all segments, a new one is started. Raises StorageFull and
         StorageFailed.
@@ -726,7 +819,8 @@ class PartitionLog:
         with self._shared.guarded():
             if count == self.segment_count:
                 self._segments.roll()
-            self.advance_log_start(self.segments[count].base_offset)
+            if self.remote is None:
+                self.advance_log_start(self.segments[count].base_offset)
             return self._segments.detach_first(count)
 
     @failpoint("log.roll_old")

@@ -71,6 +71,8 @@ def recover(
     segments = _open_segments(storage, directory, names, index_interval_bytes)
     snapshots = ProducerSnapshots(storage, directory)
     saved = read_epochs(storage, directory)
+    if recovery_point < (start := segments[0].base_offset) and (snapshots.newest(start) or (None,))[0] == start:
+        recovery_point = start  # the log has begun here with this snapshot, after the last checkpoint
 
     def run(epochs: Sequence[EpochStart] | None) -> RecoveredLog:
         recovery = _Recovery(segments, snapshots, recovery_point, clean, now_ms, cleaned_to, power_was_lost, epochs)

@@ -13,7 +13,7 @@ Kafka uses a producer's last entry, and Ottla restores all five (docs/decisions/
 import struct
 import threading
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -121,6 +121,15 @@ class ProducerSnapshots:
                 else:
                     self._storage.remove(temporary)
         return bool(taken)
+
+    def write_now(self, offset: Offset, entries: list[SnapshotEntry]) -> None:
+        """Write and sync the snapshot of an offset at which no segment begins yet. Raises OSError."""
+        self._storage.remove(self._path(offset))
+        with closing(self._storage.open(self._path(offset), create=True)) as file:
+            with self._lock:
+                self._on_disk.add(offset)
+            file.append(encode_snapshot(entries))
+            file.sync()
 
     def continue_in(self, directory: Path) -> None:
         """Use the copies of the snapshots in ``directory`` from now on. ``write`` must not be running."""

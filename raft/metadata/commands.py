@@ -8,7 +8,8 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, PartitionEpoch, TopicId
+from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, Offset, PartitionEpoch, TopicId
+from ottla.log.remote_pointer import RemotePart, RemotePointer
 
 from .image import Listener, MoveReason
 from .security.commands import SecurityCommand
@@ -389,6 +390,49 @@ class RetireNode(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="R
     broker_id: _BrokerId
 
 
+class ReportRemoteStore(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="ReportRemoteStore/1"):
+    """Report the id that the requesting broker has read from its remote store."""
+
+    store_id: _Short
+
+
+class AppendedParts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Successive parts that a leader has written, with the epoch of their last record and their largest times."""
+
+    first: RemotePart
+    last: RemotePart
+    end_epoch: LeaderEpoch | None
+    largest_timestamp_ms: int
+    age_ms: int
+
+
+class PointerUpdate(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """A leader's change to a RemotePointer. Numbers below the pointer's change nothing; ``adopted`` replaces it."""
+
+    topic_id: _TopicId
+    partition: int
+    leader_epoch: LeaderEpoch
+    start_offset: Offset = Offset(0)
+    appended: AppendedParts | None = None
+    oldest: RemotePart | None = None
+    deleted_number: int = 0
+    swept_number: int = 0
+    adopted: RemotePointer | None = None
+
+
+class UpdateRemotePointers(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="UpdateRemotePointers/1"):
+    """Change the pointers of partitions that the requesting broker leads. Each update is decided by itself."""
+
+    updates: Annotated[tuple[PointerUpdate, ...], msgspec.Meta(max_length=MAX_PARTITIONS_AT_ONCE)]
+
+
+class NoteRemoteDeletion(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="NoteRemoteDeletion/1"):
+    """Note when the folder of a deleted topic was emptied, or without a time, forget the topic."""
+
+    topic_id: _TopicId
+    emptied_ms: _Count | None
+
+
 Body = (
     RegisterBroker
     | RegisterBroker2
@@ -423,6 +467,9 @@ Body = (
     | SetLevel
     | OpenLevel
     | RetireNode
+    | ReportRemoteStore
+    | UpdateRemotePointers
+    | NoteRemoteDeletion
     | SecurityCommand
 )
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
-from ottla.protocol.features import AUTO_BALANCE_LEVEL, CANONICAL_CONFIGS_LEVEL
+from ottla.protocol.features import AUTO_BALANCE_LEVEL, CANONICAL_CONFIGS_LEVEL, REMOTE_STORAGE_LEVEL
 
 from .commands import AlterConfigs, AlterConfigs2, ConfigChange
 from .config_rules import CLUSTER_ONLY, ConfigRule, canonical, canonical_configs, elements, validation_error
@@ -12,6 +12,7 @@ from .election import settle
 from .events import ConfigsChanged, Event, PartitionChanged
 from .feature_levels import level_of
 from .image import ALL_BROKERS, MIN_INSYNC_REPLICAS, UNCLEAN_RECOVERY, MetadataImage, Topic, rules_of
+from .remote_decisions import disabled_pointers, remote_configs_error
 from .results import Done
 
 CONFIGS_MAX = 64
@@ -96,7 +97,9 @@ def _alter_topic(image: MetadataImage, body: AlterConfigs | AlterConfigs2) -> De
     level = level_of(body)
     configs = altered(topic.configs, body.changes, tables_at(level).topic, "topic", replace=body.replace, level=level)
     defaults = image.broker_configs.get(ALL_BROKERS, {})
-    events = _resettled(image, topic, configs, defaults)
+    if level >= REMOTE_STORAGE_LEVEL and (reason := remote_configs_error(image, topic, configs)) is not None:
+        raise IllegalConfigs(reason)
+    events = _resettled(image, topic, configs, defaults) + disabled_pointers(image, topic, configs)
     return Decision([ConfigsChanged(topic.topic_id, "", configs), *events], Done())
 
 

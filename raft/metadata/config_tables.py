@@ -235,7 +235,10 @@ def _switch(description: str) -> ConfigRule:
     return ConfigRule("boolean", "false", choices=("false", "true"), description=description)
 
 
-_NO_TIERS = "no effect, as there is no remote storage"
+REMOTE_ENABLE, DELETE_ON_DISABLE = "remote.storage.enable", "remote.log.delete.on.disable"
+COPY_RATE = "remote.log.manager.copy.max.bytes.per.second"
+FETCH_RATE = "remote.log.manager.fetch.max.bytes.per.second"
+_NO_LAG = "no effect: records are uploaded as soon as they fill a part or their segment is closed"
 _TOPIC_3: Mapping[str, ConfigRule] = {
     **_LEVEL_2.topic,
     **_changed("cleanup.policy", _Policies, description="delete what is old, compact by key, both, or empty: keep all"),
@@ -252,16 +255,21 @@ _TOPIC_3: Mapping[str, ConfigRule] = {
     ),
     "errors.deadletterqueue.group.enable": _switch("no effect: every topic named dlq.* may take dead letters"),
     INTERNAL_SEGMENT_BYTES: _LEVEL_2.topic["segment.bytes"]._replace(description="replaces segment.bytes; for tests"),
-    "local.retention.bytes": ConfigRule("long", "-2", -2, LONG_MAX, description=_NO_TIERS),
-    "local.retention.ms": ConfigRule("long", "-2", -2, LONG_MAX, description=_NO_TIERS),
+    "local.retention.bytes": ConfigRule(
+        "long", "-2", -2, LONG_MAX, description="the bytes of a tiered log that stay on the disk; -2: all"
+    ),
+    "local.retention.ms": ConfigRule(
+        "long", "-2", -2, LONG_MAX, description="how long uploaded records stay on the disk; -2: as long as they exist"
+    ),
     "max.decompressed.message.bytes": ConfigRule(
         "int", str(INT_MAX - 8), 1, INT_MAX - 8, description="the largest record in a compressed batch"
     ),
     "preallocate": _switch("no effect: segments grow as they are written"),
-    "remote.copy.lag.bytes": ConfigRule("long", "-1", -1, LONG_MAX, description=_NO_TIERS),
-    "remote.copy.lag.ms": ConfigRule("long", "0", -1, LONG_MAX, description=_NO_TIERS),
-    "remote.log.copy.disable": _switch(_NO_TIERS),
-    "remote.log.delete.on.disable": _switch(_NO_TIERS),
+    "remote.copy.lag.bytes": ConfigRule("long", "-1", -1, LONG_MAX, description=_NO_LAG),
+    "remote.copy.lag.ms": ConfigRule("long", "0", -1, LONG_MAX, description=_NO_LAG),
+    "remote.log.copy.disable": _switch("stop uploads; remote records stay readable"),
+    DELETE_ON_DISABLE: _switch("delete the remote records when remote.storage.enable becomes false"),
+    REMOTE_ENABLE: _switch("keep old records in the remote store; true by default if the cluster has one"),
 }
 _DEFAULTS_3: Mapping[str, str] = {
     **_LEVEL_2.defaults,
@@ -295,6 +303,10 @@ _LEVEL_3 = ConfigTables(
     broker={
         **_LEVEL_2.broker,
         **BALANCE_CONFIGS,
+        COPY_RATE: ConfigRule("long", str(LONG_MAX), 1, LONG_MAX, description="bytes per second that a broker uploads"),
+        FETCH_RATE: ConfigRule(
+            "long", str(LONG_MAX), 1, LONG_MAX, description="bytes per second that a broker downloads"
+        ),
         **{name: _TOPIC_3[topic_name] for name, topic_name in _DEFAULTS_3.items()},
     },
     defaults=_DEFAULTS_3,

@@ -6,6 +6,7 @@ They are typed and versioned like commands. Each has the complete new state, so 
 import msgspec
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, TopicId
+from ottla.log.remote_pointer import RemotePointer
 
 from .election import ElectedFrom
 from .image import Broker, Partition, Topic
@@ -122,6 +123,28 @@ class BrokerRetired(msgspec.Struct, frozen=True, tag="BrokerRetired/1"):
     directory_id: DirectoryId
 
 
+class RemoteStoreChanged(msgspec.Struct, frozen=True, tag="RemoteStoreChanged/1"):
+    """A broker has reported its store, or tiering has begun with this one."""
+
+    store_id: str
+    reports: dict[BrokerId, str]
+
+
+class RemotePointerChanged(msgspec.Struct, frozen=True, tag="RemotePointerChanged/1", gc=False):
+    """A partition's new pointer to its remote records."""
+
+    topic_id: TopicId
+    partition: int
+    pointer: RemotePointer
+
+
+class RemoteDeletionNoted(msgspec.Struct, frozen=True, tag="RemoteDeletionNoted/1"):
+    """The folder of a deleted topic was emptied. Without a time, the topic is forgotten."""
+
+    topic_id: TopicId
+    emptied_ms: int | None
+
+
 Event = (
     BrokerRegistered
     | BrokerChanged
@@ -139,6 +162,9 @@ Event = (
     | LevelSet
     | LevelOpened
     | BrokerRetired
+    | RemoteStoreChanged
+    | RemotePointerChanged
+    | RemoteDeletionNoted
     | SecurityEvent
     | QuotasChanged
 )

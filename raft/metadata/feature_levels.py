@@ -21,10 +21,13 @@ from .commands import (
     CreateTopic3,
     CreateTopic4,
     MoveReplicas,
+    NoteRemoteDeletion,
     OpenLevel,
     RegisterBroker4,
     ReplicasReturn,
+    ReportRemoteStore,
     RetireNode,
+    UpdateRemotePointers,
 )
 from .image import MetadataImage
 from .security.commands import SecurityCommand
@@ -44,7 +47,18 @@ _COMMANDS: Mapping[type, int] = dict.fromkeys(
     ),
     2,
 ) | dict.fromkeys(
-    (AlterConfigs3, AlterGroupConfigs2, AlterPartitionReassignments2, CreatePartitions3, CreateTopic4, MoveReplicas), 3
+    (
+        AlterConfigs3,
+        AlterGroupConfigs2,
+        AlterPartitionReassignments2,
+        CreatePartitions3,
+        CreateTopic4,
+        MoveReplicas,
+        NoteRemoteDeletion,
+        ReportRemoteStore,
+        UpdateRemotePointers,
+    ),
+    3,
 )
 
 

@@ -12,6 +12,7 @@ from typing import Annotated, Any, Literal, NamedTuple
 import msgspec
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, PartitionEpoch, TopicId
+from ottla.log.remote_pointer import NO_POINTER, RemotePointer
 
 # --- users, ACLs and tokens -------------------------------------------------------------------------------------------
 # Users, ACL entries, tokens and quotas, as every node has them in its metadata image.
@@ -438,6 +439,44 @@ class ResultWindow(msgspec.Struct, frozen=True):
     results: Mapping[int, bytes]  # by sequence, each in (highest - RESULT_WINDOW, highest]
 
 
+class RemoteStorage(msgspec.Struct, frozen=True):
+    """The state of tiered storage. Its mappings are never changed in place.
+
+    Pointers are not part of ``Partition``, so that an upload raises no partition epoch.
+    """
+
+    store_id: str = ""  # "": tiering has not begun
+    reports: Mapping[BrokerId, str] = MappingProxyType({})  # until then, the id that each broker has read
+    pointers: Mapping[TopicId, Mapping[int, RemotePointer]] = MappingProxyType({})
+    deleted_topics: Mapping[TopicId, int] = MappingProxyType({})  # when each one's folder was emptied; 0: not yet
+
+    def pointer(self, topic_id: TopicId, partition: int) -> RemotePointer:
+        """Return a partition's pointer, which is NO_POINTER itself if it has none."""
+        pointers = self.pointers.get(topic_id)
+        return NO_POINTER if pointers is None else pointers.get(partition, NO_POINTER)
+
+    def stored(self) -> "StoredRemoteStorage | None":
+        """Return the state in a fixed order, for snapshots and digests, or None if there is nothing to store."""
+        if not self.store_id and not self.reports:
+            return None
+        pointers = [(topic_id, sorted(each.items())) for topic_id, each in sorted(self.pointers.items())]
+        return self.store_id, sorted(self.reports.items()), pointers, sorted(self.deleted_topics.items())
+
+    @classmethod
+    def restored(cls, found: "StoredRemoteStorage | None") -> "RemoteStorage":
+        """Return the state that was stored."""
+        if found is None:
+            return NO_REMOTE_STORAGE
+        store_id, reports, pointers, deleted_topics = found
+        return cls(store_id, dict(reports), {topic_id: dict(each) for topic_id, each in pointers}, dict(deleted_topics))
+
+
+StoredRemoteStorage = tuple[
+    str, list[tuple[BrokerId, str]], list[tuple[TopicId, list[tuple[int, RemotePointer]]]], list[tuple[TopicId, int]]
+]
+NO_REMOTE_STORAGE = RemoteStorage()
+
+
 class MetadataImage(msgspec.Struct, frozen=True):
     """All metadata after the command at Raft index ``index``. Its mappings are never changed in place."""
 
@@ -461,6 +500,7 @@ class MetadataImage(msgspec.Struct, frozen=True):
     quotas: Quotas = NO_QUOTAS
     # for absent brokers, the one that has joined at the same address with an empty disk; from feature level 3 on
     successors: Mapping[BrokerId, BrokerId] = MappingProxyType({})
+    remote: RemoteStorage = NO_REMOTE_STORAGE  # from feature level 3 on
 
     def topic_by_id(self, topic_id: TopicId) -> Topic | None:
         """Return the topic with this id, or None."""
@@ -539,6 +579,7 @@ def _canonical(image: MetadataImage) -> list[object]:
         stored(image.security),
         stored_quotas(image.quotas),
         sorted(image.successors.items()),
+        image.remote.stored(),
     ]
     while later and not later[-1]:
         later.pop()

@@ -3,7 +3,7 @@
     msgpack   [format, index, cluster id, feature level, [broker ...], [topic ...], next producer id, [window ...],
               [[directory id, node id] ...], [[change id, result] ...], [[broker, {config: value ...}] ...],
               [retired directory id ...], open level, [[group, {config: value ...}] ...], security,
-              [[entity, [[quota, limit] ...]] ...], [[broker id, its successor] ...]]
+              [[entity, [[quota, limit] ...]] ...], [[broker id, its successor] ...], remote storage]
     broker, topic   maps by field name, sorted by id and by name; a topic's configs are sorted
     security  [mode, [[name, user] ...], [ACL entry ...], [[digest, token] ...]], all sorted
     window    [broker id, broker epoch, highest sequence, [[sequence, result] ...]], sorted by broker, by sequence
@@ -16,8 +16,9 @@ Format 1 ends before the directory ids, format 2 before the brokers' configs, fo
 directories, format 6 before the open level, format 7 before the groups' configs, format 8 before security, and format
 9 before the quotas. Format 4 is format 3 with reassignments, offline replicas or drained brokers. Format 5 also has
 listeners or disk epochs of brokers. Format 11 is format 10 with brokers that share machines, or may not vote. Format 12
-also has successors of brokers, pinned partitions, automatic moves or the original order of moving replicas. An image is
-written in the lowest format that can store it, so that voters of the release before can read it.
+also has successors of brokers, pinned partitions, automatic moves or the original order of moving replicas. Format 13
+ends with the state of remote storage. An image is written in the lowest format that can store it, so that voters of the
+release before can read it.
 """
 
 from collections.abc import Iterator, Mapping
@@ -33,7 +34,9 @@ from .image import (
     Broker,
     MetadataImage,
     QuotaEntity,
+    RemoteStorage,
     ResultWindow,
+    StoredRemoteStorage,
     StoredSecurity,
     Topic,
     restored,
@@ -44,8 +47,8 @@ from .image import (
 
 TOPICS_PER_PIECE = 500
 
-_FORMAT = 12
-_FIELDS_MISSING = {1: 9, 2: 7, 3: 6, 4: 6, 5: 6, 6: 5, 7: 4, 8: 3, 9: 2, 10: 1, 11: 1}
+_FORMAT = 13
+_FIELDS_MISSING = {1: 10, 2: 8, 3: 7, 4: 7, 5: 7, 6: 6, 7: 5, 8: 4, 9: 3, 10: 2, 11: 2, 12: 1}
 """Number of fields at the end that each older format does not have."""
 
 
@@ -78,6 +81,7 @@ class _Image(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     security: StoredSecurity | None = None
     quotas: list[tuple[QuotaEntity, list[tuple[str, float]]]] = []
     successors: list[tuple[BrokerId, BrokerId]] = []
+    remote: StoredRemoteStorage | None = None
 
 
 _DECODER = msgspec.msgpack.Decoder(_Image)
@@ -123,6 +127,8 @@ def image_pieces(image: MetadataImage) -> Iterator[bytes]:
         tail.append(stored_quotas(image.quotas))
     if written > 11:
         tail.append(sorted(image.successors.items()))
+    if written > 12:
+        tail.append(image.remote.stored())
     yield b"".join(map(encode, tail))
 
 
@@ -131,6 +137,8 @@ def _sorted(configs: Mapping[str, dict[str, str]]) -> list[tuple[str, dict[str, 
 
 
 def _format_for(image: MetadataImage) -> int:
+    if image.remote.store_id or image.remote.reports:
+        return 13
     if image.feature_level >= AUTO_BALANCE_LEVEL and (
         image.successors
         or any(
@@ -201,6 +209,7 @@ def decode_image(data: bytes) -> MetadataImage:
         security=restored(found.security),
         quotas=restored_quotas(found.quotas),
         successors=dict(found.successors),
+        remote=RemoteStorage.restored(found.remote),
     )
 
 

@@ -7,8 +7,9 @@ So all numbers are raised by a large margin, and no partition has a leader or an
 from msgspec.structs import replace
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, PartitionEpoch
+from ottla.protocol.message import INTERNAL_TOPICS
 
-from .image import ANY_REPLICA, Broker, MetadataImage, Partition, Topic
+from .image import ANY_REPLICA, Broker, MetadataImage, Partition, RemoteStorage, Topic
 
 EPOCHS_LEAP = 1_000
 NODE_IDS_LEAP = 1_000
@@ -27,9 +28,23 @@ def recovered_image(image: MetadataImage, index: int) -> MetadataImage:
         brokers={broker_id: _silenced(broker, index) for broker_id, broker in image.brokers.items()},
         topics={name: _leaderless(topic) for name, topic in image.topics.items()},
         next_producer_id=image.next_producer_id + PRODUCER_IDS_LEAP,
+        remote=unverified(image) if image.remote.store_id else image.remote,
         results={},  # they belong to broker epochs that are over
         node_ids={**image.node_ids, DirectoryId(f"{_RECOVERY_AT}{index}"): _highest_id(image)},
     )
+
+
+def unverified(image: MetadataImage) -> RemoteStorage:
+    """Return the state in which the leader of each partition must first look for later parts in the store."""
+    pointers = {
+        topic.topic_id: {
+            number: replace(image.remote.pointer(topic.topic_id, number), is_unverified=True)
+            for number in range(len(topic.partitions))
+        }
+        for name, topic in sorted(image.topics.items())
+        if name not in INTERNAL_TOPICS
+    }
+    return replace(image.remote, pointers=pointers)
 
 
 def first_epoch(image: MetadataImage) -> int:

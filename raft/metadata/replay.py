@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from ottla.log.model import BrokerId, DirectoryId, TopicId
+from ottla.log.remote_pointer import RemotePointer
 
 from .events import (
     BrokerChanged,
@@ -23,6 +24,9 @@ from .events import (
     PartitionChanged,
     PartitionsAdded,
     ProducerIdsAllocated,
+    RemoteDeletionNoted,
+    RemotePointerChanged,
+    RemoteStoreChanged,
     ResultRecorded,
     SuccessorJoined,
     TopicCreated,
@@ -85,6 +89,8 @@ class _Delta:
         self._security = image.security
         self._quotas = image.quotas
         self._successors = image.successors
+        self._remote = image.remote
+        self._pointers: dict[TopicId, dict[int, RemotePointer]] = {}  # of the topics whose pointers have changed
 
     def replay(self, event: Event) -> None:
         """Apply one event, except a PartitionChanged."""
@@ -106,6 +112,10 @@ class _Delta:
                 name = self._writable_names().pop(topic_id)
                 del self._writable_topics()[name]
                 self._partitions.pop(name, None)
+                if self._remote.store_id:
+                    self._replay_remote(RemoteDeletionNoted(topic_id, 0))
+            case RemoteStoreChanged() | RemotePointerChanged() | RemoteDeletionNoted():
+                self._replay_remote(event)
             case ConfigsChanged():
                 self._change_configs(event)
             case GroupConfigsChanged(group_id=group_id, configs=configs):
@@ -138,6 +148,8 @@ class _Delta:
             topics = self._writable_topics()
             for name, partitions in self._partitions.items():
                 topics[name] = replace(topics[name], partitions=tuple(partitions))
+        if self._pointers:
+            self._remote = replace(self._remote, pointers={**self._remote.pointers, **self._pointers})
         base = self._base
         return replace(
             base,
@@ -156,7 +168,23 @@ class _Delta:
             security=self._security,
             quotas=self._quotas,
             successors=self._successors,
+            remote=self._remote,
         )
+
+    def _replay_remote(self, event: RemoteStoreChanged | RemotePointerChanged | RemoteDeletionNoted) -> None:
+        remote = self._remote
+        if isinstance(event, RemoteStoreChanged):
+            self._remote = replace(remote, store_id=event.store_id, reports=event.reports)
+        elif isinstance(event, RemotePointerChanged):
+            if event.topic_id not in self._pointers:
+                self._pointers[event.topic_id] = dict(remote.pointers.get(event.topic_id, {}))
+            self._pointers[event.topic_id][event.partition] = event.pointer
+        else:
+            deleted = {each: at for each, at in remote.deleted_topics.items() if each != event.topic_id}
+            if event.emptied_ms is not None:
+                deleted[event.topic_id] = event.emptied_ms
+            pointers = {each: found for each, found in remote.pointers.items() if each != event.topic_id}
+            self._remote = replace(remote, pointers=pointers, deleted_topics=deleted)
 
     def _record(self, event: ResultRecorded) -> None:
         results = self._writable_results()

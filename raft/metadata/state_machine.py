@@ -37,17 +37,20 @@ from .commands import (
     ElectLeaders,
     FenceBroker,
     MoveReplicas,
+    NoteRemoteDeletion,
     OpenLevel,
     RegisterBroker,
     RegisterBroker2,
     RegisterBroker3,
     ReplicasOffline,
     ReplicasReturn,
+    ReportRemoteStore,
     Requester,
     RetireNode,
     SetDrained,
     SetLevel,
     UnfenceBroker,
+    UpdateRemotePointers,
     decode_command,
 )
 from .config_decisions import alter_configs
@@ -60,6 +63,7 @@ from .image import RESULT_WINDOW, MetadataImage, empty_image
 from .partition_decisions import alter_partition
 from .placement import ReplicaIndex
 from .reassignment import alter_reassignments, elect_leaders, move_replicas, set_drained
+from .remote_decisions import note_deletion, report_store, update_pointers
 from .replay import replay, replay_all
 from .results import ProducerIdBlock, Refused, decode_result, encode_result
 from .security.commands import SecurityCommand
@@ -233,6 +237,12 @@ def _decide_body(context: DecisionContext, command: Command) -> Decision:
             return open_level(context, body)
         case RetireNode() as body:
             return retire_node(context, body)
+        case ReportRemoteStore() as body:
+            return report_store(context, body)
+        case UpdateRemotePointers() as body:
+            return update_pointers(context, body)
+        case NoteRemoteDeletion() as body:
+            return note_deletion(context, body)
 
 
 def _allocate(context: DecisionContext, body: AllocateProducerIds) -> Decision:

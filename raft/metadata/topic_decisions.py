@@ -24,6 +24,7 @@ from .events import PartitionsAdded, TopicCreated, TopicDeleted
 from .image import MIN_INSYNC_REPLICAS, MetadataImage, Partition, Topic
 from .placement import ReplicaIndex, colocation_error, count_machines, load_of, place
 from .recovered_image import first_epoch
+from .remote_decisions import remote_configs_error
 from .results import Done, PartitionCreation, TopicCreation
 from .topic_names import MAX_TOPIC_NAME as MAX_TOPIC_NAME, topic_name_error as topic_name_error
 
@@ -86,7 +87,7 @@ def create_topic(context: DecisionContext, body: CreateTopic) -> Decision:
             return Decision((), _creation(present, created=False))
         return refuse("TOPIC_ALREADY_EXISTS", f"topic {body.name!a} already exists")
     configs = canonical_configs(body.configs, tables_at(3).topic) if isinstance(body, CreateTopic4) else body.configs
-    if (reason := _configs_error(body, configs)) is not None:
+    if (reason := _configs_error(body, configs) or remote_configs_error(image, None, configs)) is not None:
         return refuse("INVALID_CONFIG", reason)
     replicas = _assigned(context, body) if body.assignments is not None else _placed(context, body)
     if isinstance(replicas, Decision):

@@ -10,7 +10,9 @@ from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.offsets import (
     AT_TIME,
     EARLIEST,
+    EARLIEST_LOCAL,
     LATEST,
+    LATEST_TIERED,
     MAX_TIME,
     DeleteRecordsPartition,
     DeleteRecordsRequest,
@@ -39,7 +41,13 @@ NOT_AVAILABLE_SINCE = 5
 """First version of ListOffsets whose clients know OFFSET_NOT_AVAILABLE. Older ones would not retry after it."""
 _SINCE = {_MAX_TIME: 7, _EARLIEST_LOCAL: 8, _LATEST_TIERED: 9}
 """First version of ListOffsets that has such a timestamp."""
-_POSITIONS = {_LATEST: LATEST, _EARLIEST: EARLIEST, _MAX_TIME: MAX_TIME, _EARLIEST_LOCAL: EARLIEST}
+_POSITIONS = {
+    _LATEST: LATEST,
+    _EARLIEST: EARLIEST,
+    _MAX_TIME: MAX_TIME,
+    _EARLIEST_LOCAL: EARLIEST_LOCAL,
+    _LATEST_TIERED: LATEST_TIERED,
+}
 
 
 async def list_offsets(
@@ -94,20 +102,15 @@ def _offset(partition: requests.ListOffsetsPartition, result: OffsetResult, head
     has_timestamp = result.timestamp_ms is not None and (partition.timestamp >= 0 or partition.timestamp == _MAX_TIME)
     return {
         "partition_index": result.partition,
-        "error_code": _error(partition, result, header),
+        "error_code": _error(result, header),
         "timestamp": result.timestamp_ms if has_timestamp else -1,
         "offset": result.offset if found else -1,
         "leader_epoch": result.leader_epoch if found and result.leader_epoch is not None else -1,
     }
 
 
-def _error(partition: requests.ListOffsetsPartition, result: OffsetResult, header: RequestHeader) -> ErrorCode:
-    """Return the error for the client.
-
-    There is no tiered storage, so its latest offset is not found.
-    """
-    if result.error is ErrorCode.INVALID_REQUEST and partition.timestamp == _LATEST_TIERED:
-        return ErrorCode.NONE
+def _error(result: OffsetResult, header: RequestHeader) -> ErrorCode:
+    """Return the error for the client."""
     if result.error is ErrorCode.OFFSET_NOT_AVAILABLE and header.version < NOT_AVAILABLE_SINCE:
         return ErrorCode.LEADER_NOT_AVAILABLE
     return by_name(result.error)

@@ -1,0 +1,460 @@
+"""Tiered storage on one node, as Kafka's RemoteLogManager. It exists once the node has a store, or the cluster has one.
+
+The pointers in the metadata image are the only truth about remote records. ``attach`` gives each log its pointer. A
+periodic pass then starts the job that is due for each partition, one at a time:
+
+    any replica   rebuild   it drops its log and begins at the remote end: a follower that is far behind, or a replica
+                            that was elected although its log does not continue the store
+    elected       adopt     after a recovery of the quorum, before it leads
+    leader        sweep     after its election or a failed upload, and again a day later
+                  expire, delete, upload
+
+Each replica deletes its own segments once they are uploaded (replication/log_cleaner.py). Trims, and the retention of
+records that need no footer, do not wait for a job or for the store.
+
+Invariants:
+
+* An offset in the store never gets another record: no replica leads whose log does not continue the store.
+* Writes and local reads never wait for the store, and the event loop never does.
+* An idle partition causes no request, except for one sweep after an election and another a day later.
+* A node sends at most one command a second with the updates of all its partitions.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from functools import partial
+
+import structlog
+from msgspec.structs import replace
+
+from ottla.log.environment.backoff import Backoff
+from ottla.log.environment.page_cache import ReadPending
+from ottla.log.environment.scheduling import in_turns
+from ottla.log.errors import LogError
+from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicIdPartition
+from ottla.log.partition.leader_epochs import decode_epochs
+from ottla.log.remote.block_cache import BlockCache
+from ottla.log.remote.builder import has_source
+from ottla.log.remote.lifecycle import Retention, continues_store, is_far_behind
+from ottla.log.remote.part import partition_folder, topic_folder
+from ottla.log.remote.reader import RemoteAccess, RemoteLog
+from ottla.log.remote.store import StoreError
+from ottla.log.remote_pointer import NO_POINTER, RemotePointer
+from ottla.log.segment.producer_snapshot import decode_snapshot
+from ottla.protocol.features import REMOTE_STORAGE_LEVEL
+from ottla.raft.metadata.commands import (
+    MAX_PARTITIONS_AT_ONCE,
+    Body,
+    NoteRemoteDeletion,
+    PointerUpdate,
+    ReportRemoteStore,
+    UpdateRemotePointers,
+)
+from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.results import CommandResult, PartitionsChanged
+
+from ..replication.log_configs import default_setting
+from ..replication.replica import Replica
+from ..replication.replica_manager import ReplicaManager
+from ..resources.background_tasks import BackgroundTasks
+from ..resources.environment import Environment
+from ..settings import Settings
+from .leader_jobs import JobContext, LeaderJobs, UpdateRefused
+from .store_client import FIRST_RETRY_S, StoreClient
+
+log = structlog.get_logger(__name__)
+
+PASS_S, REPLICAS_PER_S = 0.5, 2_000
+"""The pause between passes, which is a second longer for so many replicas."""
+COMMAND_S = 1.0
+SECOND_LOOK_S = 24 * 3600.0
+"""A write that has timed out may complete much later."""
+RETRY_S_MAX = 16.0
+JOBS_MAX = {"upload": 2, "rebuild": 8, "adopt": 8, "sweep": 2, "expire": 4, "delete": 2}
+CACHE_BYTES_MAX, CACHE_FRACTION, FOOTERS_FRACTION = 128 << 20, 4, 8
+"""The cache has at most this size, and this part of the memory budget. Footers get a part of it."""
+
+
+class _Leadership:
+    """What the leader of a partition remembers in one epoch."""
+
+    __slots__ = ("expired", "is_swept", "jobs", "retained_s", "sweep_from", "sweep_s", "waiting_s", "wanted_start")
+
+    def __init__(self, jobs: LeaderJobs) -> None:
+        self.jobs = jobs
+        self.is_swept = False
+        self.sweep_s: float | None = None  # of the second look, which begins at ``sweep_from``
+        self.sweep_from = 0
+        self.expired: tuple[int, float] | None = None  # the parts below this number may be deleted at this time
+        self.retained_s = -float("inf")  # when retention was last checked
+        self.wanted_start = Offset(0)  # that was last sent to the quorum
+        self.waiting_s: float | None = None  # since when records wait for their upload
+
+
+class RemoteLogManager:
+    """Runs tiered storage for all replicas of a node.
+
+    ``execute`` has a command executed, without a time limit, and returns when the image has it. ``delete_local``
+    applies the local retention of a replica.
+    """
+
+    def __init__(
+        self,
+        manager: ReplicaManager,
+        environment: Environment,
+        settings: Settings,
+        *,
+        execute: Callable[[Body], Awaitable[CommandResult]],
+        leads_quorum: Callable[[], bool],
+        delete_local: Callable[[Replica], Awaitable[None]],
+    ) -> None:
+        self._manager = manager
+        self._execute = execute
+        self._leads_quorum = leads_quorum
+        self._delete_local = delete_local
+        self._now_s = manager.clock.monotonic
+        self._retention_check_s = settings.log_retention_check_interval_ms / 1000
+        self.store = StoreClient(environment.remote_store, manager, environment.rng)
+        self._memory = memory = environment.budgets.memory
+        size = min(CACHE_BYTES_MAX, memory.limit // CACHE_FRACTION)
+        footers, blocks = (
+            BlockCache(each, self._now_s, memory.reservation("remote").hold)
+            for each in (size // FOOTERS_FRACTION, size - size // FOOTERS_FRACTION)
+        )
+        self._access = RemoteAccess(self.store.read_for_reader, footers, blocks, self.store.note_damage)
+        run_blocking = environment.run_for_remote or environment.run_for_logs
+        part_bytes = settings.remote_part_bytes
+        self._context = JobContext(
+            manager,
+            self.store,
+            self._access,
+            environment.storage,
+            environment.rng,
+            run_blocking,
+            self._commit,
+            part_bytes,
+        )
+        self._tasks = BackgroundTasks(lambda error: manager.on_bug(error))
+        self._leaderships: dict[Replica, _Leadership] = {}
+        self._elected: dict[Replica, LeaderEpoch] = {}  # they do not lead yet
+        self._jobs: dict[Replica, str] = {}
+        self._retries: dict[Replica, tuple[float, Backoff]] = {}
+        self._offloaded: dict[Replica, None] = {}  # their pointers have changed since the last pass
+        self._updates: list[tuple[PointerUpdate, asyncio.Future[str]]] = []
+        self._has_updates, self._wake = asyncio.Event(), asyncio.Event()
+        self._deleted_s: dict[TopicId, float] = {}  # since when this node knows of each deleted topic
+
+    # --- called by the replica manager -------------------------------------------------------------------------------
+
+    def image_changed(self, before: MetadataImage, image: MetadataImage) -> None:
+        """Give the logs their new pointers."""
+        if before.remote.store_id != image.remote.store_id:
+            self.store.recheck()
+        for topic_id, pointers in image.remote.pointers.items():
+            if (old := before.remote.pointers.get(topic_id, {})) is not pointers:
+                keys = (TopicIdPartition(topic_id, n) for n, each in pointers.items() if old.get(n) is not each)
+                for replica in filter(None, map(self._manager.find, keys)):
+                    self.attach(replica)
+
+    def attach(self, replica: Replica) -> None:
+        """Give a log the pointer in the newest image."""
+        pointer, replica.trim_remote = self._pointer(replica), self.trim
+        if pointer is not NO_POINTER and pointer is not replica.pointer:
+            remote = RemoteLog(self._access, self._folder(replica), pointer) if pointer.has_records else None
+            replica.set_pointer(pointer, remote)
+            self._offloaded[replica] = None
+            self._wake.set()
+
+    def may_lead(self, replica: Replica, epoch: LeaderEpoch) -> bool:
+        """Return whether an elected replica may lead now. If not, its role is applied again once it may."""
+        pointer = self._pointer(replica)
+        if not pointer.is_unverified and continues_store(replica.log, pointer):
+            self._elected.pop(replica, None)
+            return True
+        if self._elected.get(replica) != epoch:
+            log.warning("remote.leader_waits", partition=str(replica.name), log_end=replica.log.log_end_offset)
+        self._elected[replica] = epoch
+        self._wake.set()
+        return False
+
+    def trim(self, replica: Replica, offset: Offset) -> None:
+        """Raise the log start offset of a partition that this node leads. That takes effect with the pointer."""
+        leadership = self._leadership(replica)
+        if offset > max(leadership.wanted_start, replica.log.log_start_offset):
+            leadership.wanted_start = offset
+            self._queue(replace(leadership.jobs.update(), start_offset=offset))
+
+    def _pointer(self, replica: Replica) -> RemotePointer:
+        return self._manager.image.remote.pointer(replica.topic_id, replica.partition)
+
+    def _folder(self, replica: Replica) -> str:
+        return partition_folder(self._manager.image.cluster_id or "", replica.topic_id, replica.partition)
+
+    def _leadership(self, replica: Replica) -> _Leadership:
+        found = self._leaderships.get(replica)
+        if found is None or found.jobs.epoch != replica.leader_epoch:
+            jobs = LeaderJobs(self._context, replica, replica.leader_epoch, self._folder(replica))
+            found = self._leaderships[replica] = _Leadership(jobs)
+        return found
+
+    # --- passes ------------------------------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Do all background work until cancelled. The node must be registered."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                for work in (self.store.run, self._send_updates, self._follow_cluster, self._pass_forever):
+                    tasks.create_task(work())
+        finally:
+            await self._tasks.stop()
+            await self._access.footers.close()
+            await self._access.blocks.close()
+
+    async def _pass_forever(self) -> None:
+        while True:
+            self._wake.clear()
+            replicas = self._manager.replicas
+            if self._manager.image.remote.store_id and self._manager.active:
+                await self._pass()
+            await asyncio.sleep(len(replicas) / REPLICAS_PER_S / 20)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(PASS_S + len(replicas) / REPLICAS_PER_S):
+                    await self._wake.wait()
+
+    async def _pass(self) -> None:
+        offloaded, self._offloaded = self._offloaded, {}
+        for replica in filter(self._exists, offloaded):
+            if replica in self._leaderships:
+                self._leaderships[replica].retained_s = -float("inf")
+            await self._delete_local(replica)
+        self._leaderships = {each: state for each, state in self._leaderships.items() if each.leader is not None}
+        self._retries = {each: retry for each, retry in self._retries.items() if self._exists(each)}
+        self._elected = {each: epoch for each, epoch in self._elected.items() if self._is_elected(each, epoch)}
+        # Those that have waited longest come first, so that a busy partition does not keep others from uploading.
+        waiting = sorted(self._leaderships, key=lambda each: self._leaderships[each].waiting_s or float("inf"))
+        async for some in in_turns({**self._elected, **dict.fromkeys((*waiting, *self._manager.replicas.values()))}):
+            for replica in some:
+                if (replica.log.config.is_tiered or replica.pointer is not NO_POINTER) and self._exists(replica):
+                    self._check(replica)
+
+    def _exists(self, replica: Replica) -> bool:
+        return self._manager.find(TopicIdPartition(replica.topic_id, replica.partition)) is replica
+
+    def _is_elected(self, replica: Replica, epoch: LeaderEpoch) -> bool:
+        return self._exists(replica) and self._manager.is_current(replica, epoch)
+
+    def _check(self, replica: Replica) -> None:
+        """Start the job that is due for a replica."""
+        pointer = replica.pointer
+        if replica.leader is not None:
+            self._check_leader(replica, self._leadership(replica), pointer)
+        elif (epoch := self._elected.get(replica)) is not None and pointer.is_unverified:
+            self._start(replica, "adopt", LeaderJobs(self._context, replica, epoch, self._folder(replica)).adopt)
+        elif epoch is not None and continues_store(replica.log, pointer):
+            self._manager.apply_role(replica)
+        elif epoch is not None or (not pointer.is_unverified and is_far_behind(replica.log, pointer)):
+            self._start(replica, "rebuild", partial(self._rebuild, replica), needs_store=pointer.has_records)
+
+    def _check_leader(self, replica: Replica, state: _Leadership, pointer: RemotePointer) -> None:
+        now_s, local = self._now_s(), replica.log
+        offset = max(pointer.end_offset, local.log_start_offset)
+        uploads = local.config.uploads and has_source(local, offset, self._context.part_bytes)
+        if not uploads or not self._is_ready(replica, offset):
+            state.waiting_s = None
+        elif state.waiting_s is None:
+            state.waiting_s = now_s
+        if now_s - state.retained_s >= self._retention_check_s:
+            self._retain(replica, state, pointer)
+        if state.expired is None and pointer.deleted_number < pointer.kept_number:
+            state.expired = pointer.kept_number, now_s + local.config.file_delete_delay_ms / 1000
+        if not state.is_swept and pointer.newest is None and not local.log_end_offset:
+            state.is_swept = True  # there has never been a record
+        if state.expired is not None and now_s >= state.expired[1]:
+            self._start(replica, "delete", partial(self._delete, state, state.expired[0]))
+        if not state.is_swept or (state.sweep_s is not None and now_s >= state.sweep_s):
+            self._start(replica, "sweep", partial(self._sweep, state))
+        if state.waiting_s is not None:
+            self._start(replica, "upload", partial(self._upload, state))
+
+    def _is_ready(self, replica: Replica, offset: Offset) -> bool:
+        """Return whether a part could be uploaded, were it not for an open transaction or a failure."""
+        if offset < replica.log.active_segment.base_offset:
+            return True
+        try:
+            return replica.loader.attempt(replica.log.bytes_from, offset) >= self._context.part_bytes
+        except (ReadPending, LogError, OSError):
+            return True  # the upload waits for the disk, or reports the error
+
+    def _retain(self, replica: Replica, state: _Leadership, pointer: RemotePointer) -> None:
+        """Apply the retention of the whole log. If a job is needed and cannot start, the next pass tries again."""
+        local = replica.log
+        if local.config.is_restoring or not (local.config.is_tiered or pointer.has_records):
+            return
+        try:
+            tail_bytes = replica.loader.attempt(local.bytes_from, max(pointer.end_offset, local.log_start_offset))
+            segments = replica.loader.attempt(local.facts)
+        except (ReadPending, LogError, OSError):  # readers and the scrubber report errors
+            return
+        retention = Retention(pointer, local.config, tail_bytes, self._manager.clock.now_ms())
+        start = retention.start_in_tail(segments, replica.high_watermark)
+        if start is not None:
+            self.trim(replica, start)
+        elif retention.is_oldest_due:
+            self._start(replica, "expire", partial(state.jobs.expire, retention, pointer))
+            return
+        state.retained_s = self._now_s()
+
+    # --- jobs --------------------------------------------------------------------------------------------------------
+
+    def _start(
+        self, replica: Replica, kind: str, job: Callable[[], Awaitable[None]], *, needs_store: bool = True
+    ) -> None:
+        if replica in self._jobs or (needs_store and not self.store.is_healthy):
+            return
+        is_paused = replica in self._retries and self._now_s() < self._retries[replica][0]
+        if not is_paused and sum(each == kind for each in self._jobs.values()) < JOBS_MAX[kind]:
+            self._jobs[replica] = kind
+            self._tasks.begin(self._run_job(replica, kind, job), f"remote-{kind}-{replica.name}")
+
+    async def _run_job(self, replica: Replica, kind: str, job: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await job()
+        except (StoreError, LogError) as error:
+            write = log.info if isinstance(error, UpdateRefused) else log.warning
+            write("remote.job_failed", job=kind, partition=str(replica.name), problem=str(error))
+            backoff = self._retries[replica][1] if replica in self._retries else Backoff(FIRST_RETRY_S, RETRY_S_MAX)
+            self._retries[replica] = self._now_s() + backoff.next_s(), backoff
+        else:
+            if kind != "sweep":  # it follows each failed upload, whose pauses must grow
+                self._retries.pop(replica, None)
+        finally:
+            del self._jobs[replica]
+            self._wake.set()
+
+    async def _upload(self, state: _Leadership) -> None:
+        is_swept, state.is_swept = state.is_swept, False
+        with self._memory.reservation("remote") as reserved:
+            reserved.hold(self._context.part_bytes)
+            has_uploaded = await state.jobs.upload(is_swept=is_swept)
+        state.is_swept = is_swept
+        if has_uploaded:
+            state.waiting_s = None
+        else:
+            await asyncio.sleep(PASS_S)  # a transaction is open, or the records are not committed yet
+
+    async def _sweep(self, state: _Leadership) -> None:
+        number = state.jobs.pointer.swept_number
+        number = number if state.sweep_s is None else min(number, state.sweep_from)
+        await state.jobs.sweep(number)
+        state.sweep_from, state.sweep_s = number, None if state.is_swept else self._now_s() + SECOND_LOOK_S
+        state.is_swept = True
+
+    async def _delete(self, state: _Leadership, number: int) -> None:
+        await state.jobs.delete_below(number)
+        state.expired = None
+
+    async def _rebuild(self, replica: Replica) -> None:
+        """Drop a replica's log, and let it begin at the remote end with the epochs and producers there."""
+        pointer, epochs, producers = replica.pointer, b"", b""
+        if pointer.newest is not None and pointer.has_records:
+            footer = await replica.loader.read(
+                RemoteLog(self._access, self._folder(replica), pointer).footer, pointer.newest
+            )
+            epochs, producers = footer.epochs, footer.producers
+        if not self._exists(replica) or replica.leader is not None or replica.pointer.is_unverified:
+            return
+        is_stale = replica in self._elected and not continues_store(replica.log, pointer)
+        if is_stale or is_far_behind(replica.log, pointer):
+            offset = max(pointer.start_offset, pointer.end_offset)
+            log.info(
+                "remote.replica_rebuilt", partition=str(replica.name), log_end=replica.log.log_end_offset, at=offset
+            )
+            state = (decode_epochs(epochs), decode_snapshot(producers)) if epochs else ((), [])
+            self._manager.restart_log(replica, offset, *state)
+
+    # --- the quorum --------------------------------------------------------------------------------------------------
+
+    def _queue(self, update: PointerUpdate) -> "asyncio.Future[str]":
+        """Send an update with the next command. The future gets the reason of a refusal, or ""."""
+        self._updates.append((update, refusal := asyncio.get_running_loop().create_future()))
+        self._has_updates.set()
+        return refusal
+
+    async def _commit(self, update: PointerUpdate) -> None:
+        if reason := await self._queue(update):
+            raise UpdateRefused(reason)
+
+    async def _send_updates(self) -> None:
+        while True:
+            await self._has_updates.wait()
+            sent, self._updates = self._updates[:MAX_PARTITIONS_AT_ONCE], self._updates[MAX_PARTITIONS_AT_ONCE:]
+            if not self._updates:
+                self._has_updates.clear()
+            started_s = self._now_s()
+            result = await self._execute(UpdateRemotePointers(tuple(update for update, _ in sent)))
+            failed = result.failed if isinstance(result, PartitionsChanged) else ()
+            reasons = {(each.topic_id, each.partition): each.message for each in failed}
+            default = "" if isinstance(result, PartitionsChanged) else str(result)
+            for update, refusal in sent:
+                if not refusal.done():
+                    refusal.set_result(reasons.get((update.topic_id, update.partition), default))
+            await asyncio.sleep(max(0.0, started_s + COMMAND_S - self._now_s()))
+
+    async def _follow_cluster(self) -> None:
+        """Report the store until tiering begins.
+
+        Afterwards, the quorum's leader empties the folders of deleted topics.
+        """
+        while True:
+            image, store_id = self._manager.image, self.store.store_id
+            if not self.store.is_healthy or image.open_level < REMOTE_STORAGE_LEVEL:
+                pass
+            elif not image.remote.store_id:
+                others = (image.remote.reports.get(each) for each in image.brokers if each not in image.successors)
+                if image.remote.reports.get(self._manager.local) != store_id or all(
+                    each == store_id for each in others
+                ):
+                    await self._execute(ReportRemoteStore(store_id))
+            elif image.remote.deleted_topics and self._leads_quorum():
+                try:
+                    await self._empty_deleted(image)
+                except StoreError as error:
+                    log.warning("remote.job_failed", job="delete topic", problem=str(error))
+            await asyncio.sleep(COMMAND_S)
+
+    async def _empty_deleted(self, image: MetadataImage) -> None:
+        now_s, clock, deleted = self._now_s(), self._manager.clock, image.remote.deleted_topics
+        self._deleted_s = {each: self._deleted_s.get(each, now_s) for each in deleted}
+        delay_s = int(default_setting(image, self._manager.local, "file.delete.delay.ms").value) / 1000
+        for topic_id, emptied_ms in deleted.items():
+            waited_s = (clock.now_ms() - emptied_ms) / 1000 if emptied_ms else now_s - self._deleted_s[topic_id]
+            if waited_s >= (SECOND_LOOK_S if emptied_ms else delay_s):
+                await self.store.verify()
+                while found := await self.store.list(topic_folder(image.cluster_id or "", topic_id)):
+                    await self.store.delete([each.name for each in found])
+                await self._execute(NoteRemoteDeletion(topic_id, None if emptied_ms else clock.now_ms()))
+
+    # --- metrics -----------------------------------------------------------------------------------------------------
+
+    @property
+    def upload_age_s(self) -> float:
+        """For how long the oldest records have been waiting for their upload."""
+        since = [state.waiting_s for each, state in self._leaderships.items() if each.leader and state.waiting_s]
+        return self._now_s() - min(since) if since else 0.0
+
+    def gauges(self) -> Iterable[tuple[str, str, float]]:
+        """Return the gauges for `/metrics`."""
+        store, footers, blocks = self.store, self._access.footers, self._access.blocks
+        led_bytes = sum(each.pointer.size_bytes for each in self._leaderships if each.leader is not None)
+        yield "ottla_remote_available", "Whether the remote store has the cluster's id and responds", store.is_healthy
+        yield "ottla_remote_upload_age_seconds", "Age of the oldest waiting upload", self.upload_age_s
+        yield "ottla_remote_bytes", "Remote bytes of the partitions that this node leads", led_bytes
+        yield "ottla_remote_uploaded_bytes", "Bytes written to the remote store", store.uploaded_bytes
+        yield "ottla_remote_downloaded_bytes", "Bytes of blocks read from the remote store", blocks.downloaded_bytes
+        yield "ottla_remote_cache_bytes", "Cached blocks and footers", footers.size_bytes + blocks.size_bytes
+        yield "ottla_remote_errors", "Requests to the remote store that have failed", store.errors
+        yield "ottla_remote_damaged_reads", "Reads of the remote store that returned wrong bytes", store.damaged
+        yield "ottla_remote_waiting_leaders", "Elected replicas that wait for the remote store", len(self._elected)
+        for kind, count in store.requests.items():
+            yield f"ottla_remote_{kind}_requests", f"Requests of the kind {kind} to the remote store", count

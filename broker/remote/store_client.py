@@ -1,0 +1,161 @@
+"""A node's access to the remote store: timeouts, rate limits, the store's identity, and its last error.
+
+The object ``store-id`` identifies a store. It is created once, and tiering begins when all nodes have read the same id.
+A node uses no store with another id, or without one: that is a directory that is not shared or not mounted, or a wrong
+bucket. After a failed request the id is read again, and no background work begins until that succeeds.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Sequence
+from contextlib import suppress
+from typing import TypeVar
+
+import structlog
+
+from ottla.log.environment.backoff import Backoff
+from ottla.log.environment.randomness import RandomSource, new_id
+from ottla.log.environment.storage import Buffer
+from ottla.log.errors import RemoteUnavailable
+from ottla.log.remote.store import PAGE, ObjectExists, ObjectMissing, RemoteStore, StoredObject, StoreError
+from ottla.raft.metadata.config_tables import COPY_RATE, FETCH_RATE
+
+from ..replication.replica_manager import ReplicaManager
+from ..replication.throttle import TokenBucket, rate_of
+
+log = structlog.get_logger(__name__)
+
+T = TypeVar("T")
+
+STORE_ID = "store-id"
+REQUEST_S, WRITE_S = 20.0, 120.0
+FIRST_RETRY_S, RETRY_S_MAX = 0.5, 8.0
+NO_STORE = "this node has no remote store: start it with --remote URL"
+
+
+class StoreClient:
+    """The store of one node, as a RemoteStore whose requests end in time. ``store`` is None if the node has none."""
+
+    def __init__(self, store: RemoteStore | None, manager: ReplicaManager, rng: RandomSource) -> None:
+        self.store_id = ""  # as last read
+        self.is_healthy = False
+        self.last_error = "" if store is not None else NO_STORE
+        self.requests = dict.fromkeys(("read", "create", "list", "delete"), 0)
+        self.errors = self.damaged = self.uploaded_bytes = 0
+        self._store = store
+        self._manager = manager
+        self._rng = rng
+        self._failed = asyncio.Event()
+        self._copy = TokenBucket(lambda: rate_of(manager.image, manager.local, COPY_RATE), manager.clock)
+        self._fetch = TokenBucket(lambda: rate_of(manager.image, manager.local, FETCH_RATE), manager.clock)
+
+    async def run(self) -> None:
+        """Check the store's id at the start and after each failure, until cancelled."""
+        while self._store is not None:
+            backoff = Backoff(FIRST_RETRY_S, RETRY_S_MAX)
+            while not await self._is_verified():  # noqa: ASYNC110 - nothing announces that the store is back
+                await asyncio.sleep(backoff.next_s())
+            self._failed.clear()
+            await self._failed.wait()
+        log.error("remote.unavailable", problem=NO_STORE)
+
+    async def _is_verified(self) -> bool:
+        was_healthy, problem = self.is_healthy, self.last_error
+        try:
+            await self.verify()
+        except StoreError as error:
+            self.is_healthy = False
+            if was_healthy or problem != self.last_error:
+                log.error("remote.unavailable", problem=str(error))
+            return False
+        if not was_healthy:
+            log.info("remote.available", store_id=self.store_id)
+        self.is_healthy = True
+        return True
+
+    async def verify(self) -> None:
+        """Raise StoreError unless the store has the cluster's id. Before tiering begins, a store gets a new one."""
+        expected = self._manager.image.remote.store_id
+        try:
+            found = await self.read(STORE_ID, 0, 100)
+        except ObjectMissing as error:
+            if expected:
+                raise self._note(
+                    f"the remote store has no object {STORE_ID}; is it the right one, and mounted?"
+                ) from error
+            with suppress(ObjectExists):
+                await self.create(STORE_ID, [f"{new_id(self._rng)}\n".encode()])
+            found = await self.read(STORE_ID, 0, 100)
+        self.store_id = found.decode("ascii", "replace").strip()
+        if not self.store_id or self.store_id != (expected or self.store_id):
+            raise self._note(f"the remote store has the id {self.store_id!r}, but the cluster uses {expected!r}")
+
+    def recheck(self) -> None:
+        """Read the store's id again, because the cluster has chosen one."""
+        self._failed.set()
+
+    def note_damage(self, name: str, problem: str) -> None:
+        """Count and log an object with other bytes than were written."""
+        self.damaged += 1
+        self.last_error = f"{name} is damaged: {problem}"
+        log.error("remote.damaged", object=name, problem=problem)
+
+    # --- requests ----------------------------------------------------------------------------------------------------
+
+    async def read(self, name: str, position: int = 0, size: int | None = None) -> bytes:
+        """See RemoteStore."""
+        return await self._request("read", name, self._require().read(name, position, size), REQUEST_S)
+
+    async def read_for_reader(self, name: str, position: int, size: int) -> bytes:
+        """Return bytes of an object, within the node's rate. Raises RemoteUnavailable."""
+        await _pace(self._fetch, size)
+        try:
+            return await self.read(name, position, size)
+        except StoreError as error:
+            raise RemoteUnavailable(f"the remote store cannot be read: {error}") from error
+
+    async def create(self, name: str, parts: Sequence[Buffer]) -> None:
+        """See RemoteStore."""
+        size = sum(map(len, parts))
+        await _pace(self._copy, size)
+        await self._request("create", name, self._require().create(name, parts), WRITE_S)
+        self.uploaded_bytes += size
+
+    async def list(self, folder: str, after: str = "", limit: int = PAGE) -> Sequence[StoredObject]:
+        """See RemoteStore."""
+        return await self._request("list", folder, self._require().list(folder, after, limit), REQUEST_S)
+
+    async def delete(self, names: Sequence[str]) -> None:
+        """See RemoteStore."""
+        for first in range(0, len(names), PAGE):
+            await self._request("delete", names[first], self._require().delete(names[first : first + PAGE]), WRITE_S)
+
+    def _require(self) -> RemoteStore:
+        if self._store is None:
+            raise StoreError(NO_STORE)
+        return self._store
+
+    async def _request(self, kind: str, name: str, response: Awaitable[T], timeout_s: float) -> T:
+        self.requests[kind] += 1
+        try:
+            async with asyncio.timeout(timeout_s):
+                return await response
+        except TimeoutError:
+            raise self._note(f"{kind} of {name}: no response within {timeout_s:g} s") from None
+        except StoreError as error:
+            if name != STORE_ID or not isinstance(error, ObjectMissing | ObjectExists):
+                self._note(f"{kind} of {name}: {error}")
+            raise
+
+    def _note(self, problem: str) -> StoreError:
+        self.errors += 1
+        self.last_error = problem
+        self._failed.set()
+        return StoreError(problem)
+
+
+async def _pace(bucket: TokenBucket, size: int) -> None:
+    """Wait until ``size`` bytes may be transferred. Earlier callers come first."""
+    if bucket.allowance() is not None:
+        wait_s = bucket.wait_s()
+        bucket.take(size)
+        await asyncio.sleep(wait_s)

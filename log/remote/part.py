@@ -1,0 +1,234 @@
+"""The format of a part: one object with batches of a partition, byte for byte, and a footer. Pure functions.
+
+    | batches | footer: msgpack of Footer | footer's size: u32 | its CRC-32C: u32 | version: u16 = 1 | "OTTLAP" |
+
+The name is ``CLUSTER/TOPIC-ID/PARTITION/NUMBER-EPOCH-SUFFIX``. Parts never overlap and never change. They take the
+place of Kafka's remote segments, and their footers that of its remote log metadata topic.
+
+**The index.** A footer lists the earlier parts like the digits of its own number in base 32: up to 31 single parts,
+before them up to 31 groups of 32, before those groups of 1,024, and so on. An entry for a group names its last part,
+whose footer lists the group in more detail. That part is the last one of its group to expire. So a search reads one
+footer for each digit, and there are no other objects.
+"""
+
+import re
+import struct
+from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple, TypeAlias
+
+import msgspec
+from msgspec.structs import replace
+
+from ..batch.checksum import crc32c
+from ..batch.records import RecordBatch
+from ..errors import CorruptBatch
+from ..model import LeaderEpoch, Offset, TopicId
+from ..remote_pointer import RemotePart
+from ..segment.txn_index import AbortedTransaction
+
+PART_BYTES = 32 << 20
+BLOCK_BYTES = 1 << 20
+"""Readers download blocks of whole batches. Only a single batch makes a block or a part larger."""
+BASE = 32
+VERSION = 1
+TRAILER = struct.Struct(">IIH6s")
+_MAGIC = b"OTTLAP"
+_NAME = re.compile(r"(\d{12})-(\d{10})-([0-9a-f]{16})", re.ASCII)
+
+
+class DamagedPart(Exception):
+    """The bytes of an object are not those that were written, or are of a later release."""
+
+
+class Block(NamedTuple):
+    """Whole batches within a part. They begin where the block before ends."""
+
+    end_offset: Offset
+    position: int
+    size_bytes: int
+    largest_timestamp_ms: int
+    crc: int
+
+
+class Footer(msgspec.Struct, frozen=True, array_like=True):
+    """All that is needed to read a part, to find the earlier ones, and to continue the log after it."""
+
+    part: RemotePart  # in the object, its ``object_bytes`` are 0
+    log_start_offset: Offset  # at the time of the upload
+    blocks: tuple[Block, ...]
+    aborted: tuple[AbortedTransaction, ...]  # all with records in this part, also if their markers come later
+    epochs: bytes  # a leader-epoch-checkpoint, from the log start offset to the part's end
+    producers: bytes  # a producer snapshot at the part's end
+    index: tuple[RemotePart, ...]  # the earlier parts, oldest first
+
+
+FooterOf: TypeAlias = Callable[[RemotePart], Footer]
+_decoder = msgspec.msgpack.Decoder(Footer)
+
+
+def encode_footer(footer: Footer) -> bytes:
+    """Return the bytes that follow the batches."""
+    body = msgspec.msgpack.encode(replace(footer, part=replace(footer.part, object_bytes=0)))
+    return body + TRAILER.pack(len(body), crc32c(body), VERSION, _MAGIC)
+
+
+def footer_size(trailer: bytes) -> int:
+    """Return the size of the footer with its trailer, from an object's last bytes. Raises DamagedPart."""
+    if len(trailer) < TRAILER.size or not trailer.endswith(_MAGIC):
+        raise DamagedPart("it does not end with a footer")
+    size, _, version, _ = TRAILER.unpack(trailer[-TRAILER.size :])
+    if version != VERSION:
+        raise DamagedPart(f"its footer has version {version}, and this release knows {VERSION}")
+    return int(size) + TRAILER.size
+
+
+def decode_footer(data: bytes) -> Footer:
+    """Decode the bytes that follow the batches. Raises DamagedPart."""
+    body = data[: -TRAILER.size]
+    if footer_size(data) != len(data) or crc32c(body) != TRAILER.unpack(data[-TRAILER.size :])[1]:
+        raise DamagedPart("the CRC of its footer is wrong")
+    try:
+        footer = _decoder.decode(body)
+    except msgspec.MsgspecError as error:
+        raise DamagedPart(f"its footer cannot be decoded: {error}") from error
+    return replace(footer, part=replace(footer.part, object_bytes=footer.part.record_bytes + len(data)))
+
+
+# --- names ------------------------------------------------------------------------------------------------------------
+
+
+class PartName(NamedTuple):
+    """What the name of an object says."""
+
+    number: int
+    leader_epoch: LeaderEpoch
+    suffix: int
+
+    @classmethod
+    def of(cls, part: RemotePart) -> "PartName":
+        """Return the name of a part."""
+        return cls(part.number, part.leader_epoch, part.suffix)
+
+    @classmethod
+    def parse(cls, name: str) -> "PartName | None":
+        """Parse the name of an object, with or without its folder. Returns None if it is no part."""
+        found = _NAME.fullmatch(name.rpartition("/")[2])
+        return None if found is None else cls(int(found[1]), LeaderEpoch(int(found[2])), int(found[3], 16))
+
+    def within(self, folder: str) -> str:
+        """Return the whole name of the object."""
+        return f"{folder}{self.number:012d}-{self.leader_epoch:010d}-{self.suffix:016x}"
+
+
+def topic_folder(cluster_id: str, topic_id: TopicId) -> str:
+    """Return the folder with all parts of a topic."""
+    return f"{cluster_id}/{topic_id}/"
+
+
+def partition_folder(cluster_id: str, topic_id: TopicId, partition: int) -> str:
+    """Return the folder with the parts of a partition."""
+    return f"{topic_folder(cluster_id, topic_id)}{partition}/"
+
+
+def before_number(folder: str, number: int) -> str:
+    """Return a name that sorts before the parts with this number, and after all earlier ones."""
+    return f"{folder}{number:012d}"
+
+
+# --- blocks -----------------------------------------------------------------------------------------------------------
+
+
+def cut_blocks(data: bytes, start_offset: Offset, on_batch: Callable[[RecordBatch], object]) -> list[Block]:
+    """Check the whole batches at the beginning of ``data``, and return their blocks. Raises CorruptBatch.
+
+    ``data`` may end within a batch. ``on_batch`` gets each one that is in a block.
+    """
+    blocks: list[Block] = []
+    view = memoryview(data)
+    begin = position = 0
+    end_offset, largest_ms = start_offset, -1
+
+    def end_block() -> None:
+        blocks.append(Block(end_offset, begin, position - begin, largest_ms, crc32c(view[begin:position])))
+
+    while (size := batch_size(view, position)) is not None and position + size <= len(view):
+        batch = RecordBatch.parse(view, position)
+        batch.verify_crc()
+        if batch.next_offset <= end_offset or (position and batch.base_offset < end_offset):
+            raise CorruptBatch(f"offset {batch.base_offset} follows, but {end_offset} was expected")
+        if position > begin and position + size - begin > BLOCK_BYTES:
+            end_block()
+            begin, largest_ms = position, -1
+        on_batch(batch)
+        position, end_offset = position + size, batch.next_offset
+        if batch.record_count:
+            largest_ms = max(largest_ms, batch.max_timestamp)
+    if position > begin:
+        end_block()
+    return blocks
+
+
+def batch_size(data: bytes | memoryview, position: int) -> int | None:
+    """Return the size that the batch at a position claims to have, or None if ``data`` ends before its length."""
+    return None if position + 12 > len(data) else 12 + int.from_bytes(data[position + 8 : position + 12], "big")
+
+
+# --- index ------------------------------------------------------------------------------------------------------------
+
+
+def next_index(previous: Footer, log_start_offset: Offset) -> tuple[RemotePart, ...]:
+    """Return the index of the part after this one. It leaves out the entries that have expired."""
+    entries = [each for each in (*previous.index, previous.part) if each.end_offset > log_start_offset]
+    number, size = previous.part.number + 1, 1
+    while number % (size * BASE) == 0:
+        size *= BASE
+    group = [each for each in entries if each.number >= number - size]
+    if len(group) < 2:
+        return tuple(entries)
+    merged = replace(
+        group[-1],
+        start_offset=group[0].start_offset,
+        largest_timestamp_ms=max(each.largest_timestamp_ms for each in group),
+        age_ms=max(each.age_ms for each in group),
+    )
+    return (*entries[: -len(group)], merged)
+
+
+def matching_parts(
+    newest: RemotePart, footer_of: FooterOf, offset: Offset, matches: Callable[[RemotePart], bool] = lambda part: True
+) -> Iterator[RemotePart]:
+    """Yield the parts that end above ``offset`` and match, oldest first. Only the footers on the way are read.
+
+    A group must match if any of its parts does.
+    """
+    return _descend(newest, footer_of, offset, matches) if newest.end_offset > offset else iter(())
+
+
+def _descend(
+    last: RemotePart, footer_of: FooterOf, offset: Offset, matches: Callable[[RemotePart], bool]
+) -> Iterator[RemotePart]:
+    footer = footer_of(last)
+    entries: Sequence[RemotePart] = footer.index
+    for before, entry in zip((None, *entries), entries, strict=False):
+        if entry.end_offset > offset and matches(entry):
+            if before is not None and entry.number == before.number + 1:
+                yield entry  # a single part
+            else:
+                yield from _descend(entry, footer_of, max(offset, entry.start_offset), matches)
+    if matches(footer.part):
+        yield footer.part
+
+
+def largest_timestamp_from(newest: RemotePart, footer_of: FooterOf, offset: Offset) -> int:
+    """Return the largest timestamp of the blocks that begin at ``offset`` or later, or -1."""
+    largest_ms = -1
+    last: RemotePart | None = newest if newest.end_offset > offset else None
+    while last is not None:
+        footer = footer_of(last)
+        starts = (footer.part.start_offset, *(block.end_offset for block in footer.blocks))
+        whole = [block for start, block in zip(starts, footer.blocks, strict=False) if start >= offset]
+        entries = [each for each in footer.index if each.start_offset >= offset]
+        times = (*(each.largest_timestamp_ms for each in whole), *(each.largest_timestamp_ms for each in entries))
+        largest_ms = max((largest_ms, *times))
+        last = next((each for each in footer.index if each.start_offset < offset < each.end_offset), None)
+    return largest_ms

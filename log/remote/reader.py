@@ -1,0 +1,168 @@
+"""Reads the remote records of one partition, for a PartitionLog whose segments no longer have them.
+
+No method waits: each raises ReadPending while a footer or a block is being downloaded, and RemoteUnavailable if the
+store fails, lacks an object or returns other bytes than were written. None of these ever counts as deleted records.
+"""
+
+from bisect import bisect_right
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from operator import attrgetter
+from typing import NamedTuple
+
+from ..batch.batch_format import PREFIX_SIZE
+from ..batch.checksum import crc32c
+from ..environment.page_cache import ReadPending
+from ..errors import RemoteUnavailable
+from ..model import Offset
+from ..remote_pointer import RemotePart, RemotePointer
+from ..segment.segment import EXTENT
+from ..segment.txn_index import AbortedTransaction
+from .block_cache import BlockCache
+from .part import Block, DamagedPart, Footer, PartName, decode_footer, largest_timestamp_from, matching_parts
+
+BLOCKS_AHEAD = 12
+"""For a sequential reader. With 50 ms for each request, that allows about 200 MB/s."""
+FOOTER_FACTOR = 4
+"""A decoded footer needs about so many times its size."""
+_END = attrgetter("end_offset")
+
+
+class RemoteAccess(NamedTuple):
+    """What the readers of one node share.
+
+    ``read`` takes a name, a position and a size, and raises RemoteUnavailable.
+    """
+
+    read: Callable[[str, int, int], Awaitable[bytes]]
+    footers: BlockCache
+    blocks: BlockCache
+    on_damage: Callable[[str, str], None]  # gets the object's name and the problem
+
+
+class RemoteLog:
+    """The records of a partition in the store, as of ``pointer``, which has some."""
+
+    __slots__ = ("_access", "folder", "pointer")
+
+    def __init__(self, access: RemoteAccess, folder: str, pointer: RemotePointer) -> None:
+        self._access = access
+        self.folder = folder
+        self.pointer = pointer
+
+    # --- what a PartitionLog needs -----------------------------------------------------------------------------------
+
+    def read(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> bytes:
+        """Return whole batches of one block, as ``PartitionLog.read`` does."""
+        blocks = self._blocks_from(offset)
+        part, block, before = next(blocks, (None, None, None))
+        if part is None or block is None:
+            raise RemoteUnavailable(f"offset {offset} is neither in the remote store nor on this node's disk")
+        cache, name = self._access.blocks, self._name(part)
+        is_sequential = (before is None and part.number > self.pointer.kept_number) or (name, before) in cache
+        try:
+            data = cache.get((name, block), block.size_bytes, partial(self._download_block, name, block))
+        finally:
+            self._read_ahead(blocks, BLOCKS_AHEAD if is_sequential else 1)
+        return _whole_batches(data, offset, max_bytes, upper_bound, block.end_offset)
+
+    def aborted_transactions(self, start: Offset, end: Offset) -> list[AbortedTransaction]:
+        """Return the aborted transactions with remote records in [start, end). Each part's footer has its own."""
+        found: dict[AbortedTransaction, None] = {}
+        for part in self.parts(start):
+            found |= {
+                each: None
+                for each in self.footer(part).aborted
+                if start <= each.last_offset and each.first_offset < end
+            }
+            if part.end_offset >= end:
+                break
+        return list(found)
+
+    def first_block_at_time(self, timestamp_ms: int, offset: Offset) -> Offset | None:
+        """Return where the first block from ``offset`` on begins that has this timestamp or a later one, or None."""
+        if timestamp_ms > self.pointer.largest_timestamp_ms:
+            return None
+        for part in self.parts(offset, lambda each: each.largest_timestamp_ms >= timestamp_ms):
+            start = part.start_offset
+            for block in self.footer(part).blocks:
+                if block.end_offset > offset and block.largest_timestamp_ms >= timestamp_ms:
+                    return max(start, offset)
+                start = block.end_offset
+        return None
+
+    def largest_timestamp_after(self, offset: Offset) -> tuple[int, Offset]:
+        """Return the largest timestamp after the block with ``offset``, or -1, and the end of that block."""
+        assert self.pointer.newest is not None
+        _, block, _ = next(self._blocks_from(offset), (None, None, None))
+        end = offset if block is None else block.end_offset
+        return largest_timestamp_from(self.pointer.newest, self.footer, end), end
+
+    # --- parts and blocks --------------------------------------------------------------------------------------------
+
+    def parts(self, offset: Offset, matches: Callable[[RemotePart], bool] = lambda part: True) -> Iterator[RemotePart]:
+        """Yield the matching parts that end above ``offset``; see ``matching_parts``."""
+        assert self.pointer.newest is not None
+        return matching_parts(self.pointer.newest, self.footer, offset, matches)
+
+    def footer(self, part: RemotePart) -> Footer:
+        """Return the footer of a part, or of a group's last part."""
+        name, size = self._name(part), part.object_bytes - part.record_bytes
+        return self._access.footers.get(name, FOOTER_FACTOR * size, partial(self._download_footer, name, part))
+
+    def _name(self, part: RemotePart) -> str:
+        return PartName.of(part).within(self.folder)
+
+    def _blocks_from(self, offset: Offset) -> Iterator[tuple[RemotePart, Block, Block | None]]:
+        """Yield the blocks that end above ``offset``, each with its part and the block before it there."""
+        for part in self.parts(offset):
+            blocks = self.footer(part).blocks
+            for number in range(bisect_right(blocks, offset, key=_END), len(blocks)):
+                yield part, blocks[number], blocks[number - 1] if number else None
+
+    def _read_ahead(self, blocks: Iterator[tuple[RemotePart, Block, Block | None]], count: int) -> None:
+        with suppress(ReadPending, RemoteUnavailable):  # of the next part's footer
+            for part, block, _ in islice(blocks, count):
+                name = self._name(part)
+                download = partial(self._download_block, name, block)
+                if not self._access.blocks.read_ahead((name, block), block.size_bytes, download):
+                    return
+
+    async def _download_block(self, name: str, block: Block) -> bytes:
+        data = await self._access.read(name, block.position, block.size_bytes)
+        if len(data) != block.size_bytes or crc32c(data) != block.crc:
+            raise self._damaged(name, f"the CRC of its block at byte {block.position} is wrong")
+        return data
+
+    async def _download_footer(self, name: str, part: RemotePart) -> Footer:
+        try:
+            footer = decode_footer(
+                await self._access.read(name, part.record_bytes, part.object_bytes - part.record_bytes)
+            )
+        except DamagedPart as error:
+            raise self._damaged(name, str(error)) from error
+        if PartName.of(footer.part) != PartName.of(part):
+            raise self._damaged(name, "it has the content of another part")
+        return footer
+
+    def _damaged(self, name: str, problem: str) -> RemoteUnavailable:
+        self._access.on_damage(name, problem)
+        return RemoteUnavailable(f"the object {name} in the remote store is damaged: {problem}")
+
+
+def _whole_batches(data: bytes, offset: Offset, max_bytes: int, upper_bound: Offset, end_offset: Offset) -> bytes:
+    """Return the batches of a block from the one with ``offset`` on, within the limits, or one larger batch."""
+    start = 0
+    while (extent := EXTENT.unpack_from(data, start))[0] + extent[2] < offset:
+        start += PREFIX_SIZE + extent[1]
+    if end_offset <= upper_bound and len(data) - start <= max_bytes:
+        return data[start:]
+    end = start
+    while end < len(data):
+        base_offset, length, last_delta = EXTENT.unpack_from(data, end)
+        if base_offset + last_delta >= upper_bound or (end > start and end + PREFIX_SIZE + length - start > max_bytes):
+            break
+        end += PREFIX_SIZE + length
+    return data[start:end]

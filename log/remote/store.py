@@ -1,0 +1,54 @@
+"""The interface of a store of objects: a bucket, or a directory."""
+
+from collections.abc import AsyncGenerator, Sequence
+from typing import NamedTuple, Protocol
+
+from ..environment.storage import Buffer
+
+PAGE = 1_000
+
+
+class StoreError(Exception):
+    """A request has failed. A write or a deletion may take effect nevertheless, also later."""
+
+
+class ObjectMissing(StoreError):
+    """There is no such object, or no such bucket. A store cannot always tell which."""
+
+
+class ObjectExists(StoreError):
+    """An object has this name already."""
+
+
+class StoredObject(NamedTuple):
+    """An object's whole name, with ``/`` between its folders, and its size."""
+
+    name: str
+    size_bytes: int
+
+
+class RemoteStore(Protocol):
+    """Objects that are written whole and never change. Each method raises StoreError, and may be cancelled."""
+
+    async def read(self, name: str, position: int = 0, size: int | None = None) -> bytes:
+        """Return ``size`` bytes of an object, or all from ``position`` on. An object that ends earlier has fewer."""
+
+    async def create(self, name: str, parts: Sequence[Buffer]) -> None:
+        """Write a new object durably, in one request. It is there completely, or not at all."""
+
+    async def list(self, folder: str, after: str = "", limit: int = PAGE) -> Sequence[StoredObject]:
+        """Return the first objects whose names sort after ``after``, in order, from a folder and those within it."""
+
+    async def delete(self, names: Sequence[str]) -> None:
+        """Delete objects. A missing one is no error."""
+
+
+async def list_all(store: RemoteStore, folder: str, after: str = "") -> AsyncGenerator[StoredObject, None]:
+    """Yield all objects of a folder whose names sort after ``after``. The name of a folder ends with ``/``."""
+    while True:
+        page = await store.list(folder, after, PAGE)
+        for found in page:
+            yield found
+        if len(page) < PAGE:
+            return
+        after = page[-1].name

@@ -1,0 +1,68 @@
+"""What the metadata holds of a partition's records in the remote store. log/remote/part.py describes the parts."""
+
+import msgspec
+
+from .model import LeaderEpoch, Offset
+
+
+class RemotePart(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One object with a range of offsets.
+
+    In an index it may stand for a group of parts. Then the first five fields and ``total_bytes`` are those of the
+    group's last part, and the others cover the whole group.
+    """
+
+    number: int  # counts the partition's parts
+    leader_epoch: LeaderEpoch  # in which it was uploaded
+    suffix: int  # random, so that no name is used twice
+    record_bytes: int  # the footer follows them
+    object_bytes: int
+    start_offset: Offset
+    end_offset: Offset  # after its last batch
+    largest_timestamp_ms: int  # -1: no record has one
+    age_ms: int  # the time that counts for retention: the largest timestamp, or that of the upload
+    total_bytes: int  # of the records in this part and in all earlier ones
+
+
+class RemotePointer(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The remote records of one partition: those from ``start_offset`` up to the end of ``newest``."""
+
+    start_offset: Offset = Offset(0)
+    newest: RemotePart | None = None  # stays when it has expired, so that numbers and offsets are not used again
+    end_epoch: LeaderEpoch | None = None  # of the last remote record
+    oldest: RemotePart | None = None  # the first part that is kept; after a trim it may end below the start for a while
+    largest_timestamp_ms: int = -1  # no kept part has a larger one; the same for the next field
+    age_ms: int = -1
+    deleted_number: int = 0  # the objects with lower numbers are deleted
+    swept_number: int = 0  # the lower numbers have no objects of failed uploads
+    is_unverified: bool = False  # after a recovery of the quorum: the store may have later parts
+
+    @property
+    def end_offset(self) -> Offset:
+        """The offset after the last record that was ever uploaded."""
+        return Offset(0) if self.newest is None else self.newest.end_offset
+
+    @property
+    def has_records(self) -> bool:
+        """Whether the store has records from the log start offset on."""
+        return self.start_offset < self.end_offset
+
+    @property
+    def next_number(self) -> int:
+        """The number of the next part."""
+        return 0 if self.newest is None else self.newest.number + 1
+
+    @property
+    def kept_number(self) -> int:
+        """The parts with lower numbers have expired."""
+        return self.next_number if self.oldest is None else self.oldest.number
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of the records in the parts that are kept."""
+        if self.newest is None or self.oldest is None:
+            return 0
+        return self.newest.total_bytes - self.oldest.total_bytes + self.oldest.record_bytes
+
+
+NO_POINTER = RemotePointer()

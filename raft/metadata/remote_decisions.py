@@ -1,0 +1,142 @@
+"""Decisions about tiered storage: when it begins, the pointers to remote records, and deleted topics.
+
+A pointer is changed only by the partition's leader in its current epoch. Elections are in the same log, so this fences
+former leaders without a clock and without any feature of the store. Every field of a pointer only rises.
+"""
+
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from ottla.log.model import TopicId
+from ottla.log.remote_pointer import RemotePointer
+from ottla.protocol.message import INTERNAL_TOPICS
+
+from .commands import NoteRemoteDeletion, PointerUpdate, ReportRemoteStore, UpdateRemotePointers
+from .config_rules import elements
+from .config_tables import DELETE_ON_DISABLE, REMOTE_ENABLE
+from .decision import Decision, DecisionContext, refuse
+from .events import Event, RemoteDeletionNoted, RemotePointerChanged, RemoteStoreChanged
+from .image import MetadataImage, Topic
+from .recovered_image import first_epoch, unverified
+from .results import Done, PartitionRefusal, PartitionsChanged
+
+
+def report_store(context: DecisionContext, body: ReportRemoteStore) -> Decision:
+    """Note the id that a broker has read from its store. Tiering begins when all brokers have read the same one."""
+    image, requester = context.image, context.requester
+    if requester is None:
+        return refuse("INVALID_REQUEST", "only a broker reports a store")
+    if image.remote.store_id:
+        is_same = image.remote.store_id == body.store_id
+        return Decision((), Done()) if is_same else refuse("INVALID_REQUEST", "the cluster uses another store")
+    reports = {**image.remote.reports, requester.broker_id: body.store_id}
+    if any(reports.get(broker) != body.store_id for broker in image.brokers if broker not in image.successors):
+        return Decision([RemoteStoreChanged("", reports)], Done())
+    events: list[Event] = [RemoteStoreChanged(body.store_id, {})]
+    if first_epoch(image):  # a lost quorum may have used this store
+        for topic_id, pointers in unverified(image).pointers.items():
+            events += (RemotePointerChanged(topic_id, *each) for each in pointers.items())
+    return Decision(events, Done())
+
+
+def update_pointers(context: DecisionContext, body: UpdateRemotePointers) -> Decision:
+    """Apply the updates in order. A refusal of one does not affect the others."""
+    image = context.image
+    changed: dict[tuple[TopicId, int], RemotePointer] = {}
+    failed: list[PartitionRefusal] = []
+    for update in body.updates:
+        key = update.topic_id, update.partition
+        state, before = image.partition(*key), changed.get(key) or image.remote.pointer(*key)
+        leader = None if context.requester is None else context.requester.broker_id
+        if state is None or not image.remote.store_id:
+            failed.append(PartitionRefusal(*key, "UNKNOWN_TOPIC_ID", "there is no such tiered partition"))
+        elif leader is None or (state.leader, state.leader_epoch) != (leader, update.leader_epoch):
+            failed.append(PartitionRefusal(*key, "FENCED_LEADER_EPOCH", "another leader epoch has begun"))
+        elif (after := _updated(before, update)) is None:
+            failed.append(PartitionRefusal(*key, "INVALID_REQUEST", "the update does not continue the pointer"))
+        elif update.appended is not None and _is_disabled(image.topics[image.topic_names[update.topic_id]].configs):
+            failed.append(PartitionRefusal(*key, "POLICY_VIOLATION", "the topic is not tiered any more"))
+        elif after != before:
+            changed[key] = after
+    events = [RemotePointerChanged(*key, pointer) for key, pointer in changed.items()]
+    return Decision(events, PartitionsChanged(len(events), tuple(failed)))
+
+
+def _updated(pointer: RemotePointer, update: PointerUpdate) -> RemotePointer | None:
+    if update.adopted is not None:
+        fits = pointer.is_unverified and update.adopted.next_number >= pointer.next_number
+        return _normal(replace(update.adopted, is_unverified=False)) if fits else None
+    if pointer.is_unverified:
+        return None
+    pointer = _normal(replace(pointer, start_offset=max(pointer.start_offset, update.start_offset)))
+    if (new := update.appended) is not None:
+        follows = new.first.start_offset == pointer.end_offset
+        begins_anew = pointer.end_offset <= new.first.start_offset <= pointer.start_offset
+        if new.first.number != pointer.next_number or not (follows or begins_anew):
+            return None
+        pointer = replace(
+            pointer,
+            newest=new.last,
+            end_epoch=new.end_epoch,
+            oldest=pointer.oldest or new.first,
+            largest_timestamp_ms=max(pointer.largest_timestamp_ms, new.largest_timestamp_ms),
+            age_ms=max(pointer.age_ms, new.age_ms),
+        )
+    oldest = update.oldest
+    if oldest is not None and pointer.kept_number < oldest.number and oldest.start_offset <= pointer.start_offset:
+        pointer = replace(pointer, oldest=oldest)
+    pointer = _normal(pointer)
+    return replace(
+        pointer,
+        deleted_number=max(pointer.deleted_number, min(update.deleted_number, pointer.kept_number)),
+        swept_number=max(pointer.swept_number, min(update.swept_number, pointer.next_number)),
+    )
+
+
+def _normal(pointer: RemotePointer) -> RemotePointer:
+    """Forget the kept parts of a pointer whose records have all expired."""
+    return pointer if pointer.has_records else replace(pointer, oldest=None, largest_timestamp_ms=-1, age_ms=-1)
+
+
+def note_deletion(context: DecisionContext, body: NoteRemoteDeletion) -> Decision:
+    """Note that the folder of a deleted topic was emptied, or forget the topic."""
+    is_known = body.topic_id in context.image.remote.deleted_topics
+    return Decision([RemoteDeletionNoted(body.topic_id, body.emptied_ms)] if is_known else [], Done())
+
+
+# --- configs ----------------------------------------------------------------------------------------------------------
+
+
+def _is_disabled(configs: Mapping[str, str]) -> bool:
+    return configs.get(REMOTE_ENABLE) == "false" or "compact" in elements(configs.get("cleanup.policy", ""))
+
+
+def remote_configs_error(image: MetadataImage, topic: Topic | None, configs: Mapping[str, str]) -> str | None:
+    """Return why a topic cannot have these configs, or None. ``topic`` is None for a new one."""
+    is_compacted = "compact" in elements(configs.get("cleanup.policy", ""))
+    if configs.get(REMOTE_ENABLE) == "true" and not image.remote.store_id:
+        return f"topic config {REMOTE_ENABLE} needs a remote store: start every node with --remote URL"
+    if configs.get(REMOTE_ENABLE) == "true" and (is_compacted or (topic is not None and topic.name in INTERNAL_TOPICS)):
+        return f"topic config {REMOTE_ENABLE} is not for compacted or internal topics"
+    pointers = {} if topic is None else image.remote.pointers.get(topic.topic_id, {})
+    if not any(each.has_records or each.is_unverified for each in pointers.values()):
+        return None
+    if configs.get(REMOTE_ENABLE) == "false" and configs.get(DELETE_ON_DISABLE) != "true":
+        return (
+            f"the topic has remote records. To keep them and stop uploads, set remote.log.copy.disable=true. To delete "
+            f"them, set {DELETE_ON_DISABLE}=true together with {REMOTE_ENABLE}=false"
+        )
+    if is_compacted and configs.get(REMOTE_ENABLE) != "false":
+        return f"a topic with remote records cannot be compacted. Delete them first: {REMOTE_ENABLE}=false"
+    return None
+
+
+def disabled_pointers(image: MetadataImage, topic: Topic, configs: Mapping[str, str]) -> list[Event]:
+    """Return the events by which the logs of a topic start at their remote ends, if these configs turn it off."""
+    pointers = image.remote.pointers.get(topic.topic_id, {}) if configs.get(REMOTE_ENABLE) == "false" else {}
+    return [
+        RemotePointerChanged(topic.topic_id, number, _normal(replace(pointer, start_offset=pointer.end_offset)))
+        for number, pointer in sorted(pointers.items())
+        if pointer.has_records
+    ]
