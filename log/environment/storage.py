@@ -12,6 +12,7 @@ import errno
 import fcntl
 import os
 import shutil
+import stat
 import sys
 import threading
 from collections.abc import Callable, Hashable, Iterator, Sequence
@@ -110,8 +111,16 @@ class Storage(Protocol):
         """Return the content of a small file."""
         ...
 
+    def read_range(self, path: Path, position: int, size: int | None) -> bytes:
+        """Return up to ``size`` bytes of a file, or all from ``position`` on. It need not be writable. Blocks."""
+        ...
+
     def exists(self, path: Path) -> bool:
         """Return whether the path exists."""
+        ...
+
+    def file_size(self, path: Path) -> int | None:
+        """Return the size of a file, or None for a directory. Raises FileNotFoundError."""
         ...
 
     def listdir(self, path: Path) -> list[str]:
@@ -129,8 +138,16 @@ class Storage(Protocol):
         """Rename ``source`` to ``target`` atomically. Durable after ``sync_directory`` of the parent."""
         ...
 
+    def link(self, source: Path, target: Path) -> None:
+        """Give a file a second name atomically. Raises FileExistsError if ``target`` exists."""
+        ...
+
     def remove(self, path: Path) -> None:
         """Remove a file. A missing one is no error."""
+        ...
+
+    def remove_if_empty(self, path: Path) -> bool:
+        """Remove a directory unless it has entries, and return whether it is gone. A missing one is no error."""
         ...
 
     def remove_tree(self, path: Path) -> None:
@@ -383,8 +400,17 @@ class SystemStorage:
     def read_bytes(self, path: Path) -> bytes:
         return path.read_bytes()
 
+    def read_range(self, path: Path, position: int, size: int | None) -> bytes:
+        with path.open("rb") as file:
+            file.seek(position)
+            return file.read(size)
+
     def exists(self, path: Path) -> bool:
         return path.exists()
+
+    def file_size(self, path: Path) -> int | None:
+        status = path.stat()
+        return None if stat.S_ISDIR(status.st_mode) else status.st_size
 
     def listdir(self, path: Path) -> list[str]:
         return sorted(os.listdir(path))
@@ -398,8 +424,20 @@ class SystemStorage:
     def replace(self, source: Path, target: Path) -> None:
         os.replace(source, target)
 
+    def link(self, source: Path, target: Path) -> None:
+        os.link(source, target)
+
     def remove(self, path: Path) -> None:
         path.unlink(missing_ok=True)
+
+    def remove_if_empty(self, path: Path) -> bool:
+        try:
+            path.rmdir()
+        except OSError as error:
+            if error.errno not in (errno.ENOENT, errno.ENOTEMPTY, errno.EEXIST):
+                raise
+            return error.errno == errno.ENOENT
+        return True
 
     def remove_tree(self, path: Path) -> None:
         with contextlib.suppress(FileNotFoundError):

@@ -20,6 +20,10 @@ class ObjectExists(StoreError):
     """An object has this name already."""
 
 
+class AccessDenied(StoreError):
+    """The store refuses the keys, or they do not permit this request."""
+
+
 class StoredObject(NamedTuple):
     """An object's whole name, with ``/`` between its folders, and its size."""
 
@@ -41,6 +45,19 @@ class RemoteStore(Protocol):
 
     async def delete(self, names: Sequence[str]) -> None:
         """Delete objects. A missing one is no error."""
+
+
+def check_name(name: str) -> str:
+    """Return the name of an object. Raises StoreError unless every kind of store takes it as it is."""
+    if not name.isprintable() or any(not each or each.startswith(".") for each in name.split("/")):
+        raise StoreError(f"{name!r} cannot be the name of an object")
+    return name
+
+
+def check_folder(folder: str) -> None:
+    """Raise StoreError unless this is "" for the whole store, or a name that ends with ``/``."""
+    if folder and check_name(folder.removesuffix("/")) == folder:
+        raise StoreError(f"{folder!r} cannot be the name of a folder")
 
 
 async def list_all(store: RemoteStore, folder: str, after: str = "") -> AsyncGenerator[StoredObject, None]:

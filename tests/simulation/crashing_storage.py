@@ -417,6 +417,16 @@ class CrashingStorage:
         file = self.open(path)
         return file.read(0, file.size())
 
+    def read_range(self, path: Path, position: int, size: int | None) -> bytes:
+        file = self.open(path)
+        return file.read(position, file.size() if size is None else size)
+
+    def file_size(self, path: Path) -> int | None:
+        self._check_alive()
+        if (node := self._find(path)) is None:
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), str(path))
+        return len(node.current) if isinstance(node, _FileNode) else None
+
     def exists(self, path: Path) -> bool:
         self._check_alive()
         return self._find(path) is not None
@@ -456,6 +466,23 @@ class CrashingStorage:
             self._directory(target.parent).apply({target.name: node})
             self._directory(source.parent).apply({source.name: None})
         self._changed()
+
+    def link(self, source: Path, target: Path) -> None:
+        self._check_alive()
+        self._fault("create", target)
+        node, parent = self._find(source), self._directory(target.parent)
+        if node is None:
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), str(source))
+        if target.name in parent.current:
+            raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(target))
+        parent.apply({target.name: node})
+        self._changed()
+
+    def remove_if_empty(self, path: Path) -> bool:
+        if self.exists(path) and self._directory(path).current:
+            return False
+        self.remove(path)
+        return True
 
     def remove(self, path: Path) -> None:
         self._check_alive()

@@ -10,15 +10,17 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, Literal
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote
 
 import msgspec
 import obstore
 from obstore.exceptions import AlreadyExistsError, BaseError, PermissionDeniedError
-from obstore.store import ObjectStore, from_url
+from obstore.store import ObjectStore
 
 from ottla.client import ConfigError
 from ottla.client.records import TopicPartitionKey
+from ottla.log.remote import bucket_store
+from ottla.log.remote.access import BadAccess
 
 from ...connector import Sink
 from ...model import Bad, Batch, Columns, DestinationError, Record
@@ -29,54 +31,17 @@ log = logging.getLogger("ottla.connect")
 
 
 # --- connecting to an object store ------------------------------------------------------------------------------------
-# A cloud's metadata service is contacted only if the configuration enables that.
 
-LOGINS: dict[str, list[tuple[str, ...]]] = {
-    "s3": [("access_key_id", "secret_access_key")],
-    "gs": [("service_account",), ("service_account_key",)],
-    "az": [("account_key",), ("client_id", "client_secret", "tenant_id"), ("sas_key",), ("token",)],
-}
-"""By kind of URL: groups of credentials, of which one is needed. Without them the library queries the cloud's metadata
-service.
-"""
-ANONYMOUS = "skip_signature"
-"""With ``true``, requests are unsigned, for public buckets."""
-EXAMPLES = {
-    "s3": 'credentials = "access_key_id=${env:KEY_ID} secret_access_key=${env:KEY}"',
-    "gs": 'credentials = "service_account_key=${env:KEY_JSON}"',
-    "az": 'credentials = "account_key=${env:KEY}"',
-}
 PAIR = re.compile(r"([^\s=]+)=(\S*)\s*")
 
 
 def connected(url: str, credentials: Secret, endpoint: str, region: str, *, is_cloud_login: bool) -> ObjectStore:
     """Return a store. Raises ConfigError."""
-    kind = urlsplit(url).scheme
-    if kind not in LOGINS:
-        raise ConfigError(f"url begins with {kind or 'nothing'}.", hint=f"It begins with {', '.join(LOGINS)} and ://.")
-    given = _parsed(credentials.reveal(), EXAMPLES[kind])
-    is_complete = any(all(given.get(name) for name in names) for names in LOGINS[kind])
-    if not is_cloud_login and not is_complete and given.get(ANONYMOUS) != "true":
-        raise ConfigError(
-            f"credentials need {', or '.join(' and '.join(names) for names in LOGINS[kind])}.",
-            hint=f"Write {EXAMPLES[kind]}, or cloud_login = true on a machine of the cloud.",
-        )
-    if kind == "az":
-        url, given["account_name"] = _container_and_account(url, given.get("account_name"))
-    if endpoint:
-        given["base_url" if kind == "gs" else "endpoint"] = endpoint
-    if region and kind == "s3":
-        given["region"] = region
     try:
-        return from_url(
-            url,
-            client_options={"allow_http": endpoint.startswith("http://"), "timeout": "60s"},
-            retry_config={"max_retries": 2},
-            **given,
-        )
-    except (BaseError, TypeError, ValueError) as error:  # its message may have a value
-        hint = f"Write {EXAMPLES[kind]}"
-        raise ConfigError(f"the store refuses its settings: {type(error).__name__}.", hint=hint) from None
+        given = _parsed(credentials.reveal(), bucket_store.EXAMPLES[bucket_store.kind_of(url)])
+        return bucket_store.connected(url, given, endpoint, region, is_cloud_login=is_cloud_login)
+    except BadAccess as error:
+        raise ConfigError(error.message, hint=error.hint) from None
 
 
 def _parsed(text: str, example: str) -> dict[str, Any]:
@@ -95,16 +60,6 @@ def _parsed(text: str, example: str) -> dict[str, Any]:
         name = pair[1].lower().removeprefix("aws_").removeprefix("google_").removeprefix("azure_storage_")
         given[name], text = text[begin:end], text[end:]
     return given
-
-
-def _container_and_account(url: str, account: str | None) -> tuple[str, str]:
-    """Return a URL that begins with the container, as the library needs it, and the account. Raises ConfigError."""
-    first, _, rest = url.partition("://")[2].partition("/")
-    if account and (account != first or not rest):
-        return url, account
-    if not rest:
-        raise ConfigError("url names no container.", hint="Write az://account/container.")
-    return f"az://{rest}", first
 
 
 # --- sink -------------------------------------------------------------------------------------------------------------

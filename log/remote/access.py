@@ -1,0 +1,118 @@
+"""What is needed to reach a store, without its library: the keys, and the threads for blocking requests."""
+
+import asyncio
+import configparser
+import queue
+import threading
+from collections.abc import Awaitable, Callable, Mapping
+from concurrent.futures import Future
+from pathlib import Path
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+KEYS = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN")
+"""Names of the keys in the environment, and in lower case in files. The last one may be missing."""
+THREADS_MAX = 48
+"""Enough for 32 downloads and a node's background jobs."""
+IDLE_S = 60.0
+
+
+class BadAccess(Exception):
+    """The URL, the keys or another setting of a store is wrong. Neither text contains a key."""
+
+    def __init__(self, message: str, hint: str = "") -> None:
+        super().__init__(message)
+        self.message = message
+        self.hint = hint
+
+
+# --- keys -------------------------------------------------------------------------------------------------------------
+
+
+def read_keys(file: Path | None, environment: Mapping[str, str], hint: str) -> dict[str, str]:
+    """Return the keys for S3 in a file, or else in the environment, by the library's names.
+
+    Raises BadAccess, with ``hint`` if there are none, and OSError.
+    """
+    if file is None:
+        found, where = {name: environment.get(name, "") for name in KEYS}, "the environment"
+    else:
+        found, where = _read(file), str(file)
+    if missing := [name for name in KEYS[:2] if not found[name]]:
+        raise BadAccess(f"{where} has no {' and no '.join(missing)}.", hint)
+    return {name.lower().removeprefix("aws_"): value.strip() for name, value in found.items() if value}
+
+
+def _read(file: Path) -> dict[str, str]:
+    """Return the keys of the section ``default``, as in the file of Amazon's tools. Lines without a section count."""
+    parser = configparser.ConfigParser(interpolation=None)
+    try:
+        text = file.read_text()
+        parser.read_string(text if text.lstrip().startswith("[") else f"[default]\n{text}")
+        section = parser["default"]
+    except (configparser.Error, KeyError, UnicodeDecodeError):  # the message may have a key
+        raise BadAccess(f"{file} is not a file with lines such as aws_access_key_id = ...") from None
+    return {name: section.get(name.lower(), "") for name in KEYS}
+
+
+# --- threads ----------------------------------------------------------------------------------------------------------
+
+
+class StoreThreads:
+    """A RunBlocking whose threads never delay the end of the process, as those of a ThreadPoolExecutor would.
+
+    A request to a bucket or to a network file system may hang, and cannot be interrupted. Threads are started when they
+    are needed, and end after IDLE_S without a call. A call that is cancelled before it has begun never runs.
+    """
+
+    def __init__(self, threads_max: int = THREADS_MAX) -> None:
+        self._threads_max = threads_max
+        self._calls: queue.SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None] = queue.SimpleQueue()
+        self._lock = threading.Lock()
+        self._threads = 0
+        self._unfinished = 0
+
+    def __call__(self, call: Callable[[], T], /) -> Awaitable[T]:
+        """Run ``call`` in one of the threads."""
+        future: Future[T] = Future()
+        with self._lock:
+            if self._threads < min(self._unfinished + 1, self._threads_max):
+                threading.Thread(target=self._work, name="remote-store", daemon=True).start()
+                self._threads += 1
+            self._unfinished += 1
+            self._calls.put((future, call))
+        return asyncio.wrap_future(future)
+
+    def stop(self) -> None:
+        """Let each thread end after its call. This does not wait."""
+        with self._lock:
+            for _ in range(self._threads):
+                self._calls.put(None)
+
+    def _work(self) -> None:
+        while True:
+            try:
+                if not self._run(self._calls.get(timeout=IDLE_S)):
+                    return
+            except queue.Empty:
+                with self._lock:
+                    if self._threads > self._unfinished:
+                        self._threads -= 1
+                        return
+
+    def _run(self, work: tuple[Future[T], Callable[[], T]] | None) -> bool:
+        """Run a call, and return whether the thread goes on. Its data is freed when this returns."""
+        if work is None:
+            with self._lock:
+                self._threads -= 1
+            return False
+        future, call = work
+        if future.set_running_or_notify_cancel():
+            try:
+                future.set_result(call())
+            except BaseException as error:  # a panic in the library is no Exception
+                future.set_exception(error if isinstance(error, Exception) else RuntimeError(repr(error)))
+        with self._lock:
+            self._unfinished -= 1
+        return True
