@@ -158,7 +158,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     "JOIN-REFUSED REGISTRATION-REFUSED": ("The cluster refused the node.", "Read the message."),
     "LOG-DIRECTORY": ("A directory of `log.dirs` is another node's, or none works.", "Correct `log.dirs`."),
     "LOG-DIR-NOT-FOUND REPLICA-NOT-AVAILABLE": (
-        "The node has no such log directory, or no such replica.",
+        "The node has no such log directory or replica, or cannot read its remote store.",
         "`ottla partition show`.",
     ),
     "LOG-TRUNCATED": ("An unclean election lost records that were read.", "`seek`, or `ottla group seek`."),
