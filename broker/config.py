@@ -71,6 +71,7 @@ def check(settings: Settings) -> None:
         if getattr(settings, field) and not settings.tls_cert:
             raise ConfigError(f"{setting_name(field)} is set, but tls.cert is not.", hint="Set both, or none.")
     _check_issuer(settings)
+    _check_remote(settings)
     _check_protection(settings)
 
 
@@ -129,6 +130,29 @@ def _check_issuer(settings: Settings) -> None:
             f"oauth.jwks is {source.rpartition('@')[2]!r}, not a file or an https URL without a password.",
             hint="Others could change the keys of a URL without TLS.",
         )
+
+
+def _check_remote(settings: Settings) -> None:
+    """Check the settings of the remote store. Clients can read them, so none may contain a key. Raises ConfigError."""
+    url, endpoint = settings.remote_storage_url, settings.remote_storage_endpoint
+    is_bucket = url is not None and "://" in url
+    for field in ("remote_storage_url", "remote_storage_endpoint"):
+        if "://" in (text := getattr(settings, field) or "") and set(text) & set("@?#"):
+            raise ConfigError(
+                f"{setting_name(field)} has a login or a query.", hint="Keys belong in remote.storage.key.file."
+            )
+    if url is not None and (not url.strip() or (is_bucket and not re.match(r"s3://[^/]", url))):
+        raise ConfigError(f"remote.storage.url is {url!r}, neither a directory nor s3://BUCKET/PREFIX.")
+    for name in ("endpoint", "region", "key_file", "cloud_login"):
+        if getattr(settings, f"remote_storage_{name}") and not is_bucket:
+            raise ConfigError(
+                f"remote.storage.{setting_name(name)} is set, but remote.storage.url names no bucket.",
+                hint="Add --remote s3://BUCKET/PREFIX, or remove the setting.",
+            )
+    if endpoint and not re.fullmatch(r"https?://[^/\s]+(/\S*)?", endpoint):
+        raise ConfigError("remote.storage.endpoint is no URL.", hint="For example https://storage.example.com.")
+    if settings.remote_storage_key_file and settings.remote_storage_cloud_login:
+        raise ConfigError("remote.storage.key.file and remote.storage.cloud.login are both set.", hint="Set only one.")
 
 
 def _check_external(settings: Settings) -> None:
@@ -231,7 +255,7 @@ _SERVICE_LINK = re.compile(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UD
 _SERVICE_URL = re.compile(r"(tcp|udp|sctp)://")
 _PATHS = frozenset(
     {"data", "log_dirs", "secret_file", "secret_file_previous", "tls_cert", "tls_key", "tls_ca", "oauth_jwks"}
-)
+) | {"remote_storage_url", "remote_storage_key_file"}
 _KINDS = {"int": "a whole number", "bool": "true or false", "str": "a text"}
 
 

@@ -7,6 +7,7 @@ import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import aiohttp
 import structlog
@@ -61,6 +62,9 @@ from .settings import Settings, option_of
 from .tls.between_nodes import TlsBetweenNodes
 from .tls.certificates import Certificates
 
+if TYPE_CHECKING:
+    from ottla.log.remote.store import RemoteStore
+
 log = structlog.get_logger(__name__)
 
 SETTLE_S = 5.0
@@ -71,7 +75,7 @@ class Node:
     """One node of the cluster.
 
     ``start`` returns when the node is ready. ``stop`` drains it by default. ``failed`` resolves if the node must stop
-    by itself. ``files_max`` is the process's limit of open files.
+    by itself. ``files_max`` is the process's limit of open files. ``remote_store`` replaces the one in the settings.
     """
 
     def __init__(
@@ -86,6 +90,7 @@ class Node:
         set_log_level: Callable[[str], None] = lambda level: None,
         can_use_tls: bool = True,
         files_max: int = LIMIT_MAX,
+        remote_store: "RemoteStore | None" = None,
     ) -> None:
         self.settings = settings
         self.clock = clock or SystemClock()
@@ -110,6 +115,7 @@ class Node:
         self._stack = contextlib.ExitStack()
         self._tasks: list[asyncio.Task[None]] = []
         self._workers = Executors()
+        self._remote_store = remote_store
         self.certificates = Certificates() if can_use_tls else None
         self._peer_tls: TlsBetweenNodes | None = None
         self._certificate: NodeCertificate | None = None
@@ -142,6 +148,7 @@ class Node:
     async def start(self) -> None:
         """Start the node and wait until it is ready. Raises OttlaError with a code if it cannot start."""
         secret = read_secret(self.settings, self.storage)
+        self._open_remote_store()
         directory = lock_directory(self._stack, self.path, self.storage, self.rng)
         free_space(self.settings, self.storage)
         handler = make_bootstrap_handler(self.settings, directory, secret, self.rng)
@@ -208,6 +215,12 @@ class Node:
             await self._certificate.begin(directory.identity, components.manager.image.security)
         await self._become_ready(components, self._http, mode)
         log.info("node.ready", seconds=round(self.clock.monotonic() - self._started_s, 3))
+
+    def _open_remote_store(self) -> None:
+        if self._remote_store is None and self.settings.remote_storage_url is not None:
+            from .remote.store_client import open_store
+
+            self._remote_store = open_store(self._stack, self.settings, self.storage, self.clock, self.rng)
 
     async def _open_ports(self, http: HttpServer) -> None:
         self.port = await self._listen(http.open, self.settings.http_address, "http")
@@ -361,6 +374,8 @@ class Node:
             self.certificates,
             self._peer_tls,
             self._workers.run_for_reads,
+            self._remote_store,
+            self._workers.run_for_uploads,
         )
         self.components = components = Components(
             settings=self.settings,

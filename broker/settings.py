@@ -170,8 +170,14 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     inflight_bytes_max: _Bytes = 256 << 20  # in-flight requests of all streams; above that, the node reads from none
     log_dirs: str | None = None  # directories of partition logs, comma-separated; None: DATA/logs
     disk_reserve_bytes: Annotated[int, msgspec.Meta(ge=0, le=1 << 50)] = 128 << 20  # appends leave this much space free
-    remote_part_bytes: Annotated[int, msgspec.Meta(ge=1, le=32 << 20)] = 32 << 20  # of an object in the remote store
     disk_ballast_bytes: Annotated[int, msgspec.Meta(ge=0, le=64 << 20)] = 2 << 20  # see log/directory/ballast.py
+
+    remote_storage_url: str | None = None  # s3://BUCKET/PREFIX, or a directory that all nodes share; None: no tiering
+    remote_storage_endpoint: str | None = None  # URL of another server than Amazon's
+    remote_storage_region: str | None = None
+    remote_storage_key_file: str | None = None  # None: the keys are in the environment
+    remote_storage_cloud_login: bool = False  # the machine's cloud is asked for keys
+    remote_part_bytes: Annotated[int, msgspec.Meta(ge=1, le=32 << 20)] = 32 << 20  # of an object in the remote store
 
     producer_id_expiration_ms: _LongMilliseconds = 86_400_000  # forget idempotent producers that were silent this long
     log_retention_check_interval_ms: _Milliseconds = 300_000  # interval of deleting expired segments

@@ -195,6 +195,12 @@ def _start(
             metavar="N", min=1, help="Number of node processes, to use that many cores. Ports are consecutive."
         ),
     ] = None,
+    remote: Annotated[
+        str | None,
+        typer.Option(
+            metavar="URL", help="Keep old records in s3://BUCKET/PREFIX, or in a directory that all nodes share."
+        ),
+    ] = None,
     secret_file: Annotated[
         str | None,
         typer.Option(
@@ -236,6 +242,7 @@ def _start(
         "advertise": advertise,
         "rack": rack,
         "processes": processes,
+        "remote_storage_url": remote,
         "secret_file": secret_file,
         "insecure": insecure or None,
         "tls_cert": tls_cert,

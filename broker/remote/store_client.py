@@ -6,21 +6,28 @@ bucket. After a failed request the id is read again, and no background work begi
 """
 
 import asyncio
+import os
 from collections.abc import Awaitable, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+from pathlib import Path
 from typing import TypeVar
 
 import structlog
 
 from ottla.log.environment.backoff import Backoff
+from ottla.log.environment.clock import Clock
 from ottla.log.environment.randomness import RandomSource, new_id
-from ottla.log.environment.storage import Buffer
+from ottla.log.environment.storage import Buffer, Storage
 from ottla.log.errors import RemoteUnavailable
+from ottla.log.remote.access import BadAccess, StoreThreads, read_keys
+from ottla.log.remote.directory_store import DirectoryStore
 from ottla.log.remote.store import PAGE, ObjectExists, ObjectMissing, RemoteStore, StoredObject, StoreError
+from ottla.protocol.errors import ConfigError
 from ottla.raft.metadata.config_tables import COPY_RATE, FETCH_RATE
 
 from ..replication.replica_manager import ReplicaManager
 from ..replication.throttle import TokenBucket, rate_of
+from ..settings import Settings
 
 log = structlog.get_logger(__name__)
 
@@ -30,6 +37,36 @@ STORE_ID = "store-id"
 REQUEST_S, WRITE_S = 20.0, 120.0
 FIRST_RETRY_S, RETRY_S_MAX = 0.5, 8.0
 NO_STORE = "this node has no remote store: start it with --remote URL"
+
+
+def open_store(stack: ExitStack, settings: Settings, storage: Storage, clock: Clock, rng: RandomSource) -> RemoteStore:
+    """Return the store in the settings, with threads that end with ``stack``. Raises ConfigError.
+
+    This sends no request: a node starts while its store is down.
+    """
+    url, key_file, threads = settings.remote_storage_url or "", settings.remote_storage_key_file, StoreThreads()
+    stack.callback(threads.stop)
+    if "://" not in url:
+        return DirectoryStore(Path(url), storage, threads, clock, rng)
+    hint = "Set them, or remote.storage.key.file, or remote.storage.cloud.login on a machine of the cloud."
+    is_cloud_login = settings.remote_storage_cloud_login
+    try:
+        keys = {} if is_cloud_login else read_keys(Path(key_file) if key_file else None, os.environ, hint)
+    except BadAccess as error:
+        raise ConfigError(f"remote.storage.url needs keys, but {error.message}", hint=error.hint) from None
+    except OSError as error:
+        raise ConfigError(f"remote.storage.key.file {key_file}: {error.strerror}.") from error
+    try:
+        from ottla.log.remote.bucket_store import BucketStore
+    except ImportError as error:
+        raise ConfigError("obstore is not installed.", hint="Install it: pip install 'ottla[objects]'") from error
+    endpoint, region = settings.remote_storage_endpoint or "", settings.remote_storage_region or ""
+    try:
+        return BucketStore(url, keys, threads, endpoint=endpoint, region=region, is_cloud_login=is_cloud_login)
+    except BadAccess as error:
+        raise ConfigError(
+            f"remote.storage.url: {error.message}", hint="Check it, the endpoint and the region."
+        ) from None
 
 
 class StoreClient:

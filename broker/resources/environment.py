@@ -52,7 +52,15 @@ LOG_WORKERS = 2
 READ_WORKERS = 2
 """They load what readers miss in the page cache. So no replay delays a sync, and no sync a reader."""
 SCHEMA_WORKERS = 2
+UPLOAD_WORKERS = 2
 LOWEST_PRIORITY = 19
+
+
+def _schedule_as_batch() -> None:
+    """Keep this thread from preempting the event loop that wakes it. Its share of the CPU stays the same."""
+    if sys.platform == "linux":
+        with suppress(OSError):
+            os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
 
 
 def _lower_priority() -> None:
@@ -64,13 +72,14 @@ def _lower_priority() -> None:
 
 
 class Executors:
-    """One thread for the Raft log, which takes one call at a time, and pools for partition logs, reads and schemas."""
+    """One thread for the Raft log, which takes one call at a time, and pools for logs, reads, schemas and uploads."""
 
     def __init__(self) -> None:
         self._raft = ThreadPoolExecutor(1, "raft-wal")
         self._logs = ThreadPoolExecutor(LOG_WORKERS, "log")
         self._reads = ThreadPoolExecutor(READ_WORKERS, "read", initializer=_lower_priority)
         self._schemas = ThreadPoolExecutor(SCHEMA_WORKERS, "schemas")
+        self._uploads = ThreadPoolExecutor(UPLOAD_WORKERS, "upload", initializer=_schedule_as_batch)
 
     def run_for_raft(self, call: Callable[[], T]) -> Awaitable[T]:
         """Run ``call`` in the Raft log's thread."""
@@ -88,9 +97,14 @@ class Executors:
         """Run ``call`` in one of the registry's threads, where it delays no disk work."""
         return asyncio.get_running_loop().run_in_executor(self._schemas, call)
 
+    def run_for_uploads(self, call: Callable[[], T]) -> Awaitable[T]:
+        """Run ``call`` in one of the threads that read segments for the remote store."""
+        return asyncio.get_running_loop().run_in_executor(self._uploads, call)
+
     def stop(self) -> None:
         """Wait for the running calls, then end all threads. Blocks."""
         self._schemas.shutdown(wait=True, cancel_futures=True)
+        self._uploads.shutdown(wait=True, cancel_futures=True)
         self._reads.shutdown(wait=True, cancel_futures=True)
         self._logs.shutdown(wait=True)
         self._raft.shutdown(wait=True)

@@ -73,7 +73,7 @@ def _read(path: Path, setting: str, storage: Storage) -> bytes:
 def exposed_files(settings: Settings) -> Iterator[tuple[str, str]]:
     """Yield each file with a secret that every user of this machine can read, after the name of its setting."""
     key = "tls_cert" if settings.tls_key is None else "tls_key"  # the key may be in the file of the certificate
-    for field in ("secret_file", "secret_file_previous", key):
+    for field in ("secret_file", "secret_file_previous", key, "remote_storage_key_file"):
         path = getattr(settings, field)
         with suppress(OSError):
             if path is not None and Path(path).stat().st_mode & stat.S_IROTH:

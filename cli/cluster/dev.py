@@ -47,16 +47,20 @@ def run_dev(
     logs: bool,
     connect: bool = False,
     secure: bool = False,
+    remote: Path | None = None,
 ) -> int:
     """Start the cluster, with ``connect`` also a worker for connectors. With ``secure``, clients must log in.
 
-    Unless ``detach`` is set, run until Ctrl-C and then stop it.
+    The cluster keeps the directory ``remote`` as its remote store. Unless ``detach`` is set, run until Ctrl-C and then
+    stop it.
     """
     if ephemeral and (detach or data is not None):
         raise UsageProblem(
             "--ephemeral works with neither --detach nor --data, because its cluster ends with this command",
             hint="Leave --ephemeral out, or the others.",
         )
+    if remote is not None and ":/" in str(remote):
+        raise UsageProblem("--remote takes a directory here.", hint="For a bucket, use: ottla start --remote URL")
     end_on_signals()
     with _directory(data, ephemeral) as directory:
         is_new = read_state(directory) is None
@@ -64,6 +68,8 @@ def run_dev(
         if secure or state.is_secure:
             state = msgspec.structs.replace(state, is_secure=True)
             write_secret(directory)
+        if remote is not None:
+            state = msgspec.structs.replace(state, remote=str(remote.expanduser().absolute()))
         check_ports(state, is_new=is_new)
         write_state(directory, state)
         cluster = DevNodes(directory)
@@ -160,6 +166,8 @@ def _show_ready(cluster: DevNodes, seconds: float, rest: str | None) -> None:
         print(f"n{node.number}  {role:<6}  http {node.address}{kafka}", flush=True)
     if rest is not None:
         print(f"A worker runs connectors. REST: {rest}")
+    if state.remote is not None:
+        print(f"Remote store: {state.remote}")
     count = len(state.nodes)
     servers = "" if state.nodes[0].port == DEFAULT_PORT else f" --servers {state.nodes[0].address}"
     if state.is_secure:

@@ -56,6 +56,9 @@ def _dev(
     secure: Annotated[
         bool, typer.Option("--secure", help="Require logins, and accept TLS. Creates the user admin.")
     ] = False,
+    remote: Annotated[
+        Path | None, typer.Option(metavar="DIR", help="Keep old records in this directory, as in a bucket.")
+    ] = None,
 ) -> int | None:
     if context.invoked_subcommand is not None:
         return None
@@ -71,6 +74,7 @@ def _dev(
         logs=logs,
         connect=connect,
         secure=secure,
+        remote=remote,
     )
 
 

@@ -108,7 +108,7 @@ class DevNodes:
         data.mkdir(0o700, parents=True, exist_ok=True)
         with self.log_path(number).open("ab") as log:
             child = subprocess.Popen(
-                _command(node, data, state.join, self.directory / SECRET if state.is_secure else None),
+                _command(node, data, state.join, self.directory / SECRET if state.is_secure else None, state.remote),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -259,11 +259,13 @@ def _serves(node: DevNode) -> bool:
     return is_ready("127.0.0.1", node.port) and node.process is not None and listens(node.process.pid, node.port)
 
 
-def _command(node: DevNode, data: Path, join: str | None, secret: Path | None) -> list[str]:
+def _command(node: DevNode, data: Path, join: str | None, secret: Path | None, remote: str | None) -> list[str]:
     command = [sys.executable, "-m", "ottla.cli.main", "start", "--data", str(data), "--http", node.address]
     command += ["--kafka", node.kafka_address]
     if secret is not None:
         command += ["--secret-file", str(secret)]
+    if remote is not None:
+        command += ["--remote", remote]
     return [*command, "--join", join] if join else command
 
 

@@ -100,6 +100,7 @@ class DevState(msgspec.Struct, frozen=True, kw_only=True):
     nodes: tuple[DevNode, ...]
     worker: ProcessIdentity | None = None
     is_secure: bool = False
+    remote: str | None = None  # the directory of the remote store
 
     def node(self, number: int) -> DevNode:
         """Return the node with this number. Raises NotFound."""

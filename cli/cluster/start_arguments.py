@@ -23,7 +23,7 @@ TEXTS = (
     "log_level",
 )
 """The settings whose options take any text."""
-_SETTING_OF = {f"--{name.replace('_', '-')}": name for name in TEXTS}
+_SETTING_OF = {f"--{name.replace('_', '-')}": name for name in TEXTS} | {"--remote": "remote_storage_url"}
 
 
 class StartArguments(NamedTuple):

@@ -37,6 +37,7 @@ from .crashing_storage import CrashingStorage, SeededRandomSource
 from .loop import SimulatedLoop
 from .network import Pair, host_of
 from .patches import EPOCH_S, simulated_world
+from .remote_store import SimulatedStore
 
 PORT = 7080
 KAFKA_PORT = 9092
@@ -105,7 +106,9 @@ class SimulatedCluster:
         observers: int = 0,
         kafka: bool = False,
         secured: bool = False,
+        remote: bool = False,
     ) -> None:
+        self.store = SimulatedStore(seed) if remote else None  # the remote store of all nodes
         self._kafka = kafka
         self._secured = secured
         self.loop = loop
@@ -192,6 +195,7 @@ class SimulatedCluster:
             storage=member.storage,
             clock=SimulatedClock(self.loop, lambda: member.skew_s),
             rng=SeededRandomSource(f"{self.seed} {seed}"),
+            remote_store=self.store,
         )
         starting = asyncio.create_task(node.start())
         await asyncio.wait([starting, node.failed], return_when=asyncio.FIRST_COMPLETED)
@@ -297,10 +301,12 @@ class SimulatedCluster:
         self.partition({(host, other) for other in others} | {(other, host) for other in others})
 
     def heal(self) -> None:
-        """Mend the network and the disks."""
+        """Mend the network, the disks and the remote store."""
         self.loop.trace.record("heal", shown=True)
         self.loop.network.heal()
         self.loop.slow_disks.clear()
+        if self.store is not None:
+            self.store.heal()
         for member in self.members.values():
             member.storage.cut_power_at(None)
             member.storage.is_short_of_memory = False
@@ -430,10 +436,13 @@ def simulate(
     observers: int = 0,
     kafka: bool = False,
     secured: bool = False,
+    remote: bool = False,
 ) -> Outcome:
     """Run ``story`` in a world of its own. The outcome contains any error of the story."""
     loop = SimulatedLoop(seed)
-    cluster = SimulatedCluster(loop, seed, brokers, settings, observers=observers, kafka=kafka, secured=secured)
+    cluster = SimulatedCluster(
+        loop, seed, brokers, settings, observers=observers, kafka=kafka, secured=secured, remote=remote
+    )
     result, error = None, None
     collecting = gc.isenabled()
     with _deaf():  # an earlier outcome may have kept its nodes until now

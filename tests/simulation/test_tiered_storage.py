@@ -1,0 +1,265 @@
+"""Tiered storage from the clients' side: records leave the disks, and every read gives what a local topic gives."""
+
+import asyncio
+import contextlib
+from random import Random
+
+import pytest
+
+from ottla.client.errors import OttlaError
+
+from .remote_store import StoreFaults
+from .tiered import Tiered, run_tiered, value_of
+
+
+class Abort(Exception):
+    pass
+
+
+def test_records_leave_the_disks_and_are_read_from_the_store() -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(160)
+        await t.until_offloaded()
+        assert t.pointer.next_number > 32, "the index has a group"
+        assert all(each.log.local_start_offset > 140 > each.log.log_start_offset for each in t.replicas().values())
+        assert await t.read() == t.written
+        assert await t.read(77) == t.written_from(77)
+        await t.until_store_is_exact()
+        jobs = {}
+        async with asyncio.timeout(60), t.client.queue("t", group="workers") as queue:
+            while len(jobs) < len(t.written):
+                async with await queue.take() as job:
+                    jobs[job.offset] = job.value
+        assert jobs == t.written
+        requests = t.store.requests.copy()
+        await asyncio.sleep(10)
+        assert t.store.requests == requests, "an idle partition causes no request"
+
+    run_tiered(story)
+
+
+def test_a_transaction_across_several_parts_stays_aborted() -> None:
+    async def story(t: Tiered) -> None:
+        transaction, committed = t.client.transaction("writer"), []
+        for round_number in range(4):
+            values = [value_of(1000 * (round_number + 1) + number) for number in range(14)]
+            end_before = t.pointer.end_offset
+            with contextlib.suppress(Abort):
+                async with transaction:
+                    first = min([(await transaction.send("t", value)).offset for value in values])
+                    await asyncio.sleep(2)
+                    assert end_before <= t.pointer.end_offset <= first, "an open transaction is not uploaded"
+                    if round_number % 2 == 0:
+                        raise Abort
+            committed += values if round_number % 2 else []
+        await t.write(15)
+        await t.until_offloaded()
+        everything = await t.read()
+        assert list(everything.values()) == [*committed, *t.written.values()]
+        assert len(await t.read(isolation="read_uncommitted")) == 4 * 14 + 15
+        for start in (5, 13, 14, 20, 36):
+            assert await t.read(start) == {offset: value for offset, value in everything.items() if offset >= start}
+
+    run_tiered(story)
+
+
+def test_time_look_ups_find_the_first_record_also_after_a_trim() -> None:
+    async def story(t: Tiered) -> None:
+        random = Random(1)
+        times = [1_000 + 10 * number + random.randrange(-200, 200) for number in range(60)]
+        await t.write(60, times)
+        await t.until_offloaded()
+        for start in (0, 22):
+            assert await t.client.admin.delete_records("t", {0: start}) == {0: start}
+            for wanted in (0, *times[::4], max(times), max(times) + 1):
+                expected = next((offset for offset in range(start, 60) if times[offset] >= wanted), 60)
+                assert await t.client.admin.offsets_for_time("t", wanted) == {0: expected}, wanted
+
+    run_tiered(story)
+
+
+def test_a_trim_survives_restarts_and_uploads_go_on_after_everything_was_trimmed() -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(50)
+        await t.until_offloaded()
+        assert await t.client.admin.delete_records("t", {0: 21}) == {0: 21}
+        for host in t.cluster.hosts:
+            t.cluster.kill(host)
+        t.cluster.start_all()
+        await t.cluster.until(t.cluster.in_sync, "in sync")
+        assert await t.read() == t.written_from(21)
+        await t.cluster.until(lambda: t.pointer.deleted_number > 0, "deleted")
+        await t.until_store_is_exact()
+        assert await t.read() == t.written_from(21)
+        assert await t.client.admin.delete_records("t", {0: None}) == {0: 50}
+        await t.cluster.until(lambda: not t.numbers(), "empty")
+        await t.write(30)
+        await t.until_offloaded()
+        assert t.numbers()
+        assert await t.read() == t.written_from(50)
+
+    run_tiered(story)
+
+
+def test_retention_counts_the_whole_log() -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(80)
+        await t.until_offloaded()
+        await t.client.admin.alter_topic_config("t", {"retention.bytes": 8_000})
+        await t.cluster.until(lambda: t.pointer.deleted_number > 0, "deleted")
+        await t.until_store_is_exact()
+        log = t.replicas()[t.leader()].log
+        assert 8_000 <= t.pointer.size_bytes + log.bytes_from(t.pointer.end_offset) < 9_000
+        assert await t.read() == t.written_from(t.pointer.start_offset)
+        await t.client.admin.alter_topic_config("t", {"retention.ms": 5_000})
+        await t.cluster.until(lambda: t.pointer.start_offset == 80 and not t.numbers(), "expired")
+        assert await t.read() == {}
+        await t.cluster.until(lambda: not any(each.log.size_bytes for each in t.replicas().values()), "deleted locally")
+
+    run_tiered(story)
+
+
+def test_an_empty_replica_begins_at_the_remote_end_and_then_leads() -> None:
+    async def story(t: Tiered) -> None:
+        async with t.client.producer() as early:
+            t.written[(await early.send("t", b"early")).offset] = b"early"
+            await t.write(60)
+            await t.cluster.until(lambda: t.pointer.end_offset > 50, "uploaded")
+            ((old, first),) = t.replicas().items()
+            producers, epochs = first.log.producers(), first.log.epochs.entries
+            assert first.log.local_start_offset == 0, "the leader could send everything"
+            new = next(host for host in t.cluster.hosts if host != old)
+            await t.client.admin.move_partitions({("t", 0): [t.cluster.members[new].node.components.node_id]})
+            await t.cluster.until(lambda: t.leader() == new, "moved")
+            for _ in range(2):
+                log = t.replicas()[new].log
+                assert (log.log_start_offset, log.local_start_offset > 50) == (0, True)
+                assert (log.producers(), log.epochs.entries[0]) == (producers, epochs[0])
+                t.cluster.kill(new)
+                t.cluster.start(new)
+                await t.cluster.until(lambda: t.leader() == new, "leading again")
+            t.written[(await early.send("t", b"late")).offset] = b"late"
+        await t.write(20)
+        assert await t.read() == t.written
+        assert len(t.written) == 82
+
+    run_tiered(story, replication=1, config={"local.retention.bytes": -2})
+
+
+@pytest.mark.parametrize("reaches_store", [True, False])
+def test_a_follower_catches_up_although_the_leader_has_deleted_its_next_offset(reaches_store: bool) -> None:
+    """Without the store, it gets the remote records through the leader."""
+
+    async def story(t: Tiered) -> None:
+        await t.write(10)
+        away = next(host for host in t.cluster.hosts if host != t.leader())
+        t.cluster.kill(away)
+        await t.write(50)
+        await t.until_offloaded()
+        t.store.unreachable = set() if reaches_store else {away}
+        t.cluster.start(away)
+        await t.cluster.until(t.cluster.in_sync, "in sync", 30)
+        assert t.replicas()[away].log.producers() == t.replicas()[t.leader()].log.producers()
+
+    run_tiered(story)
+
+
+def test_a_leader_of_an_unclean_election_continues_the_store() -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(5)
+        leader = t.leader()
+        behind = next(host for host in t.replicas() if host != leader)
+        t.cluster.kill(behind)
+        await t.write(40)
+        await t.until_offloaded()
+        await asyncio.sleep(3)
+        end = t.pointer.end_offset
+        t.cluster.kill(leader)
+        t.cluster.start(behind)
+        await t.cluster.until(lambda: t.cluster.members[behind].ready, "ready")
+        await asyncio.sleep(5)
+        await t.client.admin.elect_leaders([("t", 0)], unclean=True)
+        await t.cluster.until(lambda: t.leader() == behind, "elected")
+        t.written = {offset: value for offset, value in t.written.items() if offset < end}
+        await t.write(20)
+        assert list(t.written) == list(range(end + 20))
+        t.cluster.start(leader)
+        await t.cluster.until(t.cluster.in_sync, "in sync")
+        assert await t.read() == t.written
+
+    run_tiered(story, replication=2, config={"min.insync.replicas": 1})
+
+
+def test_a_deleted_topic_leaves_no_object() -> None:
+    async def story(t: Tiered) -> None:
+        await t.client.admin.alter_broker_config(None, {"log.segment.delete.delay.ms": 1_000})
+        await t.write(30)
+        await t.until_offloaded()
+        await t.client.admin.delete_topic("t")
+        await t.cluster.until(lambda: list(t.store.objects) == ["store-id"], "empty")
+
+    run_tiered(story)
+
+
+def test_turning_a_topic_off_needs_consent_and_moves_its_start() -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(30)
+        await t.until_offloaded()
+        for config in ({"remote.storage.enable": "false"}, {"cleanup.policy": "compact"}):
+            with pytest.raises(OttlaError, match="remote records"):
+                await t.client.admin.alter_topic_config("t", config)
+        await t.client.admin.alter_topic_config(
+            "t", {"remote.storage.enable": "false", "remote.log.delete.on.disable": "true"}
+        )
+        await t.write(30)
+        await t.cluster.until(lambda: not t.numbers(), "empty")
+        assert await t.read() == t.written_from(t.pointer.end_offset)
+
+    run_tiered(story)
+
+
+@pytest.mark.parametrize("outage", ["fail", "hang", "damage", "no bucket"])
+def test_a_reader_waits_for_the_store_and_writes_go_on(outage: str) -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(30)
+        await t.until_offloaded()
+        if outage == "no bucket":
+            t.store.has_bucket = False
+        else:
+            t.store.faults = StoreFaults(**{outage: 1.0})
+        await t.write(20)
+        assert await t.read(45) == t.written_from(45)
+        requests, reading = t.store.requests.total(), asyncio.create_task(t.read())
+        await asyncio.sleep(8)
+        assert not reading.done()
+        assert t.store.requests.total() - requests < 60
+        t.store.heal()
+        assert await reading == t.written
+        await t.until_offloaded()
+        await t.until_store_is_exact()
+
+    run_tiered(story)
+
+
+@pytest.mark.quick_cases(seed=2)
+@pytest.mark.parametrize("seed", range(30))
+def test_nothing_is_lost_with_a_faulty_store_and_dying_nodes(seed: int) -> None:
+    async def story(t: Tiered) -> None:
+        random = Random(seed)
+        t.store.faults = StoreFaults((0.001, 0.3), fail=0.05, lose=0.05, late=0.02, damage=0.05, late_s=3)
+        for _ in range(5):
+            await t.write(random.randrange(5, 40))
+            await asyncio.sleep(random.uniform(0, 2))
+            host = random.choice([t.leader(), *t.cluster.hosts]) or "b1"
+            random.choice([t.cluster.kill, t.cluster.power_loss])(host)
+            await t.write(random.randrange(30))
+            await asyncio.sleep(random.uniform(0, 4))
+            t.cluster.start(host)
+            await t.cluster.until(t.cluster.in_sync, "in sync")
+        assert await t.read() == t.written
+        t.store.heal()
+        await t.until_offloaded()
+        assert await t.read() == t.written
+        assert len(set(t.store.created)) == len(t.store.created)
+
+    run_tiered(story, seed)
