@@ -231,3 +231,14 @@ def test_a_secure_cluster_prints_commands_that_work(tmp_path: Path) -> None:
         assert ottla("dev", "--detach", *data).returncode == 0, "it is still secure, and its state is shown"
         assert ottla("topic", "ls", *private).returncode == 0
     assert not (tmp_path / "a b").exists()
+
+
+def test_a_cluster_keeps_its_remote_store(tmp_path: Path) -> None:
+    data, store = tmp_path / "data", tmp_path / "store"
+    command = ("dev", "-n", "1", "--base-http", "0", "--detach", "--data", str(data))
+    assert b"takes a directory" in ottla(*command, "--remote", "s3://events").stderr
+    with wiped(data):
+        assert f"Remote store: {store}" in ottla(*command, "--remote", str(store)).stdout.decode()
+        assert ottla("dev", "restart", "1", "--data", str(data)).returncode == 0
+        with urlopen(f"http://{require_state(data).nodes[0].address}/metrics") as response:
+            assert b"ottla_remote_available" in response.read()
