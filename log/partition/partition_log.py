@@ -832,7 +832,7 @@ class PartitionLog:
         """
         now_ms = self._clock.now_ms()
         active = self._segments.active
-        if not active.size_bytes or not self._segments.is_old(now_ms, now_ms):
+        if not active.size_bytes or not (self._segments.is_old(now_ms, now_ms) or self._awaits_upload(now_ms)):
             return False
         with self._shared.guarded():
             self._storage.admit_segments(self.directory, 1)
@@ -842,6 +842,11 @@ class PartitionLog:
             self._note_rolled()
         self._is_settled = False
         return True
+
+    def _awaits_upload(self, now_ms: int) -> bool:
+        """Return whether a tiered log has had no append for ``roll_ms``. Its timestamps may be in the future."""
+        modified_ms = self._storage.modified_ms(self._segments.active.path) if self.config.uploads else None
+        return modified_ms is not None and now_ms - modified_ms >= self.config.roll_ms
 
     @failpoint("log.prepare_swap")
     def prepare_swap(self, old: Sequence[Segment], new: Segment) -> bool:
