@@ -7,9 +7,12 @@ from random import Random
 import pytest
 
 from ottla.client.errors import OttlaError
+from ottla.protocol.offsets import AT_TIME, EARLIEST, EARLIEST_LOCAL, LATEST, LATEST_TIERED, MAX_TIME
 
-from .remote_store import StoreFaults
-from .tiered import Tiered, run_tiered, value_of
+from .patches import EPOCH_S
+from .recovery import Operator
+from .remote_store import SimulatedStore, StoreFaults
+from .tiered import CONFIG, Tiered, run_tiered, value_of
 
 
 class Abort(Exception):
@@ -25,6 +28,8 @@ def test_records_leave_the_disks_and_are_read_from_the_store() -> None:
         assert await t.read() == t.written
         assert await t.read(77) == t.written_from(77)
         await t.until_store_is_exact()
+        assert await t.offset(EARLIEST_LOCAL) == t.replicas()[t.leader()].log.local_start_offset
+        assert await t.offset(LATEST_TIERED) == t.pointer.end_offset - 1
         jobs = {}
         async with asyncio.timeout(60), t.client.queue("t", group="workers") as queue:
             while len(jobs) < len(t.written):
@@ -218,6 +223,80 @@ def test_turning_a_topic_off_needs_consent_and_moves_its_start() -> None:
     run_tiered(story)
 
 
+def test_local_age_counts_from_the_arrival_and_a_quiet_partition_is_uploaded() -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(3, [int(EPOCH_S + 3_000) * 1000] * 3)
+        await t.cluster.until(lambda: t.pointer.end_offset == 3, "uploaded")
+        assert not any(each.log.local_start_offset for each in t.replicas().values())
+        await t.until_offloaded()
+        assert await t.read() == t.written
+
+    run_tiered(story, config={"local.retention.bytes": -2, "local.retention.ms": 15_000, "segment.ms": 3_000})
+
+
+def test_reads_pass_the_gaps_of_a_topic_that_was_compacted() -> None:
+    async def story(t: Tiered) -> None:
+        async with t.client.producer() as producer:
+            for number in range(120):
+                await producer.send("t", value_of(number), key=b"%d" % (number if number % 40 < 6 else -1))
+        await t.cluster.until(lambda: all(each.log.size_bytes < 9_000 for each in t.replicas().values()), "compacted")
+        assert not t.numbers()
+        before = await t.read()
+        await t.client.admin.alter_topic_config("t", {"cleanup.policy": "delete"})
+        await t.until_offloaded()
+        for start in (0, 10, 43, 60):
+            assert await t.read(start) == {offset: value for offset, value in before.items() if offset >= start}
+
+    run_tiered(story, config={"cleanup.policy": "compact"})
+
+
+def test_a_damaged_batch_of_the_leader_is_not_uploaded() -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(40)
+        await asyncio.sleep(3)
+        assert not t.numbers()
+        t.cluster.members[t.leader()].storage.rot(t.replicas()[t.leader()].log.segments[1].path, 600, 1)
+        await t.client.admin.alter_topic_config("t", {"remote.log.copy.disable": "false"})
+        await t.cluster.until(lambda: t.pointer.end_offset > 30 and t.cluster.in_sync(), "uploaded")
+        await t.until_offloaded()
+        assert await t.read() == t.written
+
+    run_tiered(story, config={"remote.log.copy.disable": "true"})
+
+
+def test_a_node_that_starts_without_the_store_loses_nothing() -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(30)
+        await t.until_offloaded()
+        host = t.leader()
+        for t.cluster.store in (None, SimulatedStore(), t.store):  # no option, an empty directory, the right one
+            await t.cluster.stop(host)
+            t.cluster.start(host)
+            await t.cluster.until(lambda: t.leader() == host, "leading")
+            await t.write(15)
+            assert await t.offset(EARLIEST) == 0
+            await asyncio.sleep(3)
+            assert t.cluster.store in (None, t.store) or not t.cluster.store.objects
+        assert await t.read() == t.written
+
+    run_tiered(story, replication=1)
+
+
+@pytest.mark.parametrize("fault", ["lose", "late"])
+def test_the_object_of_a_failed_upload_is_deleted(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ottla.broker.remote.manager.SECOND_LOOK_S", 40.0)
+
+    async def story(t: Tiered) -> None:
+        t.store.plan("create", fault, "/000000000002-")
+        await t.write(30)
+        await t.until_offloaded()
+        await t.cluster.until(lambda: sum("/000000000002-" in name for name in t.store.created) == 2, "written twice")
+        await t.until_store_is_exact()
+        assert await t.read() == t.written
+
+    run_tiered(story)
+
+
 @pytest.mark.parametrize("outage", ["fail", "hang", "damage", "no bucket"])
 def test_a_reader_waits_for_the_store_and_writes_go_on(outage: str) -> None:
     async def story(t: Tiered) -> None:
@@ -263,3 +342,87 @@ def test_nothing_is_lost_with_a_faulty_store_and_dying_nodes(seed: int) -> None:
         assert len(set(t.store.created)) == len(t.store.created)
 
     run_tiered(story, seed)
+
+
+@pytest.mark.quick_cases(seed=1)
+@pytest.mark.parametrize("seed", range(20))
+def test_a_tiered_topic_and_a_local_one_give_the_same_results(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ottla.log.remote.part.BLOCK_BYTES", 400)
+    monkeypatch.setattr("ottla.log.remote.part.BASE", 3)
+    random, topics = Random(seed), ("t", "local")
+    times = range(int(EPOCH_S + 1_000) * 1000, int(EPOCH_S + 1_000) * 1000 + 500)  # later than those of all markers
+
+    async def write(writer) -> None:
+        for _ in range(random.randrange(1, 12)):
+            records = [(value_of(random.randrange(999)), random.choice(times)) for _ in range(random.choice([1, 1, 8]))]
+            await asyncio.gather(
+                *(writer.send_nowait(topic, value, timestamp_ms=time) for topic in topics for value, time in records)
+            )
+
+    async def compare(t: Tiered) -> None:
+        queries = [(EARLIEST, None), (LATEST, None), (MAX_TIME, None)]
+        for query in (*queries, *((AT_TIME, times[-random.randrange(1, 30)]) for _ in range(4))):
+            assert await t.offset(*query) == await t.offset(*query, topic="local"), query
+        start = random.randint(await t.offset(EARLIEST), await t.offset(LATEST))
+        for isolation in ("read_committed", "read_uncommitted"):
+            assert await t.read(start, isolation=isolation) == await t.read(start, "local", isolation=isolation)
+
+    async def story(t: Tiered) -> None:
+        await t.client.admin.create_topic("local", partitions=1, config=CONFIG | {"remote.storage.enable": "false"})
+        transaction = t.client.transaction("writer")
+        async with t.client.producer() as producer:
+            for _ in range(10):
+                await write(producer)
+                with contextlib.suppress(Abort):
+                    async with transaction:
+                        for writer in (transaction, producer, transaction):
+                            await write(writer)
+                        if random.random() < 0.5:
+                            raise Abort
+                await asyncio.sleep(random.uniform(0.2, 3))
+                if random.random() < 0.3:
+                    start = random.randint(await t.offset(EARLIEST), await t.offset(LATEST))
+                    for topic in topics:
+                        await t.client.admin.delete_records(topic, {0: start})
+                if random.random() < 0.3:
+                    await t.cluster.stop(host := t.leader())
+                    t.cluster.start(host)
+                    await t.cluster.until(t.cluster.in_sync, "in sync")
+                await compare(t)
+        await t.until_offloaded()
+        await compare(t)
+
+    run_tiered(story, seed)
+
+
+@pytest.mark.parametrize("is_trimmed", [False, True])
+def test_a_recovered_quorum_with_an_old_pointer_takes_over_the_later_parts(is_trimmed: bool) -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(30)
+        await t.until_offloaded()
+        survivor = next(host for host in t.cluster.hosts if host != t.leader())
+        t.cluster.kill(survivor)
+        await t.write(40)
+        await t.until_offloaded()
+        if is_trimmed:
+            await t.client.admin.delete_records("t", {0: 45})
+        await asyncio.sleep(6)
+        before = t.pointer
+        for host in t.cluster.hosts:
+            t.cluster.kill(host)
+        await Operator(t.cluster, survivor, Random(1), "").recover()
+        await t.cluster.until(lambda: t.cluster.members[survivor].ready, "ready")
+        await asyncio.sleep(5)
+        await t.client.admin.elect_leaders([("t", 0)], unclean=True)
+        await t.cluster.until(lambda: t.leader() == survivor, "leading")
+        assert t.pointer.newest == before.newest
+        t.written = {offset: value for offset, value in t.written.items() if offset < before.end_offset}
+        assert await t.read() == t.written_from(before.oldest.start_offset)
+        t.cluster.start_all()
+        await t.cluster.until(t.cluster.in_sync, "in sync")
+        await t.write(20)
+        await t.until_offloaded()
+        assert await t.read() == t.written_from(before.oldest.start_offset)
+        await t.until_store_is_exact()
+
+    run_tiered(story)

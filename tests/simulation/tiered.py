@@ -4,11 +4,13 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
+from ottla.broker.api.list_offsets import list_offsets
 from ottla.broker.replication.replica import Replica
 from ottla.client.client import Client, connect
 from ottla.log.model import TopicIdPartition
 from ottla.log.remote.part import PartName
 from ottla.log.remote_pointer import RemotePointer
+from ottla.protocol.offsets import ListOffsetsRequest, OffsetQuery
 from ottla.raft.metadata.image import MetadataImage
 
 from .world import CLIENT, SimulatedCluster, simulate
@@ -73,11 +75,25 @@ class Tiered:
                 value = value_of(len(self.written))
                 self.written[(await producer.send("t", value, timestamp_ms=next(times, None))).offset] = value
 
-    async def read(self, start: int | str = "earliest", **options: Any) -> dict[int, bytes]:
-        async with asyncio.timeout(120), self.client.consumer("t", start=start, **options) as consumer:
+    async def read(self, start: int | str = "earliest", topic: str = "t", **options: Any) -> dict[int, bytes]:
+        async with asyncio.timeout(120), self.client.consumer(topic, start=start, **options) as consumer:
             records = [(record.offset, record.value) async for record in consumer.read_to_end()]
         assert [offset for offset, _ in records] == sorted(dict(records))
         return dict(records)
+
+    async def offset(self, position: str, timestamp_ms: int | None = None, topic: str = "t") -> int | None:
+        """Return the leader's response to an offset query."""
+        request = ListOffsetsRequest(
+            (OffsetQuery(self.image().topics[topic].topic_id, 0, position, None, timestamp_ms),)
+        )
+        async with asyncio.timeout(60):
+            while True:
+                for member in [each for each in self.cluster.members.values() if each.ready]:
+                    asked = list_offsets(member.node.components.manager, request)
+                    (result,) = (await self.cluster.loop.spawn(member.process, asked)).partitions
+                    if not result.error:
+                        return result.offset
+                await asyncio.sleep(0.1)
 
     def written_from(self, start: int) -> dict[int, bytes]:
         return {offset: value for offset, value in self.written.items() if offset >= start}

@@ -188,12 +188,15 @@ class SimulatedCluster:
             kafka=f"{member.address.partition(':')[0]}:{KAFKA_PORT}" if self._kafka else "off",
             **{"disk_ballast_bytes": 0, **self._settings, **member.settings},  # a simulated disk is in memory
         )
+        clock = SimulatedClock(self.loop, lambda: member.skew_s)
+        if self.store is not None:  # local retention counts from the times of files
+            member.storage.now_ms = clock.now_ms
         member.node = node = Node(
             settings,
             version="simulated",
             can_use_tls=False,
             storage=member.storage,
-            clock=SimulatedClock(self.loop, lambda: member.skew_s),
+            clock=clock,
             rng=SeededRandomSource(f"{self.seed} {seed}"),
             remote_store=self.store,
         )
