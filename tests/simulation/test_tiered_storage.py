@@ -269,14 +269,15 @@ def test_a_node_that_starts_without_the_store_loses_nothing() -> None:
         await t.write(30)
         await t.until_offloaded()
         host = t.leader()
-        for t.cluster.store in (None, SimulatedStore(), t.store):  # no option, an empty directory, the right one
+        for store in (None, SimulatedStore(), t.store):  # no option, an empty directory, the right one
+            t.cluster.store = store
             await t.cluster.stop(host)
             t.cluster.start(host)
             await t.cluster.until(lambda: t.leader() == host, "leading")
             await t.write(15)
             assert await t.offset(EARLIEST) == 0
             await asyncio.sleep(3)
-            assert t.cluster.store in (None, t.store) or not t.cluster.store.objects
+            assert store in (None, t.store) or not store.objects
         assert await t.read() == t.written
 
     run_tiered(story, replication=1)

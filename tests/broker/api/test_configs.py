@@ -309,7 +309,7 @@ def test_a_topic_can_be_made_with_all_defaults_of_kafka() -> None:
 
 
 @pytest.mark.parametrize(
-    ("key", "value"), [("remote.storage.enable", "true"), ("retention.ms", "soon"), ("compresion.type", "gzip")]
+    ("key", "value"), [("remote.storage.enable", "maybe"), ("retention.ms", "soon"), ("compresion.type", "gzip")]
 )
 async def test_what_no_level_takes_is_refused_as_before(api: ConfigsApi, key: str, value: str) -> None:
     changes = (ConfigOp(key, "set", value), ConfigOp("unclean.recovery", "set", "manual"))

@@ -9,11 +9,8 @@ from ottla.log.model import TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.offsets import OffsetResult
 
-from .kio_bytes import inner, request_class
-
 
 @pytest.mark.parametrize(("version", "expected"), [(1, 5), (4, 5), (5, 78), (9, 78)])
 def test_clients_without_offset_not_available_get_a_retriable_error(version: int, expected: int) -> None:
-    asked = inner(request_class(ApiKey.LIST_OFFSETS, 1), "topics", "partitions")(partition_index=0, timestamp=-1)
     result = OffsetResult(TopicId("t"), 0, ErrorCode.OFFSET_NOT_AVAILABLE)
-    assert _error(asked, result, RequestHeader(ApiKey.LIST_OFFSETS, version, 1, "", 0)) == expected
+    assert _error(result, RequestHeader(ApiKey.LIST_OFFSETS, version, 1, "", 0)) == expected

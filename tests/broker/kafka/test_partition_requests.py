@@ -29,7 +29,9 @@ from .kio_bytes import frame_of, inner, read_response, request_class
         (-1, "latest", None, (9, None), (9, -1)),
         (-2, "earliest", None, (0, None), (0, -1)),
         (-3, "max_time", None, (4, 77), (4, 77)),
-        (-4, "earliest", None, (0, None), (0, -1)),
+        (-4, "earliest_local", None, (0, None), (0, -1)),
+        (-5, "latest_tiered", None, (7, None), (7, -1)),
+        (-5, "latest_tiered", None, (None, None), (-1, -1)),
         (50, "time", 50, (4, 51), (4, 51)),
         (50, "time", 50, (None, None), (-1, -1)),
     ],
@@ -41,7 +43,7 @@ async def test_offsets_are_asked_for_by_position_or_time(
     view = FakeView(
         ListOffsetsResponse((OffsetResult(TOPIC_ID, 0, ErrorCode.NONE, offset=offset, timestamp_ms=time_ms),))
     )
-    schema = request_class(ApiKey.LIST_OFFSETS, 8)
+    schema = request_class(ApiKey.LIST_OFFSETS, 9)
     asked = inner(schema, "topics", "partitions")(partition_index=0, current_leader_epoch=6, timestamp=timestamp)
     topics = (inner(schema, "topics")(name="t", partitions=(asked,)),)
     [topic] = (await handled(view, schema(replica_id=-1, isolation_level=0, topics=topics)))["topics"]
