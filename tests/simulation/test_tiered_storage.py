@@ -180,11 +180,15 @@ def test_a_leader_of_an_unclean_election_continues_the_store() -> None:
         await asyncio.sleep(3)
         end = t.pointer.end_offset
         t.cluster.kill(leader)
+        t.store.unreachable.add(behind)  # otherwise it begins at the remote end before it is elected
         t.cluster.start(behind)
         await t.cluster.until(lambda: t.cluster.members[behind].ready, "ready")
         await asyncio.sleep(5)
         await t.client.admin.elect_leaders([("t", 0)], unclean=True)
-        await t.cluster.until(lambda: t.leader() == behind, "elected")
+        await asyncio.sleep(3)
+        assert t.leader() is None
+        t.store.heal()
+        await t.cluster.until(lambda: t.leader() == behind, "leading")
         t.written = {offset: value for offset, value in t.written.items() if offset < end}
         await t.write(20)
         assert list(t.written) == list(range(end + 20))
