@@ -6,12 +6,11 @@ from pathlib import Path
 from ottla.broker.config import load_settings
 from ottla.broker.settings import Settings, setting_name
 from ottla.cli.app import make_app
-from ottla.raft.metadata.config_tables import NEWEST_TABLES, FixedConfig
+from ottla.raft.metadata.config_tables import NEWEST_TABLES
 from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS
 
 DOCS = Path(__file__).parents[2] / "docs"
 
-CHANGEABLE = {name: rule for name, rule in NEWEST_TABLES.topic.items() if not isinstance(rule, FixedConfig)}
 NODE, TOPIC, SHARE_GROUP, RUNNING = (
     f"\n## {name}\n" for name in ("A node", "A topic", "A share group", "A running node")
 )
@@ -32,13 +31,15 @@ def _names_for_all_topics() -> dict[str, str]:
 
 def test_every_setting_is_documented_and_no_other() -> None:
     assert set(_rows()) == {setting_name(field) for field in Settings.__struct_fields__}
-    assert set(_rows(TOPIC)) == set(CHANGEABLE)
+    assert set(_rows(TOPIC)) == set(NEWEST_TABLES.topic)
     assert set(_rows(RUNNING)) | set(_names_for_all_topics()) == set(NEWEST_TABLES.broker)
 
 
 def test_topic_settings_have_their_defaults_and_names() -> None:
     shown = {name: cells[0] for name, cells in _rows(TOPIC).items() if name != "min.insync.replicas"}
-    rules = {name: rule.default or "none" for name, rule in CHANGEABLE.items() if name != "min.insync.replicas"}
+    rules = {
+        name: rule.default or "none" for name, rule in NEWEST_TABLES.topic.items() if name != "min.insync.replicas"
+    }
     assert shown == rules
     assert _names_for_all_topics() == NEWEST_TABLES.defaults
 
@@ -52,12 +53,6 @@ def test_settings_of_share_groups_have_their_defaults() -> None:
         for name, rule in NEWEST_GROUP_CONFIGS.items()
         if not name.startswith(("consumer.", "streams."))
     }
-
-
-def test_settings_that_cannot_be_changed_are_listed_with_their_defaults() -> None:
-    text = (DOCS / "configuration.md").read_text().split("can only be set to their defaults:", 1)[1].split("\n\n", 1)[0]
-    fixed = {name: rule.default for name, rule in NEWEST_TABLES.topic.items() if isinstance(rule, FixedConfig)}
-    assert dict(re.findall(r"`([a-z0-9.]+)=([a-z0-9-]+)`", text)) == fixed
 
 
 def test_defaults_are_the_real_ones() -> None:
