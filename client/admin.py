@@ -20,6 +20,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import BrokerEndpoint, MetadataRequest, MetadataResponse, PartitionMetadata, TopicMetadata
 from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
 from ottla.protocol.offsets import EARLIEST, LATEST, DeleteRecordsResult, OffsetResult
+from ottla.protocol.remote_storage import RemoteExtent
 from ottla.protocol.replicas import LogDirectory, ReplicaDirectoryResult
 from ottla.protocol.requests import ErrorResponse, Request
 from ottla.protocol.transactions import HangingTransaction
@@ -69,7 +70,7 @@ class PartitionDescription:
     """A partition's metadata and the extent of its leader's log.
 
     ``end_offset`` is the high watermark. If the leader did not respond, offsets and size are None, and ``problem`` has
-    the reason.
+    the reason. For a tiered partition, ``size_bytes`` counts only the leader's disk, and ``remote`` is set.
     """
 
     state: PartitionMetadata
@@ -77,6 +78,7 @@ class PartitionDescription:
     end_offset: Offset | None
     size_bytes: int | None
     problem: str | None
+    remote: RemoteExtent | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -540,4 +542,5 @@ def _describe(
         end_offset=end.offset if isinstance(end, OffsetResult) else None,
         size_bytes=start.size_bytes if isinstance(start, OffsetResult) else None,
         problem=problem,
+        remote=start.remote if isinstance(start, OffsetResult) else None,
     )

@@ -8,6 +8,7 @@ from ottla.log.model import BrokerId
 
 from .balance import BalanceDescription
 from .message import Message, Name
+from .remote_storage import RemoteStoreDescription
 
 
 class DescribeNodeRequest(Message, tag="describe_node"):
@@ -102,6 +103,7 @@ class DescribeNodeResponse(Message, tag="describe_node"):
     offline_reason: str = ""  # of one of them
     files_problem: str = ""  # what the limit of open files prevents
     balance: BalanceDescription | None = None
+    remote: RemoteStoreDescription | None = None  # None: neither the node nor its cluster has a store
 
 
 # --- clients ----------------------------------------------------------------------------------------------------------

@@ -6,6 +6,7 @@ from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId
 
 from .error_codes import ErrorCode
 from .message import FetchOffset, Int32, Many, Message
+from .remote_storage import RemoteExtent
 
 EARLIEST, LATEST = "earliest", "latest"
 EARLIEST_LOCAL, LATEST_TIERED = "earliest_local", "latest_tiered"
@@ -42,7 +43,8 @@ class OffsetResult(Message):
     """The offset found in one partition; None if no record is late enough.
 
     ``leader_epoch`` is the epoch in which that offset was or will be written. ``timestamp_ms`` is that of a record
-    found by time. ``size_bytes`` is the size of the leader's log, for display.
+    found by time. ``size_bytes`` is the size of the leader's log on its disk, for display. ``remote`` is set for the
+    earliest offset of a tiered partition.
     """
 
     topic_id: TopicId
@@ -54,6 +56,7 @@ class OffsetResult(Message):
     message: str = ""
     leader: BrokerId | None = None
     timestamp_ms: int | None = None
+    remote: RemoteExtent | None = None
 
 
 class ListOffsetsResponse(Message, tag="list_offsets"):

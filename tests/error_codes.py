@@ -257,8 +257,8 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "In `GET /v1/cluster`: automatic moves are paused, or an obstacle holds them back.",
         "`hint` names the remedy.",
     ),
-    "BEHIND FILE-LIMIT NODE-SILENT NO-LEADER NO-QUORUM-LEADER REPLICAS-OFFLINE": (
-        "In `GET /v1/cluster`: replicas are behind or offline, a node is silent or lacks files, or no node leads.",
+    "BEHIND FILE-LIMIT NODE-SILENT NO-LEADER NO-QUORUM-LEADER REMOTE-STORE REPLICAS-OFFLINE": (
+        "In `GET /v1/cluster`: replicas lag or are offline, a node is silent, lacks files or its store, or none leads.",
         "`hint` names the remedy.",
     ),
     "NO-SUCH-RECORD": (

@@ -25,6 +25,7 @@ from ottla.protocol.offsets import (
     OffsetQuery,
     OffsetResult,
 )
+from ottla.protocol.remote_storage import RemoteExtent
 
 from ..errors import ApiError
 from ..replication.replica import Replica, check_epoch
@@ -212,7 +213,16 @@ async def _handle(manager: ReplicaManager, query: OffsetQuery, committed: bool) 
         leader_epoch=leader.leader_epoch if epoch is None else epoch,
         size_bytes=replica.log.size_bytes,
         timestamp_ms=None if found is None else found.timestamp_ms,
+        remote=_remote_extent(replica) if query.position == EARLIEST else None,
     )
+
+
+def _remote_extent(replica: Replica) -> RemoteExtent | None:
+    log, pointer = replica.log, replica.pointer
+    if not log.config.is_tiered and not pointer.has_records:
+        return None
+    start = log.log_start_offset
+    return RemoteExtent(max(start, log.local_start_offset), max(start, pointer.end_offset), pointer.size_bytes)
 
 
 def _refusal(manager: ReplicaManager, query: OffsetQuery, error: ErrorCode, message: str) -> OffsetResult:

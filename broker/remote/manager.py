@@ -43,6 +43,7 @@ from ottla.log.remote.store import StoreError
 from ottla.log.remote_pointer import NO_POINTER, RemotePointer
 from ottla.log.segment.producer_snapshot import decode_snapshot
 from ottla.protocol.features import REMOTE_STORAGE_LEVEL
+from ottla.protocol.remote_storage import RemoteStoreDescription
 from ottla.raft.metadata.commands import (
     MAX_PARTITIONS_AT_ONCE,
     Body,
@@ -442,6 +443,19 @@ class RemoteLogManager:
         """For how long the oldest records have been waiting for their upload."""
         since = [state.waiting_s for each, state in self._leaderships.items() if each.leader and state.waiting_s]
         return self._now_s() - min(since) if since else 0.0
+
+    def describe(self) -> RemoteStoreDescription:
+        """Return the state of the store for `ottla doctor` and the console."""
+        store, is_in_use = self.store, bool(self._manager.image.remote.store_id)
+        return RemoteStoreDescription(
+            store.store_id,
+            is_in_use,
+            store.is_healthy,
+            store.last_error,
+            self.upload_age_s,
+            len(self._elected),
+            store.damaged,
+        )
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
         """Return the gauges for `/metrics`."""

@@ -99,6 +99,7 @@ class NodeReporter:
             offline_reason=str(next(iter(components.manager.offline.values()), "")),
             files_problem=components.budgets.files.problem(),
             balance=self._balance(),
+            remote=None if components.remote is None else components.remote.describe(),
         )
 
     def _balance(self) -> BalanceDescription | None:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from ottla.client.errors import NotAuthorized, OttlaError
 from ottla.protocol.features import RETIRE_NODE_LEVEL
 from ottla.protocol.message import INTERNAL_TOPICS, SHARE
+from ottla.protocol.remote_storage import remote_problems
 from ottla.protocol.transactions import OPEN_STATES
 
 from ..output import Output, counted, show_document, visible
@@ -253,6 +254,7 @@ def examine(
         *_left_behind(gone, cluster),
         *_nodes(cluster, topics),
         *_balance(cluster),
+        *_remote_store(cluster),
         *_quorum(cluster),
         *_partitions(cluster, topics),
         *_topics(cluster, topics),
@@ -333,6 +335,13 @@ def _nodes(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -
 def _balance(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
     for problem in () if cluster.balance is None else cluster.balance.problems():
         yield DoctorFinding(WARNING, problem.text, problem.remedy)
+
+
+def _remote_store(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
+    for problem in remote_problems(
+        {node.details.node_id: node.details.remote for node in cluster.nodes if node.details}
+    ):
+        yield DoctorFinding(ERROR if problem.is_urgent else WARNING, problem.text, problem.remedy)
 
 
 def _releases(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ottla.protocol.balance import REASONS, TURN_ON
+from ottla.protocol.remote_storage import remote_problems
 
 from ..output import Output, counted, show_bytes, show_document, show_rows, show_table
 from ..sdk import describe_cluster, missing_permission, with_client
@@ -121,6 +122,8 @@ def _problems(cluster: "ClusterDescription") -> Iterator[str]:
             yield f"n{old} is gone: n{new} runs at its address. To remove it: ottla node decommission {old}"
     if cluster.balance is not None:
         yield from (f"{each.text} {each.remedy}" for each in cluster.balance.problems())
+    stores = {node.details.node_id: node.details.remote for node in cluster.nodes if node.details}
+    yield from (f"{each.text} {each.remedy}" for each in remote_problems(stores))
     yield from map(describe_stranger, strangers(cluster))
 
 

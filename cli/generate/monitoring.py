@@ -63,6 +63,14 @@ groups:
       - alert: OttlaBalancePaused
         expr: min by (reason) (ottla_balance_paused{reason!="upgrade"}) > 0
         for: 30m
+      - alert: OttlaRemoteStoreUnavailable
+        expr: ottla_remote_available == 0
+        for: 5m
+      - alert: OttlaUploadsLate
+        expr: ottla_remote_upload_age_seconds > 600
+        for: 5m
+      - alert: OttlaRemoteDataDamaged
+        expr: increase(ottla_remote_damaged_reads[1h]) > 0
       - alert: OttlaDiskFailed
         expr: ottla_log_directories_failed > 0
       - alert: OttlaLogDamaged

@@ -22,6 +22,7 @@ LIST_COLUMNS = ("name", "partitions", "replication", "under_replicated", "leader
 ALWAYS_SHOWN = ("max.message.bytes", "min.insync.replicas", "retention.ms")
 RM_COLUMNS = ("partition", "start", "end", "size_bytes")
 SHOW_COLUMNS = ("partition", "leader", "epoch", "replicas", "isr", "start", "end", "size")
+REMOTE_COLUMNS = ("local_start", "remote_end", "remote_size", "not_uploaded")
 
 
 def create(servers: str, name: str, partitions: int | None, replication: int | None, configs: Sequence[str]) -> None:
@@ -51,7 +52,11 @@ def preview_removal(servers: str, name: str, output: Output) -> None:
         return await client.admin.describe_topic(name, current=True)
 
     topic = with_client(servers, fetch, is_removal=True)
-    show_rows([_partition(partition) for partition in topic.partitions], RM_COLUMNS, output)
+    rows = [_partition(partition) for partition in topic.partitions]
+    if any("remote_bytes" in row for row in rows):
+        show_rows([{"remote_bytes": None, **row} for row in rows], (*RM_COLUMNS, "remote_bytes"), output)
+    else:
+        show_rows(rows, RM_COLUMNS, output)
 
 
 def list_all(servers: str, output: Output, everything: bool = False) -> None:
@@ -85,11 +90,8 @@ def show(servers: str, name: str, everything: bool, output: Output) -> None:
     shown = [entry for entry in configs if entry.source != "default" or entry.name in ALWAYS_SHOWN]
     settings = ", ".join(f"{entry.name}={entry.value}" for entry in shown)
     print(f"{topic.name}  id {topic.topic_id}  {settings}".rstrip())
-    rows = [
-        {**row, "size": None if row["size_bytes"] is None else show_bytes(row["size_bytes"])}
-        for row in document["partitions"]
-    ]
-    show_table(rows, SHOW_COLUMNS)
+    is_tiered = any(each.remote is not None for each in topic.partitions)
+    show_table([_table_row(row) for row in document["partitions"]], SHOW_COLUMNS + REMOTE_COLUMNS * is_tiered)
     for row in document["partitions"]:
         if row["problem"]:
             talk(f"partition {row['partition']}: {row['problem']}")
@@ -97,6 +99,12 @@ def show(servers: str, name: str, everything: bool, output: Output) -> None:
         print()
         show_table([config_row(entry) for entry in configs], (*CONFIG_COLUMNS, "about"), ("about",))
     _check_offsets(topic)
+
+
+def _table_row(row: dict[str, Any]) -> dict[str, Any]:
+    sizes = {"size": row["size_bytes"], "remote_size": row.get("remote_bytes")}
+    shown = {column: None if size is None else show_bytes(size) for column, size in sizes.items()}
+    return {**dict.fromkeys(REMOTE_COLUMNS), **row, **shown}
 
 
 def _check_offsets(topic: "TopicDescription") -> None:
@@ -134,6 +142,19 @@ def _partition(described: "PartitionDescription") -> dict[str, Any]:
         "end": described.end_offset,
         "size_bytes": described.size_bytes,
         "problem": described.problem,
+        **_remote(described),
+    }
+
+
+def _remote(described: "PartitionDescription") -> dict[str, int | None]:
+    remote, end = described.remote, described.end_offset
+    if remote is None:
+        return {}
+    return {
+        "local_start": remote.local_start_offset,
+        "remote_end": remote.end_offset,
+        "remote_bytes": remote.size_bytes,
+        "not_uploaded": None if end is None else max(0, end - remote.end_offset),
     }
 
 

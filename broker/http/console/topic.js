@@ -6,12 +6,14 @@ import { bytes, rate, whole } from './text.js';
 const TABS = { records: 'Records', partitions: 'Partitions', groups: 'Groups', settings: 'Settings' };
 
 function Partitions({ partitions }) {
-  return html`<table><thead><tr><th class="number">Partition</th><th>Leader</th><th>Replicas</th><th class="number">Records</th><th class="number small">Start offset</th><th class="number small">End offset</th><th class="number">Size</th></tr></thead>
+  const tiered = partitions.some((row) => row.remote);
+  return html`<table><thead><tr><th class="number">Partition</th><th>Leader</th><th>Replicas</th><th class="number">Records</th><th class="number small">Start offset</th><th class="number small">End offset</th><th class="number">${tiered ? 'Local size' : 'Size'}</th>${tiered && html`<th class="number">Remote size</th><th class="number small">Not uploaded</th>`}</tr></thead>
     <tbody>${partitions.map((row) => html`<tr class="row" key=${row.partition}><td class="number">${row.partition}</td>
       <td class=${row.leader === null ? 'bad' : ''}>${row.leader === null ? 'none' : `n${row.leader}`}</td>
       <td>${row.replicas.map((node) => html`<span key=${node} class=${row.isr.includes(node) ? '' : 'warn'}>n${node}${row.adding.includes(node) ? ' adding' : row.removing.includes(node) ? ' removing' : !row.isr.includes(node) && ' out of sync'} </span>`)}${row.move && html`<span class="soft">(automatic move: ${row.move}) </span>`}${row.pinned && html`<span class="soft">(pinned)</span>`}</td>
       <td class="number">${whole(row.end === null ? null : row.end - row.start)}</td><td class="number small">${row.start ?? 'unknown'}</td><td class="number small">${row.end ?? 'unknown'}</td>
-      <td class="number">${bytes(row.bytes)}</td></tr>`)}</tbody></table>`;
+      <td class="number">${bytes(row.bytes)}</td>
+      ${tiered && html`<td class="number">${bytes(row.remote?.bytes ?? null)}</td><td class="number small">${whole(row.remote && row.end !== null ? Math.max(0, row.end - row.remote.end) : null)}</td>`}</tr>`)}</tbody></table>`;
 }
 
 function Change({ topic, setting, close, done }) {

@@ -9,6 +9,7 @@ from ottla.client.admin import ClusterDescription, NodeDescription
 from ottla.log.model import BrokerId
 from ottla.protocol.balance import REASONS, BalanceDescription
 from ottla.protocol.nodes import HistoryRequest, HistoryResponse
+from ottla.protocol.remote_storage import remote_problems
 from ottla.raft.metadata.image import REPAIRS, MetadataImage, Partition
 
 from ..authentication import current_caller
@@ -133,6 +134,10 @@ def _node_problems(cluster: ClusterDescription) -> Iterator[Finding]:
         if details.offline_replicas:
             text = f"{name} has offline replicas ({details.offline_replicas}): {details.offline_reason.rstrip('.')}."
             yield Finding("OTTLA-REPLICAS-OFFLINE", text, "Read its log.", name)
+    for problem in remote_problems(
+        {node.details.node_id: node.details.remote for node in cluster.nodes if node.details}
+    ):
+        yield Finding("OTTLA-REMOTE-STORE", problem.text, problem.remedy, problem.about)
 
 
 def _problems(nodes: list[NodeRow], image: MetadataImage) -> Iterator[Finding]:

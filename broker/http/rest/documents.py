@@ -146,6 +146,14 @@ class TopicList(msgspec.Struct):
     unanswered: list[Unanswered]
 
 
+class RemoteRecords(msgspec.Struct, kw_only=True):
+    """The leader's disk has the records from ``local_start`` on. The remote store has ``bytes``, below ``end``."""
+
+    local_start: int
+    end: int
+    bytes: int
+
+
 class PartitionRow(msgspec.Struct, kw_only=True):
     """A partition of a topic. ``move`` is the reason if the cluster moves it by itself, which a pin prevents."""
 
@@ -162,6 +170,7 @@ class PartitionRow(msgspec.Struct, kw_only=True):
     problem: str | None
     pinned: bool = False
     move: str | None = None
+    remote: RemoteRecords | None = None
 
 
 class Setting(msgspec.Struct, kw_only=True):

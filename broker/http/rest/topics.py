@@ -18,6 +18,7 @@ from .documents import (
     OffsetMove,
     OffsetMoves,
     PartitionRow,
+    RemoteRecords,
     SeekTo,
     Setting,
     SettingChanges,
@@ -107,7 +108,9 @@ async def show_topic(context: RestContext, query: Nothing, *, topic: str) -> Top
 
 
 def _partition(described: PartitionDescription) -> PartitionRow:
-    state = described.state
+    state, remote = described.state, None
+    if (extent := described.remote) is not None:
+        remote = RemoteRecords(local_start=extent.local_start_offset, end=extent.end_offset, bytes=extent.size_bytes)
     return PartitionRow(
         partition=state.partition,
         leader=state.leader,
@@ -122,6 +125,7 @@ def _partition(described: PartitionDescription) -> PartitionRow:
         problem=described.problem,
         pinned=state.pinned,
         move=state.move or None,
+        remote=remote,
     )
 
 

@@ -43,8 +43,8 @@ def test_each_alert_has_a_remedy() -> None:
     assert [rule["alert"] for rule in rules()] == re.findall(r"^\| `(Ottla\w+)` \| ", PAGE, re.MULTILINE)
 
 
-def test_nodes_have_the_metrics_of_all_rules() -> None:
-    with cluster() as servers:
+def test_nodes_have_the_metrics_of_all_rules(tmp_path: Path) -> None:
+    with cluster(remote_storage_url=str(tmp_path)) as servers:
         with ottla.connect(servers.servers) as client, client.producer() as producer:
             producer.send("orders", b"tea")
         with urllib.request.urlopen(f"http://{servers.servers[0]}/metrics", timeout=30) as response:

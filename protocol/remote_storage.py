@@ -1,0 +1,84 @@
+"""What nodes report about tiered storage, and the problems that `ottla doctor` and the console derive from it."""
+
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+import msgspec
+
+from ottla.log.model import BrokerId, Offset
+
+UPLOAD_LATE_S = 900.0
+
+
+class RemoteExtent(msgspec.Struct, array_like=True, frozen=True):
+    """Where the records of a tiered partition are.
+
+    The leader's disk has those from ``local_start_offset`` on, and the store those below ``end_offset``. So some are in
+    both places. ``size_bytes`` is the size of those in the store.
+    """
+
+    local_start_offset: Offset
+    end_offset: Offset
+    size_bytes: int
+
+
+class RemoteStoreDescription(msgspec.Struct, array_like=True, frozen=True):
+    """A node's view of the remote store. The store ``is_in_use`` once all nodes have read the same ``store_id``.
+
+    ``last_error`` stays when the store is available again. ``damaged_reads`` counts since the node's start.
+    """
+
+    store_id: str
+    is_in_use: bool
+    is_available: bool
+    last_error: str
+    upload_age_s: float
+    waiting_leaders: int
+    damaged_reads: int
+
+
+class RemoteProblem(NamedTuple):
+    """A problem of tiered storage. It ``is_urgent`` if clients may get errors."""
+
+    about: str
+    text: str
+    remedy: str
+    is_urgent: bool
+
+
+def remote_problems(nodes: Mapping[BrokerId, RemoteStoreDescription | None]) -> Iterator[RemoteProblem]:
+    """Yield the problems in the descriptions of all nodes that have responded. None is a node without a store."""
+    stores = {number: each for number, each in sorted(nodes.items()) if each is not None}
+    for number, store in stores.items():
+        if problem := _node_problem(f"n{number}", store):
+            yield problem
+    if not stores or any(each.is_in_use or not each.is_available for each in stores.values()):
+        return
+    if without := [f"n{number}" for number in sorted(nodes) if number not in stores]:
+        cause, remedy = f"no store is set on {', '.join(without)}", "Start every node with the same --remote URL."
+    elif len({each.store_id for each in stores.values()}) > 1:
+        cause = "the nodes use different stores"
+        remedy = "Start every node with the same --remote URL. A directory must be shared between them."
+    else:
+        cause, remedy = "it needs level 3, and every node must run", "To see what is missing: ottla upgrade status"
+    yield RemoteProblem("remote store", f"Tiered storage has not begun: {cause}.", remedy, is_urgent=False)
+
+
+def _node_problem(name: str, store: RemoteStoreDescription) -> RemoteProblem | None:
+    error = store.last_error.rstrip(".") or "it has not responded yet"
+    if not store.is_available:
+        text = f"{name} cannot use the remote store: {error}."
+        if store.waiting_leaders:
+            text += f" Partitions that it cannot lead until then: {store.waiting_leaders:,}."
+        remedy = "Check the store, and the node's remote.storage settings. Meanwhile its disk keeps all new records."
+        return RemoteProblem(name, text, remedy, is_urgent=store.is_in_use)
+    if store.damaged_reads:
+        text = f"{name} has read damaged data from the remote store since its start."
+        return RemoteProblem(name, text, "To find damaged objects: ottla remote check --deep", is_urgent=False)
+    if store.upload_age_s >= UPLOAD_LATE_S:
+        text = f"{name} has records that have waited {store.upload_age_s / 60:,.0f} minutes for their upload."
+        if store.last_error:
+            text += f" The store's last error: {error}."
+        remedy = "Look for remote.job_failed in its log, for a limit on uploads, and for open transactions."
+        return RemoteProblem(name, text, remedy, is_urgent=False)
+    return None
