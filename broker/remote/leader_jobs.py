@@ -83,8 +83,11 @@ class LeaderJobs:
 
     # --- uploads -----------------------------------------------------------------------------------------------------
 
-    async def upload(self, *, is_swept: bool) -> bool:
-        """Upload the next parts, and return whether there were any. ``is_swept``: no failed upload has left one."""
+    async def upload(self, *, swept_max: int | None) -> bool:
+        """Upload the next parts, and return whether there were any.
+
+        Failed uploads may have objects from the number ``swept_max`` on, now or later. None: they have none.
+        """
         pointer, written = self.pointer, list[Footer]()
         previous = None
         if pointer.newest is not None and pointer.has_records:
@@ -97,10 +100,10 @@ class LeaderJobs:
                 del built
         except StoreError:
             if written:
-                await self._append(written, is_swept=False)
+                await self._append(written, 0)
             raise
         if written:
-            await self._append(written, is_swept=is_swept)
+            await self._append(written, swept_max)
         return bool(written)
 
     async def _build(self, pointer: RemotePointer, previous: Footer | None) -> BuiltPart | None:
@@ -136,7 +139,7 @@ class LeaderJobs:
             raise RemoteUnavailable(f"the log cannot be uploaded from offset {offset}: {error}") from error
         return built if is_current() else None
 
-    async def _append(self, written: Sequence[Footer], *, is_swept: bool) -> None:
+    async def _append(self, written: Sequence[Footer], swept_max: int | None) -> None:
         await self._context.store.verify()  # the objects may have gone into an empty mount point
         first, last = written[0], written[-1]
         appended = AppendedParts(
@@ -146,7 +149,7 @@ class LeaderJobs:
             max(each.part.largest_timestamp_ms for each in written),
             max(each.part.age_ms for each in written),
         )
-        swept = last.part.number + 1 if is_swept else 0
+        swept = last.part.number + 1 if swept_max is None else swept_max
         await self._context.commit(
             replace(self.update(), start_offset=first.log_start_offset, appended=appended, swept_number=swept)
         )

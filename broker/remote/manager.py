@@ -80,13 +80,13 @@ CACHE_BYTES_MAX, CACHE_FRACTION, FOOTERS_FRACTION = 128 << 20, 4, 8
 class _Leadership:
     """What the leader of a partition remembers in one epoch."""
 
-    __slots__ = ("expired", "is_swept", "jobs", "retained_s", "sweep_from", "sweep_s", "waiting_s", "wanted_start")
+    __slots__ = ("expired", "is_swept", "jobs", "retained_s", "second_looks", "sweep_from", "waiting_s", "wanted_start")
 
     def __init__(self, jobs: LeaderJobs) -> None:
         self.jobs = jobs
         self.is_swept = False
-        self.sweep_s: float | None = None  # of the second look, which begins at ``sweep_from``
-        self.sweep_from = 0
+        self.sweep_from = 0  # uploads that fail from now on have this number or a higher one
+        self.second_looks: list[tuple[float, int]] = []  # at most two: when each is due, and its first number
         self.expired: tuple[int, float] | None = None  # the parts below this number may be deleted at this time
         self.retained_s = -float("inf")  # when retention was last checked
         self.wanted_start = Offset(0)  # that was last sent to the quorum
@@ -273,7 +273,7 @@ class RemoteLogManager:
             state.is_swept = True  # there has never been a record
         if state.expired is not None and now_s >= state.expired[1]:
             self._start(replica, "delete", partial(self._delete, state, state.expired[0]))
-        if not state.is_swept or (state.sweep_s is not None and now_s >= state.sweep_s):
+        if not state.is_swept or (state.second_looks and now_s >= state.second_looks[0][0]):
             self._start(replica, "sweep", partial(self._sweep, state))
         if state.waiting_s is not None:
             self._start(replica, "upload", partial(self._upload, state))
@@ -335,20 +335,28 @@ class RemoteLogManager:
 
     async def _upload(self, state: _Leadership) -> None:
         is_swept, state.is_swept = state.is_swept, False
+        swept_max = 0 if not is_swept else state.second_looks[0][1] if state.second_looks else None
         with self._memory.reservation("remote") as reserved:
             reserved.hold(self._context.part_bytes)
-            has_uploaded = await state.jobs.upload(is_swept=is_swept)
-        state.is_swept = is_swept
+            # A later leader sweeps from the pointer's number, so that must not pass a second look which is still due.
+            has_uploaded = await state.jobs.upload(swept_max=swept_max)
+        if is_swept:
+            state.is_swept, state.sweep_from = True, state.jobs.pointer.next_number
         if has_uploaded:
             state.waiting_s = None
         else:
             await asyncio.sleep(PASS_S)  # a transaction is open, or the records are not committed yet
 
     async def _sweep(self, state: _Leadership) -> None:
-        number = state.jobs.pointer.swept_number
-        number = number if state.sweep_s is None else min(number, state.sweep_from)
+        looks = state.second_looks
+        if state.is_swept:
+            await state.jobs.sweep(looks[0][1])
+            del looks[0]
+            return
+        number = max(state.sweep_from, state.jobs.pointer.swept_number)
         await state.jobs.sweep(number)
-        state.sweep_from, state.sweep_s = number, None if state.is_swept else self._now_s() + SECOND_LOOK_S
+        # Further failures postpone only the last look, so that the first one takes place however many there are.
+        looks[1:] = [(self._now_s() + SECOND_LOOK_S, looks[1][1] if len(looks) > 1 else number)]
         state.is_swept = True
 
     async def _delete(self, state: _Leadership, number: int) -> None:
