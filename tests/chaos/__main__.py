@@ -80,6 +80,7 @@ def _settings(parser: argparse.ArgumentParser, act: object) -> None:
     parser.add_argument("--clients", type=int, default=5)
     parser.add_argument("--nodes", type=int, default=3, help="voters")
     parser.add_argument("--observers", type=int, default=0)
+    parser.add_argument("--remote", action="store_true", help="tiered topics, with tiny parts and a faulty store")
     parser.add_argument("--bug", choices=sorted(PLANTED), help="plant it (tests.simulation.planted)", metavar="NAME")
     parser.add_argument("--set", action="append", default=[], help="a number of the nodes' settings, NAME=VALUE")
     parser.add_argument("--out", type=Path, default=Path("store"))

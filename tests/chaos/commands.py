@@ -39,6 +39,8 @@ def config_of(arguments: argparse.Namespace) -> Config:
     unknown = sorted({kind for kind in kinds if kind.partition(AT)[0] not in ALL_KINDS})
     if unknown:
         raise SystemExit(f"there is no nemesis {', '.join(unknown)}; there are {', '.join(ALL_KINDS)}")
+    if arguments.remote and arguments.backend != "sim":
+        raise SystemExit("--remote needs the simulated store of --backend sim")
     return Config(
         workload=arguments.workload,
         nemeses=kinds,
@@ -47,6 +49,7 @@ def config_of(arguments: argparse.Namespace) -> Config:
         clients=arguments.clients,
         nodes=arguments.nodes,
         observers=arguments.observers,
+        remote=arguments.remote,
         bug=arguments.bug,
         settings={name: int(value) for name, _, value in (word.partition("=") for word in arguments.set)},
     )
@@ -110,6 +113,8 @@ def replay_command(seed: int, config: Config) -> str:
     words.append(f"--rate {config.rate:g} --clients {config.clients} --nodes {config.nodes}")
     if config.observers:
         words.append(f"--observers {config.observers}")
+    if config.remote:
+        words.append("--remote")
     if config.nemeses != default_kinds(config.workload):
         words.append(f"--nemesis {','.join(config.nemeses) or 'none'}")
     words += [f"--set {name}={value}" for name, value in config.settings.items()]

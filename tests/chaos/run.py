@@ -43,6 +43,7 @@ class SeedReport(msgspec.Struct):
     cpu_s: float
     recovery_ms: float | None
     acts: int
+    remote_reads: int = 0
 
 
 def directory_of(out: Path, config: Config, seed: int, *, calm: bool) -> Path:
@@ -94,6 +95,7 @@ def run_one(seed: int, config: Config, out: Path, *, calm: bool, keep: bool) -> 
         cpu_s=time.process_time() - began,
         recovery_ms=verdict.recovery.first_ack_ms,
         acts=len(lived.acts),
+        remote_reads=lived.remote_reads,
     )
 
 
@@ -149,6 +151,7 @@ class Tally:
             "invalid": self.count("INVALID"),
             "acknowledged": sum(reported.acked for reported in self.reported),
             "operations": sum(reported.ops for reported in self.reported),
+            "remote_reads": sum(reported.remote_reads for reported in self.reported),
             "virtual_s": round(virtual_s),
             "cpu_s": round(cpu_s),
             "virtual_s_per_cpu_s": round(virtual_s / max(cpu_s, 1e-9), 1),

@@ -22,6 +22,7 @@ class SeedSearch(msgspec.Struct, frozen=True):
     rate: float = 20.0
     nodes: int = 3
     observers: int = 0
+    remote: bool = False
     settings: dict[str, int] = {}
 
     @property
@@ -37,6 +38,7 @@ class SeedSearch(msgspec.Struct, frozen=True):
             rate=self.rate,
             nodes=self.nodes,
             observers=self.observers,
+            remote=self.remote,
             settings=self.settings,
             bug=bug,
             punctual=False,  # with few kinds there is no variety to lose

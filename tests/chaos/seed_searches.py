@@ -26,6 +26,22 @@ BALANCING_TESTS = {
 }
 """The directed tests for bugs in automatic moves, which need the faults of tests/simulation/balancing.py."""
 
+TIERING_TESTS = {
+    "part_name_used_again": "faults.py::test_leaders_that_take_turns_use_no_name_twice_and_no_parts_overlap",
+    "parts_overlap": "faults.py::test_leaders_that_take_turns_use_no_name_twice_and_no_parts_overlap",
+    "deposed_leader_uploads": "faults.py::test_the_upload_of_a_deposed_leader_does_not_count",
+    "failed_uploads_count": "faults.py::test_failed_uploads_do_not_count_for_retention",
+    "stale_log_leads": "storage.py::test_a_leader_of_an_unclean_election_continues_the_store",
+    "start_of_first_segment": "storage.py::"
+    "test_a_trim_survives_restarts_and_uploads_go_on_after_everything_was_trimmed",
+    "uploads_end_after_expiry": "faults.py::test_records_expire_on_the_disks_while_the_store_is_down",
+    "footer_lacks_later_aborts": "storage.py::test_a_transaction_across_several_parts_stays_aborted",
+    "missing_object_is_out_of_range": "faults.py::test_a_consumer_neither_jumps_nor_spins_while_records_are_missing",
+    "damaged_batch_uploaded": "storage.py::test_a_damaged_batch_of_the_leader_is_not_uploaded",
+    "old_pointer_believed": "storage.py::test_a_recovered_quorum_with_an_old_pointer_takes_over_the_later_parts",
+}
+"""The directed tests for bugs in tiered storage, in tests/simulation/test_tiered_*.py."""
+
 SEARCHES: dict[str, SeedSearch] = {
     "deletion_told_before_written": SeedSearch(
         "kill-all,comeback", workload="deletion", seconds=40.0, seed=88, found_by="came-back", median=1.0
@@ -156,6 +172,10 @@ SEARCHES: dict[str, SeedSearch] = {
     **{
         bug: SeedSearch("member,kill", nodes=5, test=f"tests/simulation/test_balancing.py::{test}")
         for bug, test in BALANCING_TESTS.items()
+    },
+    **{
+        bug: SeedSearch("kill,member", workload="txn", remote=True, test=f"tests/simulation/test_tiered_{test}")
+        for bug, test in TIERING_TESTS.items()
     },
     **TXN_SEARCHES,
     **QUEUE_SEARCHES,

@@ -1,6 +1,7 @@
 """One simulated run: a cluster forms, gets load and the faults of its schedule, is mended, and is read."""
 
 import asyncio
+import contextlib
 from collections.abc import Sequence
 from typing import Any
 
@@ -16,7 +17,8 @@ from tests.simulation.invariants import (
 from tests.simulation.planted import PLANTED
 from tests.simulation.world import Outcome, SimulatedCluster, simulate
 
-from .checkers.verdict import RunFacts, Verdict
+from . import tiering
+from .checkers.verdict import INVALID, RunFacts, Verdict
 from .failpoints import armed, names
 from .faults.kinds import KINDS, ROT_KINDS
 from .faults.nemesis import Nemesis
@@ -50,6 +52,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     clients: int = 5
     nodes: int = 3
     observers: int = 0
+    remote: bool = False  # topics are tiered, and the store has faults (tiering.py)
     bug: str | None = None
     punctual: bool = True  # see Player.play
     settings: dict[str, int] = {}  # of the nodes, beside the defaults
@@ -70,6 +73,7 @@ class Lived(msgspec.Struct):
     virtual_s: float
     steps: int
     trace: Any
+    remote_reads: int = 0  # blocks of records that were read from the store
 
 
 def run_seed(seed: int, config: Config, acts: Sequence[Act] | None = None) -> Lived:
@@ -80,7 +84,7 @@ def run_seed(seed: int, config: Config, acts: Sequence[Act] | None = None) -> Li
     if planted is not None:
         planted.__enter__()
     try:
-        with armed(story.hit):
+        with armed(story.hit), tiering.scaled_down() if config.remote else contextlib.nullcontext():
             outcome = simulate(
                 seed,
                 story.live,
@@ -89,6 +93,7 @@ def run_seed(seed: int, config: Config, acts: Sequence[Act] | None = None) -> Li
                 observers=config.observers,
                 kafka=getattr(WORKLOADS[config.workload], "serves_kafka", False),
                 secured=getattr(WORKLOADS[config.workload], "secured", False),
+                remote=config.remote,
             )
     finally:
         if planted is not None:
@@ -102,7 +107,7 @@ def _settings(config: Config) -> dict[str, object]:
     Leaders return by themselves only if operators move partitions; else scenes would end.
     """
     rots = {"log_scrub_interval_ms": SCRUB_MS} if ROT_KINDS.keys() & set(config.nemeses) else {}
-    own = getattr(WORKLOADS[config.workload], "settings", {})
+    own = (tiering.SETTINGS if config.remote else {}) | getattr(WORKLOADS[config.workload], "settings", {})
     return {"auto_leader_rebalance_enable": "member" in config.nemeses, **rots, **own, **config.settings}
 
 
@@ -114,6 +119,7 @@ class _Story:
         self._played: Sequence[Act] = []
         self._arena: SimulatedArena | None = None
         self._stage: SimulatedStage | None = None
+        self._tiering: tiering.Tiering | None = None
 
     def hit(self, place: str) -> None:
         if self._arena is not None:
@@ -126,13 +132,20 @@ class _Story:
         workload = WORKLOADS[config.workload](stage)
         durable = getattr(workload, "durable", False)
         player = Player(Nemesis(arena, names(), durable=durable), stage.history.faults.append)
-        cluster.loop.every(getattr(workload, "check_every_s", CHECK_EVERY_S), Invariants(cluster).check)
+        tiered = self._tiering = tiering.Tiering(cluster) if config.remote else None
+        invariants = [Invariants(cluster), *([] if tiered is None else [tiered.invariants])]
+        every_s = getattr(workload, "check_every_s", CHECK_EVERY_S)
+        cluster.loop.every(every_s, lambda: [each.check() for each in invariants])
         cluster.start_all()
         await cluster.until_ready()
+        if tiered is not None:
+            await tiered.begin(calm=not self._acts)
         await workload.start()
         await asyncio.sleep(1)
         self._played = player.played
         await player.play(self._acts, config.seconds, punctual=self._punctual)
+        if tiered is not None:
+            tiered.heal()
         if self._acts:
             stage.history.faults.append(Fault(int(cluster.loop.now * 1e9), HEAL, "end"))
         await asyncio.sleep(max(CALM_S, config.seconds + 1 - stage.now_s() if not self._acts else 0))
@@ -146,6 +159,8 @@ class _Story:
         check_producers(cluster)
         if getattr(workload, "leaves_no_files", False):
             check_no_strays(cluster)
+        if tiered is not None:
+            await tiered.invariants.check_at_rest()
 
     def judged(self, outcome: Outcome) -> Lived:
         assert self._stage is not None
@@ -163,17 +178,24 @@ class _Story:
             seen = [kind for kind in verdict.bad_error_types if kind not in ENDS_ONLY]
             verdict.valid = False
             verdict.bad_error_types = [f"{type(outcome.error).__name__}: {outcome.error}"[:500], *seen]
+        effects, remote_reads = dict(arena.effects), 0
+        if self._tiering is not None:
+            effects |= {f"store-{fault}": count for fault, count in self._tiering.store.injected.items()}
+            remote_reads = self._tiering.store.record_reads
+            if verdict.valid is True and not remote_reads:
+                verdict.valid, verdict.invalid_because = INVALID, ["no record was read from the store"]
         return Lived(
             outcome.seed,
             self._config,
             list(self._played),
             history,
             verdict,
-            dict(arena.effects),
+            effects,
             dict(arena.passed),
             dict(arena.died_at),
             outcome.digest,
             outcome.virtual_s,
             outcome.steps,
             outcome.loop.trace,
+            remote_reads,
         )

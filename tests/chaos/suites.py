@@ -17,6 +17,7 @@ CLEANING = "corrupt,rot,kill,power,failpoint,partition,pause,comeback,rolling,sl
 """No clocks jump in these, because they measure how long a tombstone stays."""
 DELETION = "kill,kill-all,comeback,rolling,power,failpoint,partition,pause,diskfull"
 """No clocks jump in these, because they decide when records expire."""
+TIERED = ("queue", "idem", "txn", "deletion")
 
 SUITES: dict[str, list[list[str]]] = {
     "smoke": [
@@ -26,6 +27,7 @@ SUITES: dict[str, list[list[str]]] = {
         ["run", "--nemesis", ROT, "--seeds", "0:2", "--time", "30", "--jobs", "2"],
         ["run", "--workload", "compact", "--nemesis", CLEANING, "--seeds", "0:2", "--time", "30", "--jobs", "2"],
         ["run", "--workload", "deletion", "--nemesis", DELETION, "--seeds", "0:4", "--time", "40", "--jobs", "2"],
+        ["run", "--remote", "--workload", "txn", "--seeds", "0:2", "--time", "30", "--jobs", "2"],
         ["run", "--backend", "proc", "--seeds", "1", "--time", "15", "--nemesis", "kill,pause,partition"],
     ],
     "nightly": [
@@ -41,6 +43,7 @@ SUITES: dict[str, list[list[str]]] = {
             for name in COMPACTED
         ),
         ["run", "--workload", "deletion", "--nemesis", DELETION, "--seeds", "1000:1020", "--time", "40", "--jobs", "2"],
+        *(["run", "--remote", "--workload", name, "--seeds", "0:15", "--time", "30", "--jobs", "2"] for name in TIERED),
         ["run", "--backend", "proc", "--seeds", "2", "--time", "60"],
         ["run", "--backend", "proc", "--workload", "group", "--seeds", "2", "--time", "60"],
     ],
@@ -57,6 +60,10 @@ SUITES: dict[str, list[list[str]]] = {
             for name in COMPACTED
         ),
         ["run", "--workload", "deletion", "--nemesis", DELETION, "--seeds", "0:60", "--time", "60", "--jobs", "2"],
+        *(
+            ["run", "--remote", "--workload", name, "--seeds", "0:200", "--time", "30", "--jobs", "2"]
+            for name in TIERED
+        ),
         ["failpoints", "--jobs", "2"],
         ["run", "--backend", "proc", "--seeds", "3", "--time", "600"],
         ["run", "--backend", "proc", "--seeds", "4", "--time", "120", "--nodes", "5"],

@@ -29,6 +29,16 @@ def test_what_is_promised_holds_under_faults(workload: str, seed: int) -> None:
     assert lived.verdict.valid is True, (lived.verdict.bad_error_types, lived.verdict.invalid_because)
 
 
+@pytest.mark.quick_cases(seed=1, workload=2)
+@pytest.mark.parametrize("workload", ["txn", "deletion", "queue", "idem"])
+@pytest.mark.parametrize("seed", range(2))
+def test_the_same_holds_for_tiered_topics_with_a_faulty_store(workload: str, seed: int) -> None:
+    config = Config(workload=workload, seconds=8.0, nemeses=("kill", "power", "partition", "member"), remote=True)
+    lived = run_seed(seed, config)
+    assert lived.verdict.valid is True, (lived.verdict.bad_error_types, lived.verdict.invalid_because)
+    assert lived.remote_reads
+
+
 @pytest.mark.slow
 def test_a_seed_is_the_same_run_whatever_the_order_of_sets(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "tests.chaos", "run", "--workload", "txn", "--seeds", "3", "--time", "3"]

@@ -185,7 +185,7 @@ def _replica_of(
 
 
 def check_equal_logs(cluster: SimulatedCluster) -> None:
-    """Check at rest that all replicas have the same bytes between the highest log start and the lowest high watermark.
+    """Check at rest that all replicas have the same bytes from the highest local start to the lowest high watermark.
 
     Each replica cleans a compacted log in its own time, so only the last value of each key is compared there.
     """
@@ -197,10 +197,10 @@ def check_equal_logs(cluster: SimulatedCluster) -> None:
             copies.setdefault(key, {})[member.host] = replica
     for key, replicas in copies.items():
         end = min(replica.high_watermark for replica in replicas.values())
-        start = max(replica.log.log_start_offset for replica in replicas.values())
+        start = max(replica.log.local_start_offset for replica in replicas.values())
         compacted = any(replica.log.config.compacts for replica in replicas.values())
         contents = {  # retention removes nothing from a log that is only compacted, so each has it from the start
-            host: _bytes_between(replica.log, replica.log.log_start_offset if compacted else start, end)
+            host: bytes_between(replica.log, replica.log.log_start_offset if compacted else start, end)
             for host, replica in replicas.items()
         }
         starts = {host: replica.log.log_start_offset for host, replica in replicas.items()}
@@ -250,17 +250,21 @@ def check_producers(cluster: SimulatedCluster) -> None:
         for replica in member.node.components.manager.replicas.values():
             rebuilt, whole = (
                 ProducerStateManager(),
-                not replica.log.config.compacts and not replica.log.log_start_offset,
+                not replica.log.config.compacts and not replica.log.local_start_offset,
             )
             for segment in replica.log._segments:
                 aborted = [found for _, batch in segment.scan() if (found := rebuilt.update(batch, 0)) is not None]
                 if whole and aborted != list(segment.aborted.ended_from(Offset(0))):
                     raise Violation(f"{member.host} {replica.name}: aborted transactions are not those of the log")
-            known, remembered = _remembered(rebuilt), _remembered(replica.log._producers)
-            if replica.log.config.compacts or replica.log.log_start_offset > 0:
+            known, remembered = last_batches(rebuilt), last_batches(replica.log._producers)
+            if replica.log.config.compacts or replica.log.local_start_offset > 0:
                 # Older batches may have left the log. If a producer's last batch is there, it is the newest known one.
                 known = {number: (epoch, batches[-1:]) for number, (epoch, batches) in known.items()}
-                remembered = {n: (epoch, batches[-1:]) for n, (epoch, batches) in remembered.items() if n in known}
+                remembered = {  # of some producers only a marker is left
+                    n: (epoch, batches[-1:] if known[n][1] else ())
+                    for n, (epoch, batches) in remembered.items()
+                    if n in known
+                }
             if replica.log._producers.expiration_ms < EXPIRATION_MS:  # silent ones are forgotten, and begin anew
                 known = {n: (epoch, batches[-1:]) for n, (epoch, batches) in known.items() if n in remembered}
                 remembered = {n: (epoch, batches[-1:]) for n, (epoch, batches) in remembered.items()}
@@ -268,7 +272,8 @@ def check_producers(cluster: SimulatedCluster) -> None:
                 raise Violation(f"{member.host} {replica.name}: producers are not those of the log")
 
 
-def _remembered(producers: ProducerStateManager) -> dict[Any, Any]:
+def last_batches(producers: ProducerStateManager) -> dict[Any, Any]:
+    """Return the epoch and the remembered batches of each producer."""
     return {number: (known.epoch, tuple(known.batches)) for number, known in producers._producers.items()}
 
 
@@ -278,7 +283,7 @@ def _last_values(data: bytes) -> dict[Any, Any]:
     return {key: found for key, found in last.items() if found[1] is not None}
 
 
-def _bytes_between(log: Any, start: int, end: int) -> bytes:
+def bytes_between(log: Any, start: int, end: int) -> bytes:
     parts, offset = [], start
     while offset < end:
         data = log.read(offset, 1 << 20, end)

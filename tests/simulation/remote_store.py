@@ -48,6 +48,11 @@ class SimulatedStore:
         self.requests: Counter[str] = Counter()
         self.injected: Counter[str] = Counter()
         self.created: list[str] = []  # every name that was ever written, in order
+        self.repeated: list[str] = []  # the names of parts that more than one request has tried to write
+        self.record_reads = 0  # successful reads of a block of records
+        self.last_host = ""  # that has sent a request
+        self._tried: set[str] = set()
+        self._hanging: list[asyncio.Future[None]] = []
         self._planned: list[tuple[str, str, str]] = []
         self._random = Random(f"store {seed}")
 
@@ -62,16 +67,27 @@ class SimulatedStore:
         self.unreachable.clear()
         self._planned.clear()
 
+    def reset_connections(self) -> None:
+        """Let the requests that hang fail."""
+        hanging, self._hanging = self._hanging, []
+        for response in hanging:
+            if not response.done():
+                response.set_result(None)
+
     async def read(self, name: str, position: int = 0, size: int | None = None) -> bytes:
         def read() -> bytes:
             if name not in self.objects:
                 raise ObjectMissing(f"{name} does not exist")
+            self.record_reads += size is not None and position + size < len(self.objects[name])
             return self.objects[name][position:][:size]
 
         return await self._request("read", check_name(name), read)
 
     async def create(self, name: str, parts: Sequence[Buffer]) -> None:
         data = b"".join(parts)
+        if "/" in name and name in self._tried:
+            self.repeated.append(name)
+        self._tried.add(name)
 
         def create() -> None:
             if name in self.objects:
@@ -96,6 +112,7 @@ class SimulatedStore:
     async def _request(self, kind: str, name: str, effect: Callable[[], Any]) -> Any:
         loop, fault = asyncio.get_running_loop(), self._fault(kind, name)
         self.requests[kind] += 1
+        self.last_host = host_of(PROCESS.get())
         delay_s, outcome = self._random.uniform(*self.faults.delay_s), []
 
         def take_effect() -> None:
@@ -109,8 +126,10 @@ class SimulatedStore:
         if fault not in ("fail", "hang"):
             effect_s = delay_s + self._random.uniform(0, self.faults.late_s) if fault == "late" else delay_s / 2
             loop.call_later(effect_s, take_effect, context=contextvars.Context())  # it belongs to no process
-        await (loop.create_future() if fault == "hang" else asyncio.sleep(delay_s))
-        if fault in ("fail", "lose", "late"):
+        if fault == "hang":
+            self._hanging.append(loop.create_future())
+        await (self._hanging[-1] if fault == "hang" else asyncio.sleep(delay_s))
+        if fault in ("fail", "hang", "lose", "late"):
             raise StoreError(f"simulated fault: {fault}")
         if isinstance(result := outcome[0], StoreError):
             raise result

@@ -15,6 +15,7 @@ from .moves import MOVES
 from .queues import QUEUES
 from .replication import REPLICATION
 from .security import SECURITY
+from .tiering import TIERING
 from .transactions import TRANSACTIONS
 
 BUGS: dict[str, Bug] = {
@@ -29,5 +30,6 @@ BUGS: dict[str, Bug] = {
     **TRANSACTIONS,
     **QUEUES,
     **SECURITY,
+    **TIERING,
 }
 PLANTED = {name: bug.plant for name, bug in BUGS.items()}

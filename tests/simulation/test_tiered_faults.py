@@ -1,0 +1,392 @@
+"""Tiered storage while uploads fail, leaders change, and the store is slow or down.
+
+The store, the pointers and the logs are compared all the time (store_invariants.py).
+"""
+
+import asyncio
+import contextlib
+import itertools
+from collections.abc import Awaitable, Callable
+from random import Random
+from typing import Any
+
+import pytest
+
+from ottla.broker.resources.environment import Executors
+from ottla.client.errors import OttlaError
+from ottla.log.remote.part import PartName
+
+from .remote_store import StoreFaults
+from .store_invariants import StoreInvariants
+from .tiered import CONFIG, Tiered, run_tiered, value_of
+
+SECOND_LOOK_S = 10.0
+FLAKY = StoreFaults((0.001, 0.3), fail=0.03, lose=0.05, late=0.05, damage=0.03, late_s=5)
+
+
+class Abort(Exception):
+    pass
+
+
+@pytest.fixture(autouse=True)
+def _short_day(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ottla.broker.remote.manager.SECOND_LOOK_S", SECOND_LOOK_S)
+
+
+def run_checked(story: Callable[[Tiered], Awaitable[None]], seed: int = 1, **options: Any) -> None:
+    """Run a story. At its end, no object may be missing or unused."""
+
+    async def checked(t: Tiered) -> None:
+        invariants = StoreInvariants(t.cluster)
+        t.cluster.loop.every(0.05, invariants.check)
+        await story(t)
+        await invariants.check_at_rest()
+
+    run_tiered(checked, seed, **options)
+
+
+def node_id(t: Tiered, host: str) -> int:
+    return t.cluster.members[host].node.components.node_id
+
+
+async def change_leader(t: Tiered) -> None:
+    """Elect another replica, while all nodes go on running."""
+    old, *others = sorted(t.replicas(), key=lambda host: host != t.leader())
+    await t.client.admin.move_partitions({("t", 0): [node_id(t, host) for host in (*others, old)]})
+    await t.client.admin.elect_leaders([("t", 0)])
+    await t.cluster.until(lambda: t.leader() == others[0], "elected")
+
+
+# --- uploads ----------------------------------------------------------------------------------------------------------
+
+
+def test_leaders_that_take_turns_use_no_name_twice_and_no_parts_overlap() -> None:
+    async def story(t: Tiered) -> None:
+        for _ in range(4):
+            end = t.pointer.end_offset
+            t.store.plan("create", "lose")
+            await t.write(13)
+            await t.cluster.until(lambda end=end: t.pointer.end_offset > end, "uploaded")
+            await change_leader(t)
+        await t.until_offloaded()
+        assert len({name.leader_epoch for name in map(PartName.parse, t.store.objects) if name}) >= 4
+        assert await t.read() == t.written
+
+    run_checked(story, replication=2)
+
+
+def test_the_upload_of_a_deposed_leader_does_not_count() -> None:
+    """Its successor has deleted the object by the time that the response arrives."""
+
+    async def story(t: Tiered) -> None:
+        await t.write(20)
+        await asyncio.sleep(1)
+        t.store.faults, creates = StoreFaults((8, 8)), t.store.requests["create"]
+        await t.client.admin.alter_topic_config("t", {"remote.log.copy.disable": "false"})
+        await t.cluster.until(lambda: t.store.requests["create"] > creates, "uploading")
+        t.store.heal()
+        await t.client.admin.alter_topic_config("t", {"remote.log.copy.disable": "true"})
+        await t.cluster.until(t.numbers, "written")
+        await change_leader(t)
+        await t.cluster.until(lambda: not t.numbers(), "swept")
+        await asyncio.sleep(6)
+        assert t.pointer.newest is None
+        await t.client.admin.alter_topic_config("t", {"remote.log.copy.disable": "false"})
+        await t.until_offloaded()
+        assert await t.read() == t.written
+
+    run_checked(story, config={"remote.log.copy.disable": "true"})
+
+
+def test_a_write_that_completes_after_a_change_of_leader_is_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The old leader has found nothing at its first look, and has not come to the second."""
+    monkeypatch.setattr("ottla.broker.remote.manager.SECOND_LOOK_S", 30.0)
+
+    async def story(t: Tiered) -> None:
+        t.store.faults = StoreFaults(late_s=25)
+        for _ in range(3):
+            t.store.plan("create", "late", "/000000000002-")
+        await t.write(30)
+        await t.until_offloaded()
+        await change_leader(t)
+        await t.cluster.until(lambda: sum("/000000000002-" in name for name in t.store.created) == 4, "written")
+
+    run_checked(story)
+
+
+def test_failed_uploads_do_not_count_for_retention() -> None:
+    async def story(t: Tiered) -> None:
+        for number in range(4):
+            t.store.plan("create", "lose", f"/{number:012d}-")
+        await t.write(30)
+        await t.until_offloaded()
+        await asyncio.sleep(3)
+        assert t.store.injected["lose"] == 4
+        assert await t.read() == t.written
+
+    run_checked(story, config={"retention.bytes": 7_000})
+
+
+def test_a_segment_that_is_deleted_during_its_upload_fails_no_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    run, outcomes, started, deleted = Executors.run_for_uploads, [], asyncio.Event(), asyncio.Event()
+
+    async def delayed(executors: Executors, call: Callable[[], Any]) -> Any:
+        started.set()
+        await deleted.wait()
+        (outcome,) = await asyncio.gather(run(executors, call), return_exceptions=True)
+        outcomes.append(type(outcome))
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome
+
+    monkeypatch.setattr(Executors, "run_for_uploads", delayed)
+
+    async def story(t: Tiered) -> None:
+        await t.write(30)
+        await started.wait()
+        leader = t.leader()
+        member, replica = t.cluster.members[leader], t.replicas()[leader]
+        path, epoch = replica.log.segments[0].path, replica.leader_epoch
+        await t.client.admin.delete_records("t", {0: 15})
+        await t.cluster.until(lambda: path.name not in member.storage.listdir(path.parent), "deleted")
+        deleted.set()
+        await t.until_offloaded()
+        assert outcomes[0] is FileNotFoundError
+        assert (replica.leader.leader_epoch, member.node.components.manager.offline) == (epoch, {})
+        assert await t.read() == t.written_from(15)
+
+    run_checked(story)
+
+
+def test_records_expire_on_the_disks_while_the_store_is_down() -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(30)
+        await t.cluster.until(lambda: t.pointer.has_records, "uploaded")
+        t.store.faults = StoreFaults(fail=1.0)
+        await t.write(30)
+        await t.cluster.until(lambda: not any(each.log.size_bytes for each in t.replicas().values()), "expired")
+        assert t.pointer.end_offset < t.pointer.start_offset == 60
+        t.store.heal()
+        await t.client.admin.alter_topic_config("t", {"retention.ms": -1})
+        await t.write(30)
+        await t.until_offloaded()
+        assert await t.read() == t.written_from(60)
+
+    run_checked(story, config={"retention.ms": 5_000})
+
+
+# --- reads ------------------------------------------------------------------------------------------------------------
+
+
+def test_a_reader_of_committed_records_needs_no_later_footer() -> None:
+    async def story(t: Tiered) -> None:
+        with contextlib.suppress(Abort):
+            async with t.client.transaction("writer") as transaction:
+                await transaction.send("t", b"aborted")
+                await t.write(80)
+                raise Abort
+        await t.until_offloaded()
+        assert t.pointer.next_number > 15
+        reads, records = t.store.requests["read"], t.store.record_reads
+        async with t.client.consumer("t", prefetch_bytes=1) as consumer:
+            assert (await anext(consumer)).offset == 1
+            footers = t.store.requests["read"] - reads - (t.store.record_reads - records)
+        assert footers <= 5, "those of the index, of the part, and for reading ahead"
+
+    run_checked(story, replication=1)
+
+
+def test_a_time_look_up_that_waits_for_the_store_delays_no_other_request() -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(30, range(1_000, 1_030))
+        await t.until_offloaded()
+        t.store.faults = StoreFaults((5, 5))
+        looking = asyncio.create_task(t.client.admin.offsets_for_time("t", 1_007))
+        await asyncio.sleep(1)
+        await t.write(3)
+        assert await t.read(30) == t.written_from(30)
+        assert not looking.done()
+        assert await looking == {0: 7}
+        t.store.heal()
+
+    run_checked(story, replication=1)
+
+
+def test_all_partitions_of_a_fetch_advance_and_downloads_outlive_it() -> None:
+    """A download takes longer than a fetch waits. In turn, the first records of the partitions would need 48 s."""
+
+    async def story(t: Tiered) -> None:
+        await t.client.admin.create_topic("many", partitions=8, replication=1, config=CONFIG)
+        async with t.client.producer() as producer:
+            for partition, number in itertools.product(range(8), range(3)):
+                await producer.send("many", value_of(number) * 10, partition=partition)
+        topic_id = t.image().topics["many"].topic_id
+        managers = [member.node.components.manager for member in t.cluster.running()]
+        logs = [each.log for manager in managers for each in manager.replicas.values() if each.topic_id == topic_id]
+        await t.cluster.until(lambda: all(log.local_start_offset == 2 for log in logs), "offloaded")
+        t.store.faults = StoreFaults((6, 6))
+        async with asyncio.timeout(30), t.client.consumer("many") as consumer:
+            read = [(record.partition, record.offset) async for record in consumer.read_to_end()]
+        assert sorted(read) == list(itertools.product(range(8), range(3)))
+        assert t.store.record_reads <= len(read), "no block was downloaded twice"
+        t.store.heal()
+
+    run_checked(story)
+
+
+@pytest.mark.parametrize("missing", ["object", "bucket"])
+def test_a_consumer_neither_jumps_nor_spins_while_records_are_missing(missing: str) -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(30)
+        await t.until_offloaded()
+        objects, traffic = t.store.objects.copy(), t.replicas()[t.leader()].traffic
+        if missing == "object":
+            del t.store.objects[next(name for name in objects if "/000000000001-" in name)]
+        t.store.has_bucket = missing != "bucket"
+        reads, reading = traffic.reads, asyncio.create_task(t.read(2, auto_offset_reset="latest"))
+        await asyncio.sleep(10)
+        assert not reading.done()
+        assert traffic.reads - reads < 100
+        t.store.heal()
+        t.store.objects |= objects
+        assert await reading == t.written_from(2)
+
+    run_tiered(story, replication=1)
+
+
+# --- replicas ---------------------------------------------------------------------------------------------------------
+
+
+def test_a_replica_that_began_at_the_remote_end_recognises_a_repeated_batch_and_an_open_transaction() -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(1)
+        ((old, first),) = t.replicas().items()
+        batch = first.log.read(0, 1, 1)
+        with contextlib.suppress(Abort):
+            async with t.client.transaction("earlier") as earlier:  # it is still open at the remote end
+                await earlier.send("t", b"aborted")
+                await t.write(40)
+                later = await t.client.transaction("later").__aenter__()
+                opened = (await later.send("t", b"open")).offset
+                raise Abort
+        await t.until_offloaded()
+        new = next(host for host in t.cluster.hosts if host != old)
+        await t.client.admin.move_partitions({("t", 0): [node_id(t, new)]})
+        await t.cluster.until(lambda: t.leader() == new, "moved")
+        replica, end = t.replicas()[new], opened + 2
+        assert (replica.log.local_start_offset, t.store.record_reads) == (t.pointer.end_offset, 0)
+        repeated = replica.append(memoryview(bytearray(batch)), need_all=True)
+        assert (repeated.is_duplicate, repeated.base_offset, replica.log.log_end_offset) == (True, 0, end)
+        assert replica.log.last_stable_offset(replica.high_watermark) == opened
+        assert await t.read() == t.written
+        await later.__aexit__(None, None, None)
+        await t.cluster.until(lambda: replica.log.last_stable_offset(replica.high_watermark) > end, "committed")
+        assert await t.read() == t.written | {opened: b"open"}
+
+    run_checked(story, replication=1)
+
+
+# --- long runs --------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("outage", ["fail", "hang"])
+@pytest.mark.parametrize("seed", range(3))
+def test_ten_minutes_without_the_store_and_a_killed_leader_lose_nothing(outage: str, seed: int) -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(30)
+        await t.until_offloaded()
+        t.store.faults = StoreFaults(**{outage: 1.0})
+        for minute in range(10):
+            await t.write(10)
+            if minute == 3:
+                t.cluster.kill(killed := t.leader())
+            if minute == 6:
+                t.cluster.start(killed)
+            assert await t.read(30) == t.written_from(30)
+            await asyncio.sleep(60 + seed)
+        assert t.cluster.in_sync()
+        end = t.pointer.end_offset
+        assert end <= 30
+        t.store.heal()
+        await t.cluster.until(lambda: t.pointer.end_offset > end, "uploading", 30)
+        await t.until_offloaded()
+        assert await t.read() == t.written
+
+    run_checked(story, seed)
+
+
+@pytest.mark.quick_cases(kills=1, seed=1)
+@pytest.mark.parametrize("kills", [4, 50])
+@pytest.mark.parametrize("seed", range(3))
+def test_kills_during_uploads_trims_and_deletions_leave_nothing_missing_or_unused(kills: int, seed: int) -> None:
+    random, stopping, names = Random(seed), asyncio.Event(), (f"brief-{n}" for n in itertools.count())
+
+    async def write_and_trim(t: Tiered) -> None:
+        while not stopping.is_set():
+            await t.write(random.randrange(3, 15))
+            if random.random() < 0.4:
+                await t.client.admin.delete_records("t", {0: max(0, len(t.written) - random.randrange(60))})
+            await asyncio.sleep(random.uniform(0, 2))
+
+    async def create_and_delete(t: Tiered) -> None:
+        while not stopping.is_set():
+            await t.client.admin.create_topic(name := next(names), partitions=1, replication=3, config=CONFIG)
+            async with t.client.producer() as producer:
+                for number in range(4):
+                    await producer.send(name, value_of(number) * 6)
+            await asyncio.sleep(random.uniform(0, 3))
+            with contextlib.suppress(OttlaError):  # if the response was lost, the retry finds no topic
+                await t.client.admin.delete_topic(name)
+
+    async def story(t: Tiered) -> None:
+        await t.client.admin.alter_broker_config(None, {"log.segment.delete.delay.ms": 1_000})
+        t.store.faults = FLAKY
+        load = asyncio.gather(write_and_trim(t), create_and_delete(t))
+        for _ in range(kills):
+            kind = random.choice(["create", "create", "delete"])
+            requests, until_s = t.store.requests[kind], t.cluster.loop.now + 3
+            while t.store.requests[kind] == requests and t.cluster.loop.now < until_s:
+                await asyncio.sleep(0.01)
+            host = random.choice([t.store.last_host, t.store.last_host, *t.cluster.hosts])
+            random.choice([t.cluster.kill, t.cluster.power_loss])(host)
+            await asyncio.sleep(random.uniform(0, 2))
+            t.cluster.start(host)
+            await t.cluster.until(t.cluster.in_sync, "in sync")
+        stopping.set()
+        await load
+        t.store.heal()
+        await t.write(20)
+        await t.until_offloaded()
+        assert await t.read() == t.written_from(t.pointer.start_offset)
+        assert [name for name in t.image().topics if name.startswith("brief")] == []
+        assert len({name.split("/")[1] for name in t.store.created[1:]}) > 1, "deleted topics had parts"
+
+    run_checked(story, seed)
+
+
+@pytest.mark.quick_cases(partitions=1)
+@pytest.mark.parametrize("partitions", [6, 300])
+def test_idle_partitions_cause_no_request_and_a_failover_needs_no_store(partitions: int) -> None:
+    async def story(t: Tiered) -> None:
+        await t.client.admin.create_topic("idle", partitions=partitions, replication=3, config=CONFIG)
+        async with t.client.producer() as producer:
+            for _ in range(2):
+                await asyncio.gather(*(producer.send("idle", bytes(1_500), partition=n) for n in range(partitions)))
+        topic_id = t.image().topics["idle"].topic_id
+
+        def replicas() -> list[Any]:
+            managers = [member.node.components.manager for member in t.cluster.running()]
+            return [each for manager in managers for each in manager.replicas.values() if each.topic_id == topic_id]
+
+        await t.cluster.until(lambda: all(each.pointer.end_offset == 2 for each in replicas()), "uploaded", 300)
+        await asyncio.sleep(SECOND_LOOK_S + 5)
+        requests = t.store.requests.copy()
+        await asyncio.sleep(2 * SECOND_LOOK_S)
+        assert t.store.requests == requests
+        t.store.faults = StoreFaults(hang=1.0)
+        t.cluster.kill(t.leader())
+        await t.cluster.until(lambda: sum(each.leader is not None for each in replicas()) == partitions, "led", 3)
+        t.store.heal()
+
+    run_checked(story)
