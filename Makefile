@@ -4,6 +4,7 @@
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
+SEAWEEDFS := .tox/seaweedfs
 
 .PHONY: demo quick test test-systems test-all upgrade-tools clean
 
@@ -26,9 +27,13 @@ test-systems: $(BIN)/tox
 	$(CLIENTS) --ci
 
 # The client matrix runs even if an environment has failed.
-test-all: $(BIN)/tox
+test-all: $(BIN)/tox $(SEAWEEDFS)/bin/weed
 	$(BIN)/tox run -e tests --notest
-	$(BIN)/tox run -e checks,nightly,lowest,chaos-nightly; code=$$?; $(CLIENTS) --no-page && exit $$code
+	PATH="$$PATH:$(abspath $(SEAWEEDFS))/bin" $(BIN)/tox run -e checks,nightly,lowest,chaos-nightly; code=$$?; $(CLIENTS) --no-page && exit $$code
+
+# A real S3 server. Without micromamba, its tests use a `weed` in the PATH, or are skipped with its name.
+$(SEAWEEDFS)/bin/weed:
+	-micromamba create --yes --quiet --prefix "$(abspath $(SEAWEEDFS))" --channel conda-forge seaweedfs=4.18
 
 $(BIN)/python:
 	$(PYTHON) -m venv $(VENV)
