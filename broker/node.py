@@ -421,6 +421,8 @@ class Node:
         self._spawn(checkpoint_forever(components, self._workers.run_for_logs), "checkpoint")
         self._spawn(components.log_cleaner.run(), "housekeeping")
         self._spawn(components.run_remote(), "remote-storage")
+        if self.settings.remote_storage_url is not None and self.settings.remote_backup_interval_ms:
+            self._spawn(components.run_remote_backups(), "remote-backups")
         self._spawn(components.groups.run(), "groups")
         self._spawn(components.transactions.coordinator.run(), "transactions")
         self._spawn(components.transactions.watch.run(), "hanging-transactions")

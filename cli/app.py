@@ -29,6 +29,7 @@ from .manage.transaction_commands import transaction_app
 from .options import DEFAULT_SERVERS, OutputOption, Servers, Watch, examples, interval, seconds
 from .output import Output
 from .records.commands import bench_app, consume_command, produce_command
+from .remote.commands import remote_app
 from .schemas.commands import schema_app
 from .security.commands import (
     acl_app,
@@ -92,6 +93,7 @@ def _add_nodes(app: typer.Typer) -> None:
     )(_doctor)
     app.add_typer(upgrade_app(), name="upgrade")
     app.add_typer(backup_app(), name="backup")
+    app.add_typer(remote_app(), name="remote")
     app.add_typer(node_app(), name="node")
     app.add_typer(quorum_app(), name="quorum")
 

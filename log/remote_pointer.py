@@ -24,6 +24,14 @@ class RemotePart(msgspec.Struct, frozen=True, array_like=True, gc=False):
     total_bytes: int  # of the records in this part and in all earlier ones
 
 
+class PartsOrigin(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The folder of the partition from which another one was restored, and the end of the parts taken from it."""
+
+    folder: str
+    end_number: int
+    end_offset: Offset
+
+
 class RemotePointer(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The remote records of one partition: those from ``start_offset`` up to the end of ``newest``."""
 
@@ -36,11 +44,20 @@ class RemotePointer(msgspec.Struct, frozen=True, array_like=True, gc=False):
     deleted_number: int = 0  # the objects with lower numbers are deleted
     swept_number: int = 0  # the lower numbers have no objects of failed uploads
     is_unverified: bool = False  # after a recovery of the quorum: the store may have later parts
+    origins: tuple[PartsOrigin, ...] = ()  # one for each restore, the oldest first; later parts are in the own folder
 
     @property
     def end_offset(self) -> Offset:
         """The offset after the last record that was ever uploaded."""
         return Offset(0) if self.newest is None else self.newest.end_offset
+
+    @property
+    def restored_end(self) -> Offset:
+        """The offset after the parts of other topics.
+
+        Their producers are not this cluster's, so no replica has them.
+        """
+        return self.origins[-1].end_offset if self.origins else Offset(0)
 
     @property
     def has_records(self) -> bool:

@@ -8,6 +8,7 @@ from typing import Annotated
 import msgspec
 
 from ottla.log.model import LeaderEpoch, Offset, ProducerId, TopicId
+from ottla.log.remote_pointer import RemotePointer
 
 from .error_codes import ErrorCode
 from .message import FetchOffset, GroupId, Int32, Many, Message
@@ -65,11 +66,12 @@ class HoldForBackupRequest(Message, tag="hold_for_backup"):
 
     For ``keep_ms`` it begins no compaction, and deletes no stored progress of queues. For ``commits_ms`` it commits no
     transaction. The response comes when all partitions know of the transactions that it has committed before, or after
-    half of this time.
+    half of this time. Each ``holder`` has a hold of its own, so that backups can run at the same time.
     """
 
     keep_ms: Int32
     commits_ms: Int32 = 0
+    holder: Annotated[str, msgspec.Meta(max_length=100)] = ""
 
 
 class HeldForBackup(Message, tag="held_for_backup"):
@@ -105,9 +107,13 @@ class MetadataRead(Message, tag="metadata_read"):
 
 
 class DescribeLogsRequest(Message, tag="describe_logs"):
-    """Request the extent of logs. Only their leaders handle it."""
+    """Request the extent of logs. Only their leaders handle it.
+
+    With ``is_local``, the response does not wait for the remote store, and lacks the transactions that are only there.
+    """
 
     partitions: Annotated[tuple[tuple[TopicId, Int32], ...], Many]
+    is_local: bool = False
 
 
 class DescribedLog(Message):
@@ -115,7 +121,8 @@ class DescribedLog(Message):
 
     ``end`` is the high watermark. ``epochs`` has each leader epoch with its first offset. ``uncommitted`` has the
     producers of transactions that were aborted or are still open, each with the offsets between which their records
-    are. If compaction may have removed records, ``has_gaps`` is true.
+    are. If compaction may have removed records, ``has_gaps`` is true. Transactions that were aborted below
+    ``unlisted_end`` may be missing: see ListAbortedRequest.
     """
 
     topic_id: TopicId
@@ -129,6 +136,7 @@ class DescribedLog(Message):
     epochs: tuple[tuple[LeaderEpoch, Offset], ...] = ()
     uncommitted: tuple[tuple[ProducerId, Offset, Offset], ...] = ()
     has_gaps: bool = False
+    unlisted_end: Offset = Offset(0)
 
 
 class DescribeLogsResponse(Message, tag="describe_logs"):
@@ -160,6 +168,87 @@ class LogRead(Message, tag="log_read"):
     high_watermark: Offset
 
 
+class ListAbortedRequest(Message, tag="list_aborted"):
+    """List the aborted transactions with records from ``offset`` on, below ``end``. Only the leader handles it.
+
+    OFFSET_OUT_OF_RANGE means that the log begins later by now.
+    """
+
+    topic_id: TopicId
+    partition: Int32
+    offset: FetchOffset
+    end: FetchOffset
+
+
+class AbortedListed(Message, tag="aborted_listed"):
+    """The aborted transactions with records below ``end``, which may be lower than that of the request."""
+
+    aborted: tuple[tuple[ProducerId, Offset, Offset], ...]
+    end: Offset
+
+
+# --- the remote store -------------------------------------------------------------------------------------------------
+
+_ObjectName = Annotated[str, msgspec.Meta(max_length=1_024)]
+
+
+class RestorePointersRequest(Message, tag="restore_pointers"):
+    """Let partitions of a topic that is being restored begin with parts in the remote store, unless they have some.
+
+    Producers then get ids from ``next_producer_id`` on.
+    """
+
+    topic_id: TopicId
+    pointers: Annotated[tuple[tuple[Int32, RemotePointer], ...], Many]
+    next_producer_id: int
+
+
+class PointersRestored(Message, tag="pointers_restored"):
+    """Response to RestorePointersRequest."""
+
+
+class TakeOverRequest(Message, tag="take_over"):
+    """Let a restored topic own the folders in the remote store that belonged to the topic in the backup."""
+
+    topic_id: TopicId
+
+
+class TakenOver(Message, tag="taken_over"):
+    """Each folder with parts of the topic, that of the topic in the backup first, with the folder of its owner."""
+
+    owners: tuple[tuple[str, str], ...]
+
+
+class ListStoreRequest(Message, tag="list_store"):
+    """List the first objects in a folder of the receiving node's remote store whose names sort after ``after``."""
+
+    folder: _ObjectName
+    after: _ObjectName
+    limit: Annotated[int, msgspec.Meta(ge=1, le=1_000)]
+
+
+class StoreListed(Message, tag="store_listed"):
+    """The name and the size of each object."""
+
+    objects: tuple[tuple[str, int], ...]
+
+
+class ReadStoreRequest(Message, tag="read_store"):
+    """Read bytes of a part, or of an owner file, in the receiving node's remote store."""
+
+    name: _ObjectName
+    position: FetchOffset
+    size: Annotated[int, msgspec.Meta(ge=0, le=4 << 20)]
+
+
+class StoreRead(Message, tag="store_read"):
+    """Response to ReadStoreRequest. The bytes follow the header."""
+
+    is_missing: bool
+
+
+StoreRequest = TakeOverRequest | ListStoreRequest | ReadStoreRequest
+StoreResponse = TakenOver | StoreListed | StoreRead
 BackupRequest = (
     HoldForBackupRequest
     | BackupMadeRequest
@@ -168,5 +257,19 @@ BackupRequest = (
     | ReadLogRequest
     | RestoreLogRequest
     | RestoreQueueRequest
+    | ListAbortedRequest
+    | RestorePointersRequest
+    | StoreRequest
 )
-BackupResponse = HeldForBackup | MadeNoted | MetadataRead | DescribeLogsResponse | LogRead | LogRestored | QueueRestored
+BackupResponse = (
+    HeldForBackup
+    | MadeNoted
+    | MetadataRead
+    | DescribeLogsResponse
+    | LogRead
+    | LogRestored
+    | QueueRestored
+    | AbortedListed
+    | PointersRestored
+    | StoreResponse
+)

@@ -3,11 +3,15 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 
+from msgspec.structs import replace
+
 from ottla.log.environment.scheduling import in_turns
-from ottla.log.errors import LogError
+from ottla.log.errors import LogError, OffsetOutOfRange
 from ottla.log.model import Offset, ProducerId, TopicId, TopicIdPartition
 from ottla.log.partition.partition_log import PartitionLog
+from ottla.log.segment.txn_index import AbortedTransaction
 from ottla.protocol.backups import (
+    AbortedListed,
     BackupMadeRequest,
     BackupRequest,
     BackupResponse,
@@ -16,17 +20,24 @@ from ottla.protocol.backups import (
     DescribeLogsResponse,
     HeldForBackup,
     HoldForBackupRequest,
+    ListAbortedRequest,
     LogRead,
     LogRestored,
     MadeNoted,
     MetadataRead,
+    PointersRestored,
     QueueRestored,
     ReadLogRequest,
     ReadMetadataRequest,
     RestoreLogRequest,
+    RestorePointersRequest,
     RestoreQueueRequest,
+    StoreRequest,
+    StoreResponse,
+    TakeOverRequest,
 )
 from ottla.protocol.error_codes import ErrorCode
+from ottla.raft.metadata.commands import RestoreRemotePointers
 
 from ..coordinator.runtime import BackupHold
 from ..coordinator.share.persister import RemotePersister, restore_progress
@@ -35,10 +46,13 @@ from ..coordinator.transaction.records import TransactionState
 from ..errors import ApiError
 from ..peers.coordinator_messages import SharePartitionKey
 from ..replication.replica_manager import ReplicaManager
+from .controller_client import ControllerClient
 
 # --- reading logs from leaders and followers --------------------------------------------------------------------------
 
 READ_BYTES_MAX = 4 << 20
+PARTS_LISTED = 16
+"""So many footers are read for one ListAbortedRequest."""
 Uncommitted = tuple[ProducerId, Offset, Offset]
 
 
@@ -47,7 +61,22 @@ async def describe_logs(manager: ReplicaManager, request: DescribeLogsRequest) -
     found: list[DescribedLog] = []
     async for some in in_turns(request.partitions):
         found += [await manager.loader.read(_described, manager, *topic_partition) for topic_partition in some]
+    if not request.is_local:
+        found = [await _with_all_aborted(manager, each) if each.unlisted_end else each for each in found]
     return DescribeLogsResponse(tuple(found))
+
+
+async def _with_all_aborted(manager: ReplicaManager, log: DescribedLog) -> DescribedLog:
+    offset, found = log.start, set(log.uncommitted)
+    try:
+        while offset < log.unlisted_end:
+            request = ListAbortedRequest(log.topic_id, log.partition, offset, log.unlisted_end)
+            listed = await list_aborted(manager, request)
+            found.update(listed.aborted)
+            offset = listed.end
+    except ApiError as refused:
+        return DescribedLog(log.topic_id, log.partition, refused.error, str(refused))
+    return replace(log, uncommitted=tuple(sorted(found)), unlisted_end=Offset(0))
 
 
 def _described(manager: ReplicaManager, topic_id: TopicId, partition: int) -> DescribedLog:
@@ -57,6 +86,8 @@ def _described(manager: ReplicaManager, topic_id: TopicId, partition: int) -> De
         if not leader.latest_is_known:
             raise ApiError(ErrorCode.OFFSET_NOT_AVAILABLE, f"{replica.name} has a new leader, which is not ready yet")
         log, end = replica.log, leader.high_watermark
+        local_start = min(log.local_start_offset, end)
+        remote_bytes = 0 if log.remote is None else log.remote.pointer.size_bytes
         return DescribedLog(
             topic_id,
             partition,
@@ -64,10 +95,11 @@ def _described(manager: ReplicaManager, topic_id: TopicId, partition: int) -> De
             start=min(log.log_start_offset, end),
             end=end,
             log_end=log.log_end_offset,
-            size_bytes=log.size_bytes,
+            size_bytes=max(log.size_bytes, remote_bytes),
             epochs=log.epochs.entries,
             uncommitted=tuple(_uncommitted(log, end)),
             has_gaps=log.config.compacts or log.has_gaps,
+            unlisted_end=local_start if log.log_start_offset < local_start else Offset(0),
         )
     except ApiError as refused:
         return DescribedLog(topic_id, partition, refused.error, str(refused))
@@ -76,10 +108,34 @@ def _described(manager: ReplicaManager, topic_id: TopicId, partition: int) -> De
 
 
 def _uncommitted(log: PartitionLog, end: Offset) -> list[Uncommitted]:
-    aborted = log.aborted_transactions(log.log_start_offset, end)
+    aborted = log.aborted_transactions(log.local_start_offset, end)
     found = [(each.producer_id, each.first_offset, each.last_offset) for each in aborted]
     still_open = [each for each in log.open_transactions() if each.first_offset < end]
     return found + [(each.producer_id, each.first_offset, end) for each in still_open]
+
+
+async def list_aborted(manager: ReplicaManager, request: ListAbortedRequest) -> AbortedListed:
+    """Return the aborted transactions of the next parts. Each one is a step of its own. Raises ApiError."""
+
+    def step(offset: Offset) -> tuple[list[AbortedTransaction], Offset]:
+        replica = manager.require(request.topic_id, request.partition)
+        replica.require_leader()
+        log, end = replica.log, Offset(request.end)
+        if offset < log.log_start_offset:
+            raise OffsetOutOfRange(offset, log.log_start_offset, log.log_end_offset)
+        if log.remote is not None and offset < min(log.local_start_offset, log.remote.pointer.end_offset):
+            end = min(end, log.remote.part_end(offset))
+        return log.aborted_transactions(offset, end), end
+
+    offset, found = Offset(request.offset), set[Uncommitted]()
+    try:
+        for _ in range(PARTS_LISTED):
+            if offset < request.end:
+                aborted, offset = await manager.loader.read(step, offset)
+                found.update((each.producer_id, each.first_offset, each.last_offset) for each in aborted)
+    except LogError as error:
+        raise ApiError(ErrorCode.named(error.code), str(error)) from error
+    return AbortedListed(tuple(sorted(found)), offset)
 
 
 async def read_log(manager: ReplicaManager, request: ReadLogRequest) -> tuple[LogRead, list[bytes]]:
@@ -109,12 +165,14 @@ async def read_log(manager: ReplicaManager, request: ReadLogRequest) -> tuple[Lo
 # --- request handler --------------------------------------------------------------------------------------------------
 
 POLL_S = 0.005
+StoreHandler = Callable[[StoreRequest], Awaitable[tuple[StoreResponse, list[bytes]]]]
 
 
 class BackupApi:
     """The handler of backup requests.
 
     ``read_metadata`` returns the newest metadata with its index, in the format of a snapshot file. It raises ApiError.
+    ``store_handler`` returns the handler of requests for the remote store, or None if there is no such store.
     """
 
     def __init__(
@@ -125,7 +183,11 @@ class BackupApi:
         transactions: TransactionCoordinator,
         states: RemotePersister,
         read_metadata: Callable[[], Awaitable[tuple[int, bytes]]],
+        controller: ControllerClient,
+        store_handler: Callable[[], StoreHandler | None],
     ) -> None:
+        self._controller = controller
+        self._store_handler = store_handler
         self._manager = manager
         self._hold = hold
         self._transactions = transactions
@@ -152,6 +214,18 @@ class BackupApi:
                 return LogRestored(end), []
             case RestoreQueueRequest():
                 return await self._restore_queue(request), []
+            case ListAbortedRequest():
+                return await list_aborted(self._manager, request), []
+            case RestorePointersRequest():
+                body = RestoreRemotePointers(request.topic_id, request.pointers, request.next_producer_id)
+                await self._controller.decide(body, "")
+                return PointersRestored(), []
+            case _:
+                if (handler := self._store_handler()) is None:
+                    raise ApiError(ErrorCode.POLICY_VIOLATION, "this node has no remote store")
+                if isinstance(request, TakeOverRequest):
+                    await self._controller.catch_up()
+                return await handler(request)
 
     async def _restore_queue(self, request: RestoreQueueRequest) -> QueueRestored:
         _, epoch = self._manager.leader_of(request.topic_id, request.partition)
@@ -162,9 +236,7 @@ class BackupApi:
         return QueueRestored()
 
     async def _begin_hold(self, request: HoldForBackupRequest) -> HeldForBackup:
-        hold = self._hold
-        kept, commits_waited = hold.keeps, hold.holds_commits
-        hold.begin(request.keep_ms / 1000, request.commits_ms / 1000)
+        kept, commits_waited = self._hold.begin(request.keep_ms / 1000, request.commits_ms / 1000, request.holder)
         until_s = self._manager.clock.monotonic() + request.commits_ms / 2000
         while (ending := self._ending()) != () and self._manager.clock.monotonic() < until_s:  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)

@@ -683,6 +683,7 @@ class BackupHold:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._keep_until_s = self._commit_from_s = -inf
+        self._holds: dict[str, tuple[float, float]] = {}  # these two times for each holder
         self._changed = asyncio.Event()
         self._last_backup_s = clock.monotonic()  # the last backup that this node knows of, or its start
 
@@ -691,18 +692,19 @@ class BackupHold:
         """Whether nothing may be replaced by newer records now."""
         return self._clock.monotonic() < self._keep_until_s
 
-    @property
-    def holds_commits(self) -> bool:
-        """Whether transactions must wait with their commit."""
-        return self._clock.monotonic() < self._commit_from_s
+    def begin(self, keep_s: float, commits_s: float, holder: str = "") -> tuple[bool, bool]:
+        """Set the remaining duration of both holds, replacing that of the holder's previous call.
 
-    def begin(self, keep_s: float, commits_s: float) -> None:
-        """Set the remaining duration of both holds, replacing that of the previous call."""
+        Returns whether each hold of that call has lasted until now.
+        """
         now_s = self._clock.monotonic()
-        self._keep_until_s = now_s + min(keep_s, KEEP_S_MAX)
-        self._commit_from_s = now_s + min(commits_s, COMMITS_S_MAX)
+        keep_until_s, commit_from_s = self._holds.get(holder, (-inf, -inf))
+        self._holds = {each: times for each, times in self._holds.items() if max(times) > now_s}
+        self._holds[holder] = now_s + min(keep_s, KEEP_S_MAX), now_s + min(commits_s, COMMITS_S_MAX)
+        self._keep_until_s, self._commit_from_s = map(max, zip(*self._holds.values(), strict=True))
         self._changed.set()
         self._changed = asyncio.Event()
+        return now_s < keep_until_s, now_s < commit_from_s
 
     async def may_commit(self) -> None:
         """Return when a transaction may be committed."""

@@ -44,6 +44,7 @@ from ottla.raft.metadata.commands import (
     ReplicasReturn,
     ReportRemoteStore,
     Requester,
+    RestoreRemotePointers,
     RetireNode,
     SetDrained,
     UpdateRemotePointers,
@@ -508,6 +509,7 @@ _OF_BROKERS = (
     | RetireNode
     | ReportRemoteStore
     | UpdateRemotePointers
+    | RestoreRemotePointers
     | NoteRemoteDeletion
     | SecurityCommand
 )

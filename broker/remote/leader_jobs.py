@@ -7,10 +7,11 @@ Invariants:
 
 * A part is written before the pointer names it, and the pointer has passed a part before it is deleted.
 * Only checked batches below the last stable offset are uploaded.
+* Only the owner of a folder deletes parts there, or commits new ones (log/remote/ownership.py).
 * After an error nothing is deleted that a pointer may name.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
@@ -26,7 +27,17 @@ from ottla.log.model import LeaderEpoch, Offset
 from ottla.log.partition.leader_epochs import decode_epochs
 from ottla.log.remote.builder import BuiltPart, DamagedSource, build_part, end_epoch, next_source
 from ottla.log.remote.lifecycle import Retention, unused_parts
-from ottla.log.remote.part import TRAILER, DamagedPart, Footer, PartName, before_number, decode_footer, footer_size
+from ottla.log.remote.ownership import topic_folder_of
+from ottla.log.remote.part import (
+    TRAILER,
+    DamagedPart,
+    Footer,
+    PartName,
+    before_number,
+    decode_footer,
+    folder_of,
+    footer_size,
+)
 from ottla.log.remote.reader import RemoteAccess, RemoteLog
 from ottla.log.remote.store import StoreError, list_all
 from ottla.log.remote_pointer import RemotePart, RemotePointer
@@ -88,10 +99,12 @@ class LeaderJobs:
 
         Failed uploads may have objects from the number ``swept_max`` on, now or later. None: they have none.
         """
+        if topic_folder_of(self._folder) in self._context.store.lost_folders:
+            await self._require_folder()
         pointer, written = self.pointer, list[Footer]()
         previous = None
         if pointer.newest is not None and pointer.has_records:
-            previous = await self._replica.loader.read(self._remote(pointer).footer, pointer.newest)
+            previous = await self._replica.loader.read(self._remote(pointer).newest_footer)
         try:
             while len(written) < PARTS_AT_ONCE and (built := await self._build(pointer, previous)) is not None:
                 previous = built.footer
@@ -139,8 +152,14 @@ class LeaderJobs:
             raise RemoteUnavailable(f"the log cannot be uploaded from offset {offset}: {error}") from error
         return built if is_current() else None
 
+    async def _require_folder(self) -> None:
+        if not await self._context.store.is_owner(self._folder, self._folder):
+            raise StoreError(
+                f"a restored topic has taken over {topic_folder_of(self._folder)}, so uploads have stopped"
+            )
+
     async def _append(self, written: Sequence[Footer], swept_max: int | None) -> None:
-        await self._context.store.verify()  # the objects may have gone into an empty mount point
+        await self._require_folder()  # this also notices objects that have gone into an empty mount point
         first, last = written[0], written[-1]
         appended = AppendedParts(
             first.part,
@@ -170,14 +189,16 @@ class LeaderJobs:
     async def delete_below(self, number: int) -> None:
         """Delete all objects with lower numbers, the oldest first. The pointer must have passed them."""
         assert number <= self.pointer.kept_number
-        names = await self._list(0, number)
-        await self._context.store.delete([name.within(self._folder) for name in names])
+        for origin in self.pointer.origins:
+            if await self._context.store.is_owner(self._folder, origin.folder):
+                await self._delete(origin.folder, await self._list(origin.folder, 0, number))
+        await self._delete(self._folder, await self._list(self._folder, 0, number))
         await self._context.commit(replace(self.update(), deleted_number=number))
 
     async def sweep(self, number: int) -> None:
         """Delete the objects of failed uploads from this number on."""
         pointer = self.pointer
-        names, remote = await self._list(number), self._remote(pointer)
+        names, remote = await self._list(self._folder, number), self._remote(pointer)
 
         def indexed(wanted: int) -> PartName | None:
             parts = remote.parts(pointer.start_offset, lambda part: part.number >= wanted)
@@ -186,14 +207,20 @@ class LeaderJobs:
 
         unused = await self._replica.loader.read(unused_parts, names, pointer, self.epoch, indexed)
         unused += [name for name in names if name.number < pointer.deleted_number]  # they were written late
-        await self._context.store.delete([name.within(self._folder) for name in unused])
-        if unused:
+        if await self._delete(self._folder, unused):
             log.info("remote.leftovers_deleted", partition=str(self._replica.name), objects=len(unused))
 
-    async def _list(self, first: int, end: int | None = None) -> dict[PartName, int]:
+    async def _delete(self, folder: str, names: Collection[PartName]) -> bool:
+        """Delete objects unless another topic owns their folder, and return whether any were deleted."""
+        if not names or not await self._context.store.is_owner(self._folder, folder):
+            return False
+        await self._context.store.delete([name.within(folder) for name in names])
+        return True
+
+    async def _list(self, folder: str, first: int, end: int | None = None) -> dict[PartName, int]:
         """Return the objects with numbers in a range, in order, with their sizes."""
         found = {}
-        async with aclosing(list_all(self._context.store, self._folder, before_number(self._folder, first))) as objects:
+        async with aclosing(list_all(self._context.store, folder, before_number(folder, first))) as objects:
             async for each in objects:
                 if (name := PartName.parse(each.name)) is not None:
                     if end is not None and name.number >= end:
@@ -206,7 +233,11 @@ class LeaderJobs:
     async def adopt(self) -> None:
         """Take over the longest chain of parts in the store that continues the pointer, which may be an old one."""
         await self._context.store.verify()
-        pointer, names = self.pointer, await self._list(0)
+        pointer, names, first = self.pointer, dict[PartName, int](), 0
+        for origin in pointer.origins:
+            names |= await self._list(origin.folder, first, origin.end_number)
+            first = origin.end_number
+        names |= await self._list(self._folder, first)
         adopted = None
         for name in sorted((each for each in names if each.number >= pointer.next_number - 1), reverse=True):
             if (adopted := await self._chain(pointer, await self._footer(name, names[name]), names)) is not None:
@@ -221,7 +252,7 @@ class LeaderJobs:
         await self._context.commit(replace(self.update(), adopted=adopted))
 
     async def _footer(self, name: PartName, size: int) -> Footer:
-        whole, store = name.within(self._folder), self._context.store
+        whole, store = name.within(folder_of(name.number, self._folder, self.pointer)), self._context.store
         try:
             length = footer_size(await store.read(whole, max(0, size - TRAILER.size), TRAILER.size))
             return decode_footer(await store.read(whole, max(0, size - length), length))

@@ -37,6 +37,7 @@ from ottla.log.partition.leader_epochs import decode_epochs
 from ottla.log.remote.block_cache import BlockCache
 from ottla.log.remote.builder import has_source
 from ottla.log.remote.lifecycle import Retention, continues_store, is_far_behind
+from ottla.log.remote.ownership import empty_folder, taken_folders
 from ottla.log.remote.part import partition_folder, topic_folder
 from ottla.log.remote.reader import RemoteAccess, RemoteLog
 from ottla.log.remote.store import StoreError
@@ -367,9 +368,7 @@ class RemoteLogManager:
         """Drop a replica's log, and let it begin at the remote end with the epochs and producers there."""
         pointer, epochs, producers = replica.pointer, b"", b""
         if pointer.newest is not None and pointer.has_records:
-            footer = await replica.loader.read(
-                RemoteLog(self._access, self._folder(replica), pointer).footer, pointer.newest
-            )
+            footer = await replica.loader.read(RemoteLog(self._access, self._folder(replica), pointer).newest_footer)
             epochs, producers = footer.epochs, footer.producers
         if not self._exists(replica) or replica.leader is not None or replica.pointer.is_unverified:
             return
@@ -439,9 +438,10 @@ class RemoteLogManager:
         for topic_id, emptied_ms in deleted.items():
             waited_s = (clock.now_ms() - emptied_ms) / 1000 if emptied_ms else now_s - self._deleted_s[topic_id]
             if waited_s >= (SECOND_LOOK_S if emptied_ms else delay_s):
-                await self.store.verify()
-                while found := await self.store.list(topic_folder(image.cluster_id or "", topic_id)):
-                    await self.store.delete([each.name for each in found])
+                own = topic_folder(image.cluster_id or "", topic_id)
+                for folder in (*await taken_folders(self.store, own), own):
+                    if await self.store.is_owner(own, folder):
+                        await empty_folder(self.store, folder)
                 await self._execute(NoteRemoteDeletion(topic_id, None if emptied_ms else clock.now_ms()))
 
     # --- metrics -----------------------------------------------------------------------------------------------------
@@ -478,5 +478,6 @@ class RemoteLogManager:
         yield "ottla_remote_errors", "Requests to the remote store that have failed", store.errors
         yield "ottla_remote_damaged_reads", "Reads of the remote store that returned wrong bytes", store.damaged
         yield "ottla_remote_waiting_leaders", "Elected replicas that wait for the remote store", len(self._elected)
+        yield "ottla_remote_lost_topics", "Topics whose parts a restored topic has taken over", len(store.lost_folders)
         for kind, count in store.requests.items():
             yield f"ottla_remote_{kind}_requests", f"Requests of the kind {kind} to the remote store", count

@@ -21,6 +21,7 @@ from ottla.log.environment.storage import Buffer, Storage
 from ottla.log.errors import RemoteUnavailable
 from ottla.log.remote.access import BadAccess, StoreThreads, read_keys
 from ottla.log.remote.directory_store import DirectoryStore
+from ottla.log.remote.ownership import is_ownership_file, read_owner, topic_folder_of
 from ottla.log.remote.store import PAGE, ObjectExists, ObjectMissing, RemoteStore, StoredObject, StoreError
 from ottla.protocol.errors import ConfigError
 from ottla.raft.metadata.config_tables import COPY_RATE, FETCH_RATE
@@ -78,6 +79,7 @@ class StoreClient:
         self.last_error = "" if store is not None else NO_STORE
         self.requests = dict.fromkeys(("read", "create", "list", "delete"), 0)
         self.errors = self.damaged = self.uploaded_bytes = 0
+        self.lost_folders: set[str] = set()  # of this cluster's topics, which a restore has taken over
         self._store = store
         self._manager = manager
         self._rng = rng
@@ -126,6 +128,19 @@ class StoreClient:
         if not self.store_id or self.store_id != (expected or self.store_id):
             raise self._note(f"the remote store has the id {self.store_id!r}, but the cluster uses {expected!r}")
 
+    async def is_owner(self, own: str, folder: str) -> bool:
+        """Return whether the topic with the folder ``own`` may delete in ``folder``. This verifies the store, too."""
+        own, folder = topic_folder_of(own), topic_folder_of(folder)
+        owner = await read_owner(self, folder)
+        await self.verify()
+        if own == folder == owner.folder:
+            self.lost_folders.discard(own)
+        elif own == folder and own not in self.lost_folders:
+            self.lost_folders.add(own)
+            self.last_error = f"{own} was taken over by {owner.folder}, which was restored from it"
+            log.error("remote.taken_over", folder=own, owner=owner.folder)
+        return owner.folder == own
+
     def recheck(self) -> None:
         """Read the store's id again, because the cluster has chosen one."""
         self._failed.set()
@@ -142,9 +157,13 @@ class StoreClient:
         """See RemoteStore."""
         return await self._request("read", name, self._require().read(name, position, size), REQUEST_S)
 
+    async def pace_download(self, size: int) -> None:
+        """Wait until the node's rate allows so many bytes."""
+        await _pace(self._fetch, size)
+
     async def read_for_reader(self, name: str, position: int, size: int) -> bytes:
         """Return bytes of an object, within the node's rate. Raises RemoteUnavailable."""
-        await _pace(self._fetch, size)
+        await self.pace_download(size)
         try:
             return await self.read(name, position, size)
         except StoreError as error:
@@ -179,7 +198,8 @@ class StoreClient:
         except TimeoutError:
             raise self._note(f"{kind} of {name}: no response within {timeout_s:g} s") from None
         except StoreError as error:
-            if name != STORE_ID or not isinstance(error, ObjectMissing | ObjectExists):
+            is_probe = name == STORE_ID or is_ownership_file(name)
+            if not is_probe or not isinstance(error, ObjectMissing | ObjectExists):
                 self._note(f"{kind} of {name}: {error}")
             raise
 

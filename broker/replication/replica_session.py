@@ -181,6 +181,10 @@ class ReplicaSession:
             if diverging is not None:
                 self._refuse(key, response_of(replica, fetch, leader, 0, diverging))
                 return
+            if fetch.fetch_offset < replica.pointer.restored_end and replica.pointer.has_records:
+                raise ApiError(
+                    ErrorCode.REPLICA_NOT_AVAILABLE, f"replicas of {replica.name} begin after its restored parts"
+                )
             previous = self._entries.get(key)
             if previous is not None and previous.leader is leader:
                 entry.sent_high_watermark = previous.sent_high_watermark

@@ -27,7 +27,7 @@ from ottla.raft.metadata.results import CommandResult
 from ottla.raft.peers.handshake import PeerIdentity
 from ottla.wire.stream import WebSocketStream
 
-from ..api.backups import BackupApi
+from ..api.backups import BackupApi, StoreHandler
 from ..api.configs import ConfigsApi
 from ..api.controller_client import ControllerClient
 from ..api.dispatch import Api
@@ -248,6 +248,8 @@ class Components(QuorumComponents):
         self._metrics: ClusterMetrics | None = None
         self.sdk_handlers.surroundings = partial(self._surroundings, formed.cluster_id)
         self.remote: RemoteLogManager | None = None
+        self._store_handler: StoreHandler | None = None
+        self._backup_login = own.address, None if secret is None else bytes(secret)
         self._has_remote = asyncio.Event()
         self._add_gauges = metrics.add_gauges
         if environment.remote_store is not None:
@@ -323,6 +325,7 @@ class Components(QuorumComponents):
     def _make_remote(self) -> None:
         """Create tiered storage. A node without a store needs it, too, if the cluster has one."""
         from ..remote.manager import RemoteLogManager
+        from ..remote.store_api import StoreApi
 
         async def execute(body: Body) -> CommandResult:
             result, index = await self.channel.submit(body)
@@ -338,6 +341,7 @@ class Components(QuorumComponents):
             delete_local=lambda replica: self.log_cleaner.offload(replica.log),
         )
         self._add_gauges(self.remote)
+        self._store_handler = StoreApi(self.manager, self.remote.store).handle
         self._has_remote.set()
 
     async def run_remote(self) -> None:
@@ -345,6 +349,26 @@ class Components(QuorumComponents):
         await self._has_remote.wait()
         assert self.remote is not None
         await self.remote.run()
+
+    async def run_remote_backups(self) -> None:
+        """Create the periodic backups in this node's store while it leads the quorum, until cancelled."""
+        from ..remote.scheduled_backups import BackupJob, BackupScheduler, run_process
+
+        def job() -> BackupJob:
+            peer_tls, certificates = self._environment.peer_tls, self._environment.certificates
+            loaded = certificates.now if certificates and peer_tls and peer_tls.context() else None
+            return BackupJob(self._settings, *self._backup_login, None if loaded is None else (loaded.uri, loaded.ca))
+
+        assert self.remote is not None
+        scheduler = BackupScheduler(
+            self.manager,
+            self.remote.store,
+            self._settings.remote_backup_interval_ms / 1000,
+            leads_quorum=lambda: self.quorum.is_leader,
+            run_backup=lambda: run_process(job()),
+        )
+        self._add_gauges(scheduler)
+        await scheduler.run()
 
     def _make_scrubber(self) -> Scrubber:
         environment = self._environment
@@ -454,6 +478,8 @@ class Components(QuorumComponents):
                 transactions=self.transactions.coordinator,
                 states=self.queues.states,
                 read_metadata=levels.read,
+                controller=controller,
+                store_handler=lambda: self._store_handler,
             ),
             configs=ConfigsApi(manager=self.manager, controller=controller, settings=settings),
             producer_ids=producer_ids,

@@ -39,18 +39,23 @@ def nodes_context(loaded: LoadedCertificate) -> ssl.SSLContext:
 
     Certificates of the cluster's own CA name the cluster and the node. Others must have the host's name.
     """
-    if loaded.uri:
+    return trusting_context(loaded.uri, loaded.ca)
+
+
+def trusting_context(uri: str, ca: bytes | None) -> ssl.SSLContext:
+    """Return the same from the URI in this node's certificate, if it has one, and its CAs."""
+    if uri:
         context: ssl.SSLContext = NodesContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False
         assert isinstance(context, NodesContext)
-        context.uri = loaded.uri.rpartition(":")[0] + ":"
+        context.uri = uri.rpartition(":")[0] + ":"
     else:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
-    if loaded.ca is None:
+    if ca is None:
         context.load_default_certs()
     else:
-        context.load_verify_locations(cadata=loaded.ca.decode())
+        context.load_verify_locations(cadata=ca.decode())
     return context
 
 

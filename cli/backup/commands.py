@@ -11,6 +11,8 @@ from ..output import Output, counted, talk
 from ..problems import NotFound, UsageProblem
 
 if TYPE_CHECKING:
+    from ottla.client.client import Client
+
     from .locations import BackupLocation
 
 Where = Annotated[
@@ -29,6 +31,9 @@ Topics = Annotated[
     str | None, typer.Option("--topic", metavar="RE", help="Only topics whose whole name matches. Default: all")
 ]
 Name = Annotated[str | None, typer.Option("--backup", metavar="NAME", help="Name of a backup, as `ls` shows it.")]
+ClusterId = Annotated[
+    str | None, typer.Option("--cluster", metavar="ID", help="In a remote store: the cluster whose backups are meant.")
+]
 Secret = Annotated[
     Path | None,
     typer.Option("--secret-file", metavar="FILE", help="The cluster's secret, instead of a login as a super user."),
@@ -82,6 +87,18 @@ def _location(where: str, endpoint: str, region: str, key_file: Path | None) -> 
     return open_store(where, StoreAccess(endpoint, region, key_file))
 
 
+async def _resolved(
+    location: "BackupLocation", cluster: str | None, name: str | None, client: "Client | None" = None
+) -> "BackupLocation":
+    """Return the location itself, or that of one cluster if it is a remote store. Raises OttlaError."""
+    from .in_store import choose_location, store_at
+
+    if (store := await store_at(location, cluster)) is None:
+        return location
+    target = None if client is None else client.cluster.latest
+    return await choose_location(store, cluster, name, target_id=None if target is None else target.cluster_id)
+
+
 def _checked(pattern: str | None) -> str | None:
     """Return the pattern. Raises UsageProblem if it is invalid."""
     from ottla.protocol.topic_patterns import BadPattern, check_pattern
@@ -123,10 +140,16 @@ def _create(
 ) -> None:
     from ..sdk import with_client
     from .create import BackupSelection, create
+    from .in_store import own_location, store_at
 
     wanted = BackupSelection(_checked(topic), not metadata, rate or None)
     location = _location(where, endpoint, region, key_file)
-    with_client(servers, lambda client: create(client, location, wanted), secret_file=secret_file)
+
+    async def run(client: "Client") -> None:
+        store = await store_at(location)
+        await create(client, location if store is None else await own_location(client, store), wanted)
+
+    with_client(servers, run, secret_file=secret_file)
 
 
 def _restore(
@@ -140,6 +163,17 @@ def _restore(
         list[str] | None,
         typer.Option("-c", "--config", metavar="KEY=VALUE", help="Override a setting of all topics; may be repeated."),
     ] = None,
+    cluster: ClusterId = None,
+    latest: Annotated[
+        bool,
+        typer.Option("--latest", help="From a remote store: also the records that were uploaded after the backup."),
+    ] = False,
+    take_over: Annotated[
+        bool, typer.Option("--take-over", help="From a remote store: this cluster owns the old parts from now on.")
+    ] = False,
+    skip_missing: Annotated[
+        bool, typer.Option("--skip-missing", help="From a remote store: begin each log after its last lost part.")
+    ] = False,
     endpoint: Endpoint = "",
     region: Region = "",
     key_file: KeyFile = None,
@@ -153,9 +187,15 @@ def _restore(
     from ..sdk import with_client
     from .restore import RestoreSelection, restore
 
-    wanted = RestoreSelection(name, _checked(topic), prefix, _plain(parse_pairs(configs or [])))
+    wanted = RestoreSelection(
+        name, _checked(topic), prefix, _plain(parse_pairs(configs or [])), latest, take_over, skip_missing
+    )
     location = _location(where, endpoint, region, key_file)
-    with_client(servers, lambda client: restore(client, location, wanted), secret_file=secret_file)
+
+    async def run(client: "Client") -> None:
+        await restore(client, await _resolved(location, cluster, name, client), wanted)
+
+    with_client(servers, run, secret_file=secret_file)
 
 
 def _ls(
@@ -166,20 +206,33 @@ def _ls(
     output: OutputOption = Output.table,
 ) -> None:
     from ..sdk import run_async
+    from .in_store import locations_in, store_at
     from .show import list_backups
 
     if "://" not in where and not os.path.lexists(where):
         raise NotFound(f"there is no directory {where}.", hint=f"Create a backup: ottla backup create {where}")
-    run_async(list_backups(_location(where, endpoint, region, key_file), output))
+    location = _location(where, endpoint, region, key_file)
+
+    async def run() -> None:
+        store = await store_at(location)
+        await list_backups(location, output, () if store is None else await locations_in(store))
+
+    run_async(run())
 
 
 def _verify(
-    where: Where, name: Name = None, endpoint: Endpoint = "", region: Region = "", key_file: KeyFile = None
+    where: Where,
+    name: Name = None,
+    cluster: ClusterId = None,
+    endpoint: Endpoint = "",
+    region: Region = "",
+    key_file: KeyFile = None,
 ) -> int:
     from ..sdk import run_async
     from .show import verify
 
-    return run_async(verify(_location(where, endpoint, region, key_file), name))
+    location = run_async(_resolved(_location(where, endpoint, region, key_file), cluster, name))
+    return run_async(verify(location, name))
 
 
 def _rm(
@@ -188,6 +241,7 @@ def _rm(
     keep: Annotated[
         int | None, typer.Option(min=0, metavar="N", help="Remove all but the newest N, and the newest full backup.")
     ] = None,
+    cluster: ClusterId = None,
     endpoint: Endpoint = "",
     region: Region = "",
     key_file: KeyFile = None,
@@ -197,7 +251,7 @@ def _rm(
     from ..sdk import run_async
     from .show import chosen, needed_files, remove
 
-    location = _location(where, endpoint, region, key_file)
+    location = run_async(_resolved(_location(where, endpoint, region, key_file), cluster, names[0] if names else None))
     old = run_async(chosen(location, names or [], keep))
     if dry_run and old:
         run_async(needed_files(location, old))

@@ -14,10 +14,12 @@ import msgspec
 
 from ottla.client.errors import OttlaError
 from ottla.log.model import LeaderEpoch, Offset, ProducerId, TopicId
+from ottla.log.remote_pointer import RemotePointer
 from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.image_codec import UnreadableImage, decode_image
 
-FORMAT = 1
+FORMAT, FORMAT_WITH_POINTERS = 1, 2
+"""Earlier releases must refuse a manifest whose logs begin in the remote store."""
 BACKUPS, DATA, DAMAGED = "backups/", "data/", "damaged/"
 SUFFIX = ".json"
 _DIGITS = 16
@@ -56,12 +58,12 @@ class LogPart(StoredFile, frozen=True):
     epoch: Annotated[LeaderEpoch, msgspec.Meta(ge=0)]
 
 
-class LogManifest(msgspec.Struct, frozen=True):
+class LogManifest(msgspec.Struct, frozen=True, omit_defaults=True):
     """A partition's records from ``start`` up to ``end``, without it.
 
     The first part may begin earlier, with the batch that contains ``start``. ``uncommitted`` has the producers of
     transactions that were aborted or open, with the first and last offset of each. ``has_gaps`` means that compaction
-    may have removed records.
+    may have removed records. In a backup within the remote store, ``remote`` points to the records below ``start``.
     """
 
     partition: _Number
@@ -70,6 +72,17 @@ class LogManifest(msgspec.Struct, frozen=True):
     has_gaps: bool
     uncommitted: tuple[tuple[ProducerId, Offset, Offset], ...]
     parts: tuple[LogPart, ...]
+    remote: RemotePointer | None = None
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of the whole log."""
+        return sum(part.size for part in self.parts) + (0 if self.remote is None else self.remote.size_bytes)
+
+    @property
+    def log_start(self) -> Offset:
+        """The first offset of the whole log."""
+        return self.start if self.remote is None else self.remote.start_offset
 
 
 class TopicCopy(msgspec.Struct, frozen=True):
@@ -120,7 +133,7 @@ def decode_backup(name: str, data: bytes) -> Backup:
         backup = msgspec.json.decode(data, type=Backup)
     except msgspec.MsgspecError as error:
         raise BackupDamaged(f"{where} is not the manifest of a backup: {error}.") from error
-    if backup.format != FORMAT:
+    if backup.format not in (FORMAT, FORMAT_WITH_POINTERS):
         raise BackupDamaged(f"{where} has format {backup.format}, which this release does not know.")
     for topic in backup.topics:
         for log in topic.logs:
@@ -131,6 +144,8 @@ def decode_backup(name: str, data: bytes) -> Backup:
 
 def _completeness_error(log: LogManifest) -> str | None:
     """Return why the parts are not the whole log, or None."""
+    if log.remote is not None and log.remote.end_offset != log.start:
+        return f"its remote records end at {log.remote.end_offset}, not at {log.start}"
     if not log.parts:
         return None if log.start == log.end or log.has_gaps else "it has no records"
     if log.parts[0].start > log.start and not log.has_gaps:

@@ -13,6 +13,9 @@ A backup has these steps:
 4. Release the hold, and copy the other topics. Unchanged parts of earlier backups are reused (log_copier.py).
 5. Make all files durable, and then write the manifest.
 
+A backup into the cluster's own remote store (in_store.py) copies only the records after the pointers in the metadata.
+These are from before the cut, and parts have no open transaction, so the invariants hold for them, too.
+
 Invariants:
 
 * A transaction is committed in all of its partitions in the backup, or in none. One whose markers were still being
@@ -39,14 +42,26 @@ from ottla.protocol.backups import BackupMadeRequest, DescribedLog, HeldForBacku
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import INTERNAL_TOPICS, SCHEMA_TOPIC
 from ottla.protocol.topic_patterns import matching
-from ottla.raft.metadata.image import MetadataImage, Topic
+from ottla.raft.metadata.image import NO_REMOTE_STORAGE, MetadataImage, RemoteStorage, Topic
 
 from ..incomplete import some_of
 from ..output import counted, show_bytes, talk
 from ..problems import NotFound
 from ..progress import progress
 from ..sdk import SUPER_USER_HINT
-from .contents import BACKUPS, DATA, SUFFIX, Backup, LogManifest, StoredFile, TopicCopy, encode_backup
+from .contents import (
+    BACKUPS,
+    DATA,
+    FORMAT,
+    FORMAT_WITH_POINTERS,
+    SUFFIX,
+    Backup,
+    LogManifest,
+    StoredFile,
+    TopicCopy,
+    encode_backup,
+)
+from .in_store import StoreLocation
 from .locations import BackupLocation, marked_files, marker_of, newest_backups
 from .log_copier import LogCopier, ReadThrottle, TopicGone
 from .nodes import Nodes, bounded_gather
@@ -87,8 +102,9 @@ class Interrupted(OttlaError):
 class RetentionHold:
     """A hold on all nodes, which keeps the records that the backup has yet to copy from being compacted."""
 
-    def __init__(self, nodes: Nodes) -> None:
+    def __init__(self, nodes: Nodes, holder: str = "") -> None:
         self._nodes = nodes
+        self.holder = holder
         self._is_broken = False
 
     async def choose(self, first: Collection[TopicIdPartition], then: Collection[TopicIdPartition]) -> ConsistentCut:
@@ -141,7 +157,8 @@ class RetentionHold:
         return [(each.leader, each.leader_epoch) for topic in found for each in topic.partitions]
 
     async def _hold(self, commits_ms: int = 0) -> list[HeldForBackup]:
-        return list((await self._nodes.send_to_all(HoldForBackupRequest(KEEP_MS, commits_ms), HeldForBackup)).values())
+        request = HoldForBackupRequest(KEEP_MS, commits_ms, self.holder)
+        return list((await self._nodes.send_to_all(request, HeldForBackup)).values())
 
     async def check(self) -> None:
         """Raise Interrupted if a node may have replaced something since ``choose``."""
@@ -170,14 +187,14 @@ def _committed(log: DescribedLog, ending: frozenset[ProducerId]) -> DescribedLog
 @asynccontextmanager
 async def retention_hold(nodes: Nodes) -> AsyncIterator[RetentionHold]:
     """Keep a hold on all nodes until the end of the block."""
-    hold = RetentionHold(nodes)
+    hold = RetentionHold(nodes, nodes.new_id())
     renewing = asyncio.create_task(hold.renew(), name="keep-for-backup")
     try:
         yield hold
     finally:
         renewing.cancel()
         with suppress(OttlaError):
-            await nodes.send_to_all(HoldForBackupRequest(0), HeldForBackup)
+            await nodes.send_to_all(HoldForBackupRequest(0, 0, hold.holder), HeldForBackup)
 
 
 # --- Copying ----------------------------------------------------------------------------------------------------------
@@ -203,18 +220,25 @@ async def create(client: "Client", location: BackupLocation, wanted: BackupSelec
     """Create a backup, and print its name."""
     clock = client.cluster.clock
     started_s = clock.monotonic()
-    for attempt in range(1, ATTEMPTS + 1):
-        try:
-            name, backup, copied = await make_backup(client, location, wanted)
-            break
-        except Interrupted as error:
-            if attempt == ATTEMPTS:
-                raise
-            talk(f"{error} The backup begins again.")
+    name, backup, copied = await backup_with_retries(client, location, wanted)
     sys.stdout.write(f"{name}\n")
     topics = counted(len([topic for topic in backup.topics if topic.name not in INTERNAL_TOPICS]), "topic")
     what = topics if wanted.has_records else "the metadata"
     talk(f"Backed up {what} in {clock.monotonic() - started_s:.1f} s. {show_bytes(copied)} were new.")
+    if isinstance(location, StoreLocation):
+        talk("This is the cluster's remote store: uploaded records were not copied, and go with their topic.")
+
+
+async def backup_with_retries(
+    client: "Client", location: BackupLocation, wanted: BackupSelection
+) -> tuple[str, Backup, int]:
+    """Call ``make_backup`` up to ATTEMPTS times, until it is not interrupted."""
+    for _ in range(ATTEMPTS - 1):
+        try:
+            return await make_backup(client, location, wanted)
+        except Interrupted as error:
+            talk(f"{error} The backup begins again.")
+    return await make_backup(client, location, wanted)
 
 
 async def make_backup(client: "Client", location: BackupLocation, wanted: BackupSelection) -> tuple[str, Backup, int]:
@@ -236,7 +260,9 @@ async def make_backup(client: "Client", location: BackupLocation, wanted: Backup
                 TopicIdPartition(topic.topic_id, log.partition): log for topic in backup.topics for log in topic.logs
             }
         with progress("Copying", 0, in_bytes=True) as bar:
-            copier = LogCopier(nodes, location, sizes, clock, ReadThrottle(clock, wanted.rate), bar)
+            copier = LogCopier(
+                nodes, location, sizes, clock, ReadThrottle(clock, wanted.rate), bar, _pointers(location, image)
+            )
             names = matching(".*", chosen)
             if wanted.pattern is not None and not names:
                 raise NotFound(f"no topic has a name that matches {wanted.pattern}.", hint="List all: ottla topic ls")
@@ -247,8 +273,17 @@ async def make_backup(client: "Client", location: BackupLocation, wanted: Backup
     if sizes.get(metadata.name) != metadata.size:
         await location.write(metadata.name, [snapshot])
         copied += metadata.size
+    has_pointers = any(log.remote for topic in topics for log in topic.logs)
     manifest = Backup(
-        1, made_ms, cluster_id, VERSION, metadata, tuple(topics), wanted.pattern, wanted.has_records, ending
+        FORMAT_WITH_POINTERS if has_pointers else FORMAT,
+        made_ms,
+        cluster_id,
+        VERSION,
+        metadata,
+        tuple(topics),
+        wanted.pattern,
+        wanted.has_records,
+        ending,
     )
     name, data = encode_backup(manifest)
     await location.settle()  # everything that the manifest names must be there before it
@@ -257,9 +292,27 @@ async def make_backup(client: "Client", location: BackupLocation, wanted: Backup
     for file in sorted(damaged & manifest.files().keys()):
         await location.remove(marker_of(file))
         talk(f"Replaced the damaged file {location}/{file}.")
-    if wanted.has_records and wanted.pattern is None:
+    if isinstance(location, StoreLocation):
+        await _check_not_pruned(location, name, manifest)
+    elif wanted.has_records and wanted.pattern is None:
         await _notify_nodes(nodes)
     return name, manifest, copied
+
+
+def _pointers(location: BackupLocation, image: MetadataImage) -> RemoteStorage:
+    """Return the pointers whose records a backup at this location need not copy. Raises Interrupted."""
+    if not isinstance(location, StoreLocation):
+        return NO_REMOTE_STORAGE
+    if any(each.is_unverified for topic in image.remote.pointers.values() for each in topic.values()):
+        raise Interrupted("some partitions have had no leader since the quorum was recovered.")
+    return image.remote
+
+
+async def _check_not_pruned(location: StoreLocation, name: str, backup: Backup) -> None:
+    """Withdraw a backup and raise Interrupted if the periodic one has removed some of its files meanwhile."""
+    if backup.files().keys() - (await location.sizes(DATA)).keys():
+        await location.remove(f"{BACKUPS}{name}{SUFFIX}")
+        raise Interrupted("another backup has removed files of this one.")
 
 
 async def _copy_topics(

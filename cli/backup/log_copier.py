@@ -5,14 +5,17 @@ import hashlib
 from collections.abc import Iterable, Iterator, Mapping
 from math import inf
 
+from msgspec.structs import replace
+
 from ottla.client.errors import OttlaError
 from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.storage import Buffer
 from ottla.log.errors import CorruptBatch
-from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicIdPartition
+from ottla.log.model import BrokerId, LeaderEpoch, Offset, ProducerId, TopicIdPartition
 from ottla.log.partition.leader_epochs import LeaderEpochCache
-from ottla.protocol.backups import DescribedLog, LogRead, ReadLogRequest
+from ottla.protocol.backups import AbortedListed, DescribedLog, ListAbortedRequest, LogRead, ReadLogRequest
+from ottla.raft.metadata.image import NO_REMOTE_STORAGE, RemoteStorage
 
 from ..output import talk
 from ..progress import Bar
@@ -24,6 +27,7 @@ from .nodes import LEADER_TIMEOUT_S, PAUSE_S, Nodes
 # Decides which parts of a log are copied, and cuts it into parts. Pure functions.
 
 PART_BYTES = 32 << 20
+Uncommitted = tuple[ProducerId, Offset, Offset]
 
 
 def parts_to_keep(before: LogManifest | None, log: DescribedLog, sizes: Mapping[str, int | None]) -> list[LogPart]:
@@ -48,6 +52,17 @@ def parts_to_keep(before: LogManifest | None, log: DescribedLog, sizes: Mapping[
             break
         kept.pop()
     return kept
+
+
+def known_aborted(before: LogManifest | None, start: Offset, kept_end: Offset) -> tuple[set[Uncommitted], Offset]:
+    """Return the aborted transactions that an earlier backup has, and the offset from which it may lack some.
+
+    Its records from ``start`` up to ``kept_end`` are unchanged. A transaction that ends later may have been open.
+    """
+    if before is None or before.start > start:
+        return set(), start
+    later = (first for _, first, last in before.uncommitted if last >= kept_end)
+    return {each for each in before.uncommitted if start <= each[2] < kept_end}, max(start, min((kept_end, *later)))
 
 
 class LogSplitter:
@@ -110,7 +125,10 @@ class ReadThrottle:
 
 
 class LogCopier:
-    """The copier of logs. ``sizes`` has the files in ``data/`` that exist. ``copied`` counts the bytes of new ones."""
+    """The copier of logs. ``sizes`` has the files in ``data/`` that exist. ``copied`` counts the bytes of new ones.
+
+    The records that the pointers in ``remote`` cover are not copied. These must be from before the cut.
+    """
 
     def __init__(
         self,
@@ -120,7 +138,9 @@ class LogCopier:
         clock: Clock,
         pace: ReadThrottle,
         bar: Bar,
+        remote: RemoteStorage = NO_REMOTE_STORAGE,
     ) -> None:
+        self._remote = remote
         self._nodes = nodes
         self._location = location
         self._sizes = dict(sizes)
@@ -140,12 +160,24 @@ class LogCopier:
 
         Raises TopicGone and OttlaError.
         """
+        pointer = self._remote.pointer(log.topic_id, log.partition)
+        if not pointer.has_records or pointer.end_offset <= log.start:
+            return await self._copy(log, before)
+        end = pointer.end_offset
+        uncommitted = tuple(each for each in log.uncommitted if each[2] >= end)
+        tail = await self._copy(replace(log, start=end, end=max(end, log.end), uncommitted=uncommitted), before)
+        self._bar.advance(pointer.size_bytes)
+        pointer = replace(pointer, start_offset=max(pointer.start_offset, log.start))
+        return replace(tail, remote=pointer) if tail.start == end else tail
+
+    async def _copy(self, log: DescribedLog, before: LogManifest | None) -> LogManifest:
         start = log.start
         while True:
             parts = parts_to_keep(before, log, self._sizes)
             cutter = LogSplitter(parts[-1].end if parts else start)
             self._bar.advance(sum(part.size for part in parts))
             try:
+                uncommitted = await self._uncommitted(log, *known_aborted(before, start, cutter.end))
                 while batches := await self._read(log, cutter.end):
                     for part, content in cutter.add(batches):
                         await self._store(part.name, part.size, content)
@@ -161,7 +193,27 @@ class LogCopier:
             if start > log.start:
                 lost = f"offsets {log.start} to {start - 1} of {self._name(log)}"
                 talk(f"Warning: the backup lacks {lost}. Retention or a trim deleted them during the copy.")
-            return LogManifest(log.partition, start, log.end, log.has_gaps, log.uncommitted, tuple(parts))
+            return LogManifest(log.partition, start, log.end, log.has_gaps, uncommitted, tuple(parts))
+
+    async def _uncommitted(self, log: DescribedLog, found: set[Uncommitted], offset: Offset) -> tuple[Uncommitted, ...]:
+        """Return the uncommitted transactions, with the aborted ones in the remote store from ``offset`` on."""
+        if not log.unlisted_end:
+            return log.uncommitted
+        key, until_s = TopicIdPartition(log.topic_id, log.partition), self._clock.monotonic() + LEADER_TIMEOUT_S
+        while offset < log.unlisted_end:
+            try:
+                if (leader := self._nodes.leader(key)) is None:
+                    raise OttlaError("it has no leader", retriable=True)
+                request = ListAbortedRequest(*key, offset, log.unlisted_end)
+                listed, _ = await self._nodes.ask(leader, request, AbortedListed)
+            except OttlaError as error:
+                if error.code == BEGINS_LATER or not error.retriable:
+                    raise
+                await self._before_retry(log, str(error), until_s)
+            else:
+                found.update(listed.aborted)
+                offset, until_s = listed.end, self._clock.monotonic() + LEADER_TIMEOUT_S
+        return tuple(sorted(found.union(log.uncommitted), key=lambda each: each[1:]))
 
     async def _new_start(self, log: DescribedLog) -> Offset:
         location = TopicIdPartition(log.topic_id, log.partition)
@@ -203,12 +255,15 @@ class LogCopier:
                     await self._pace.read(len(data))
                     return batches
                 problem = f"n{node} does not have all committed records yet"
-            if self._clock.monotonic() > until_s:
-                raise OttlaError(f"{self._name(log)} cannot be read: {problem}.", hint="See: ottla doctor")
-            await asyncio.sleep(PAUSE_S)
-            await self._nodes.refresh()
-            if log.topic_id not in self._nodes.topics:
-                raise TopicGone
+            await self._before_retry(log, problem, until_s)
+
+    async def _before_retry(self, log: DescribedLog, problem: str, until_s: float) -> None:
+        if self._clock.monotonic() > until_s:
+            raise OttlaError(f"{self._name(log)} cannot be read: {problem}.", hint="See: ottla doctor")
+        await asyncio.sleep(PAUSE_S)
+        await self._nodes.refresh()
+        if log.topic_id not in self._nodes.topics:
+            raise TopicGone
 
     def _replicas(self, log: DescribedLog) -> list[BrokerId]:
         """Return the nodes that have the log, followers first, since the leader has more to do."""

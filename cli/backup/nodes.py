@@ -8,6 +8,7 @@ from ottla.client.client import Client
 from ottla.client.cluster.connection import ConnectionLost
 from ottla.client.errors import OttlaError, RequestFailed, error_for
 from ottla.log.environment.clock import Clock
+from ottla.log.environment.randomness import new_id
 from ottla.log.model import BrokerId, Offset, TopicIdPartition
 from ottla.protocol.backups import (
     BackupRequest,
@@ -61,6 +62,10 @@ class Nodes:
     def clock(self) -> Clock:
         """The client's clock."""
         return self._client.cluster.clock
+
+    def new_id(self) -> str:
+        """Return a random id."""
+        return new_id(self._client.cluster.rng)
 
     @property
     def all(self) -> list[BrokerId]:
@@ -182,7 +187,8 @@ class Nodes:
 
     async def _describe(self, leader: BrokerId, topic_partitions: list[TopicIdPartition]) -> tuple[DescribedLog, ...]:
         request = DescribeLogsRequest(
-            tuple((topic_partition.topic_id, topic_partition.partition) for topic_partition in topic_partitions)
+            tuple((topic_partition.topic_id, topic_partition.partition) for topic_partition in topic_partitions),
+            is_local=True,
         )
         try:
             return (await self.ask(leader, request, DescribeLogsResponse))[0].logs

@@ -63,26 +63,26 @@ class BucketLocation:
 
     def __init__(self, url: str, store: "BucketStore") -> None:
         self._url = url.rstrip("/")
-        self._store = store
+        self.store = store
 
     def __str__(self) -> str:
         return self._url
 
     async def sizes(self, folder: str) -> dict[str, int | None]:
         async def read() -> dict[str, int | None]:
-            return {each.name: each.size_bytes async for each in list_all(self._store, folder)}
+            return {each.name: each.size_bytes async for each in list_all(self.store, folder)}
 
         return await self._retried(folder, read)
 
     async def read(self, name: str) -> bytes:
-        return await self._retried(name, lambda: self._store.read(name))
+        return await self._retried(name, lambda: self.store.read(name))
 
     async def write(self, name: str, parts: Sequence[Buffer]) -> None:
-        await self._retried(name, lambda: self._store.overwrite(name, parts, PART_BYTES))
+        await self._retried(name, lambda: self.store.overwrite(name, parts, PART_BYTES))
 
     async def remove(self, name: str) -> None:
         with suppress(BackupDamaged):  # it is missing already
-            await self._retried(name, lambda: self._store.delete([name]))
+            await self._retried(name, lambda: self.store.delete([name]))
 
     async def settle(self) -> None:
         """Return at once: an object store acknowledges only durable writes."""

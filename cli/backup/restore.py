@@ -5,22 +5,26 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
+from msgspec.structs import replace
+
 from ottla.client.errors import NotAuthorized, OttlaError
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.protocol.message import INTERNAL_TOPICS, SCHEMA_TOPIC
 from ottla.protocol.topic_patterns import matching
-from ottla.raft.metadata.config_tables import RETENTION_GROUPS, groups_of
-from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.config_tables import REMOTE_ENABLE, RETENTION_GROUPS, groups_of
+from ottla.raft.metadata.image import MetadataImage, Topic
 
 from ..incomplete import some_of
 from ..output import counted, show_bytes, talk
-from ..problems import NotFound
+from ..problems import NotFound, UsageProblem
 from ..progress import progress
 from ..sdk import require_permission
 from .contents import DATA, Backup, BackupDamaged, image_in
+from .in_store import StoreLocation
 from .locations import BackupLocation, newest_complete, newest_with_records, read_backup, read_stored
 from .nodes import Nodes, bounded_gather
 from .restored_groups import read_progress, restore_offsets, restore_queues
+from .restored_parts import check_cluster, describe_parts, plan_parts, report, restore_pointers, take_over, with_parts
 from .restored_schemas import check_subjects, check_without_registry, compare_registries, has_registry, registry_in
 from .restored_security import restore_security
 from .restored_settings import (
@@ -42,13 +46,17 @@ CONCURRENCY = 4
 class RestoreSelection(NamedTuple):
     """The part to restore: the newest backup or the one with this ``name``, and all topics or those like ``pattern``.
 
-    Topics and groups get ``prefix`` before their names, and the topics ``configs`` besides their own.
+    Topics and groups get ``prefix`` before their names, and the topics ``configs`` besides their own. The last three
+    fields are for backups in a remote store (restored_parts.py).
     """
 
     name: str | None = None
     pattern: str | None = None
     prefix: str = ""
     configs: Mapping[str, str] = {}
+    is_latest: bool = False
+    takes_over: bool = False
+    skips_missing: bool = False
 
     @property
     def is_whole(self) -> bool:
@@ -64,6 +72,14 @@ async def restore(client: "Client", location: BackupLocation, wanted: RestoreSel
     except BackupDamaged as error:
         error.hint = error.hint or await _after_damage(client, location, name)
         raise
+
+
+async def lost_parts(location: StoreLocation, name: str, now_ms: int) -> list[str]:
+    """Return a sentence for each partition whose parts would stop the restore of a backup. Raises OttlaError."""
+    _, backup = await read_backup(location, name)
+    image = image_in(await read_stored(location, backup.metadata), backup.cluster_id)
+    plan = await plan_parts(location, image, _chosen(backup, image, RestoreSelection()), now_ms, is_latest=False)
+    return sorted(plan.problems)
 
 
 async def _after_damage(client: "Client", location: BackupLocation, name: str) -> str:
@@ -86,19 +102,12 @@ async def _restore(
     await _check_files(location, backup, chosen)
     nodes = Nodes(client)
     await require_permission(client, "cluster-action", "cluster")  # before the first topic is created
+    chosen = await _with_checked_parts(nodes, location, image, chosen, wanted)
+    chosen = await _without_tiering(nodes, chosen)
     await nodes.refresh()
-    topics, schema_error = chosen, None
-    if registry is None:
-        if SCHEMA_TOPIC in image.topics:
-            schema_error = await check_without_registry(location, chosen)
-    elif has_registry(nodes):
-        schema_error = await compare_registries(nodes, location, registry, None if wanted.is_whole else chosen)
-    else:
-        for part in (part for log in registry.logs for part in log.parts):
-            await read_stored(location, part)  # an unfinished registry could not be removed
-        topics = [*chosen, registry]
-    if registry is not None and schema_error is None:
-        schema_error = await check_subjects(nodes, location, registry, chosen, wanted.configs)
+    has_schemas = registry is not None and not has_registry(nodes)
+    topics = [*chosen, registry] if registry is not None and has_schemas else chosen
+    schema_error = await _check_schemas(nodes, location, image, registry, chosen, wanted)
     ids = await begin_topics(client, name, topics, wanted.configs, wanted.prefix)
     if ids is not None:
         applied = await restore_cluster_settings(client, nodes, image, ids.keys()) if wanted.is_whole else None
@@ -107,16 +116,22 @@ async def _restore(
         if registry is not None and registry in topics:  # first, so that damage in another topic leaves it complete
             await _restore_records(nodes, location, [registry], ids)
             await finish_topics(client, name, [SCHEMA_TOPIC])
+        if isinstance(location, StoreLocation):
+            chosen = await restore_pointers(nodes, image, chosen, ids)
         restorer = await _restore_records(nodes, location, chosen, ids)
         await warn_of_retention(restorer, chosen, effective, client.cluster.clock.now_ms())
         await _restore_groups(client, nodes, location, backup, image, chosen, ids, wanted)
         if wanted.is_whole:
             await restore_security(client, nodes, image, ids.keys())
+    tiered = with_parts(chosen)
+    owner_error = await take_over(nodes, [each.name for each in tiered]) if wanted.takes_over else None
     await finish_topics(client, name, [*(each.name for each in chosen), *([SCHEMA_TOPIC] if registry else [])])
     seconds = client.cluster.clock.monotonic() - started_s
     size = show_bytes(sum(part.size for each in topics for log in each.logs for part in log.parts))
-    what = counted(len(chosen), "topic") + ("" if topics is chosen else " and all schemas")
+    what = counted(len(chosen), "topic") + (" and all schemas" if has_schemas else "")
     talk(f"Restored {what} with {size} from {name} in {seconds:.1f} s.")
+    if tiered:
+        describe_parts(tiered, is_latest=wanted.is_latest, takes_over=wanted.takes_over)
     machines = count_machines(client)
     if fewer := [each.name for each in topics if each.topic.replication_factor > machines]:
         talk(f"The replication factor of {some_of(fewer)} is now {machines}: one replica for each machine.")
@@ -127,8 +142,59 @@ async def _restore(
             f"Warning: this cluster is open (mode {mode}): every client may read and change everything. The backup is "
             "of a cluster in mode on, and the mode is not restored. To set it: ottla secure trial, then ottla secure on"
         )
-    if schema_error is not None:
-        raise schema_error
+    if error := schema_error or owner_error:
+        raise error
+
+
+async def _with_checked_parts(
+    nodes: Nodes, location: BackupLocation, image: MetadataImage, chosen: list[RestoreTarget], wanted: RestoreSelection
+) -> list[RestoreTarget]:
+    """Return the topics with the pointers that they get. Raises OttlaError if the restore cannot be complete."""
+    if not isinstance(location, StoreLocation):
+        if wanted.is_latest or wanted.takes_over or wanted.skips_missing or with_parts(chosen):
+            problem = "this backup needs" if with_parts(chosen) else "--latest, --take-over and --skip-missing need"
+            raise UsageProblem(
+                f"{problem} a remote store, and {location} is none.",
+                hint="Name the URL that the nodes had as --remote.",
+            )
+        return chosen
+    plan = await plan_parts(location, image, chosen, nodes.clock.now_ms(), is_latest=wanted.is_latest)
+    if tiered := with_parts(plan.topics):
+        await check_cluster(nodes, location, tiered, wanted.configs, takes_over=wanted.takes_over)
+    report(plan, skips_missing=wanted.skips_missing)
+    return plan.topics
+
+
+async def _without_tiering(nodes: Nodes, chosen: list[RestoreTarget]) -> list[RestoreTarget]:
+    """Return the topics without ``remote.storage.enable=true`` if the cluster has no store, and would refuse that."""
+    names = [each.name for each in chosen if each.topic.configs.get(REMOTE_ENABLE) == "true"]
+    if not names or (await nodes.read_metadata())[1].remote.store_id:
+        return chosen
+    talk(f"This cluster has no remote store, so {REMOTE_ENABLE}=true is not restored for {some_of(names)}.")
+
+    def untiered(topic: Topic) -> Topic:
+        return replace(topic, configs={name: value for name, value in topic.configs.items() if name != REMOTE_ENABLE})
+
+    return [each._replace(topic=untiered(each.topic)) if each.name in names else each for each in chosen]
+
+
+async def _check_schemas(
+    nodes: Nodes,
+    location: BackupLocation,
+    image: MetadataImage,
+    registry: RestoreTarget | None,
+    chosen: Sequence[RestoreTarget],
+    wanted: RestoreSelection,
+) -> OttlaError | None:
+    """Return the error for the schemas that the restored topics will lack, or None. Raises BackupDamaged."""
+    if registry is None:
+        return await check_without_registry(location, chosen) if SCHEMA_TOPIC in image.topics else None
+    if not has_registry(nodes):
+        for part in (part for log in registry.logs for part in log.parts):
+            await read_stored(location, part)  # an unfinished registry could not be removed
+    elif error := await compare_registries(nodes, location, registry, None if wanted.is_whole else chosen):
+        return error
+    return await check_subjects(nodes, location, registry, chosen, wanted.configs)
 
 
 async def _warn_if_partial(

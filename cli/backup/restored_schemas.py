@@ -67,7 +67,8 @@ async def compare_registries(
     differing = [
         each for each in stored.values() if meanings.get((context_of(each.subject), each.id)) != _meaning(each, stored)
     ]
-    if differing and topics is not None:
+    # The ids in remote records are not known, so all of them may be used.
+    if differing and topics is not None and not any(log.remote for each in topics for log in each.logs):
         subjects = {f"{each.topic.name}-{part}" for each in topics for part in ("key", "value")}
         ids = await _ids_in(location, [log for each in topics for log in each.logs])
         differing = [each for each in differing if each.subject in subjects or each.id in ids]

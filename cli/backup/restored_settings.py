@@ -120,7 +120,7 @@ async def warn_of_retention(
         if "delete" not in elements(configs[POLICY]):
             continue
         age_ms, size = int(configs.get(BY_AGE, -1)), int(configs.get(BY_SIZE, -1))
-        if size >= 0 and any(sum(part.size for part in log.parts) > size for log in each.logs):
+        if size >= 0 and any(log.size_bytes > size for log in each.logs):
             beyond[BY_SIZE].append(each.name)
         for log in each.logs if age_ms >= 0 else ():
             if (first_ms := await restorer.first_timestamp(log)) is not None and now_ms - first_ms > age_ms:

@@ -148,6 +148,9 @@ class LogRestorer:
         """
         while True:
             present = await self._described(location)
+            if log.remote is not None and present.log_end < log.remote.end_offset:
+                await asyncio.sleep(PAUSE_S)  # its leader has not applied the pointer yet
+                continue
             if present.log_end >= log.end:
                 return
             try:
@@ -176,11 +179,13 @@ class LogRestorer:
                 if part is log.parts[0]:
                     self._first_ms[part.name] = _first_timestamp(data, log)
                 for chunk in chunks(data, log, end):
-                    end = await self._append(location, end, log.start, chunk)
+                    end = await self._append(location, end, log.log_start, chunk)
             self._bar.advance(part.size)
 
     async def first_timestamp(self, log: LogManifest) -> int | None:
         """Return the time of a log's first batch in ms, or None if it has none. Raises BackupDamaged."""
+        if log.remote is not None and log.remote.oldest is not None:
+            return log.remote.oldest.age_ms
         if not log.parts:
             return None
         part = log.parts[0]
@@ -210,8 +215,8 @@ class LogRestorer:
             for location, log in list(left.items()):
                 present = described[location]
                 if present.end >= log.end and not behind[location]:
-                    if present.start < log.start:  # the log begins in the middle of a batch
-                        await self._append(location, present.log_end, log.start)
+                    if present.start < log.log_start:  # the log begins in the middle of a batch
+                        await self._append(location, present.log_end, log.log_start)
                     del left[location]
             if left and clock.monotonic() > report_s:
                 missing = sorted({node for location in left for node in behind[location]})

@@ -1,11 +1,13 @@
 """`ottla backup ls`, `verify` and `rm`."""
 
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any
 
 from ottla.client.errors import OttlaError
+from ottla.log.environment.clock import SystemClock
 from ottla.protocol.message import INTERNAL_TOPICS
 
 from ..incomplete import incomplete, some_of
@@ -13,6 +15,7 @@ from ..output import Output, counted, show_bytes, show_rows, talk
 from ..problems import EXIT_DONE, EXIT_FAILED, NotFound, UsageProblem
 from ..progress import progress
 from .contents import BACKUPS, DATA, SUFFIX, Backup, BackupDamaged, StoredFile, name_in
+from .in_store import StoreLocation
 from .locations import (
     BackupLocation,
     existing_names,
@@ -30,12 +33,16 @@ COLUMNS = ("name", "made", "topics", "size", "cluster", "problem")
 CHECKS_AT_ONCE = 4
 
 
-async def list_backups(location: BackupLocation, output: Output) -> None:
-    """Print a row for each backup, the oldest first. If one is damaged, OttlaError is raised last."""
+async def list_backups(location: BackupLocation, output: Output, clusters: Collection[BackupLocation] = ()) -> None:
+    """Print a row for each backup, the oldest first. If one is damaged, OttlaError is raised last.
+
+    In a remote store, the backups are at the locations of its ``clusters``.
+    """
     rows = []
-    for name in await names_of(location):
+    found = {name: each for each in clusters or [location] for name in await names_of(each)}
+    for name in sorted(found):
         try:
-            rows.append(_row(name, (await read_backup(location, name))[1]))
+            rows.append(_row(name, (await read_backup(found[name], name))[1]))
         except BackupDamaged as error:
             rows.append({**dict.fromkeys(COLUMNS), "name": name, "problem": str(error)})
     if output is Output.table:
@@ -59,7 +66,7 @@ def _row(name: str, backup: Backup) -> dict[str, Any]:
         "problem": None,
         "pattern": backup.pattern,
         "release": backup.release,
-        "records": {topic.name: sum(log.end - log.start for log in topic.logs) for topic in topics},
+        "records": {topic.name: sum(log.end - log.log_start for log in topic.logs) for topic in topics},
     }
 
 
@@ -77,6 +84,11 @@ async def verify(location: BackupLocation, name: str | None) -> int:
         problems += await _strange(location)
     damaged = await _damaged(location, files)
     problems += sorted(damaged.values())
+    if isinstance(location, StoreLocation):
+        from .restore import lost_parts
+
+        with suppress(BackupDamaged):  # its manifest or its metadata is among the problems
+            problems += await lost_parts(location, names[-1], SystemClock().now_ms())
     for problem in problems:
         print(problem, flush=True)
     await _mark(location, damaged.keys(), files.keys() - damaged.keys())

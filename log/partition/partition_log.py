@@ -83,6 +83,9 @@ class RemoteRecords(Protocol):
     def aborted_transactions(self, start: Offset, end: Offset) -> list[AbortedTransaction]:
         """Return the aborted transactions with remote records in [start, end)."""
 
+    def part_end(self, offset: Offset) -> Offset:
+        """Return where the part with ``offset`` ends. Its aborted transactions are in one footer."""
+
     def first_block_at_time(self, timestamp_ms: int, offset: Offset) -> Offset | None:
         """Return an offset from ``offset`` on, shortly before the first remote record of this time or later."""
 

@@ -112,4 +112,6 @@ def continues_store(log: PartitionLog, pointer: RemotePointer) -> bool:
 
 def is_far_behind(log: PartitionLog, pointer: RemotePointer) -> bool:
     """Return whether a follower lacks more than the newest part, so that it should begin at the remote end."""
-    return pointer.newest is not None and pointer.has_records and log.log_end_offset < pointer.newest.start_offset
+    if pointer.newest is None or not pointer.has_records:
+        return False
+    return log.log_end_offset < max(pointer.newest.start_offset, pointer.restored_end)

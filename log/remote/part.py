@@ -23,7 +23,7 @@ from ..batch.checksum import crc32c
 from ..batch.records import RecordBatch
 from ..errors import CorruptBatch
 from ..model import LeaderEpoch, Offset, TopicId
-from ..remote_pointer import RemotePart
+from ..remote_pointer import RemotePart, RemotePointer
 from ..segment.txn_index import AbortedTransaction
 
 PART_BYTES = 32 << 20
@@ -128,6 +128,11 @@ def topic_folder(cluster_id: str, topic_id: TopicId) -> str:
 def partition_folder(cluster_id: str, topic_id: TopicId, partition: int) -> str:
     """Return the folder with the parts of a partition."""
     return f"{topic_folder(cluster_id, topic_id)}{partition}/"
+
+
+def folder_of(number: int, own: str, pointer: RemotePointer) -> str:
+    """Return the folder with a part of the partition whose folder is ``own``. A restored one has parts in others."""
+    return next((each.folder for each in pointer.origins if number < each.end_number), own)
 
 
 def before_number(folder: str, number: int) -> str:

@@ -12,16 +12,19 @@ from itertools import islice
 from operator import attrgetter
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from ..batch.batch_format import PREFIX_SIZE
 from ..batch.checksum import crc32c
 from ..environment.page_cache import ReadPending
 from ..errors import RemoteUnavailable
 from ..model import Offset
 from ..remote_pointer import RemotePart, RemotePointer
+from ..segment.producer_snapshot import encode_snapshot
 from ..segment.segment import EXTENT
 from ..segment.txn_index import AbortedTransaction
 from .block_cache import BlockCache
-from .part import Block, DamagedPart, Footer, PartName, decode_footer, largest_timestamp_from, matching_parts
+from .part import Block, DamagedPart, Footer, PartName, decode_footer, folder_of, largest_timestamp_from, matching_parts
 
 BLOCKS_AHEAD = 12
 """For a sequential reader. With 50 ms for each request, that allows about 200 MB/s."""
@@ -81,6 +84,10 @@ class RemoteLog:
                 break
         return list(found)
 
+    def part_end(self, offset: Offset) -> Offset:
+        """Return where the part with ``offset`` ends."""
+        return next((part.end_offset for part in self.parts(offset)), self.pointer.end_offset)
+
     def first_block_at_time(self, timestamp_ms: int, offset: Offset) -> Offset | None:
         """Return where the first block from ``offset`` on begins that has this timestamp or a later one, or None."""
         if timestamp_ms > self.pointer.largest_timestamp_ms:
@@ -112,8 +119,15 @@ class RemoteLog:
         name, size = self._name(part), part.object_bytes - part.record_bytes
         return self._access.footers.get(name, FOOTER_FACTOR * size, partial(self._download_footer, name, part))
 
+    def newest_footer(self) -> Footer:
+        """Return the footer after which the log continues. That of a restored part has no producers."""
+        assert self.pointer.newest is not None
+        footer = self.footer(self.pointer.newest)
+        is_restored = footer.part.end_offset <= self.pointer.restored_end
+        return replace(footer, producers=encode_snapshot([])) if is_restored else footer
+
     def _name(self, part: RemotePart) -> str:
-        return PartName.of(part).within(self.folder)
+        return PartName.of(part).within(folder_of(part.number, self.folder, self.pointer))
 
     def _blocks_from(self, offset: Offset) -> Iterator[tuple[RemotePart, Block, Block | None]]:
         """Yield the blocks that end above ``offset``, each with its part and the block before it there."""

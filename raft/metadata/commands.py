@@ -426,6 +426,17 @@ class UpdateRemotePointers(msgspec.Struct, frozen=True, forbid_unknown_fields=Tr
     updates: Annotated[tuple[PointerUpdate, ...], msgspec.Meta(max_length=MAX_PARTITIONS_AT_ONCE)]
 
 
+class RestoreRemotePointers(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="RestoreRemotePointers/1"):
+    """Let partitions of a topic that is being restored begin with the parts of another topic.
+
+    Their leader epochs rise above those of the parts, and new producers get ids from ``next_producer_id`` on.
+    """
+
+    topic_id: _TopicId
+    pointers: Annotated[tuple[tuple[int, RemotePointer], ...], msgspec.Meta(max_length=MAX_PARTITIONS_AT_ONCE)]
+    next_producer_id: Annotated[int, msgspec.Meta(ge=0, le=_INDEX_MAX)]
+
+
 class NoteRemoteDeletion(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="NoteRemoteDeletion/1"):
     """Note when the folder of a deleted topic was emptied, or without a time, forget the topic."""
 
@@ -469,6 +480,7 @@ Body = (
     | RetireNode
     | ReportRemoteStore
     | UpdateRemotePointers
+    | RestoreRemotePointers
     | NoteRemoteDeletion
     | SecurityCommand
 )

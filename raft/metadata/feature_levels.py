@@ -26,6 +26,7 @@ from .commands import (
     RegisterBroker4,
     ReplicasReturn,
     ReportRemoteStore,
+    RestoreRemotePointers,
     RetireNode,
     UpdateRemotePointers,
 )
@@ -56,6 +57,7 @@ _COMMANDS: Mapping[type, int] = dict.fromkeys(
         MoveReplicas,
         NoteRemoteDeletion,
         ReportRemoteStore,
+        RestoreRemotePointers,
         UpdateRemotePointers,
     ),
     3,

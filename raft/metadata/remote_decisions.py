@@ -4,22 +4,33 @@ A pointer is changed only by the partition's leader in its current epoch. Electi
 former leaders without a clock and without any feature of the store. Every field of a pointer only rises.
 """
 
+import re
 from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from ottla.log.model import TopicId
+from ottla.log.model import LeaderEpoch, PartitionEpoch, TopicId
 from ottla.log.remote_pointer import RemotePointer
 from ottla.protocol.message import INTERNAL_TOPICS
 
-from .commands import NoteRemoteDeletion, PointerUpdate, ReportRemoteStore, UpdateRemotePointers
+from .commands import NoteRemoteDeletion, PointerUpdate, ReportRemoteStore, RestoreRemotePointers, UpdateRemotePointers
 from .config_rules import elements
-from .config_tables import DELETE_ON_DISABLE, REMOTE_ENABLE
+from .config_tables import DELETE_ON_DISABLE, REMOTE_ENABLE, RESTORE_BACKUP
 from .decision import Decision, DecisionContext, refuse
-from .events import Event, RemoteDeletionNoted, RemotePointerChanged, RemoteStoreChanged
+from .events import (
+    Event,
+    PartitionChanged,
+    ProducerIdsAllocated,
+    RemoteDeletionNoted,
+    RemotePointerChanged,
+    RemoteStoreChanged,
+)
 from .image import MetadataImage, Topic
 from .recovered_image import first_epoch, unverified
 from .results import Done, PartitionRefusal, PartitionsChanged
+
+_FOLDER = re.compile(r"[\w-]{1,100}/[\w-]{1,100}/\d{1,10}/", re.ASCII)
+_RESTORED_EPOCH_MAX = 2**30
 
 
 def report_store(context: DecisionContext, body: ReportRemoteStore) -> Decision:
@@ -97,6 +108,45 @@ def _updated(pointer: RemotePointer, update: PointerUpdate) -> RemotePointer | N
 def _normal(pointer: RemotePointer) -> RemotePointer:
     """Forget the kept parts of a pointer whose records have all expired."""
     return pointer if pointer.has_records else replace(pointer, oldest=None, largest_timestamp_ms=-1, age_ms=-1)
+
+
+def restore_pointers(context: DecisionContext, body: RestoreRemotePointers) -> Decision:
+    """Give pointers to the partitions that have no parts yet, so a repeated command changes nothing."""
+    image = context.image
+    topic = image.topic_by_id(body.topic_id)
+    if topic is None:
+        return refuse("UNKNOWN_TOPIC_ID", f"there is no topic with id {body.topic_id}")
+    if not topic.configs.get(RESTORE_BACKUP, "").startswith("restoring:"):
+        return refuse("POLICY_VIOLATION", f"no backup is being restored into {topic.name!a}")
+    if not image.remote.store_id or topic.name in INTERNAL_TOPICS or _is_disabled(topic.configs):
+        return refuse("POLICY_VIOLATION", f"topic {topic.name!a} is not tiered")
+    events: list[Event] = []
+    for number, pointer in dict(body.pointers).items():
+        state = image.partition(topic.topic_id, number)
+        if state is None or pointer.newest is None or not _is_restorable(pointer):
+            return refuse("INVALID_REQUEST", f"the pointer for partition {number} is invalid")
+        if image.remote.pointer(topic.topic_id, number).newest is None:
+            epoch = LeaderEpoch(max(state.leader_epoch, pointer.newest.leader_epoch) + 1)
+            state = replace(state, leader_epoch=epoch, partition_epoch=PartitionEpoch(state.partition_epoch + 1))
+            pointer = replace(pointer, deleted_number=0, swept_number=pointer.next_number, is_unverified=False)
+            events.append(RemotePointerChanged(topic.topic_id, number, pointer))
+            events.append(PartitionChanged(topic.topic_id, number, state, None))
+    if body.next_producer_id > image.next_producer_id:
+        events.append(ProducerIdsAllocated(body.next_producer_id))
+    return Decision(events, Done())
+
+
+def _is_restorable(pointer: RemotePointer) -> bool:
+    """Return whether a pointer has records, and all of them in the folders of other topics."""
+    if pointer.newest is None or pointer.oldest is None or not pointer.origins or not pointer.has_records:
+        return False
+    last = pointer.origins[-1]
+    return (
+        (last.end_number, last.end_offset) == (pointer.next_number, pointer.end_offset)
+        and all(_FOLDER.fullmatch(each.folder) for each in pointer.origins)
+        and 0 <= (pointer.end_epoch or 0) <= pointer.newest.leader_epoch < _RESTORED_EPOCH_MAX
+        and pointer.start_offset >= 0
+    )
 
 
 def note_deletion(context: DecisionContext, body: NoteRemoteDeletion) -> Decision:

@@ -46,6 +46,7 @@ from .commands import (
     ReplicasReturn,
     ReportRemoteStore,
     Requester,
+    RestoreRemotePointers,
     RetireNode,
     SetDrained,
     SetLevel,
@@ -63,7 +64,7 @@ from .image import RESULT_WINDOW, MetadataImage, empty_image
 from .partition_decisions import alter_partition
 from .placement import ReplicaIndex
 from .reassignment import alter_reassignments, elect_leaders, move_replicas, set_drained
-from .remote_decisions import note_deletion, report_store, update_pointers
+from .remote_decisions import note_deletion, report_store, restore_pointers, update_pointers
 from .replay import replay, replay_all
 from .results import ProducerIdBlock, Refused, decode_result, encode_result
 from .security.commands import SecurityCommand
@@ -241,6 +242,8 @@ def _decide_body(context: DecisionContext, command: Command) -> Decision:
             return report_store(context, body)
         case UpdateRemotePointers() as body:
             return update_pointers(context, body)
+        case RestoreRemotePointers() as body:
+            return restore_pointers(context, body)
         case NoteRemoteDeletion() as body:
             return note_deletion(context, body)
 

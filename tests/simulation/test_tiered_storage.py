@@ -133,6 +133,7 @@ def test_an_empty_replica_begins_at_the_remote_end_and_then_leads() -> None:
             ((old, first),) = t.replicas().items()
             producers, epochs = first.log.producers(), first.log.epochs.entries
             assert first.log.local_start_offset == 0, "the leader could send everything"
+            t.store.faults = StoreFaults(delay_s=(1e-5, 1e-5))  # the footer arrives before the leader's few records
             new = next(host for host in t.cluster.hosts if host != old)
             await t.client.admin.move_partitions({("t", 0): [t.cluster.members[new].node.components.node_id]})
             await t.cluster.until(lambda: t.leader() == new, "moved")

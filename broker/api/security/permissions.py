@@ -22,7 +22,14 @@ from ottla.protocol.admin import (
     SaveMetadataRequest,
     SetLevelRequest,
 )
-from ottla.protocol.backups import BackupMadeRequest, BackupRequest, RestoreLogRequest, RestoreQueueRequest
+from ottla.protocol.backups import (
+    BackupMadeRequest,
+    BackupRequest,
+    RestoreLogRequest,
+    RestorePointersRequest,
+    RestoreQueueRequest,
+    TakeOverRequest,
+)
 from ottla.protocol.classic_groups import HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest
 from ottla.protocol.committed_offsets import OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
@@ -339,7 +346,7 @@ _CHANGES = frozenset(
     {
         *(OffsetCommitRequest, LeaveGroupRequest, AlterShareOffsetsRequest),
         *(jobs.OpenQueueRequest, jobs.SettleJobsRequest, jobs.ReviveJobsRequest),
-        *(BackupMadeRequest, RestoreLogRequest, RestoreQueueRequest),
+        *(BackupMadeRequest, RestoreLogRequest, RestorePointersRequest, RestoreQueueRequest, TakeOverRequest),
         *(kind for kind, row in PERMISSIONS.items() if any(getattr(need, "operation", "") in CHANGING for need in row)),
     }
 )

@@ -190,14 +190,27 @@ def backups_of(here: Coordinating) -> BackupApi:
     async def read_metadata() -> tuple[int, bytes]:
         raise AssertionError("nobody asks")
 
-    states: Any = None
+    unused: Any = None
     return BackupApi(
         manager=here.broker.manager,
         hold=here.hold,
         transactions=here.coordinator,
-        states=states,
+        states=unused,
         read_metadata=read_metadata,
+        controller=unused,
+        store_handler=lambda: None,
     )
+
+
+async def test_a_backup_neither_ends_nor_renews_the_hold_of_another_one(here: Coordinating) -> None:
+    backups, lasted, ended = backups_of(here), HeldForBackup(True, True, True), HeldForBackup(False, False, True)
+    await backups.handle(HoldForBackupRequest(9_000, 5_000, "a"))
+    assert await backups.handle(HoldForBackupRequest(0, 0, "b")) == (ended, [])
+    assert here.hold.keeps
+    assert await backups.handle(HoldForBackupRequest(1_000, 1_000, "a")) == (lasted, [])
+    here.broker.clock.seconds += 2
+    await backups.handle(HoldForBackupRequest(9_000, 5_000, "b"))
+    assert await backups.handle(HoldForBackupRequest(0, 0, "a")) == (ended, [])
 
 
 async def test_commits_wait_until_the_backup_releases_them(here: Coordinating) -> None:

@@ -1,0 +1,90 @@
+"""Handles the requests with which `ottla remote` reaches a node's store, so that the command needs no keys."""
+
+import structlog
+
+from ottla.log.remote.ownership import is_owner_file, take_over, topic_folder_of
+from ottla.log.remote.part import PartName, topic_folder
+from ottla.log.remote.store import ObjectMissing, StoreError, check_folder, check_name
+from ottla.protocol.backups import (
+    ListStoreRequest,
+    ReadStoreRequest,
+    StoreListed,
+    StoreRead,
+    StoreRequest,
+    StoreResponse,
+    TakenOver,
+    TakeOverRequest,
+)
+from ottla.protocol.error_codes import ErrorCode
+
+from ..errors import ApiError
+from ..replication.replica_manager import ReplicaManager
+from .store_client import StoreClient
+
+log = structlog.get_logger(__name__)
+
+
+class StoreApi:
+    """The handler of requests for the store of one node."""
+
+    def __init__(self, manager: ReplicaManager, store: StoreClient) -> None:
+        self._manager = manager
+        self._store = store
+
+    async def handle(self, request: StoreRequest) -> tuple[StoreResponse, list[bytes]]:
+        """Handle a request. Raises ApiError, with REPLICA_NOT_AVAILABLE if the store fails."""
+        _check(request)
+        try:
+            match request:
+                case ListStoreRequest():
+                    found = await self._store.list(request.folder, request.after, request.limit)
+                    await self._store.verify()  # an empty mount point has no objects either
+                    return StoreListed(tuple(found)), []
+                case ReadStoreRequest():
+                    return await self._read(request)
+                case TakeOverRequest():
+                    return await self._take_over(request), []
+        except StoreError as error:
+            raise ApiError(ErrorCode.REPLICA_NOT_AVAILABLE, f"the remote store has failed: {error}") from error
+
+    async def _read(self, request: ReadStoreRequest) -> tuple[StoreRead, list[bytes]]:
+        try:
+            await self._store.pace_download(request.size)
+            return StoreRead(is_missing=False), [await self._store.read(request.name, request.position, request.size)]
+        except ObjectMissing:
+            await self._store.verify()
+            return StoreRead(is_missing=True), []
+
+    async def _take_over(self, request: TakeOverRequest) -> TakenOver:
+        image = self._manager.image
+        if request.topic_id not in image.topic_names:
+            raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, f"there is no topic with id {request.topic_id}")
+        pointers = [each for each in image.remote.pointers.get(request.topic_id, {}).values() if each.origins]
+        if not pointers:
+            return TakenOver(())
+        source = topic_folder_of(pointers[0].origins[-1].folder)
+        target = topic_folder(image.cluster_id or "", request.topic_id)
+        for topic_id, name in image.topic_names.items():
+            if source == topic_folder(image.cluster_id or "", topic_id):
+                raise ApiError(ErrorCode.POLICY_VIOLATION, f"the parts belong to {name}, a topic of this cluster")
+        earlier = {topic_folder_of(origin.folder) for each in pointers for origin in each.origins} - {source}
+        await self._store.verify()
+        # The folder of the source decides between two topics that take over at the same time.
+        owners = {source: (await take_over(self._store, source, source=source, target=target)).folder}
+        for folder in sorted(earlier) if owners[source] == target else ():
+            owners[folder] = (await take_over(self._store, folder, source=source, target=target)).folder
+        log.info("remote.take_over", topic=image.topic_names[request.topic_id], owners=owners)
+        return TakenOver(tuple(owners.items()))
+
+
+def _check(request: StoreRequest) -> None:
+    """Refuse invalid names, and reads of backups: those of other clusters have the keys of their passwords."""
+    try:
+        if isinstance(request, ListStoreRequest):
+            check_folder(request.folder)
+        elif isinstance(request, ReadStoreRequest):
+            name = check_name(request.name)
+            if PartName.parse(name) is None and not is_owner_file(name):
+                raise StoreError(f"{name!r} is not a part")
+    except StoreError as error:
+        raise ApiError(ErrorCode.INVALID_REQUEST, str(error)) from error

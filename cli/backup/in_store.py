@@ -1,0 +1,210 @@
+"""Backups in the remote store of tiered topics. They have the pointers to the parts there, and copy only the rest.
+
+store-id                             marks the location as such a store
+CLUSTER/backups/, CLUSTER/data/      the backups of one cluster (contents.py)
+CLUSTER/TOPIC-ID/PARTITION/          its parts (log/remote/part.py)
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeVar
+
+from ottla.client.errors import OttlaError
+from ottla.log.environment.clock import SystemClock
+from ottla.log.environment.randomness import SystemRandomSource
+from ottla.log.environment.storage import Buffer, SystemStorage
+from ottla.log.remote.access import StoreThreads
+from ottla.log.remote.directory_store import DirectoryStore
+from ottla.log.remote.store import (
+    PAGE,
+    AccessDenied,
+    ObjectExists,
+    ObjectMissing,
+    RemoteStore,
+    StoredObject,
+    StoreError,
+    list_all,
+)
+
+from ..output import talk
+from ..problems import NotFound, UsageProblem
+from .contents import BackupDamaged
+from .locations import BackupLocation, names_of
+from .nodes import Nodes
+from .object_store import BucketLocation
+
+if TYPE_CHECKING:
+    from ottla.client.client import Client
+
+T = TypeVar("T")
+
+STORE_ID = "store-id"
+ATTEMPTS, PAUSE_S, REQUEST_S = 6, 0.2, 120.0
+TIERING_S = 10.0
+"""For how long a command waits for tiering to begin in a cluster that has just started."""
+
+
+class RetryingStore:
+    """A RemoteStore that repeats failed requests. It raises ObjectMissing, ObjectExists, and otherwise OttlaError."""
+
+    def __init__(self, store: RemoteStore, url: str) -> None:
+        self._store = store
+        self._url = url.rstrip("/")
+
+    def __str__(self) -> str:
+        return self._url
+
+    async def read(self, name: str, position: int = 0, size: int | None = None) -> bytes:
+        return await self._retried(name, lambda: self._store.read(name, position, size))
+
+    async def create(self, name: str, parts: Sequence[Buffer]) -> None:
+        await self._retried(name, lambda: self._store.create(name, parts), ObjectExists)
+
+    async def list(self, folder: str, after: str = "", limit: int = PAGE) -> Sequence[StoredObject]:
+        return await self._retried(folder, lambda: self._store.list(folder, after, limit), ObjectExists)
+
+    async def delete(self, names: Sequence[str]) -> None:
+        for first in range(0, len(names), PAGE):
+            await self._retried(names[first], partial(self._store.delete, names[first : first + PAGE]), ObjectExists)
+
+    async def _retried(
+        self, name: str, call: Callable[[], Awaitable[T]], expected: type[StoreError] = ObjectMissing
+    ) -> T:
+        attempt = 0
+        while True:
+            attempt += 1
+            try:
+                async with asyncio.timeout(REQUEST_S):
+                    return await call()
+            except expected:
+                raise
+            except (StoreError, TimeoutError) as error:
+                if attempt == ATTEMPTS or isinstance(error, AccessDenied):
+                    problem = str(error) or f"no response within {REQUEST_S:g} s"
+                    raise OttlaError(f"{self}/{name}: {problem}", code="OTTLA-UNREADABLE") from error
+            await asyncio.sleep(PAUSE_S * attempt)
+
+
+class StoreLocation:
+    """The backups of one cluster in a remote store, as a ``BackupLocation``."""
+
+    def __init__(self, store: RetryingStore, cluster_id: str) -> None:
+        self.store = store
+        self.cluster_id = cluster_id
+        self.folder = f"{cluster_id}/"
+
+    def __str__(self) -> str:
+        return f"{self.store}/{self.cluster_id}"
+
+    async def sizes(self, folder: str) -> dict[str, int | None]:
+        found = list_all(self.store, self.folder + folder)
+        return {each.name.removeprefix(self.folder): each.size_bytes async for each in found}
+
+    async def read(self, name: str) -> bytes:
+        try:
+            return await self.store.read(self.folder + name)
+        except ObjectMissing as error:
+            raise BackupDamaged(f"{self}/{name} is missing.") from error
+
+    async def write(self, name: str, parts: Sequence[Buffer]) -> None:
+        while True:
+            try:
+                return await self.store.create(self.folder + name, parts)
+            except ObjectExists:  # the response was lost, or the file is damaged
+                if await self.read(name) == b"".join(parts):
+                    return None
+                await self.remove(name)
+
+    async def remove(self, name: str) -> None:
+        await self.store.delete([self.folder + name])
+
+    async def settle(self) -> None:
+        """Return at once: a remote store acknowledges only durable writes."""
+
+
+# --- finding them -----------------------------------------------------------------------------------------------------
+
+
+async def read_store_id(store: RetryingStore) -> str:
+    """Return the id of a remote store, or "" if this location is none. Raises OttlaError."""
+    try:
+        return (await store.read(STORE_ID, 0, 100)).decode("ascii", "replace").strip()
+    except ObjectMissing:
+        return ""
+
+
+async def store_at(location: BackupLocation, cluster_id: str | None = None) -> RetryingStore | None:
+    """Return the remote store that a location is, or None. Full backups there come first, unless a cluster is named."""
+    try:
+        await location.read(STORE_ID)
+    except BackupDamaged as error:
+        if cluster_id is not None:
+            raise UsageProblem(f"{location} is not a remote store: {error}", hint="Leave --cluster out.") from error
+        return None
+    if cluster_id is None and await names_of(location):
+        talk(f"{location} has full backups, which are used. To use those of its remote store, add --cluster=ID.")
+        return None
+    if isinstance(location, BucketLocation):
+        return RetryingStore(location.store, str(location))
+    directory = DirectoryStore(
+        Path(str(location)), SystemStorage(), StoreThreads(), SystemClock(), SystemRandomSource()
+    )
+    return RetryingStore(directory, str(location))
+
+
+async def require_store(nodes: Nodes, store: RetryingStore) -> None:
+    """Raise OttlaError unless the cluster keeps its tiered topics in this store."""
+    store_id, until_s = await read_store_id(store), nodes.clock.monotonic() + TIERING_S
+    while not (used := (await nodes.read_metadata())[1].remote.store_id):
+        if nodes.clock.monotonic() > until_s:
+            break
+        await asyncio.sleep(PAUSE_S)
+    if not used or used != store_id:
+        raise OttlaError(
+            f"{store} is a remote store, but this cluster uses {'another one' if used else 'none'}.",
+            code="OTTLA-POLICY-VIOLATION",
+            hint=f"Its backups need a cluster whose nodes have all started with --remote {store}",
+        )
+
+
+async def own_location(client: "Client", store: RetryingStore) -> StoreLocation:
+    """Return the location of the cluster's backups in its store. Raises OttlaError if it uses another store."""
+    await require_store(Nodes(client), store)
+    assert client.cluster.latest is not None
+    return StoreLocation(store, client.cluster.latest.cluster_id)
+
+
+async def locations_in(store: RetryingStore) -> dict[StoreLocation, list[str]]:
+    """Return the locations of all clusters that have backups in a store, with the names of these."""
+    found, after = {}, ""
+    while page := await store.list("", after, 1):
+        first, is_folder, _ = page[0].name.partition("/")
+        after = f"{first}0" if is_folder else first  # 0 is the character after /
+        if is_folder and (names := await names_of(location := StoreLocation(store, first))):
+            found[location] = names
+    return found
+
+
+async def choose_location(
+    store: RetryingStore, cluster_id: str | None, name: str | None = None, *, target_id: str | None = None
+) -> StoreLocation:
+    """Return the location of that cluster, of the backup ``name``, or of the only cluster besides ``target_id``.
+
+    Raises NotFound and UsageProblem.
+    """
+    found = await locations_in(store)
+    if cluster_id is not None:
+        fitting = [each for each in found if each.cluster_id == cluster_id]
+    else:
+        fitting = [each for each in found if (name in found[each] if name else each.cluster_id != target_id)]
+    if len(fitting) == 1:
+        return fitting[0]
+    if fitting:
+        newest = ", ".join(f"{each.cluster_id} (newest: {found[each][-1]})" for each in fitting)
+        raise UsageProblem(f"{store} has backups of several clusters: {newest}.", hint="Choose one: --cluster=ID")
+    if found and cluster_id is None and name is None:
+        raise NotFound(f"{store} has only backups of this cluster.", hint=f"To use them, add --cluster={target_id}")
+    what = f" of the cluster {cluster_id}" if cluster_id else f" {name}" if name else ""
+    raise NotFound(f"{store} has no backup{what}.", hint=f"List all: ottla backup ls {store}")

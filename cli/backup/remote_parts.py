@@ -1,0 +1,149 @@
+"""Reads the parts of one partition from outside the nodes: their listing, their footers and the index in these."""
+
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import aclosing
+from functools import partial
+from typing import NamedTuple, TypeVar
+
+from ottla.log.batch.checksum import crc32c
+from ottla.log.model import Offset
+from ottla.log.remote.part import (
+    TRAILER,
+    Block,
+    DamagedPart,
+    Footer,
+    PartName,
+    before_number,
+    decode_footer,
+    folder_of,
+    footer_size,
+)
+from ottla.log.remote.store import ObjectMissing, RemoteStore, list_all
+from ottla.log.remote_pointer import RemotePart, RemotePointer
+
+T = TypeVar("T")
+
+READ_BYTES = 4 << 20
+READS = 3
+"""An object counts as damaged if so many reads in a row return wrong bytes."""
+
+
+class UnusablePart(Exception):
+    """An object is missing, or ``is_damaged``. The message is the reason."""
+
+    def __init__(self, reason: str, *, is_damaged: bool = True) -> None:
+        super().__init__(reason)
+        self.is_damaged = is_damaged
+
+
+class IndexedPart(NamedTuple):
+    """A part that the index has. With ``hides_earlier`` it may stand for a group, whose last part has the problem."""
+
+    part: RemotePart
+    problem: UnusablePart | None
+    hides_earlier: bool  # the walk ends here, because it needs this footer
+
+
+class PartitionParts:
+    """The parts of the partition with this ``folder`` and ``pointer``. ``sizes`` has the objects that were listed."""
+
+    def __init__(self, store: RemoteStore, folder: str, pointer: RemotePointer) -> None:
+        self.folder = folder
+        self.pointer = pointer
+        self.sizes: dict[PartName, int] = {}
+        self._store = store
+
+    def name_of(self, name: PartName) -> str:
+        """Return the whole name of an object."""
+        return name.within(folder_of(name.number, self.folder, self.pointer))
+
+    async def list_restored(self) -> None:
+        """List the objects that the partition keeps in the folders of other topics."""
+        first = self.pointer.kept_number
+        for origin in self.pointer.origins:
+            if first < origin.end_number:
+                await self._list(origin.folder, first, origin.end_number)
+                first = origin.end_number
+
+    async def list_all(self) -> None:
+        """List all objects from the first part that is kept."""
+        await self.list_restored()
+        restored = self.pointer.origins[-1].end_number if self.pointer.origins else 0
+        await self._list(self.folder, max(restored, self.pointer.kept_number), None)
+
+    async def _list(self, folder: str, first: int, end: int | None) -> None:
+        async with aclosing(list_all(self._store, folder, before_number(folder, first))) as objects:
+            async for each in objects:
+                if (name := PartName.parse(each.name)) is not None:
+                    if end is not None and name.number >= end:
+                        return
+                    self.sizes[name] = each.size_bytes
+
+    async def walk(self, newest: RemotePart, start: Offset) -> AsyncGenerator[IndexedPart, None]:
+        """Yield the parts from ``newest`` back to the one with ``start``. This reads about one footer in 32."""
+        entries = [newest]
+        while entries:
+            part, problem = entries.pop(), None
+            needs_footer = not entries or entries[-1].number != part.number - 1  # it may be a group
+            try:
+                self._check_listed(part)
+                if needs_footer:
+                    footer = await self.footer(part)
+                    part, entries = footer.part, [each for each in footer.index if each.end_offset > start]
+            except UnusablePart as error:
+                problem, entries = error, [] if needs_footer else entries
+            yield IndexedPart(part, problem, needs_footer and problem is not None)
+
+    def _check_listed(self, part: RemotePart) -> None:
+        size = self.sizes.get(PartName.of(part))
+        if size is None:
+            raise UnusablePart("it does not exist", is_damaged=False)
+        if size != part.object_bytes:
+            raise UnusablePart(f"it has {size} bytes instead of {part.object_bytes}")
+
+    async def footer(self, part: RemotePart) -> Footer:
+        """Return the footer of a part. Raises UnusablePart."""
+        return await _reread(lambda: self._footer(PartName.of(part), part.record_bytes, part.object_bytes))
+
+    async def listed_footer(self, name: PartName) -> Footer:
+        """Return the footer of an object that is known only from the listing. Raises UnusablePart."""
+        size = self.sizes[name]
+
+        async def read() -> Footer:
+            length = footer_size(await self._read(name, max(0, size - TRAILER.size), size))
+            return await self._footer(name, max(0, size - length), size)
+
+        return await _reread(read)
+
+    async def verify(self, part: RemotePart) -> None:
+        """Read a whole part, and check its footer and the CRC of each block. Raises UnusablePart."""
+        for block in (await self.footer(part)).blocks:
+            await _reread(partial(self._check_block, PartName.of(part), block))
+
+    async def _check_block(self, name: PartName, block: Block) -> None:
+        if crc32c(await self._read(name, block.position, block.position + block.size_bytes)) != block.crc:
+            raise DamagedPart(f"the CRC of its block at byte {block.position} is wrong")
+
+    async def _footer(self, name: PartName, start: int, end: int) -> Footer:
+        footer = decode_footer(await self._read(name, start, end))
+        if PartName.of(footer.part) != name:
+            raise DamagedPart("it has the content of another part")
+        return footer
+
+    async def _read(self, name: PartName, start: int, end: int) -> bytes:
+        positions = range(start, end, READ_BYTES)
+        return b"".join([await self._store.read(self.name_of(name), at, min(READ_BYTES, end - at)) for at in positions])
+
+
+async def _reread(read: Callable[[], Awaitable[T]]) -> T:
+    """Return the first result that is not damaged. Raises UnusablePart."""
+    attempt = 0
+    while True:
+        attempt += 1
+        try:
+            return await read()
+        except ObjectMissing as error:
+            raise UnusablePart("it does not exist", is_damaged=False) from error
+        except DamagedPart as error:
+            if attempt == READS:
+                raise UnusablePart(str(error)) from error

@@ -1,0 +1,340 @@
+"""Restores the remote records of tiered topics. No part is copied: the new topic gets a pointer to the old one's parts.
+
+The old cluster has gone on after its backup, so the store may have later parts, and may lack the oldest ones. Before
+anything is changed, ``plan_parts`` follows the index of each partition and compares it with the store:
+
+* Parts that the topic's retention may have deleted, or that a later footer shows as trimmed, are left out with a
+  warning.
+* Any other part that is missing or damaged stops the restore, unless the user lets the log begin after it.
+
+Invariants:
+
+* A restored log has no hole: its pointer covers only the parts after the last missing one.
+* The records in the backup continue a pointer, or begin below its end.
+* A restore deletes and overwrites nothing in the store. Only a take-over lets the new topic delete there later.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from functools import partial
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from ottla.client.errors import OttlaError
+from ottla.log.model import Offset, TopicId
+from ottla.log.partition.leader_epochs import decode_epochs
+from ottla.log.remote.builder import end_epoch
+from ottla.log.remote.ownership import read_owner
+from ottla.log.remote.part import PART_BYTES, Footer, PartName, partition_folder, topic_folder
+from ottla.log.remote_pointer import PartsOrigin, RemotePart, RemotePointer
+from ottla.protocol.backups import PointersRestored, RestorePointersRequest, TakenOver, TakeOverRequest
+from ottla.raft.metadata.commands import MAX_PARTITIONS_AT_ONCE
+from ottla.raft.metadata.config_rules import elements
+from ottla.raft.metadata.config_tables import REMOTE_ENABLE, RETENTION_GROUPS
+from ottla.raft.metadata.image import MetadataImage, Topic
+from ottla.raft.metadata.recovered_image import PRODUCER_IDS_LEAP
+
+from ..incomplete import incomplete, some_of
+from ..output import counted, show_bytes, talk
+from ..problems import NotFound, UsageProblem
+from .contents import BackupDamaged, LogManifest
+from .in_store import StoreLocation, require_store
+from .nodes import Nodes, bounded_gather
+from .remote_parts import IndexedPart, PartitionParts, UnusablePart
+from .restored_settings import BY_AGE, BY_SIZE, POLICY, inherited
+from .restored_topics import RestoreTarget
+
+CONCURRENCY = 16
+LINES_MAX = 10
+
+# --- planning ---------------------------------------------------------------------------------------------------------
+
+
+class _Chain(NamedTuple):
+    """The intact parts at the end of an index, as a pointer, and the missing or damaged part before them."""
+
+    pointer: RemotePointer | None
+    broken: IndexedPart | None
+
+
+@dataclass
+class PartsPlan:
+    """The topics of a backup, with the pointers that their partitions get. The other fields have a sentence each."""
+
+    topics: list[RestoreTarget] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    problems: list[str] = field(default_factory=list)  # of parts that are lost; the logs begin after them
+
+
+async def plan_parts(
+    location: StoreLocation, image: MetadataImage, topics: Sequence[RestoreTarget], now_ms: int, *, is_latest: bool
+) -> PartsPlan:
+    """Compare the pointers of a backup with the store. ``is_latest`` adds later parts. Raises OttlaError."""
+    plan = PartsPlan()
+
+    async def plan_log(topic: Topic, log: LogManifest) -> LogManifest:
+        if log.remote is None and not is_latest:
+            return log
+        pointer = log.remote or replace(image.remote.pointer(topic.topic_id, log.partition), start_offset=log.start)
+        parts = PartitionParts(
+            location.store, partition_folder(location.cluster_id, topic.topic_id, log.partition), pointer
+        )
+        configs = {**inherited(image, topic, topic.configs), **topic.configs}
+        planner = _LogPlanner(f"{topic.name}-{log.partition}", parts, configs, now_ms, plan)
+        return replace(log, remote=await planner.pointer(log.start, is_latest=is_latest))
+
+    calls = (partial(plan_log, each.topic, log) for each in topics for log in each.logs)
+    logs = iter(await bounded_gather(CONCURRENCY, calls))
+    plan.topics = [each._replace(logs=tuple(next(logs) for _ in each.logs)) for each in topics]
+    return plan
+
+
+class _LogPlanner:
+    """Finds the pointer for one partition, and adds to ``plan`` what it lacks."""
+
+    def __init__(
+        self, name: str, parts: PartitionParts, configs: Mapping[str, str], now_ms: int, plan: PartsPlan
+    ) -> None:
+        self._name = name
+        self._parts = parts
+        self._old = parts.pointer
+        self._configs = configs
+        self._now_ms = now_ms
+        self._plan = plan
+
+    async def pointer(self, tail_start: Offset, *, is_latest: bool) -> RemotePointer | None:
+        """Return the pointer, or None if the log begins with the records in the backup, at ``tail_start``."""
+        await self._parts.list_all()
+        chain = await self._latest(tail_start) if is_latest else None
+        if chain is None and self._old.newest is not None and self._old.has_records:
+            chain = await self._chain(self._old.newest, self._old.start_offset)
+        if chain is None:
+            return None
+        start = tail_start if chain.pointer is None else chain.pointer.start_offset
+        if start > self._old.start_offset:
+            lacks = f"{self._name} lacks the offsets {self._old.start_offset} to {start - 1}"
+            if chain.broken is None or await self._was_deleted(chain, chain.broken.part, start):
+                self._plan.warnings.append(f"{lacks}: they have expired, or were trimmed after the backup.")
+            else:
+                name, problem = self._parts.name_of(PartName.of(chain.broken.part)), chain.broken.problem
+                self._plan.problems.append(f"{lacks}, because the part {name} cannot be used: {problem}.")
+        return chain.pointer
+
+    async def _latest(self, tail_start: Offset) -> _Chain | None:
+        """Return the longest chain that continues the pointer of the backup. Failed uploads may have left others."""
+        later = sorted((each for each in self._parts.sizes if each.number >= self._old.next_number), reverse=True)
+        found = None
+        for name in later:
+            footer = await self._listed_footer(name)
+            if footer is not None and footer.part.end_offset > tail_start:
+                chain = await self._chain(footer.part, max(self._old.start_offset, footer.log_start_offset))
+                if chain.pointer is not None and self._continues(chain):
+                    found = chain
+                    break
+        end = self._old.next_number if found is None or found.pointer is None else found.pointer.next_number
+        if unused := [self._parts.name_of(each) for each in later if each.number >= end]:
+            self._plan.warnings.append(f"{self._name} has later parts that do not continue it: {some_of(unused)}.")
+        return found
+
+    def _continues(self, chain: _Chain) -> bool:
+        """Return whether a chain of later parts reaches those of the backup, or the oldest one that still exists."""
+        if chain.broken is None:
+            return True
+        part, newest = chain.broken.part, self._old.newest
+        return (newest is not None and part.number < newest.number) or not self._has_part_up_to(part)
+
+    def _has_part_up_to(self, part: RemotePart) -> bool:
+        return any(each.number <= part.number for each in self._parts.sizes)
+
+    async def _chain(self, newest: RemotePart, start: Offset) -> _Chain:
+        known, oldest, broken, largest_ms, age_ms = self._old.newest, None, None, -1, -1
+        async with aclosing(self._parts.walk(newest, start)) as parts:
+            async for each in parts:
+                if (
+                    known is not None
+                    and each.part.number == known.number
+                    and PartName.of(each.part) != PartName.of(known)
+                ):
+                    return _Chain(None, None)  # it continues a failed upload
+                if each.problem is not None:
+                    broken = each
+                    break
+                oldest = each.part
+                largest_ms, age_ms = max(largest_ms, oldest.largest_timestamp_ms), max(age_ms, oldest.age_ms)
+        if oldest is None:
+            return _Chain(None, broken)
+        epoch = end_epoch(decode_epochs((await self._footer(newest)).epochs))
+        origins = (*self._old.origins, PartsOrigin(self._parts.folder, newest.number + 1, newest.end_offset))
+        start = max(start, oldest.start_offset)
+        return _Chain(RemotePointer(start, newest, epoch, oldest, largest_ms, age_ms, origins=origins), broken)
+
+    async def _was_deleted(self, chain: _Chain, missing: RemotePart, start: Offset) -> bool:
+        """Return whether the old cluster may have deleted the records below ``start`` on purpose."""
+        last = await self._listed_footer(max(self._parts.sizes)) if self._parts.sizes else None
+        if last is not None and last.log_start_offset >= start:
+            return True
+        if "delete" not in elements(self._configs[POLICY]):
+            return False
+        age_ms, kept_ms = max(self._old.age_ms, missing.age_ms), int(self._configs.get(BY_AGE, -1))
+        if chain.pointer is not None and chain.pointer.oldest is not None:
+            earlier = await self._listed_footer(PartName.of(chain.pointer.oldest))
+            ages = (
+                [each.age_ms for each in earlier.index if each.end_offset > self._old.start_offset] if earlier else []
+            )
+            age_ms = max(ages, default=age_ms)
+        if kept_ms >= 0 and age_ms < self._now_ms - kept_ms:
+            return True
+        if self._has_part_up_to(missing):  # the oldest parts are deleted first
+            return False
+        after_bytes = 0 if last is None else last.part.total_bytes - missing.total_bytes
+        is_surplus = last is not None and 0 <= int(self._configs.get(BY_SIZE, -1)) <= after_bytes + PART_BYTES
+        return is_surplus or bool(self._configs.get(RETENTION_GROUPS))
+
+    async def _listed_footer(self, name: PartName) -> Footer | None:
+        try:
+            return await self._parts.listed_footer(name)
+        except UnusablePart:
+            return None
+
+    async def _footer(self, part: RemotePart) -> Footer:
+        try:
+            return await self._parts.footer(part)
+        except UnusablePart as error:  # it was intact a moment ago
+            raise BackupDamaged(f"the part {self._parts.name_of(PartName.of(part))} has changed: {error}.") from error
+
+
+def report(plan: PartsPlan, *, skips_missing: bool) -> None:
+    """Print the warnings of a plan. Raises BackupDamaged if parts are lost, unless the restore ``skips_missing``."""
+    if plan.problems and not skips_missing:
+        problems = sorted(plan.problems)
+        more = f" So do {counted(len(problems) - 1, 'other partition')}." if problems[1:] else ""
+        raise BackupDamaged(
+            f"nothing was restored. {problems[0]}{more}",
+            hint="Its topic was trimmed or deleted after the backup, or the store has lost objects. `ottla backup "
+            "verify` names all such partitions. To let each begin after its last missing part, add --skip-missing.",
+        )
+    for lines, limit in ((plan.warnings, LINES_MAX), (plan.problems, len(plan.problems))):
+        for line in sorted(lines)[:limit]:
+            talk(f"Warning: {line}")
+        if lines[limit:]:
+            talk(f"Warning: there are {len(lines) - limit:,} more such partitions.")
+
+
+# --- restoring --------------------------------------------------------------------------------------------------------
+
+
+def with_parts(topics: Collection[RestoreTarget]) -> list[RestoreTarget]:
+    """Return those topics that begin with parts in the store."""
+    return [each for each in topics if any(log.remote for log in each.logs)]
+
+
+async def check_cluster(
+    nodes: Nodes,
+    location: StoreLocation,
+    topics: Sequence[RestoreTarget],
+    configs: Mapping[str, str],
+    *,
+    takes_over: bool,
+) -> None:
+    """Raise OttlaError unless the cluster can read the parts of these topics, and take them over if that is wanted."""
+    if configs.get(REMOTE_ENABLE, "").lower() == "false" or "compact" in elements(configs.get(POLICY, "")):
+        names = some_of([each.name for each in topics])
+        raise UsageProblem(f"{names} must stay tiered, and cannot be compacted.", hint="Leave this -c out.")
+    await require_store(nodes, location.store)
+    if not takes_over:
+        return
+    _, present = await nodes.read_metadata()
+
+    async def check(each: RestoreTarget) -> None:
+        source = topic_folder(location.cluster_id, each.topic.topic_id)
+        resumed = present.topics.get(each.name)
+        owner = (await read_owner(location.store, source)).folder
+        if present.cluster_id == location.cluster_id and each.topic.topic_id in present.topic_names:
+            raise _not_taken(f"the parts of {each.topic.name} belong to a topic of this cluster.")
+        if owner != source and (resumed is None or owner != topic_folder(present.cluster_id or "", resumed.topic_id)):
+            raise _not_taken(
+                f"the parts of {each.topic.name} were taken over by {owner} already.",
+                f" Or restore a backup of that cluster. If it is gone for good, delete {location.store}/{source}owner/",
+            )
+
+    await bounded_gather(CONCURRENCY, (partial(check, each) for each in topics))
+
+
+def _not_taken(problem: str, remedy: str = "") -> OttlaError:
+    hint = f"Leave --take-over out.{remedy}"
+    return OttlaError(f"nothing was restored, because {problem}", code="OTTLA-POLICY-VIOLATION", hint=hint)
+
+
+async def restore_pointers(
+    nodes: Nodes, image: MetadataImage, topics: Sequence[RestoreTarget], ids: Mapping[str, TopicId]
+) -> list[RestoreTarget]:
+    """Give the new topics their pointers. Returns them with the actual ones: an earlier attempt's stay."""
+    next_producer_id = image.next_producer_id + PRODUCER_IDS_LEAP  # the old cluster has assigned more since
+    for each in topics:
+        pointers = [(log.partition, log.remote) for log in each.logs if log.remote is not None]
+        for first in range(0, len(pointers), MAX_PARTITIONS_AT_ONCE):
+            some = tuple(pointers[first : first + MAX_PARTITIONS_AT_ONCE])
+            await nodes.send_to_any(RestorePointersRequest(ids[each.name], some, next_producer_id), PointersRestored)
+    remote = (await nodes.read_metadata())[1].remote
+
+    def with_present(name: str, log: LogManifest) -> LogManifest:
+        pointer = remote.pointer(ids[name], log.partition)
+        return replace(log, remote=pointer) if pointer.origins else log
+
+    await nodes.refresh()
+    return [each._replace(logs=tuple(with_present(each.name, log) for log in each.logs)) for each in topics]
+
+
+async def restored_names(nodes: Nodes, wanted: Collection[str]) -> list[str]:
+    """Return these topics, or all that were restored from the store. Raises NotFound if one was not, or none."""
+    _, image = await nodes.read_metadata()
+    pointers = image.remote.pointers.items()
+    found = sorted(image.topic_names[topic] for topic, each in pointers if any(one.origins for one in each.values()))
+    if unknown := [name for name in wanted if name not in found]:
+        raise NotFound(f"no topic {unknown[0]} was restored from parts in the remote store.")
+    if not found:
+        raise NotFound("no topic was restored from parts in the remote store.")
+    return list(wanted or found)
+
+
+async def take_over(nodes: Nodes, names: Collection[str]) -> OttlaError | None:
+    """Let these topics own the parts that they were restored from. Returns the error for those that were refused."""
+    _, image = await nodes.read_metadata()
+    refused: dict[str, list[str]] = defaultdict(list)
+    taken = []
+    for name in names:
+        if name not in image.topics:
+            raise NotFound(f"{name} was deleted meanwhile.")
+        topic_id = image.topics[name].topic_id
+        own = topic_folder(image.cluster_id or "", topic_id)
+        owners = (await nodes.send_to_any(TakeOverRequest(topic_id), TakenOver)).owners
+        if owners and owners[0][1] != own:
+            refused[owners[0][1]].append(name)
+        elif owners:
+            taken.append(name)
+            for folder, owner in owners[1:]:
+                if owner != own:
+                    talk(f"Warning: {name} also has parts in {folder}, which stay with {owner} and may be deleted.")
+    if taken:
+        talk(f"Took over the parts of {some_of(taken)}. The old cluster no longer uploads or deletes any of them.")
+    problems = [f"the parts of {some_of(topics)} belong to {owner}" for owner, topics in refused.items()]
+    return incomplete(f"{'; '.join(problems)}, so they were not taken over.") if problems else None
+
+
+def describe_parts(topics: Collection[RestoreTarget], *, is_latest: bool, takes_over: bool) -> None:
+    """Print what the restored topics read from the store, and what follows from that."""
+    size = sum(log.remote.size_bytes for each in topics for log in each.logs if log.remote is not None)
+    talk(f"{show_bytes(size)} more are read from the remote store, where they were.")
+    if is_latest:
+        talk(
+            "Warning: with --latest, partitions end at different times, so later transactions may be incomplete. "
+            "Groups, settings and the list of topics are those of the backup."
+        )
+    if not takes_over:
+        talk(
+            "These parts still belong to the old topics. If their cluster runs, it may delete them. This one never "
+            "does, until: ottla remote take-over"
+        )

@@ -1,0 +1,94 @@
+"""The process in which the quorum's leader runs its periodic backup (broker/remote/scheduled_backups.py).
+
+It reads a BackupJob from standard input and prints the backup's name. The last line on standard error is the reason of
+a failure. Its argument is the descriptor of a pipe, at whose end it exits.
+"""
+
+import os
+import sys
+import threading
+from contextlib import ExitStack
+
+import msgspec
+
+from ottla.broker.remote.scheduled_backups import BackupJob
+from ottla.broker.remote.store_client import open_store
+from ottla.broker.tls.between_nodes import trusting_context
+from ottla.client.client import Client
+from ottla.client.cluster.connect_options import parse_servers
+from ottla.client.cluster.login import Credentials, Login
+from ottla.client.cluster.metadata import Cluster
+from ottla.client.cluster.tls import scheme_of
+from ottla.client.errors import OttlaError
+from ottla.log.environment.clock import SystemClock
+from ottla.log.environment.randomness import SystemRandomSource
+from ottla.log.environment.storage import SystemStorage
+from ottla.protocol.security.scram import SECRET_OWNER, password_of_secret
+
+from ..output import talk
+from ..sdk import run_async
+from .contents import BACKUPS, DATA, SUFFIX, Backup, BackupDamaged
+from .create import BackupSelection, backup_with_retries
+from .in_store import RetryingStore, StoreLocation, own_location
+from .locations import names_of, read_backup
+
+KEPT = 3
+"""So many backups of a cluster stay in the store."""
+
+
+async def back_up_and_prune(client: Client, store: RetryingStore) -> str:
+    """Create a backup in the cluster's store, remove the old ones, and return its name. Raises OttlaError."""
+    location = await own_location(client, store)
+    earlier = await location.sizes(DATA)  # later files may belong to a backup that has no manifest yet
+    name, backup, _ = await backup_with_retries(client, location, BackupSelection())
+    needed = await _remove_manifests(location, name, backup)
+    await location.store.delete([location.folder + file for file in earlier if file not in needed])
+    return name
+
+
+async def _remove_manifests(location: StoreLocation, name: str, backup: Backup) -> set[str]:
+    """Remove all but this backup and the newest others, and return the files of those that stay."""
+    needed, kept = set(backup.files()), 1
+    for other in reversed(await names_of(location)):
+        if other == name:
+            continue
+        if kept < KEPT:
+            try:
+                needed |= (await read_backup(location, other))[1].files().keys()
+            except BackupDamaged as error:
+                talk(f"Removing the backup {other}: {error}")
+            else:
+                kept += 1
+                continue
+        await location.remove(f"{BACKUPS}{other}{SUFFIX}")
+    return needed
+
+
+async def _run(job: BackupJob) -> str:
+    tls = None if job.tls is None else trusting_context(*job.tls)
+    credentials = None if job.secret is None else Credentials(SECRET_OWNER, password_of_secret(job.secret))
+    login = None if credentials is None else Login(credentials, scheme_of(tls))
+    with ExitStack() as stack:
+        store = open_store(stack, job.settings, SystemStorage(), SystemClock(), SystemRandomSource())
+        async with Client(Cluster(parse_servers([job.address]), login=login, tls=tls)) as client:
+            return await back_up_and_prune(client, RetryingStore(store, job.settings.remote_storage_url or ""))
+
+
+def _exit_at_end_of(descriptor: int) -> None:
+    os.read(descriptor, 1)
+    os._exit(1)
+
+
+def main() -> int:
+    """Run the job on standard input, and return the exit code."""
+    threading.Thread(target=_exit_at_end_of, args=(int(sys.argv[1]),), daemon=True).start()
+    try:
+        print(run_async(_run(msgspec.json.decode(sys.stdin.buffer.read(), type=BackupJob))))
+    except OttlaError as error:
+        talk(" ".join(str(error).splitlines()))
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,1 @@
+"""`ottla remote`: the remote store of tiered topics."""

@@ -1,0 +1,322 @@
+"""`ottla remote check`: compares the objects in the remote store with the pointers and their indexes.
+
+The cluster goes on meanwhile. So the metadata is read before the listing and again at the end, and a finding must hold
+for both:
+
+    missing   a part that a pointer keeps has no object
+    damaged   it has another size, or wrong bytes
+    unused    no pointer will ever name the object, and its regular deletion is over
+
+Objects that wait for ``file.delete.delay.ms``, and uploads of the present leader, are pending and no finding. The
+command reads the store through the nodes, so it sees what they see, and changes nothing.
+"""
+
+import asyncio
+import re
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
+
+from ottla.client.errors import OttlaError
+from ottla.log.environment.storage import Buffer
+from ottla.log.model import TopicId, TopicIdPartition
+from ottla.log.remote.ownership import is_ownership_file, read_owner
+from ottla.log.remote.part import PartName, before_number, folder_of, partition_folder, topic_folder
+from ottla.log.remote.store import PAGE, ObjectMissing, StoredObject, StoreError, list_all
+from ottla.log.remote_pointer import RemotePart
+from ottla.protocol.backups import BackupRequest, ListStoreRequest, ReadStoreRequest, StoreListed, StoreRead
+from ottla.raft.metadata.image import MetadataImage
+
+from ..backup.contents import BACKUPS, DAMAGED, DATA
+from ..backup.nodes import Nodes, ResponseT, bounded_gather
+from ..backup.remote_parts import READ_BYTES, PartitionParts, UnusablePart
+from ..incomplete import incomplete, some_of
+from ..output import Output, counted, show_bytes, show_document, show_table, talk
+from ..problems import EXIT_DONE, EXIT_FAILED, NotFound
+from ..progress import Bar, progress
+
+if TYPE_CHECKING:
+    from ottla.client.client import Client
+
+MISSING, IS_DAMAGED, UNUSED = "missing", "damaged", "unused"
+COLUMNS = ("kind", "topic", "partition", "offsets", "object", "problem")
+PARTITIONS_AT_ONCE, PARTS_AT_ONCE = 8, 2
+ATTEMPTS, PAUSE_S = 8, 0.2
+
+
+class StoreFinding(NamedTuple):
+    """An object, or the beginning of its name if the index cannot tell more. ``offsets`` are its first and last."""
+
+    kind: str
+    object: str
+    problem: str
+    topic_id: TopicId | None = None
+    partition: int | None = None
+    number: int | None = None
+    offsets: tuple[int, int] | None = None
+
+
+@dataclass
+class StoreReport:
+    """The result of a check. ``unchecked`` has the partitions whose pointers wait for a leader after a recovery."""
+
+    is_deep: bool
+    partitions: int = 0
+    parts: int = 0
+    size_bytes: int = 0
+    pending: int = 0
+    findings: list[StoreFinding] = field(default_factory=list)
+    unchecked: list[str] = field(default_factory=list)
+    names: dict[TopicId, str] = field(default_factory=dict)
+
+
+async def check_store(client: "Client", is_deep: bool) -> StoreReport:
+    """Check all objects of the cluster. Raises OttlaError if it has no store, or if that cannot be read."""
+    nodes = Nodes(client)
+    _, before = await nodes.read_metadata()
+    if not before.remote.store_id:
+        raise NotFound("this cluster has no remote store.", hint="Start every node with --remote URL.")
+    pointers = [each for topic in before.remote.pointers.values() for each in topic.values()]
+    with progress("Checking", sum(each.size_bytes for each in pointers), in_bytes=True) as bar:
+        checker = _Checker(StoreThroughNodes(nodes), before, StoreReport(is_deep), bar)
+        await checker.run()
+    _, after = await nodes.read_metadata()
+    report = checker.report
+    report.findings = sorted(
+        (each for each in report.findings if _holds(each, before, after)), key=lambda each: each.object
+    )
+    report.names = dict(before.topic_names)
+    return report
+
+
+def _holds(finding: StoreFinding, before: MetadataImage, after: MetadataImage) -> bool:
+    """Return whether a finding is not the result of a change during the check."""
+    if finding.topic_id is None:
+        return True
+    if finding.kind == UNUSED:  # unless its topic or its partition is new
+        is_new = finding.topic_id not in before.topic_names and finding.topic_id not in before.remote.deleted_topics
+        if is_new and finding.topic_id in after.remote.deleted_topics:
+            return False
+        key = finding.topic_id, finding.partition or 0
+        return before.partition(*key) is not None or after.partition(*key) is None
+    pointer = after.remote.pointer(finding.topic_id, finding.partition or 0)
+    return pointer.has_records and (finding.number or 0) >= pointer.kept_number
+
+
+class _Checker:
+    """One check of the store against one image, which was read before."""
+
+    def __init__(self, store: "StoreThroughNodes", image: MetadataImage, report: StoreReport, bar: Bar) -> None:
+        self.report = report
+        self._store = store
+        self._image = image
+        self._cluster_id = image.cluster_id or ""
+        self._bar = bar
+
+    async def run(self) -> None:
+        unseen = {TopicIdPartition(topic, n) for topic, each in self._image.remote.pointers.items() for n in each}
+        waiting: list[tuple[TopicIdPartition, dict[PartName, int]]] = []
+        async for key, sizes in self._folders():
+            unseen.discard(key)
+            waiting.append((key, sizes))
+            if len(waiting) == PARTITIONS_AT_ONCE:
+                await bounded_gather(PARTITIONS_AT_ONCE, [partial(self._check, *each) for each in waiting])
+                waiting = []
+        waiting += [(key, {}) for key in sorted(unseen)]
+        await bounded_gather(PARTITIONS_AT_ONCE, [partial(self._check, *each) for each in waiting])
+        await self._drop_lost()
+
+    async def _folders(self) -> AsyncIterator[tuple[TopicIdPartition, dict[PartName, int]]]:
+        """Yield the parts in the folder of each partition, from one listing of the cluster's folder."""
+        root, last, sizes = f"{self._cluster_id}/", None, dict[PartName, int]()
+        async for each in list_all(self._store, root):
+            path = each.name.removeprefix(root)
+            if path.startswith((BACKUPS, DATA, DAMAGED)) or is_ownership_file(each.name):
+                continue
+            name, key = PartName.parse(path), _partition_of(path)
+            if name is None or key is None:
+                self.report.findings.append(
+                    StoreFinding(UNUSED, each.name, "Ottla has not written it, and never deletes it")
+                )
+                continue
+            if last is not None and key != last:
+                yield last, sizes
+                sizes = {}
+            last, sizes[name] = key, each.size_bytes
+        if last is not None:
+            yield last, sizes
+
+    async def _check(self, key: TopicIdPartition, sizes: dict[PartName, int]) -> None:
+        image, pointer = self._image, self._image.remote.pointer(*key)
+        folder, state = partition_folder(self._cluster_id, *key), image.partition(*key)
+        if pointer.is_unverified:
+            self.report.unchecked.append(f"{image.topic_names[key.topic_id]}-{key.partition}")
+            return
+        parts = PartitionParts(self._store, folder, pointer)
+        parts.sizes = {name: size for name, size in sizes.items() if folder_of(name.number, folder, pointer) == folder}
+        indexed = await self._check_kept(key, parts) if pointer.has_records else {}
+        for name in sizes:
+            if state is None:
+                is_pending = image.remote.deleted_topics.get(key.topic_id) == 0
+                problem = None if is_pending else "its topic or partition does not exist"
+            elif name.number >= pointer.next_number:
+                problem = "a former leader has left it" if name.leader_epoch < state.leader_epoch else None
+            elif name.number < pointer.deleted_number:
+                problem = "it has expired, and was not deleted"
+            elif name.number < pointer.kept_number:
+                problem = None
+            elif indexed.get(name.number, name) == name:
+                continue
+            else:
+                problem = "the index has another part with its number"
+            if problem is None:
+                self.report.pending += 1
+            else:
+                self.report.findings.append(StoreFinding(UNUSED, name.within(folder), problem, *key, name.number))
+
+    async def _check_kept(self, key: TopicIdPartition, parts: PartitionParts) -> dict[int, PartName]:
+        """Check the parts from the log start offset on, and return those that the index has, by number."""
+        pointer, report = parts.pointer, self.report
+        await parts.list_restored()
+        indexed: dict[int, PartName] = {}
+        intact: list[RemotePart] = []
+
+        def note(part: RemotePart, error: UnusablePart) -> None:
+            kind, name = _kind_of(error), parts.name_of(PartName.of(part))
+            offsets = max(part.start_offset, pointer.start_offset), part.end_offset - 1
+            report.findings.append(StoreFinding(kind, name, str(error), *key, part.number, offsets))
+
+        async def verify(part: RemotePart) -> None:
+            try:
+                if report.is_deep:
+                    await parts.verify(part)
+            except UnusablePart as error:
+                note(part, error)
+            self._bar.advance(part.record_bytes)
+
+        newest: RemotePart | None = pointer.newest
+        while newest is not None:
+            walked, newest = parts.walk(newest, pointer.start_offset), None
+            async for part, problem, hides_earlier in walked:
+                indexed[part.number] = PartName.of(part)
+                if problem is None:
+                    intact.append(part)
+                else:
+                    note(part, problem)
+                if hides_earlier:
+                    newest = await self._part_before(key, parts, part.number)
+        await bounded_gather(PARTS_AT_ONCE, (partial(verify, part) for part in intact))
+        report.partitions += 1
+        report.parts += len(intact)
+        report.size_bytes += sum(part.record_bytes for part in intact)
+        return indexed
+
+    async def _part_before(self, key: TopicIdPartition, parts: PartitionParts, end: int) -> RemotePart | None:
+        """Return the next earlier part with a readable footer, from the listing, and note the numbers on the way."""
+        listed = {name.number: name for name in sorted(parts.sizes)}  # of several, that of the last leader
+        for number in reversed(range(parts.pointer.kept_number, end)):
+            if (name := listed.get(number)) is None:
+                start = before_number(folder_of(number, parts.folder, parts.pointer), number)
+                self.report.findings.append(StoreFinding(MISSING, f"{start}-*", "it does not exist", *key, number))
+                continue
+            try:
+                part = (await parts.listed_footer(name)).part
+            except UnusablePart as error:
+                self.report.findings.append(
+                    StoreFinding(_kind_of(error), parts.name_of(name), str(error), *key, number)
+                )
+            else:
+                return part if part.end_offset > parts.pointer.start_offset else None
+        return None
+
+    async def _drop_lost(self) -> None:
+        """Leave out the unused objects in folders that a restored topic has taken over: it deletes them."""
+        topics = {each.topic_id for each in self.report.findings if each.kind == UNUSED}
+        for topic_id in sorted(filter(None, topics)):
+            folder = topic_folder(self._cluster_id, topic_id)
+            if (await read_owner(self._store, folder)).folder != folder:
+                found = self.report.findings
+                self.report.findings = [each for each in found if (each.kind, each.topic_id) != (UNUSED, topic_id)]
+
+
+def _kind_of(error: UnusablePart) -> str:
+    return IS_DAMAGED if error.is_damaged else MISSING
+
+
+def _partition_of(path: str) -> TopicIdPartition | None:
+    """Return the partition of an object whose name, within the cluster's folder, is TOPIC-ID/PARTITION/NAME."""
+    found = re.fullmatch(r"([^/]+)/(0|[1-9][0-9]{0,8})/[^/]+", path)
+    return None if found is None else TopicIdPartition(TopicId(found[1]), int(found[2]))
+
+
+def show_report(report: StoreReport, output: Output) -> int:
+    """Print the findings and a summary, and return the exit code. Raises OttlaError if the check is incomplete."""
+    rows = [
+        {
+            "kind": each.kind,
+            "topic": report.names.get(each.topic_id) if each.topic_id else None,
+            "partition": each.partition,
+            "offsets": each.offsets,
+            "object": each.object,
+            "problem": each.problem,
+        }
+        for each in report.findings
+    ]
+    counts = {kind: sum(each.kind == kind for each in report.findings) for kind in (MISSING, IS_DAMAGED, UNUSED)}
+    if output is not Output.table:
+        totals = {name: getattr(report, name) for name in ("partitions", "parts", "size_bytes", "pending", "unchecked")}
+        show_document({"deep": report.is_deep, **totals, **counts, "findings": rows}, output)
+    elif rows:
+        for row, each in zip(rows, report.findings, strict=True):
+            row["offsets"] = None if each.offsets is None else "{}-{}".format(*each.offsets)
+        show_table(rows, COLUMNS)
+    found = ", ".join(f"{count:,} {kind}" for kind, count in counts.items()) if rows else "no problems found"
+    parts = f"{counted(report.parts, 'part')} of {counted(report.partitions, 'partition')}"
+    pending = f" {counted(report.pending, 'object')} pending upload or deletion." if report.pending else ""
+    talk(f"{'Read' if report.is_deep else 'Found'} {parts}, {show_bytes(report.size_bytes)}: {found}.{pending}")
+    if report.unchecked:
+        raise incomplete(f"{some_of(report.unchecked)} had no leader since the quorum was recovered.")
+    return EXIT_FAILED if rows else EXIT_DONE
+
+
+# --- the store, through the nodes -------------------------------------------------------------------------------------
+
+
+class StoreThroughNodes:
+    """The cluster's RemoteStore, only for reading. The nodes take turns. It raises ObjectMissing and OttlaError."""
+
+    def __init__(self, nodes: Nodes) -> None:
+        self._nodes = nodes
+        self._turn = 0
+
+    async def read(self, name: str, position: int = 0, size: int | None = None) -> bytes:
+        assert size is not None
+        assert size <= READ_BYTES
+        response, data = await self._ask(ReadStoreRequest(name, position, size), StoreRead)
+        if response.is_missing:
+            raise ObjectMissing(f"{name} does not exist")
+        return bytes(data)
+
+    async def list(self, folder: str, after: str = "", limit: int = PAGE) -> Sequence[StoredObject]:
+        response, _ = await self._ask(ListStoreRequest(folder, after, limit), StoreListed)
+        return [StoredObject(*each) for each in response.objects]
+
+    async def create(self, name: str, parts: Sequence[Buffer]) -> None:
+        raise StoreError("a check writes nothing")
+
+    async def delete(self, names: Sequence[str]) -> None:
+        raise StoreError("a check deletes nothing")
+
+    async def _ask(self, request: BackupRequest, kind: type[ResponseT]) -> tuple[ResponseT, memoryview]:
+        first, attempt = self._turn, 0
+        self._turn += 1
+        while True:
+            attempt += 1
+            nodes = self._nodes.all
+            try:
+                return await self._nodes.ask(nodes[(first + attempt) % len(nodes)], request, kind)
+            except OttlaError as error:
+                if not error.retriable or attempt == ATTEMPTS:
+                    raise
+            await asyncio.sleep(PAUSE_S * attempt)

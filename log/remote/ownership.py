@@ -1,0 +1,82 @@
+"""Which topic may delete the parts in a folder. A restored topic reads parts in the folders of other topics.
+
+    CLUSTER/TOPIC-ID/owner/N               the folder of the topic that took this one over as the Nth
+    CLUSTER/TOPIC-ID/taken/CLUSTER/TOPIC   empty: this topic has taken that folder over, or was about to
+
+Without an owner file, a folder belongs to the topic whose name it has. The files are created and never replaced, so of
+two topics that take over at the same time, one is refused. Only the owner deletes in a folder, and a topic that has
+lost its own folder commits no more parts. Both read the owner just before they act.
+"""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from .store import ObjectExists, ObjectMissing, RemoteStore, list_all
+
+OWNER, TAKEN = "owner/", "taken/"
+OWNER_BYTES_MAX = 1_000
+
+
+class Owner(NamedTuple):
+    """The folder of the topic that owns another folder, and the number of owner files there."""
+
+    folder: str
+    files: int
+
+
+def topic_folder_of(name: str) -> str:
+    """Return the topic's folder from the name of an object or a folder within it."""
+    return "/".join(name.split("/")[:2]) + "/"
+
+
+def is_owner_file(name: str) -> bool:
+    """Return whether an object names the owner of its topic's folder."""
+    return name.startswith(topic_folder_of(name) + OWNER)
+
+
+def is_ownership_file(name: str) -> bool:
+    """Return whether an object is one of the two kinds that this module writes."""
+    return is_owner_file(name) or name.startswith(topic_folder_of(name) + TAKEN)
+
+
+async def read_owner(store: RemoteStore, folder: str) -> Owner:
+    """Return the owner of a topic's folder. A missing bucket looks like a folder that was never taken over."""
+    owner = Owner(folder, 0)
+    while True:
+        try:
+            data = await store.read(f"{folder}{OWNER}{owner.files + 1}", 0, OWNER_BYTES_MAX)
+        except ObjectMissing:
+            return owner
+        owner = Owner(data.decode("ascii", "replace").strip(), owner.files + 1)
+
+
+async def take_over(store: RemoteStore, folder: str, *, source: str, target: str) -> Owner:
+    """Give a folder to the topic ``target`` if it belongs to ``source``, and return its owner.
+
+    All three are folders.
+    """
+    owner = await read_owner(store, folder)
+    if owner.folder != source:
+        return owner
+    with suppress(ObjectExists):
+        await store.create(f"{target}{TAKEN}{folder.removesuffix('/')}", [b""])
+    with suppress(ObjectExists):  # of an earlier attempt, or of another topic
+        await store.create(f"{folder}{OWNER}{owner.files + 1}", [f"{target}\n".encode()])
+    return await read_owner(store, folder)
+
+
+async def taken_folders(store: RemoteStore, folder: str) -> Sequence[str]:
+    """Return the folders that a topic may have taken over."""
+    return [each.name.removeprefix(folder + TAKEN) + "/" async for each in list_all(store, folder + TAKEN)]
+
+
+async def empty_folder(store: RemoteStore, folder: str) -> None:
+    """Delete everything in a topic's folder. The owner files go last, so that an interrupted deletion can continue."""
+    last: list[str] = []
+    after = ""
+    while page := await store.list(folder, after):
+        await store.delete([each.name for each in page if not is_owner_file(each.name)])
+        last += [each.name for each in page if is_owner_file(each.name)]
+        after = page[-1].name
+    await store.delete(last)

@@ -1,0 +1,380 @@
+"""A cluster is lost, and a new one is restored from its store.
+
+Each cluster has a simulation, and they share objects.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable
+from functools import cache
+from random import Random
+from typing import Any, NamedTuple
+
+import pytest
+from msgspec.structs import replace
+
+from ottla.cli.backup.contents import BackupDamaged, image_in
+from ottla.cli.backup.create import BackupSelection, make_backup
+from ottla.cli.backup.in_store import RetryingStore, StoreLocation, choose_location, own_location
+from ottla.cli.backup.locations import read_backup, read_stored
+from ottla.cli.backup.nodes import Nodes
+from ottla.cli.backup.restore import RestoreSelection, restore
+from ottla.cli.backup.restored_parts import PartsPlan, plan_parts, take_over
+from ottla.cli.backup.restored_topics import RestoreTarget
+from ottla.cli.problems import UsageProblem
+from ottla.cli.remote.check import check_store
+from ottla.client.client import connect
+from ottla.client.errors import OttlaError
+from ottla.log.remote import ownership
+from ottla.log.remote.part import PartName, decode_footer, footer_size, topic_folder
+from ottla.log.remote_pointer import RemotePointer
+from ottla.log.segment.producer_snapshot import decode_snapshot
+
+from .recovery import Operator
+from .remote_store import SimulatedStore, StoreFaults
+from .tiered import SETTINGS, Tiered, run_tiered, value_of
+from .world import CLIENT, SimulatedCluster, simulate
+
+Objects = dict[str, bytes]
+
+
+class Abort(Exception):
+    pass
+
+
+class Lost(NamedTuple):
+    """What is left of a cluster, and the committed records of ``t`` at its backup and at its last upload."""
+
+    objects: Objects
+    cluster_id: str
+    folder: str  # of the topic
+    pointer: RemotePointer  # of the backup
+    backed_up: dict[int, bytes]
+    uploaded: dict[int, bytes]
+    end: int  # of the log in the backup
+    next_producer_id: int
+
+
+def store_of(t: Tiered) -> RetryingStore:
+    return RetryingStore(t.store, "store")
+
+
+def parts_in(objects: Objects, folder: str) -> list[str]:
+    return sorted(name for name in objects if name.startswith(folder) and PartName.parse(name))
+
+
+def folder_of(t: Tiered, topic: str = "t") -> str:
+    return topic_folder(t.image().cluster_id, t.image().topics[topic].topic_id)
+
+
+async def back_up(t: Tiered) -> Any:
+    return (await make_backup(t.client, await own_location(t.client, store_of(t)), BackupSelection()))[1]
+
+
+async def write_transaction(t: Tiered, count: int, *, commits: bool) -> None:
+    with contextlib.suppress(Abort):
+        async with t.client.transaction("writer") as transaction:
+            for number in range(count):
+                await transaction.send("t", value_of(5_000 + number))
+            await transaction.send("prices", b"%d" % count, key=b"%d" % count)
+            if not commits:
+                raise Abort
+
+
+@cache
+def lost() -> Lost:
+    """Its backup has aborted and committed transactions in parts, one whose marker is in the tail, and an open one."""
+    found = []
+
+    async def story(t: Tiered) -> None:
+        await t.client.admin.create_topic("prices", partitions=1, config={"cleanup.policy": "compact"})
+        await t.write(20)
+        await t.cluster.stop(t.leader())  # so that the parts have several epochs
+        t.cluster.start_all()
+        await t.cluster.until(t.cluster.in_sync, "in sync")
+        await write_transaction(t, 11, commits=False)
+        await write_transaction(t, 12, commits=True)
+        await t.write(120)
+        async with t.client.consumer("t", group="readers", start="earliest") as consumer:
+            await anext(aiter(consumer))
+            await consumer.commit()
+        await write_transaction(t, 14, commits=False)
+        await t.until_offloaded()
+        await asyncio.sleep(3)
+        committed, next_producer_id = await t.read(), t.image().next_producer_id
+        async with t.client.transaction("writer") as transaction:
+            await transaction.send("t", b"open at the backup")
+            await transaction.send("prices", b"open at the backup", key=b"open")
+            (log,) = next(each for each in (await back_up(t)).topics if each.name == "t").logs
+        await t.write(30)
+        await t.until_offloaded()
+        await asyncio.sleep(3)
+        uploaded = {offset: value for offset, value in (await t.read()).items() if offset < t.pointer.end_offset}
+        objects, names = dict(t.store.objects), (t.image().cluster_id, folder_of(t))
+        found.append(Lost(objects, *names, log.remote, committed, uploaded, log.end, next_producer_id))
+
+    run_tiered(story)
+    return found[0]
+
+
+def run_new(story: Callable[[Tiered], Awaitable[None]], objects: Objects, seed: int = 2) -> Objects:
+    """Run a story in an empty cluster whose store has these objects, and return those at its end."""
+    left: Objects = {}
+
+    async def as_client(cluster: SimulatedCluster) -> None:
+        async with connect(cluster.servers) as client:
+            await story(Tiered(cluster, client))
+
+    async def whole(cluster: SimulatedCluster) -> None:
+        cluster.store.objects.update(objects)
+        cluster.start_all()
+        await cluster.until_ready()
+        await cluster.loop.spawn(CLIENT, as_client(cluster))
+        assert not cluster.violations
+        left.update(cluster.store.objects)
+
+    outcome = simulate(seed, whole, settings=SETTINGS, remote=True)
+    assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
+    return left
+
+
+async def restore_into(t: Tiered, cluster_id: str | None = None, **options: Any) -> None:
+    location = await choose_location(store_of(t), cluster_id, target_id=t.image().cluster_id)
+    async with asyncio.timeout(300):
+        await restore(t.client, location, RestoreSelection(**options))
+
+
+async def delete_topic(t: Tiered, name: str = "t") -> None:
+    topic_id = t.image().topics[name].topic_id
+    await t.client.admin.alter_broker_config(None, {"log.segment.delete.delay.ms": 0})
+    await t.client.admin.delete_topic(name)
+    await t.cluster.until(lambda: t.image().remote.deleted_topics.get(topic_id), "emptied")
+
+
+async def trim(t: Tiered, offset: int) -> None:
+    await t.client.admin.delete_records("t", {0: offset})
+    await t.cluster.until(lambda: t.pointer.oldest.end_offset > offset, "expired")
+    await t.cluster.until(lambda: t.pointer.deleted_number == t.pointer.kept_number, "deleted")
+
+
+def test_the_backup_has_only_the_tail_and_its_last_part_ends_within_a_transaction() -> None:
+    old = lost()
+    assert old.pointer.next_number > 32
+    assert sum(len(data) for name, data in old.objects.items() if "/data/" in name) < old.pointer.size_bytes / 2
+    newest = PartName.of(old.pointer.newest).within(f"{old.folder}0/")
+    footer = decode_footer(old.objects[newest][old.pointer.newest.record_bytes :])
+    assert any(each.last_offset >= old.pointer.end_offset for each in footer.aborted)
+    assert decode_snapshot(footer.producers)
+    assert old.pointer.end_epoch > 0
+
+
+def test_a_restore_copies_no_part_and_never_deletes_those_of_the_old_cluster() -> None:
+    old = lost()
+
+    async def story(t: Tiered) -> None:
+        t.written = dict(old.backed_up)
+        await restore_into(t)
+        assert not t.store.created
+        assert all(each.log.local_start_offset == old.pointer.end_offset for each in t.replicas().values())
+        assert await t.read() == old.backed_up
+        assert list((await t.read(topic="prices")).values()) == [b"12"]
+        (progress,) = (await t.client.admin.describe_group("readers")).partitions
+        assert (progress.committed, progress.end) == (1, old.end)
+        assert t.image().topics["t"].partitions[0].leader_epoch > old.pointer.newest.leader_epoch
+        await t.write(30)
+        assert all(each.producer_id > old.next_producer_id for each in t.replicas()[t.leader()].log.producers())
+        await t.until_offloaded()
+        t.cluster.kill(t.leader())
+        t.cluster.start_all()
+        await t.cluster.until(t.cluster.in_sync, "in sync")
+        assert await t.read() == t.written
+        for name in parts_in(t.store.objects, folder_of(t)):
+            footer = decode_footer(t.store.objects[name][-footer_size(t.store.objects[name]) :])
+            assert all(each.producer_id > old.next_producer_id for each in decode_snapshot(footer.producers))
+        assert not (await check_store(t.client, True)).findings
+        await trim(t, old.end + 10)
+        assert await t.read() == t.written_from(old.end + 10)
+        await delete_topic(t)
+
+    assert run_new(story, old.objects) == old.objects
+
+
+def test_a_replica_without_the_store_does_not_copy_the_old_producers_and_a_recovery_keeps_the_old_parts() -> None:
+    old = lost()
+
+    async def story(t: Tiered) -> None:
+        await t.cluster.until(lambda: t.image().remote.store_id, "tiering")
+        restoring = asyncio.create_task(restore_into(t))
+        await t.cluster.until(lambda: "t" in t.image().topics and t.leader(), "created")
+        follower = next(host for host in t.cluster.hosts if host != t.leader())
+        t.store.unreachable.add(follower)
+        await asyncio.sleep(10)
+        assert t.pointer.origins
+        assert t.replicas()[follower].log.log_end_offset == 0
+        t.store.heal()
+        await restoring
+        assert not [each for replica in t.replicas().values() for each in replica.log.open_transactions()]
+        await asyncio.sleep(2)
+        for host in t.cluster.hosts:
+            t.cluster.kill(host)
+        await Operator(t.cluster, follower, Random(1), "").recover()
+        await t.cluster.until(lambda: t.cluster.members[follower].ready, "ready")
+        await asyncio.sleep(5)
+        await t.client.admin.elect_leaders([("t", 0)], unclean=True)
+        await t.cluster.until(lambda: t.leader() == follower, "leading")
+        t.cluster.start_all()
+        await t.cluster.until(t.cluster.in_sync, "in sync")
+        assert await t.read() == old.backed_up
+
+    run_new(story, old.objects)
+
+
+def test_a_take_over_passes_from_cluster_to_cluster_and_only_once() -> None:
+    old, second = lost(), {}
+
+    async def restore_latest(t: Tiered) -> None:
+        t.written = dict(old.uploaded)
+        await restore_into(t, is_latest=True, takes_over=True)
+        assert await t.read() == old.uploaded != old.backed_up
+        await t.write(30)
+        await t.until_offloaded()
+        await trim(t, 50)
+        assert PartName.parse(parts_in(t.store.objects, old.folder)[0]).number == t.pointer.kept_number > 0
+        await back_up(t)
+        second.update(cluster_id=t.image().cluster_id, folder=folder_of(t), records=t.written_from(50))
+
+    async def restore_again(t: Tiered) -> None:
+        with pytest.raises(UsageProblem, match="several clusters"):
+            await restore_into(t)
+        with pytest.raises(OttlaError, match=f"taken over by {second['folder']} already"):
+            await restore_into(t, old.cluster_id, takes_over=True, skips_missing=True)
+        assert "t" not in t.image().topics
+        await restore_into(t, old.cluster_id, prefix="old.", pattern="t", skips_missing=True)
+        assert "were not taken over" in str(await take_over(Nodes(t.client), ["old.t"]))
+        await restore_into(t, second["cluster_id"], takes_over=True)
+        await delete_topic(t, "old.t")
+        assert await t.read() == second["records"]
+        await delete_topic(t)
+
+    left = run_new(restore_again, run_new(restore_latest, old.objects), seed=3)
+    assert not [name for name in left if name.startswith((old.folder, second["folder"]))]
+
+
+def test_a_cluster_whose_topic_was_taken_over_deletes_nothing_and_keeps_its_new_records_on_disk() -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(40)
+        await t.until_offloaded()
+        await back_up(t)
+        with pytest.raises(OttlaError, match="belong to a topic of this cluster"):
+            await restore_into(t, t.image().cluster_id, prefix="copy.", takes_over=True)
+        await restore_into(t, t.image().cluster_id, prefix="copy.")
+        assert await t.read(topic="copy.t") == t.written
+        with pytest.raises(OttlaError, match="a topic of this cluster"):
+            await take_over(Nodes(t.client), ["copy.t"])
+        await delete_topic(t, "copy.t")
+        assert await t.read() == t.written
+
+        folder, end = folder_of(t), t.pointer.end_offset
+        await ownership.take_over(t.store, folder, source=folder, target="other/topic/")
+        kept = parts_in(t.store.objects, folder)
+        await t.write(30)
+        await asyncio.sleep(30)
+        assert t.pointer.end_offset == end
+        created = len(t.store.created)
+        await trim(t, 20)
+        await asyncio.sleep(30)
+        assert await t.read() == t.written_from(20)
+        assert len(t.store.created) == created
+        await delete_topic(t)
+        assert set(kept) <= t.store.objects.keys()
+
+    run_tiered(story)
+
+
+def test_a_restore_that_cannot_be_complete_changes_nothing() -> None:
+    old = lost()
+    gone = parts_in(old.objects, old.folder)[5]
+
+    async def story(t: Tiered) -> None:
+        with pytest.raises(BackupDamaged, match=f"t-0 lacks the offsets 0 to .* {gone} cannot be used: it does not ex"):
+            await restore_into(t)
+        with pytest.raises(UsageProblem, match="must stay tiered"):
+            await restore_into(t, skips_missing=True, configs={"cleanup.policy": "compact"})
+        other = SimulatedStore()
+        other.objects = {**t.store.objects, "store-id": b"another\n"}
+        location = StoreLocation(RetryingStore(other, "other"), old.cluster_id)
+        with pytest.raises(OttlaError, match="uses another one"):
+            await restore(t.client, location, RestoreSelection(skips_missing=True))
+        assert not t.image().topics
+        t.store.faults = StoreFaults(fail=0.05)
+        await restore_into(t, skips_missing=True)
+        assert t.pointer.kept_number == 6
+        start = t.pointer.oldest.start_offset
+        assert await t.read() == {offset: value for offset, value in old.backed_up.items() if offset >= start}
+
+    run_new(story, {name: data for name, data in old.objects.items() if name != gone})
+
+
+# --- which parts a restore takes --------------------------------------------------------------------------------------
+
+
+def plan_for(objects: Objects, *, is_latest: bool = False, days: int = 0, **configs: str) -> tuple[Any, PartsPlan]:
+    """Return the pointer and the plan for ``t``, so many days after the backup."""
+    store = SimulatedStore()
+    store.objects, store.faults = objects, StoreFaults(delay_s=(1e-5, 1e-5))
+    location = StoreLocation(RetryingStore(store, "store"), lost().cluster_id)
+
+    async def plan() -> PartsPlan:
+        _, backup = await read_backup(location)
+        image = image_in(await read_stored(location, backup.metadata), backup.cluster_id)
+        changed = {name.replace("_", "."): value for name, value in configs.items()}
+        topic = replace(image.topics["t"], configs={**image.topics["t"].configs, **changed})
+        target = RestoreTarget(topic, "t", next(each.logs for each in backup.topics if each.name == "t"))
+        return await plan_parts(location, image, [target], backup.made_ms + days * 86_400_000, is_latest=is_latest)
+
+    found = asyncio.run(plan())
+    return found.topics[0].logs[0].remote, found
+
+
+def without(*numbers: int) -> Objects:
+    names = parts_in(lost().objects, lost().folder)
+    return {name: data for name, data in lost().objects.items() if name not in {names[each] for each in numbers}}
+
+
+@pytest.mark.parametrize(
+    ("missing", "options", "is_lost"),
+    [
+        (range(3), {}, True),
+        (range(3), {"retention_ms": "86400000"}, True),
+        (range(3), {"retention_ms": "86400000", "days": 2}, False),
+        (range(33), {"retention_ms": "86400000", "days": 2}, False),
+        (range(3), {"retention_bytes": "10000"}, False),
+        (range(3), {"retention_bytes": "1000000000"}, True),
+        ([2], {"retention_bytes": "10000"}, True),
+        ([31], {}, True),
+    ],
+)
+def test_only_retention_explains_missing_parts(missing: Any, options: dict[str, Any], is_lost: bool) -> None:
+    pointer, plan = plan_for(without(*missing), **options)
+    assert (pointer.kept_number, pointer.newest) == (max(missing) + 1, lost().pointer.newest)
+    assert pointer.start_offset == pointer.oldest.start_offset
+    assert (len(plan.problems), len(plan.warnings)) == ((1, 0) if is_lost else (0, 1))
+
+
+def test_a_deleted_topic_or_a_damaged_footer_stops_the_restore() -> None:
+    old = lost()
+    names = parts_in(old.objects, old.folder)
+    pointer, plan = plan_for(without(*range(len(names))))
+    assert pointer is None
+    assert f"lacks the offsets 0 to {old.pointer.end_offset - 1}" in plan.problems[0]
+    data = old.objects[names[31]]
+    assert "CRC" in plan_for({**old.objects, names[31]: data[:-30] + b"?" + data[-29:]})[1].problems[0]
+    assert "bytes instead of" in plan_for({**old.objects, names[7]: old.objects[names[7]][:-1]})[1].problems[0]
+
+
+def test_latest_stops_before_a_hole_and_names_the_parts_after_it() -> None:
+    old = lost()
+    hole = old.pointer.next_number + 2
+    pointer, plan = plan_for(without(hole), is_latest=True)
+    assert (pointer.start_offset, pointer.next_number, plan.problems) == (0, hole, [])
+    assert parts_in(old.objects, old.folder)[-1] in plan.warnings[0]
