@@ -99,13 +99,19 @@ class Tiered:
         return {offset: value for offset, value in self.written.items() if offset >= start}
 
     async def until_offloaded(self) -> None:
-        """Wait until each replica has only its active segment."""
+        """Wait until the leader has only its active segment, and no follower has a closed one that is uploaded.
 
-        def is_offloaded() -> bool:
-            logs = [replica.log for replica in self.replicas().values()]
-            return bool(logs) and all(each.segment_count == 1 and each.local_start_offset for each in logs)
+        A follower that began at the remote end rolls at other offsets than its leader.
+        """
 
-        await self.cluster.until(is_offloaded, "offloaded", 200)
+        def is_offloaded(replica: Replica) -> bool:
+            log = replica.log
+            is_waiting = replica.follower is not None and log.segments[0].next_offset > self.pointer.end_offset
+            return bool(log.local_start_offset) and (log.segment_count == 1 or is_waiting)
+
+        await self.cluster.until(
+            lambda: bool(self.replicas()) and all(map(is_offloaded, self.replicas().values())), "offloaded", 200
+        )
 
     async def until_store_is_exact(self, seconds: float = 60) -> None:
         """Wait until the store has each part that is kept, and no other object."""
