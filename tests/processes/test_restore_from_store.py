@@ -3,11 +3,14 @@
 import asyncio
 import json
 import re
-from contextlib import ExitStack
+import subprocess
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 
+from ottla.broker.remote.scheduled_backups import BackupJob, run_process
+from ottla.broker.settings import Settings
 from ottla.cli.main import run
 from ottla.client.client import connect
 from ottla.protocol.security.scram import SECRET_OWNER, password_of_secret
@@ -90,3 +93,21 @@ async def test_a_failed_backup_is_logged_with_its_reason_and_counted(tmp_path: P
         assert "/data" in next(line for line in node.log.splitlines() if "remote.backup_failed" in line)
         assert re.search(r"ottla_remote_backup_failures [1-9]", await asyncio.to_thread(get, node.address, "/metrics"))
         assert await node.stop() == 0
+
+
+async def test_the_process_of_a_backup_ends_with_its_task(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    loop, ended, connected, run_to_end = asyncio.get_running_loop(), asyncio.Queue(), asyncio.Queue(), subprocess.run
+
+    def run_and_report(*arguments, **options):
+        loop.call_soon_threadsafe(ended.put_nowait, ran := run_to_end(*arguments, **options))
+        return ran
+
+    monkeypatch.setattr(subprocess, "run", run_and_report)
+    async with await asyncio.start_server(lambda _, writer: connected.put_nowait(writer), "127.0.0.1", 0) as silent:
+        settings = Settings(data=str(tmp_path), remote_storage_url=str(tmp_path / "store"))
+        job = BackupJob(settings, f"127.0.0.1:{silent.sockets[0].getsockname()[1]}", None, None)
+        running = asyncio.create_task(run_process(job))
+        with closing(await connected.get()):
+            running.cancel()
+            ran = await ended.get()
+    assert (ran.returncode, ran.stderr) == (1, b""), "it has not waited for its own timeout"

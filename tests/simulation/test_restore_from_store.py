@@ -291,6 +291,61 @@ def test_a_cluster_whose_topic_was_taken_over_deletes_nothing_and_keeps_its_new_
     run_tiered(story)
 
 
+@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.quick_cases(seed=2)
+def test_an_interrupted_restore_continues_in_spite_of_faults(seed: int) -> None:
+    old, random = lost(), Random(seed)
+
+    async def story(t: Tiered) -> None:
+        await t.cluster.until(lambda: t.image().remote.store_id, "tiering")
+        t.store.faults = StoreFaults(fail=0.05, lose=0.05)
+        first = asyncio.create_task(restore_into(t, is_latest=seed % 2 == 1, takes_over=True))
+        await t.cluster.until(lambda: "t" in t.image().topics and t.pointer.origins, "pointing")
+        first.cancel()
+        await asyncio.wait([first])
+        await asyncio.sleep(random.uniform(0, 0.1))
+        t.cluster.power_loss(random.choice(t.cluster.hosts))
+        t.cluster.start_all()
+        await t.cluster.until_ready()
+        await restore_into(t, takes_over=True)
+        assert await t.read() == (old.uploaded if seed % 2 else old.backed_up)
+        t.store.heal()
+        assert (await ownership.read_owner(t.store, old.folder)).folder == folder_of(t)
+
+    run_new(story, old.objects, 10 + seed)
+
+
+def test_a_leader_that_has_not_applied_the_pointer_gets_no_records() -> None:
+    old = lost()
+
+    async def story(t: Tiered) -> None:
+        def delay(manager: Any) -> None:
+            apply, waiting = manager.apply_image, []
+
+            def apply_late(image: Any) -> None:
+                is_late = any(
+                    state.leader == manager.local for state in getattr(image.topics.get("t"), "partitions", ())
+                )
+                if not (is_late and image.remote.pointers):
+                    return apply(image)
+                if not waiting:
+                    asyncio.get_running_loop().call_later(3, catch_up)
+                return waiting.append(image)
+
+            def catch_up() -> None:
+                manager.apply_image = apply
+                apply(waiting[-1])
+
+            manager.apply_image = apply_late
+
+        for member in t.cluster.members.values():
+            delay(member.node.components.manager)
+        await restore_into(t)
+        assert await t.read() == old.backed_up
+
+    run_new(story, old.objects)
+
+
 def test_a_restore_that_cannot_be_complete_changes_nothing() -> None:
     old = lost()
     gone = parts_in(old.objects, old.folder)[5]
