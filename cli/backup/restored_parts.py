@@ -320,6 +320,7 @@ async def take_over(nodes: Nodes, names: Collection[str]) -> OttlaError | None:
                     talk(f"Warning: {name} also has parts in {folder}, which stay with {owner} and may be deleted.")
     if taken:
         talk(f"Took over the parts of {some_of(taken)}. The old cluster no longer uploads or deletes any of them.")
+        talk("Do not wait for this cluster's next backup into the store: ottla backup create URL")
     problems = [f"the parts of {some_of(topics)} belong to {owner}" for owner, topics in refused.items()]
     return incomplete(f"{'; '.join(problems)}, so they were not taken over.") if problems else None
 

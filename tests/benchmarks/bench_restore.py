@@ -45,6 +45,7 @@ def parts_in(store: Path) -> dict[Path, int]:
 async def run(options: argparse.Namespace, directory: Path) -> None:
     store = directory / "store"
     arguments = ("--remote", str(store), "--set", f"remote.part.bytes={options.part_bytes}")
+    arguments += ("--set", "remote.backup.interval.ms=0")
     (directory / "old").mkdir()
     async with Cluster(directory / "old", 3, *arguments) as old, connect(old.servers) as client:
         await fill(client, options.megabytes, options.partitions)

@@ -170,7 +170,7 @@ def test_a_check_names_missing_damaged_and_unused_objects(capsys: pytest.Capture
 
         with pytest.raises(OttlaError, match="is not a part"):
             await Nodes(t.client).ask(1, ReadStoreRequest(f"other/data/{'0' * 64}", 0, 10), StoreRead)
-        del objects["store-id"]  # as in an empty mount point
+        objects.clear()  # as in an empty mount point
         with pytest.raises(OttlaError, match="has no object store-id"):
             await findings(t)
 
