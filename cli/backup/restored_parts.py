@@ -78,11 +78,13 @@ async def plan_parts(
     async def plan_log(topic: Topic, log: LogManifest) -> LogManifest:
         if log.remote is None and not is_latest:
             return log
+        configs = {**inherited(image, topic, topic.configs), **topic.configs}
+        if log.remote is None and _is_untiered(configs):  # it cannot have a pointer, even if it was tiered later
+            return log
         pointer = log.remote or replace(image.remote.pointer(topic.topic_id, log.partition), start_offset=log.start)
         parts = PartitionParts(
             location.store, partition_folder(location.cluster_id, topic.topic_id, log.partition), pointer
         )
-        configs = {**inherited(image, topic, topic.configs), **topic.configs}
         planner = _LogPlanner(f"{topic.name}-{log.partition}", parts, configs, now_ms, plan)
         return replace(log, remote=await planner.pointer(log.start, is_latest=is_latest))
 
@@ -90,6 +92,10 @@ async def plan_parts(
     logs = iter(await bounded_gather(CONCURRENCY, calls))
     plan.topics = [each._replace(logs=tuple(next(logs) for _ in each.logs)) for each in topics]
     return plan
+
+
+def _is_untiered(configs: Mapping[str, str]) -> bool:
+    return configs.get(REMOTE_ENABLE, "").lower() == "false" or "compact" in elements(configs.get(POLICY, ""))
 
 
 class _LogPlanner:
@@ -240,7 +246,7 @@ async def check_cluster(
     takes_over: bool,
 ) -> None:
     """Raise OttlaError unless the cluster can read the parts of these topics, and take them over if that is wanted."""
-    if configs.get(REMOTE_ENABLE, "").lower() == "false" or "compact" in elements(configs.get(POLICY, "")):
+    if _is_untiered(configs):
         names = some_of([each.name for each in topics])
         raise UsageProblem(f"{names} must stay tiered, and cannot be compacted.", hint="Leave this -c out.")
     await require_store(nodes, location.store)

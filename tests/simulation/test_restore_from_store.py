@@ -433,3 +433,19 @@ def test_latest_stops_before_a_hole_and_names_the_parts_after_it() -> None:
     pointer, plan = plan_for(without(hole), is_latest=True)
     assert (pointer.start_offset, pointer.next_number, plan.problems) == (0, hole, [])
     assert parts_in(old.objects, old.folder)[-1] in plan.warnings[0]
+
+
+@pytest.mark.parametrize("is_enabled", [True, False])
+def test_latest_finds_the_parts_of_a_log_that_had_none_at_the_backup_if_it_is_tiered(is_enabled: bool) -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(2)
+        await t.client.admin.alter_topic_config("t", {"remote.storage.enable": is_enabled})
+        await back_up(t)
+        await t.client.admin.alter_topic_config("t", {"remote.storage.enable": True})
+        await t.write(30)
+        await t.until_offloaded()
+        await asyncio.sleep(3)
+        await restore_into(t, t.image().cluster_id, prefix="copy.", is_latest=True)
+        assert list(await t.read(topic="copy.t")) == list(range(t.pointer.end_offset if is_enabled else 2))
+
+    run_tiered(story)

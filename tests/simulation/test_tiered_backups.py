@@ -17,6 +17,7 @@ from ottla.cli.backup.nodes import Nodes
 from ottla.cli.backup.restore import RestoreSelection, restore
 from ottla.cli.backup.scheduled import KEPT, back_up_and_prune
 from ottla.cli.output import Output
+from ottla.cli.problems import UsageProblem
 from ottla.cli.remote import check
 from ottla.cli.remote.check import check_store, show_report
 from ottla.client.client import connect
@@ -28,6 +29,7 @@ from ottla.protocol.backups import DescribeLogsRequest, DescribeLogsResponse, Re
 from .remote_store import StoreFaults
 from .test_restore_from_store import folder_of, parts_in, store_of, trim, write_transaction
 from .tiered import Tiered, run_tiered
+from .world import CLIENT, SimulatedCluster, simulate
 
 
 class MemoryLocation:
@@ -202,3 +204,28 @@ def test_changes_during_a_check_are_no_findings(monkeypatch: pytest.MonkeyPatch)
         assert (report.findings, report.pending > 0) == ([], True)
 
     run_tiered(story)
+
+
+def test_a_full_backup_of_a_tiered_topic_is_restored_into_a_cluster_without_a_store() -> None:
+    location, written = MemoryLocation(), {}
+
+    async def story(t: Tiered) -> None:
+        await t.write(30)
+        await t.until_offloaded()
+        await make_backup(t.client, location, BackupSelection())
+        written.update(t.written)
+
+    async def as_client(cluster: SimulatedCluster) -> None:
+        async with connect(cluster.servers) as client:
+            with pytest.raises(UsageProblem, match="need a remote store"):
+                await restore(client, location, RestoreSelection(is_latest=True))
+            await restore(client, location, RestoreSelection())
+            assert await Tiered(cluster, client).read() == written
+
+    async def without_store(cluster: SimulatedCluster) -> None:
+        cluster.start_all()
+        await cluster.until_ready()
+        await cluster.loop.spawn(CLIENT, as_client(cluster))
+
+    run_tiered(story, config={"remote.storage.enable": True})
+    assert simulate(2, without_store, brokers=1).error is None
