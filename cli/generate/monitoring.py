@@ -71,6 +71,9 @@ groups:
         for: 5m
       - alert: OttlaRemoteDataDamaged
         expr: increase(ottla_remote_damaged_reads[1h]) > 0
+      - alert: OttlaRemoteBackupOld
+        expr: ottla_remote_backup_age_seconds > 3 * 3600
+        for: 5m
       - alert: OttlaDiskFailed
         expr: ottla_log_directories_failed > 0
       - alert: OttlaLogDamaged

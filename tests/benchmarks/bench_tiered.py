@@ -215,7 +215,7 @@ async def read_wide(servers: str) -> None:
 
 async def main(directory: Path, options: argparse.Namespace) -> None:
     (delay := directory / "delay").write_text("0")
-    cluster = Cluster(directory, 3, "--remote", str(directory / "store"))
+    cluster = Cluster(directory, 3, "--remote", str(directory / "store"), "--set", "remote.backup.interval.ms=0")
     for node in cluster:
         node.command = (sys.executable, "-c", NODE)
 

@@ -146,7 +146,7 @@ class TopicList(msgspec.Struct):
     unanswered: list[Unanswered]
 
 
-class RemoteRecords(msgspec.Struct, kw_only=True):
+class RemoteOffsets(msgspec.Struct, kw_only=True):
     """The leader's disk has the records from ``local_start`` on. The remote store has ``bytes``, below ``end``."""
 
     local_start: int
@@ -170,7 +170,7 @@ class PartitionRow(msgspec.Struct, kw_only=True):
     problem: str | None
     pinned: bool = False
     move: str | None = None
-    remote: RemoteRecords | None = None
+    remote: RemoteOffsets | None = None
 
 
 class Setting(msgspec.Struct, kw_only=True):

@@ -18,7 +18,7 @@ from .documents import (
     OffsetMove,
     OffsetMoves,
     PartitionRow,
-    RemoteRecords,
+    RemoteOffsets,
     SeekTo,
     Setting,
     SettingChanges,
@@ -110,7 +110,7 @@ async def show_topic(context: RestContext, query: Nothing, *, topic: str) -> Top
 def _partition(described: PartitionDescription) -> PartitionRow:
     state, remote = described.state, None
     if (extent := described.remote) is not None:
-        remote = RemoteRecords(local_start=extent.local_start_offset, end=extent.end_offset, bytes=extent.size_bytes)
+        remote = RemoteOffsets(local_start=extent.local_start_offset, end=extent.end_offset, bytes=extent.size_bytes)
     return PartitionRow(
         partition=state.partition,
         leader=state.leader,
