@@ -14,6 +14,7 @@ from ottla.log.environment.backoff import Backoff
 from ottla.log.model import Offset
 from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER
 
+from ..errors import ApiError
 from ..share.record_states import InFlightRecord
 from ..share.share_partition import SharePartition
 from .records import LAST_FLUSH_S
@@ -44,7 +45,7 @@ class DeadLetterWriter:
                 return
             try:
                 await self._write(share_partition, offset, job, topic)
-            except OttlaError as error:
+            except (OttlaError, ApiError) as error:  # the latter if the job's record cannot be read
                 log.warning(
                     "queue.dead_letter_failed",
                     topic=topic,

@@ -1,10 +1,10 @@
 """Finds the jobs in a partition's log, and cuts its batches down to the jobs that a worker gets."""
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cached_property
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar, TypeVarTuple
 
 from ottla.log.batch.batch_format import Record
 from ottla.log.batch.rebuilding import RecordSpan, rebuilt, record_spans
@@ -20,6 +20,9 @@ from ..errors import ApiError
 from ..replication.replica import Replica
 from .in_flight_state import InFlightRecords
 from .record_states import AcquiredRange
+
+T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
 
 SCAN_BYTES = 256 << 10
 SCANS_MAX = 8
@@ -117,8 +120,12 @@ class ShareLogReader:
         return not in_flight.has_available
 
     def _read(self, offset: Offset, size: int, limit: Offset) -> bytes:
+        return self._from_log(self._replica.log.read, offset, size, limit)
+
+    def _from_log(self, read: Callable[[Offset, *Arguments], T], offset: Offset, *arguments: *Arguments) -> T:
+        """Call a method of the log, and raise its errors as ApiError."""
         try:
-            return self._replica.log.read(offset, size, limit)
+            return read(offset, *arguments)
         except LogError as error:
             if isinstance(error, CorruptLog):
                 self._replica.on_suspicion(self._replica, offset)
@@ -128,7 +135,7 @@ class ShareLogReader:
             raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, message) from error
 
     def _add(self, in_flight: InFlightRecords, start: Offset, data: bytes, now_ms: int, *, committed: bool) -> None:
-        aborted = self._replica.log.aborted_in(start, data) if committed else []
+        aborted = self._from_log(self._replica.log.aborted_in, start, data) if committed else []
         for batch in whole_batches_in(data):
             if batch.next_offset <= start:
                 continue
@@ -235,9 +242,9 @@ class ShareLogReader:
         return result
 
     def end_of_batch(self, offset: Offset) -> Offset:
-        """Return the first offset behind the batch that contains this one, if that is cached. Raises ApiError."""
+        """Return the first offset behind the batch that contains this one, if that is cached."""
         parsed = None
-        with suppress(ReadPending):  # ``cut`` waits for it
+        with suppress(ReadPending, ApiError):  # ``cut`` waits for it, or reports the error
             parsed = self._replica.loader.attempt(self._batch_with, offset)
         return Offset(offset + 1) if parsed is None else parsed.batch.next_offset
 
