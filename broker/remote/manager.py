@@ -5,6 +5,7 @@ periodic pass then starts the job that is due for each partition, one at a time:
 
     any replica   rebuild   it drops its log and begins at the remote end: a follower that is far behind, or a replica
                             that was elected although its log does not continue the store
+                  epochs    it reads the leader epochs of remote records, if a power cut has destroyed their file
     elected       adopt     after a recovery of the quorum, before it leads
     leader        sweep     after its election or a failed upload, and again a day later
                   expire, delete, upload
@@ -73,7 +74,7 @@ COMMAND_S = 1.0
 SECOND_LOOK_S = 24 * 3600.0
 """A write that has timed out may complete much later."""
 RETRY_S_MAX = 16.0
-JOBS_MAX = {"upload": 2, "rebuild": 8, "adopt": 8, "sweep": 2, "expire": 4, "delete": 2}
+JOBS_MAX = {"upload": 2, "rebuild": 8, "epochs": 8, "adopt": 8, "sweep": 2, "expire": 4, "delete": 2}
 CACHE_BYTES_MAX, CACHE_FRACTION, FOOTERS_FRACTION = 128 << 20, 4, 8
 """The cache has at most this size, and this part of the memory budget. Footers get a part of it."""
 
@@ -92,6 +93,11 @@ class _Leadership:
         self.retained_s = -float("inf")  # when retention was last checked
         self.wanted_start = Offset(0)  # that was last sent to the quorum
         self.waiting_s: float | None = None  # since when records wait for their upload
+
+
+def _lacks_epochs(replica: Replica) -> bool:
+    """Return whether a log lacks epochs that the pointer's newest footer has. An old pointer may end too early."""
+    return replica.log.lacks_remote_epochs and replica.log.local_start_offset <= replica.pointer.end_offset
 
 
 class RemoteLogManager:
@@ -249,6 +255,8 @@ class RemoteLogManager:
     def _check(self, replica: Replica) -> None:
         """Start the job that is due for a replica."""
         pointer = replica.pointer
+        if _lacks_epochs(replica):
+            self._start(replica, "epochs", partial(self._read_epochs, replica))
         if replica.leader is not None:
             self._check_leader(replica, self._leadership(replica), pointer)
         elif (epoch := self._elected.get(replica)) is not None and pointer.is_unverified:
@@ -276,7 +284,7 @@ class RemoteLogManager:
             self._start(replica, "delete", partial(self._delete, state, state.expired[0]))
         if not state.is_swept or (state.second_looks and now_s >= state.second_looks[0][0]):
             self._start(replica, "sweep", partial(self._sweep, state))
-        if state.waiting_s is not None:
+        if state.waiting_s is not None and not _lacks_epochs(replica):
             self._start(replica, "upload", partial(self._upload, state))
 
     def _is_ready(self, replica: Replica, offset: Offset) -> bool:
@@ -363,6 +371,12 @@ class RemoteLogManager:
     async def _delete(self, state: _Leadership, number: int) -> None:
         await state.jobs.delete_below(number)
         state.expired = None
+
+    async def _read_epochs(self, replica: Replica) -> None:
+        cuts, remote = replica.log.cuts, RemoteLog(self._access, self._folder(replica), replica.pointer)
+        footer = await replica.loader.read(remote.newest_footer)
+        if self._exists(replica) and replica.log.cuts == cuts:
+            replica.log.add_remote_epochs(decode_epochs(footer.epochs))
 
     async def _rebuild(self, replica: Replica) -> None:
         """Drop a replica's log, and let it begin at the remote end with the epochs and producers there."""

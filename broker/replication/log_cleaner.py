@@ -154,6 +154,11 @@ class LogCleaner:
     async def _retain_log(self, partition_log: PartitionLog) -> None:
         if _may_expire(partition_log):
             await self._load_timestamps(partition_log)
+        unwritten = None if partition_log.remote is None else partition_log.first_unwritten_snapshot
+        if unwritten is not None and unwritten <= partition_log.recovery_point:  # no other sync may be due
+            with suppress(LogError):  # the directory has failed, which the next write reports
+                partition_log.save_epochs()
+                await self._run_blocking(partition_log.sync)
         is_full = partition_log.remote is not None and await self._is_disk_full(partition_log)
         while partition_log is not self._cleaning and self._retain_some(partition_log, is_full):  # noqa: ASYNC110
             await asyncio.sleep(0)  # let other tasks run between the steps
@@ -170,14 +175,16 @@ class LogCleaner:
     def _offloaded_count(self, partition_log: PartitionLog, is_disk_full: bool) -> int:
         """Return how many segments a tiered log deletes. The producers' snapshot after them must be durable."""
         remote, now_ms, segments = partition_log.remote, self._clock.now_ms(), partition_log.segments
-        is_known = remote is not None and not remote.pointer.is_unverified
+        end = Offset(0)
+        if remote is not None and not remote.pointer.is_unverified:
+            end = min(remote.pointer.end_offset, partition_log.recovery_point)
+        if (unwritten := partition_log.first_unwritten_snapshot) is not None and not is_disk_full:
+            end = min(end, Offset(unwritten - 1))
         return offloaded_count(
             partition_log.facts(),
             partition_log.config,
             log_start_offset=partition_log.log_start_offset,
-            uploaded_end=min(remote.pointer.end_offset, partition_log.recovery_point)
-            if remote and is_known
-            else Offset(0),
+            uploaded_end=end,
             age_ms=lambda number: now_ms - (self._storage.modified_ms(segments[number].path) or now_ms),
             is_disk_full=is_disk_full,
         )

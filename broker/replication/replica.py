@@ -642,11 +642,14 @@ def check_position(replica: Replica, fetch: FetchPartition) -> DivergingEpoch | 
     """Return where the reader's log diverges from this one, or None if it does not.
 
     It diverges if it has records of an epoch that ended earlier here, or never existed here. Raises ApiError if the
-    reader's offset is outside of this log.
+    reader's offset is outside of this log, or if the end of its epoch is not known yet.
     """
     log = replica.log
     epoch, offset, end_offset = fetch.last_fetched_epoch, fetch.fetch_offset, log.log_end_offset
     if epoch is not None and (epoch != log.latest_epoch or offset > end_offset):
+        is_lost = log.lacks_remote_epochs and all(epoch < known for known, _ in log.epochs.entries)
+        if is_lost and epoch != replica.pointer.end_epoch:
+            raise ApiError(ErrorCode.REPLICA_NOT_AVAILABLE, f"{replica.name} needs leader epochs from the remote store")
         end = log.end_offset_for_epoch(epoch)
         if end is None:
             return DivergingEpoch(epoch, log.log_start_offset)

@@ -124,6 +124,7 @@ class PartitionLog:
         self.log_start_offset = segments.start_offset
         self.log_end_offset = segments.active.next_offset
         self.remote: RemoteRecords | None = None  # set while the store has records from the log start offset on
+        self._has_remote_epochs = False
         self.empty_batches_end = Offset(0)  # all batches from this offset on have records
         self._epochs = recovered.epochs
         self._producers: ProducerStateManager = recovered.producers
@@ -455,6 +456,11 @@ class PartitionLog:
         """Return the newest snapshot of the producers that is not above ``offset``, with its offset."""
         return self._snapshots.newest(offset) or (Offset(0), [])
 
+    @property
+    def first_unwritten_snapshot(self) -> Offset | None:
+        """The offset of the oldest snapshot of the producers that waits for a sync."""
+        return self._snapshots.first_unwritten
+
     def epochs_of_markers(self) -> dict[ProducerId, ProducerEpoch]:
         """Return the epoch of each producer of which no batches are remembered, but a marker."""
         return self._producers.epochs_without_batches()
@@ -674,6 +680,23 @@ class PartitionLog:
         self.advance_log_start(start)
         if remote is not None:
             self.log_start_offset, self.has_aborted = start, True
+
+    @property
+    def lacks_remote_epochs(self) -> bool:
+        """Whether the epochs of remote records may be missing. Recovery rebuilds a lost file from the segments only."""
+        is_partly_remote = self.remote is not None and self.log_start_offset < self._segments.start_offset
+        return is_partly_remote and not self._has_remote_epochs and self.epoch_of(self.log_start_offset) is None
+
+    def add_remote_epochs(self, epochs: Sequence[EpochStart]) -> None:
+        """Put the epochs of the newest remote part before those that the log knows."""
+        known = self._epochs.entries
+        if known:
+            epochs = [each for each in epochs if each[0] <= known[0][0] and each[1] < known[0][1]]
+        cache = LeaderEpochCache([*(each for each in epochs if each[1] < self.log_end_offset), *known])
+        cache.truncate_from_start(self.log_start_offset)
+        self._epochs.take_back(cache)
+        self._epochs.try_to_save()
+        self._has_remote_epochs, self._is_settled = True, False
 
     def advance_log_start(self, offset: Offset) -> bool:
         """Raise the log start offset to ``offset``. Returns whether it was lower.
@@ -921,6 +944,10 @@ class PartitionLog:
         """Handle an OSError of background work. It marks the data directory as failed, unless the disk is full."""
         with suppress(StorageFull, StorageFailed), self._shared.guarded():
             raise error
+
+    def save_epochs(self) -> None:
+        """Write the epochs that are only in memory, if the disk allows it. Until then, ``sync`` does nothing."""
+        self._epochs.try_to_save()
 
     @failpoint("log.sync")
     def sync(self) -> Offset:

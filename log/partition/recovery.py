@@ -20,7 +20,7 @@ from ..batch.validation import check_stored
 from ..environment.storage import Storage
 from ..errors import CorruptBatch, CorruptLog
 from ..model import Offset
-from ..segment.producer_snapshot import SNAPSHOT_SUFFIX, UNWRITTEN_SUFFIX, ProducerSnapshots
+from ..segment.producer_snapshot import SNAPSHOT_SUFFIX, UNWRITTEN_SUFFIX, ProducerSnapshots, SnapshotEntry
 from ..segment.segment import Segment, follows
 from ..segment.segment_names import INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX
 from ..segment.txn_index import AbortedTransaction
@@ -165,16 +165,22 @@ class _Recovery:
     def run(self) -> int:
         """Run the pass and return the size of a torn tail that was cut off."""
         cut_bytes = 0
+        lost: dict[Offset, list[SnapshotEntry]] = {}  # snapshots that the last run had not written, or that are dropped
         for number, segment in enumerate(self._segments):
             if number and (gap := self._gap_before(number)) is not None:
                 cut_bytes = self._judge(number - 1, self._segments[number - 1].size_bytes, gap)
                 break
+            if number and segment.base_offset > self._producers_from:
+                lost[segment.base_offset] = self.producers.capture()
             damage = self._take_in(number, segment)
             if damage is not None:
                 cut_bytes = self._judge(number, *damage)
                 break
         self._check_end(self._segments[-1].next_offset)
         self._settle()
+        for offset, entries in lost.items():  # they are needed once the segments before them are deleted
+            if offset <= self._segments[-1].base_offset:
+                self._snapshots.take(offset, entries)
         return cut_bytes
 
     @property

@@ -93,6 +93,11 @@ class ProducerSnapshots:
                 return offset, entries
         return None
 
+    @property
+    def first_unwritten(self) -> Offset | None:
+        """The offset of the oldest snapshot that is only in memory."""
+        return min(list(self._unwritten), default=None)
+
     def take(self, offset: Offset, entries: list[SnapshotEntry]) -> None:
         """Store the producers' state at ``offset``. It stays in memory until ``write``."""
         self._unwritten[offset] = entries

@@ -12,9 +12,14 @@ from typing import Any
 
 import pytest
 
+from ottla.broker.errors import ApiError
+from ottla.broker.replication.replica import check_position
 from ottla.broker.resources.environment import Executors
 from ottla.client.errors import OttlaError
+from ottla.log.errors import RemoteUnavailable
 from ottla.log.remote.part import PartName
+from ottla.log.remote.reader import RemoteLog
+from ottla.protocol.fetch import DivergingEpoch, FetchPartition
 
 from .remote_store import StoreFaults
 from .store_invariants import StoreInvariants
@@ -254,6 +259,41 @@ def test_a_consumer_neither_jumps_nor_spins_while_records_are_missing(missing: s
     run_tiered(story, replication=1)
 
 
+@pytest.mark.parametrize("failing", ["block", "footer"])
+def test_a_queue_waits_for_the_store(failing: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It reads records for workers and for dead letters, and footers for aborted transactions."""
+    is_failing = False
+
+    def fail_once(read: Callable[..., Any]) -> Callable[..., Any]:
+        def failing_read(*arguments: Any) -> Any:
+            nonlocal is_failing
+            if is_failing:
+                is_failing = False
+                raise RemoteUnavailable("the store is down")
+            return read(*arguments)
+
+        return failing_read
+
+    method = "read" if failing == "block" else "aborted_transactions"
+    monkeypatch.setattr(RemoteLog, method, fail_once(getattr(RemoteLog, method)))
+
+    async def story(t: Tiered) -> None:
+        nonlocal is_failing
+        await t.write(20)
+        await t.until_offloaded()
+        is_failing = True
+        async with asyncio.timeout(60), t.client.queue("t", group="workers") as queue:
+            job = await queue.take()
+            assert (job.offset, is_failing) == (0, False)
+            is_failing = failing == "block"
+            await job.reject()
+            await t.cluster.until(lambda: "dlq.t" in t.image().topics and not is_failing, "dead")
+        async with asyncio.timeout(60), t.client.consumer("dlq.t") as consumer:
+            assert (await anext(consumer)).value == t.written[0]
+
+    run_checked(story, replication=1)
+
+
 # --- replicas ---------------------------------------------------------------------------------------------------------
 
 
@@ -282,6 +322,62 @@ def test_a_replica_that_began_at_the_remote_end_recognises_a_repeated_batch_and_
         await later.__aexit__(None, None, None)
         await t.cluster.until(lambda: replica.log.last_stable_offset(replica.high_watermark) > end, "committed")
         assert await t.read() == t.written | {opened: b"open"}
+
+    run_checked(story, replication=1)
+
+
+@pytest.mark.parametrize("roll", ["quiet", "before a kill"])
+def test_producers_are_known_after_their_segments_are_deleted_and_the_node_is_killed(roll: str) -> None:
+    """Their snapshot is only in memory until the next sync, which a quiet log does not need."""
+
+    async def story(t: Tiered) -> None:
+        await t.write(1)
+        ((host, replica),) = t.replicas().items()
+        if roll == "before a kill":
+            await t.write(30)
+            await asyncio.sleep(3)
+            t.cluster.kill(host)
+            for segment in replica.log.segments:
+                t.cluster.members[host].storage.remove(segment.path.with_suffix(".snapshot"))
+            t.cluster.start(host)
+            await t.cluster.until(lambda: t.leader() == host, "leading")
+        producers = t.replicas()[host].log.producers()
+        await t.client.admin.alter_topic_config("t", {"remote.log.copy.disable": "false", "segment.ms": 5_000})
+        await t.cluster.until(lambda: not t.replicas()[host].log.size_bytes, "offloaded")
+        await asyncio.sleep(1)
+        t.cluster.kill(host)
+        t.cluster.start(host)
+        await t.cluster.until(lambda: t.leader() == host, "leading")
+        assert t.replicas()[host].log.producers() == producers
+
+    run_checked(story, replication=1, config={"remote.log.copy.disable": "true"})
+
+
+def test_leader_epochs_that_a_power_cut_has_destroyed_come_back_from_the_store() -> None:
+    """Until then, the leader cannot say whether a reader of an earlier epoch has diverged."""
+
+    async def story(t: Tiered) -> None:
+        await t.cluster.until(t.leader, "leading")
+        host = t.leader()
+        for _ in range(3):
+            t.cluster.kill(host)
+            t.cluster.start(host)
+            await t.write(15)
+        await t.until_offloaded()
+        log = t.replicas()[host].log
+        (first, _), (_, end), *_ = epochs = log.epochs.entries
+        t.cluster.kill(host)
+        t.cluster.members[host].storage.remove(log.directory / "leader-epoch-checkpoint")
+        t.store.faults = StoreFaults(fail=1.0)
+        t.cluster.start(host)
+        await t.write(1)
+        replica = t.replicas()[host]
+        diverged = FetchPartition(replica.topic_id, 0, fetch_offset=end + 1, max_bytes=1, last_fetched_epoch=first)
+        with pytest.raises(ApiError, match="leader epochs"):
+            check_position(replica, diverged)
+        t.store.heal()
+        await t.cluster.until(lambda: replica.log.epochs.entries[:3] == epochs, "read from the store")
+        assert check_position(replica, diverged) == DivergingEpoch(first, end)
 
     run_checked(story, replication=1)
 
