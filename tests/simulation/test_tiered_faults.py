@@ -5,7 +5,9 @@ The store, the pointers and the logs are compared all the time (store_invariants
 
 import asyncio
 import contextlib
+import gc
 import itertools
+import sys
 from collections.abc import Awaitable, Callable
 from random import Random
 from typing import Any
@@ -13,12 +15,14 @@ from typing import Any
 import pytest
 
 from ottla.broker.errors import ApiError
-from ottla.broker.replication.replica import check_position
+from ottla.broker.remote.leader_jobs import JobContext
+from ottla.broker.replication.replica import Replica, check_position
 from ottla.broker.resources.environment import Executors
+from ottla.cli.remote.check import check_store
 from ottla.client.errors import OttlaError
 from ottla.log.errors import RemoteUnavailable
 from ottla.log.remote.part import PartName
-from ottla.log.remote.reader import RemoteLog
+from ottla.log.remote.reader import RemoteAccess, RemoteLog
 from ottla.protocol.fetch import DivergingEpoch, FetchPartition
 
 from .remote_store import StoreFaults
@@ -39,13 +43,15 @@ def _short_day(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def run_checked(story: Callable[[Tiered], Awaitable[None]], seed: int = 1, **options: Any) -> None:
-    """Run a story. At its end, no object may be missing or unused."""
+    """Run a story. At its end, no object may be missing or unused, also according to `ottla remote check`."""
 
     async def checked(t: Tiered) -> None:
         invariants = StoreInvariants(t.cluster)
         t.cluster.loop.every(0.05, invariants.check)
         await story(t)
         await invariants.check_at_rest()
+        report = await check_store(t.client, is_deep=True)
+        assert (report.findings, report.unchecked) == ([], [])
 
     run_tiered(checked, seed, **options)
 
@@ -461,6 +467,21 @@ def test_kills_during_uploads_trims_and_deletions_leave_nothing_missing_or_unuse
     run_checked(story, seed)
 
 
+def tiering_bytes(components: Any) -> int:
+    """Return the size of the objects that a node has for its partitions because they are tiered."""
+    replicas, remote = components.manager.replicas.values(), components.remote
+    unvisited = [components.manager.image.remote, remote._leaderships, remote._retries]
+    unvisited += [each.log.remote for each in replicas]
+    sizes = {}
+    while unvisited:
+        if id(each := unvisited.pop()) not in sizes and not isinstance(
+            each, type | Replica | JobContext | RemoteAccess
+        ):
+            sizes[id(each)] = sys.getsizeof(each)
+            unvisited += gc.get_referents(each)
+    return sum(sizes.values())
+
+
 @pytest.mark.quick_cases(partitions=1)
 @pytest.mark.parametrize("partitions", [6, 300])
 def test_idle_partitions_cause_no_request_and_a_failover_needs_no_store(partitions: int) -> None:
@@ -480,6 +501,7 @@ def test_idle_partitions_cause_no_request_and_a_failover_needs_no_store(partitio
         requests = t.store.requests.copy()
         await asyncio.sleep(2 * SECOND_LOOK_S)
         assert t.store.requests == requests
+        assert max(tiering_bytes(each.node.components) for each in t.cluster.running()) < 2_000 * partitions
         t.store.faults = StoreFaults(hang=1.0)
         t.cluster.kill(t.leader())
         await t.cluster.until(lambda: sum(each.leader is not None for each in replicas()) == partitions, "led", 3)
