@@ -74,7 +74,7 @@ COMMAND_S = 1.0
 SECOND_LOOK_S = 24 * 3600.0
 """A write that has timed out may complete much later."""
 RETRY_S_MAX = 16.0
-JOBS_MAX = {"upload": 2, "rebuild": 8, "epochs": 8, "adopt": 8, "sweep": 2, "expire": 4, "delete": 2}
+JOBS_MAX = {"upload": 2, "rebuild": 8, "epochs": 8, "adopt": 8, "sweep": 8, "expire": 4, "delete": 2}
 CACHE_BYTES_MAX, CACHE_FRACTION, FOOTERS_FRACTION = 128 << 20, 4, 8
 """The cache has at most this size, and this part of the memory budget. Footers get a part of it."""
 
