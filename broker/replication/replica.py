@@ -164,6 +164,7 @@ class Replica:
         """Lead the partition in ``state.leader_epoch``, starting with the high watermark known here."""
         self._drop_role(state)
         self.log.assign_epoch_start(state.leader_epoch)
+        uploaded_end = min(self.pointer.end_offset, self.log.log_end_offset)  # only committed records are uploaded
         self.leader = PartitionLeader(
             local=local,
             leader_epoch=state.leader_epoch,
@@ -171,7 +172,7 @@ class Replica:
             replicas=state.replicas,
             isr=state.isr,
             min_insync=min_insync,
-            high_watermark=self._high_watermark,
+            high_watermark=max(self._high_watermark, uploaded_end),
             log_end=self.log.log_end_offset,
             held=self._held,
             now_s=now_s,

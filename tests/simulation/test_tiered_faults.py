@@ -9,6 +9,7 @@ import gc
 import itertools
 import sys
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -386,6 +387,25 @@ def test_leader_epochs_that_a_power_cut_has_destroyed_come_back_from_the_store()
         assert check_position(replica, diverged) == DivergingEpoch(first, end)
 
     run_checked(story, replication=1)
+
+
+def test_a_leader_with_an_old_high_watermark_begins_at_the_remote_end() -> None:
+    """Otherwise retention could raise the log start offset above it, while a follower is away."""
+
+    async def story(t: Tiered) -> None:
+        await t.write(30)
+        await t.cluster.until(lambda: t.pointer.end_offset > 20, "uploaded")
+        leader, follower = sorted(t.replicas(), key=lambda host: host != t.leader())
+        for host in (leader, follower):
+            t.cluster.kill(host)
+        t.cluster.members[leader].storage.remove(Path(f"/{leader}/logs/replication-offset-checkpoint"))
+        t.cluster.start(leader)
+        await t.cluster.until(lambda: t.leader() == leader, "leading")
+        assert t.replicas()[leader].high_watermark >= t.pointer.end_offset
+        t.cluster.start(follower)
+        await t.cluster.until(t.cluster.in_sync, "in sync")
+
+    run_checked(story, replication=2, config={"local.retention.bytes": -2, "min.insync.replicas": 2})
 
 
 # --- long runs --------------------------------------------------------------------------------------------------------
