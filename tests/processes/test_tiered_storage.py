@@ -63,6 +63,7 @@ def check_with_librdkafka(bootstrap: str) -> None:
         consumer.close()
 
 
+@pytest.mark.slow
 async def test_three_nodes_share_a_directory(tmp_path: Path) -> None:
     async with Cluster(tmp_path, 3, "--remote", str(tmp_path / "store"), *SMALL, kafka=True) as cluster:
         await fill(cluster)

@@ -326,7 +326,7 @@ def test_a_reader_waits_for_the_store_and_writes_go_on(outage: str) -> None:
     run_tiered(story)
 
 
-@pytest.mark.quick_cases(seed=2)
+@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", range(30))
 def test_nothing_is_lost_with_a_faulty_store_and_dying_nodes(seed: int) -> None:
     async def story(t: Tiered) -> None:
