@@ -12,7 +12,7 @@ from .election import settle
 from .events import ConfigsChanged, Event, PartitionChanged
 from .feature_levels import level_of
 from .image import ALL_BROKERS, MIN_INSYNC_REPLICAS, UNCLEAN_RECOVERY, MetadataImage, Topic, rules_of
-from .remote_decisions import disabled_pointers, remote_configs_error
+from .remote_decisions import default_policy_error, disabled_pointers, remote_configs_error
 from .results import Done
 
 CONFIGS_MAX = 64
@@ -112,6 +112,8 @@ def _alter_broker(image: MetadataImage, body: AlterConfigs | AlterConfigs2) -> D
     present = image.broker_configs.get(name, {})
     level = level_of(body)
     configs = altered(present, body.changes, tables_at(level).broker, "broker", replace=body.replace, level=level)
+    if level >= REMOTE_STORAGE_LEVEL and (reason := default_policy_error(image, name, configs)) is not None:
+        raise IllegalConfigs(reason)
     events: list[Event] = []
     if not body.broker and any(configs.get(key) != present.get(key) for key in (MIN_INSYNC_REPLICAS, UNCLEAN_RECOVERY)):
         for topic in ordered_topics(image):

@@ -25,12 +25,13 @@ from .events import (
     RemotePointerChanged,
     RemoteStoreChanged,
 )
-from .image import MetadataImage, Topic
+from .image import ALL_BROKERS, MetadataImage, Topic
 from .recovered_image import first_epoch, unverified
 from .results import Done, PartitionRefusal, PartitionsChanged
 
 _FOLDER = re.compile(r"[\w-]{1,100}/[\w-]{1,100}/\d{1,10}/", re.ASCII)
 _RESTORED_EPOCH_MAX = 2**30
+POLICY, DEFAULT_POLICY = "cleanup.policy", "log.cleanup.policy"
 
 
 def report_store(context: DecisionContext, body: ReportRemoteStore) -> Decision:
@@ -66,7 +67,9 @@ def update_pointers(context: DecisionContext, body: UpdateRemotePointers) -> Dec
             failed.append(PartitionRefusal(*key, "FENCED_LEADER_EPOCH", "another leader epoch has begun"))
         elif (after := _updated(before, update)) is None:
             failed.append(PartitionRefusal(*key, "INVALID_REQUEST", "the update does not continue the pointer"))
-        elif update.appended is not None and _is_disabled(image.topics[image.topic_names[update.topic_id]].configs):
+        elif update.appended is not None and _is_disabled(
+            image, image.topics[image.topic_names[update.topic_id]].configs
+        ):
             failed.append(PartitionRefusal(*key, "POLICY_VIOLATION", "the topic is not tiered any more"))
         elif after != before:
             changed[key] = after
@@ -118,7 +121,7 @@ def restore_pointers(context: DecisionContext, body: RestoreRemotePointers) -> D
         return refuse("UNKNOWN_TOPIC_ID", f"there is no topic with id {body.topic_id}")
     if not topic.configs.get(RESTORE_BACKUP, "").startswith("restoring:"):
         return refuse("POLICY_VIOLATION", f"no backup is being restored into {topic.name!a}")
-    if not image.remote.store_id or topic.name in INTERNAL_TOPICS or _is_disabled(topic.configs):
+    if not image.remote.store_id or topic.name in INTERNAL_TOPICS or _is_disabled(image, topic.configs):
         return refuse("POLICY_VIOLATION", f"topic {topic.name!a} is not tiered")
     events: list[Event] = []
     for number, pointer in dict(body.pointers).items():
@@ -158,13 +161,36 @@ def note_deletion(context: DecisionContext, body: NoteRemoteDeletion) -> Decisio
 # --- configs ----------------------------------------------------------------------------------------------------------
 
 
-def _is_disabled(configs: Mapping[str, str]) -> bool:
-    return configs.get(REMOTE_ENABLE) == "false" or "compact" in elements(configs.get("cleanup.policy", ""))
+def _is_compacted(image: MetadataImage, configs: Mapping[str, str]) -> bool:
+    """Return whether any broker compacts a topic with these configs. Without a policy, it has the broker's default."""
+    if POLICY in configs:
+        return "compact" in elements(configs[POLICY])
+    shared = image.broker_configs.get(ALL_BROKERS, {}).get(DEFAULT_POLICY, "")
+    policies = (image.broker_configs.get(str(each), {}).get(DEFAULT_POLICY, shared) for each in image.brokers)
+    return any("compact" in elements(each) for each in policies)
+
+
+def _is_disabled(image: MetadataImage, configs: Mapping[str, str]) -> bool:
+    return configs.get(REMOTE_ENABLE) == "false" or _is_compacted(image, configs)
+
+
+def default_policy_error(image: MetadataImage, broker: str, configs: Mapping[str, str]) -> str | None:
+    """Return why a broker, or ALL_BROKERS, cannot have these configs: they would compact a tiered topic. Or None."""
+    if configs.get(DEFAULT_POLICY) == image.broker_configs.get(broker, {}).get(DEFAULT_POLICY):
+        return None
+    after = replace(image, broker_configs={**image.broker_configs, broker: configs})
+    for name, topic in sorted(image.topics.items()) if image.remote.store_id else ():
+        if POLICY not in topic.configs and remote_configs_error(after, topic, topic.configs) is not None:
+            return (
+                f"{DEFAULT_POLICY} would compact the tiered topic {name!a}. First set {POLICY}=delete on each tiered "
+                f"topic that has no policy of its own"
+            )
+    return None
 
 
 def remote_configs_error(image: MetadataImage, topic: Topic | None, configs: Mapping[str, str]) -> str | None:
     """Return why a topic cannot have these configs, or None. ``topic`` is None for a new one."""
-    is_compacted = "compact" in elements(configs.get("cleanup.policy", ""))
+    is_compacted = _is_compacted(image, configs)
     if configs.get(REMOTE_ENABLE) == "true" and not image.remote.store_id:
         return f"topic config {REMOTE_ENABLE} needs a remote store: start every node with --remote URL"
     if configs.get(REMOTE_ENABLE) == "true" and (is_compacted or (topic is not None and topic.name in INTERNAL_TOPICS)):

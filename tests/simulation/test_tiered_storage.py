@@ -228,6 +228,26 @@ def test_turning_a_topic_off_needs_consent_and_moves_its_start() -> None:
     run_tiered(story)
 
 
+def test_no_default_policy_compacts_a_topic_with_remote_records() -> None:
+    """The disks would lose a tombstone whose key stays in the store."""
+
+    async def story(t: Tiered) -> None:
+        admin, compact = t.client.admin, {"log.cleanup.policy": "compact"}
+        await t.write(30)
+        await t.until_offloaded()
+        for broker in (None, 1):
+            with pytest.raises(OttlaError, match="would compact the tiered topic 't'"):
+                await admin.alter_broker_config(broker, compact)
+        await admin.alter_topic_config("t", {"cleanup.policy": "delete"})
+        await admin.alter_broker_config(None, compact)
+        with pytest.raises(OttlaError, match="remote records"):
+            await admin.alter_topic_config("t", {"cleanup.policy": None})
+        with pytest.raises(OttlaError, match="not for compacted"):
+            await admin.create_topic("u", config={"remote.storage.enable": "true"})
+
+    run_tiered(story, replication=1)
+
+
 def test_local_age_counts_from_the_arrival_and_a_quiet_partition_is_uploaded() -> None:
     async def story(t: Tiered) -> None:
         await t.write(3, [int(EPOCH_S + 3_000) * 1000] * 3)
