@@ -17,6 +17,10 @@ class RemoteUnavailable(LogError):
     code = "REPLICA_NOT_AVAILABLE"
 
 
+class RemotePartLost(RemoteUnavailable):
+    """The store responds, but an object is missing or damaged. It may come back."""
+
+
 class CorruptBatch(LogError):
     """Bytes that are not a valid record batch: truncated, damaged, or never a batch."""
 

@@ -73,8 +73,8 @@ def _node_problem(name: str, store: RemoteStoreDescription) -> RemoteProblem | N
         remedy = "Check the store, and the node's remote.storage settings. Meanwhile its disk keeps all new records."
         return RemoteProblem(name, text, remedy, is_urgent=store.is_in_use)
     if store.damaged_reads:
-        text = f"{name} has read damaged data from the remote store since its start."
-        return RemoteProblem(name, text, "To find damaged objects: ottla remote check --deep", is_urgent=False)
+        text = f"{name} has found missing or damaged objects in the remote store since its start."
+        return RemoteProblem(name, text, "To list them: ottla remote check --deep", is_urgent=False)
     if store.upload_age_s >= UPLOAD_LATE_S:
         text = f"{name} has records that have waited {store.upload_age_s / 60:,.0f} minutes for their upload."
         if store.last_error:

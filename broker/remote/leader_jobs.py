@@ -89,8 +89,9 @@ class LeaderJobs:
         """Return an update that changes nothing."""
         return PointerUpdate(self._replica.topic_id, self._replica.partition, self.epoch)
 
-    def _remote(self, pointer: RemotePointer) -> RemoteLog:
-        return RemoteLog(self._context.access, self._folder, pointer)
+    def _remote(self, pointer: RemotePointer, *, is_strict: bool = True) -> RemoteLog:
+        """Return the remote records. Only real footers may decide which of the listed objects count."""
+        return RemoteLog(self._context.access, self._folder, pointer, is_strict=is_strict)
 
     # --- uploads -----------------------------------------------------------------------------------------------------
 
@@ -104,7 +105,7 @@ class LeaderJobs:
         pointer, written = self.pointer, list[Footer]()
         previous = None
         if pointer.newest is not None and pointer.has_records:
-            previous = await self._replica.loader.read(self._remote(pointer).newest_footer)
+            previous = await self._replica.loader.read(self._remote(pointer, is_strict=False).newest_index)
         try:
             while len(written) < PARTS_AT_ONCE and (built := await self._build(pointer, previous)) is not None:
                 previous = built.footer
@@ -177,7 +178,7 @@ class LeaderJobs:
 
     async def expire(self, retention: Retention, pointer: RemotePointer) -> None:
         """Raise the log start offset to the first part that is kept."""
-        remote = self._remote(pointer)
+        remote = self._remote(pointer, is_strict=False)
 
         def first(offset: Offset, matches: Callable[[RemotePart], bool]) -> RemotePart | None:
             return next(remote.parts(offset, matches), None)

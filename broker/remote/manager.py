@@ -130,7 +130,9 @@ class RemoteLogManager:
             BlockCache(each, self._now_s, memory.reservation("remote").hold)
             for each in (size // FOOTERS_FRACTION, size - size // FOOTERS_FRACTION)
         )
-        self._access = RemoteAccess(self.store.read_for_reader, footers, blocks, self.store.note_damage)
+        self._access = RemoteAccess(
+            self.store.read_for_reader, footers, blocks, self.store.note_damage, self.store.list_for_reader
+        )
         run_blocking = environment.run_for_remote or environment.run_for_logs
         part_bytes = settings.remote_part_bytes
         self._context = JobContext(
@@ -490,7 +492,11 @@ class RemoteLogManager:
         yield "ottla_remote_downloaded_bytes", "Bytes of blocks read from the remote store", blocks.downloaded_bytes
         yield "ottla_remote_cache_bytes", "Cached blocks and footers", footers.size_bytes + blocks.size_bytes
         yield "ottla_remote_errors", "Requests to the remote store that have failed", store.errors
-        yield "ottla_remote_damaged_reads", "Reads of the remote store that returned wrong bytes", store.damaged
+        yield (
+            "ottla_remote_damaged_reads",
+            "Reads of the remote store that found no object, or wrong bytes",
+            store.damaged,
+        )
         yield "ottla_remote_waiting_leaders", "Elected replicas that wait for the remote store", len(self._elected)
         yield "ottla_remote_lost_topics", "Topics whose parts a restored topic has taken over", len(store.lost_folders)
         for kind, count in store.requests.items():

@@ -18,7 +18,7 @@ from ottla.log.environment.backoff import Backoff
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.randomness import RandomSource, new_id
 from ottla.log.environment.storage import Buffer, Storage
-from ottla.log.errors import RemoteUnavailable
+from ottla.log.errors import RemotePartLost, RemoteUnavailable
 from ottla.log.remote.access import BadAccess, StoreThreads, read_keys
 from ottla.log.remote.directory_store import DirectoryStore
 from ottla.log.remote.ownership import is_ownership_file, read_owner, topic_folder_of
@@ -146,7 +146,7 @@ class StoreClient:
         self._failed.set()
 
     def note_damage(self, name: str, problem: str) -> None:
-        """Count and log an object with other bytes than were written."""
+        """Count and log an object that is missing, or has other bytes than were written."""
         self.damaged += 1
         self.last_error = f"{name} is damaged: {problem}"
         log.error("remote.damaged", object=name, problem=problem)
@@ -165,7 +165,19 @@ class StoreClient:
         """Return bytes of an object, within the node's rate. Raises RemoteUnavailable."""
         await self.pace_download(size)
         try:
-            return await self.read(name, position, size)
+            try:
+                return await self.read(name, position, size)
+            except ObjectMissing as error:
+                await self.verify()  # otherwise the whole store is missing
+                self.note_damage(name, "it does not exist")
+                raise RemotePartLost(f"the remote store has no object {name}") from error
+        except StoreError as error:
+            raise RemoteUnavailable(f"the remote store cannot be read: {error}") from error
+
+    async def list_for_reader(self, folder: str, after: str) -> Sequence[StoredObject]:
+        """Return the first page of a listing. Raises RemoteUnavailable."""
+        try:
+            return await self.list(folder, after)
         except StoreError as error:
             raise RemoteUnavailable(f"the remote store cannot be read: {error}") from error
 

@@ -18,11 +18,13 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
+from msgspec.structs import replace
+
 from ottla.client.errors import OttlaError
 from ottla.log.environment.storage import Buffer
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.log.remote.ownership import is_ownership_file, read_owner
-from ottla.log.remote.part import PartName, before_number, folder_of, partition_folder, topic_folder
+from ottla.log.remote.part import PartName, before_number, folder_of, partition_folder, precedes, topic_folder
 from ottla.log.remote.store import PAGE, ObjectMissing, StoredObject, StoreError, list_all
 from ottla.log.remote_pointer import RemotePart
 from ottla.protocol.backups import BackupRequest, ListStoreRequest, ReadStoreRequest, StoreListed, StoreRead
@@ -200,12 +202,14 @@ class _Checker:
             walked, newest = parts.walk(newest, pointer.start_offset), None
             async for part, problem, hides_earlier in walked:
                 indexed[part.number] = PartName.of(part)
-                if problem is None:
-                    intact.append(part)
-                else:
-                    note(part, problem)
                 if hides_earlier:
                     newest = await self._part_before(key, parts, part.number)
+                if problem is None:
+                    intact.append(part)
+                elif hides_earlier and newest is not None and precedes(newest, part):  # not its whole group
+                    note(replace(part, start_offset=newest.end_offset), problem)
+                else:
+                    note(part, problem)
         await bounded_gather(PARTS_AT_ONCE, (partial(verify, part) for part in intact))
         report.partitions += 1
         report.parts += len(intact)

@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Hashable
 from typing import Any, TypeVar
 
 from ..environment.page_cache import ReadPending
-from ..errors import RemoteUnavailable
+from ..errors import RemotePartLost, RemoteUnavailable
 
 T = TypeVar("T")
 
@@ -29,7 +29,7 @@ FAILED_S = 1.0
 
 
 class _Entry:
-    __slots__ = ("callbacks", "download", "error", "is_ahead", "is_loaded", "size", "used_s", "value")
+    __slots__ = ("callbacks", "download", "error", "is_ahead", "is_loaded", "is_lost", "size", "used_s", "value")
 
     def __init__(self, size: int, download: Callable[[], Awaitable[Any]]) -> None:
         self.size = size
@@ -39,6 +39,7 @@ class _Entry:
         self.is_loaded = False
         self.value: Any = None
         self.error: str | None = None
+        self.is_lost = False  # the error is a RemotePartLost
         self.used_s = 0.0
 
 
@@ -66,7 +67,7 @@ class BlockCache:
         entry = self._entries.get(key)
         if entry is not None and entry.error is not None:
             if self._now_s() - entry.used_s < FAILED_S:
-                raise RemoteUnavailable(entry.error)
+                raise (RemotePartLost if entry.is_lost else RemoteUnavailable)(entry.error)
             self._drop(key)
             entry = None
         if entry is None:
@@ -134,6 +135,7 @@ class BlockCache:
             self.downloaded_bytes += entry.size
         except Exception as error:  # also a bug, which its readers then report
             entry.error = str(error) if isinstance(error, RemoteUnavailable) else repr(error)
+            entry.is_lost = isinstance(error, RemotePartLost)
             self._resize(-entry.size)
             entry.size = 0
         self._unread[key], entry.used_s = entry, self._now_s()

@@ -76,7 +76,8 @@ def next_source(
 ) -> PartSource | None:
     """Return the batches from ``offset`` on, if they fill a part or end a segment below the last stable offset.
 
-    ``previous`` is the footer of the part that ends there, if there is one. Raises CorruptLog and ReadPending.
+    ``previous`` is the footer of the part that ends there, if there is one, or its substitute, which has no producers.
+    Raises CorruptLog and ReadPending.
     """
     segment = next(
         (each for each in log.segments if each.position_of(max(offset, each.base_offset)) < each.size_bytes), None
@@ -88,7 +89,7 @@ def next_source(
     if end - start < part_bytes and (segment is log.active_segment or end < segment.size_bytes):
         return None
     replayed: list[FileRange] = []
-    if previous is not None:
+    if previous is not None and previous.blocks:
         producers = decode_snapshot(previous.producers)
     else:
         since, producers = log.producer_snapshot(offset)

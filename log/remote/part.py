@@ -8,7 +8,7 @@ place of Kafka's remote segments, and their footers that of its remote log metad
 **The index.** A footer lists the earlier parts like the digits of its own number in base 32: up to 31 single parts,
 before them up to 31 groups of 32, before those groups of 1,024, and so on. An entry for a group names its last part,
 whose footer lists the group in more detail. That part is the last one of its group to expire. So a search reads one
-footer for each digit, and there are no other objects.
+footer for each digit, and there are no other objects. A lost footer's index follows from the footer before it.
 """
 
 import re
@@ -197,6 +197,26 @@ def next_index(previous: Footer, log_start_offset: Offset) -> tuple[RemotePart, 
         age_ms=max(each.age_ms for each in group),
     )
     return (*entries[: -len(group)], merged)
+
+
+def substitute_footer(lost: RemotePart, previous: Footer | None, log_start_offset: Offset) -> Footer:
+    """Return a footer with only the part and the index, for a part whose own is lost. It has no blocks.
+
+    ``lost`` may be the entry of a group. ``previous`` is None if the earlier parts have expired.
+    """
+    if previous is None:
+        return Footer(lost, log_start_offset, (), (), b"", b"", ())
+    part = replace(lost, start_offset=max(lost.start_offset, previous.part.end_offset))
+    return Footer(part, log_start_offset, (), (), b"", b"", next_index(previous, log_start_offset))
+
+
+def precedes(part: RemotePart, entry: RemotePart) -> bool:
+    """Return whether a part fits directly before another one, or before a group's last part."""
+    return (
+        (part.number, part.total_bytes) == (entry.number - 1, entry.total_bytes - entry.record_bytes)
+        and part.leader_epoch <= entry.leader_epoch
+        and entry.start_offset <= part.end_offset < entry.end_offset
+    )
 
 
 def matching_parts(

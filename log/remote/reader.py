@@ -2,10 +2,13 @@
 
 No method waits: each raises ReadPending while a footer or a block is being downloaded, and RemoteUnavailable if the
 store fails, lacks an object or returns other bytes than were written. None of these ever counts as deleted records.
+
+A lost footer would hide the earlier parts that only its index names. Searches then compute that index from the footer
+before it, which a listing finds.
 """
 
 from bisect import bisect_right
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -17,14 +20,29 @@ from msgspec.structs import replace
 from ..batch.batch_format import PREFIX_SIZE
 from ..batch.checksum import crc32c
 from ..environment.page_cache import ReadPending
-from ..errors import RemoteUnavailable
+from ..errors import RemotePartLost, RemoteUnavailable
 from ..model import Offset
 from ..remote_pointer import RemotePart, RemotePointer
 from ..segment.producer_snapshot import encode_snapshot
 from ..segment.segment import EXTENT
 from ..segment.txn_index import AbortedTransaction
 from .block_cache import BlockCache
-from .part import Block, DamagedPart, Footer, PartName, decode_footer, folder_of, largest_timestamp_from, matching_parts
+from .part import (
+    TRAILER,
+    Block,
+    DamagedPart,
+    Footer,
+    PartName,
+    before_number,
+    decode_footer,
+    folder_of,
+    footer_size,
+    largest_timestamp_from,
+    matching_parts,
+    precedes,
+    substitute_footer,
+)
+from .store import StoredObject
 
 BLOCKS_AHEAD = 12
 """For a sequential reader. With 50 ms for each request, that allows about 200 MB/s."""
@@ -36,21 +54,27 @@ _END = attrgetter("end_offset")
 class RemoteAccess(NamedTuple):
     """What the readers of one node share.
 
-    ``read`` takes a name, a position and a size, and raises RemoteUnavailable.
+    ``read`` takes a name, a position and a size, and ``list`` a folder and the name after which it begins. Both raise
+    RemoteUnavailable.
     """
 
     read: Callable[[str, int, int], Awaitable[bytes]]
     footers: BlockCache
     blocks: BlockCache
     on_damage: Callable[[str, str], None]  # gets the object's name and the problem
+    list: Callable[[str, str], Awaitable[Sequence[StoredObject]]]
 
 
 class RemoteLog:
-    """The records of a partition in the store, as of ``pointer``, which has some."""
+    """The records of a partition in the store, as of ``pointer``, which has some.
 
-    __slots__ = ("_access", "folder", "pointer")
+    With ``is_strict``, searches use no substitute for a lost footer.
+    """
 
-    def __init__(self, access: RemoteAccess, folder: str, pointer: RemotePointer) -> None:
+    __slots__ = ("_access", "_is_strict", "folder", "pointer")
+
+    def __init__(self, access: RemoteAccess, folder: str, pointer: RemotePointer, *, is_strict: bool = False) -> None:
+        self._is_strict = is_strict
         self._access = access
         self.folder = folder
         self.pointer = pointer
@@ -112,7 +136,7 @@ class RemoteLog:
     def parts(self, offset: Offset, matches: Callable[[RemotePart], bool] = lambda part: True) -> Iterator[RemotePart]:
         """Yield the matching parts that end above ``offset``; see ``matching_parts``."""
         assert self.pointer.newest is not None
-        return matching_parts(self.pointer.newest, self.footer, offset, matches)
+        return matching_parts(self.pointer.newest, self._index_footer, offset, matches)
 
     def footer(self, part: RemotePart) -> Footer:
         """Return the footer of a part, or of a group's last part."""
@@ -125,6 +149,28 @@ class RemoteLog:
         footer = self.footer(self.pointer.newest)
         is_restored = footer.part.end_offset <= self.pointer.restored_end
         return replace(footer, producers=encode_snapshot([])) if is_restored else footer
+
+    def newest_index(self) -> Footer:
+        """Return ``newest_footer``, or its substitute if it is lost."""
+        assert self.pointer.newest is not None
+        try:
+            return self.newest_footer()
+        except RemotePartLost:
+            return self._index_footer(self.pointer.newest)
+
+    def _index_footer(self, part: RemotePart) -> Footer:
+        """Return the footer of a part for a search, or its substitute if it is lost."""
+        try:
+            return self.footer(part)
+        except RemotePartLost as error:
+            if self._is_strict:
+                raise
+            if (oldest := self.pointer.oldest) is not None and part.number == oldest.number:
+                return substitute_footer(oldest, None, self.pointer.start_offset)
+            size = FOOTER_FACTOR * (part.object_bytes - part.record_bytes)
+            download = partial(self._download_previous, part, str(error))
+            previous = self._access.footers.get((self._name(part), "previous"), size, download)
+            return substitute_footer(part, previous, self.pointer.start_offset)
 
     def _name(self, part: RemotePart) -> str:
         return PartName.of(part).within(folder_of(part.number, self.folder, self.pointer))
@@ -161,9 +207,26 @@ class RemoteLog:
             raise self._damaged(name, "it has the content of another part")
         return footer
 
-    def _damaged(self, name: str, problem: str) -> RemoteUnavailable:
+    async def _download_previous(self, lost: RemotePart, problem: str) -> Footer:
+        """Return the footer before a lost one. If a failed upload has left another with its number, neither is used."""
+        number = lost.number - 1
+        folder = folder_of(number, self.folder, self.pointer)
+        listed = await self._access.list(folder, before_number(folder, number))
+        found = [each for each in listed if (named := PartName.parse(each.name)) and named.number == number]
+        if len(found) == 1:
+            name, size = found[0]
+            try:
+                length = footer_size(await self._access.read(name, max(0, size - TRAILER.size), TRAILER.size))
+                footer = decode_footer(await self._access.read(name, max(0, size - length), length))
+            except DamagedPart as error:
+                raise self._damaged(name, str(error)) from error
+            if self._name(footer.part) == name and precedes(footer.part, lost):
+                return footer
+        raise RemotePartLost(problem)
+
+    def _damaged(self, name: str, problem: str) -> RemotePartLost:
         self._access.on_damage(name, problem)
-        return RemoteUnavailable(f"the object {name} in the remote store is damaged: {problem}")
+        return RemotePartLost(f"the object {name} in the remote store is damaged: {problem}")
 
 
 def _whole_batches(data: bytes, offset: Offset, max_bytes: int, upper_bound: Offset, end_offset: Offset) -> bytes:

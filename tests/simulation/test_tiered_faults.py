@@ -266,6 +266,44 @@ def test_a_consumer_neither_jumps_nor_spins_while_records_are_missing(missing: s
     run_tiered(story, replication=1)
 
 
+@pytest.mark.parametrize("fault", ["missing", "damaged"])
+def test_a_lost_footer_hides_no_other_part_and_stops_neither_uploads_nor_retention(fault: str) -> None:
+    """Only the newest footer names the groups, and only that of part 31 names the parts before it."""
+
+    async def first_offsets(t: Tiered, start: int, count: int) -> list[int]:
+        async with asyncio.timeout(60), t.client.consumer("t", start=start) as consumer:
+            return [(await anext(consumer)).offset for _ in range(count)]
+
+    async def story(t: Tiered) -> None:
+        await t.write(150)
+        await t.until_offloaded()
+        await asyncio.sleep(65)  # the cache is empty again
+        objects, newest = t.store.objects, t.pointer.newest
+        names = {name.number: each for each in objects if (name := PartName.parse(each))}
+        assert newest.number > 33
+        lost = {names[number]: objects.pop(names[number]) for number in (31, newest.number)}
+        if fault == "damaged":
+            objects |= {name: data[:-1] + b"?" for name, data in lost.items()}
+        (first, last), second = (each.offsets for each in (await check_store(t.client, False)).findings)
+        assert (0 < last - first < 6, second) == (True, (newest.start_offset, newest.end_offset - 1))
+        assert await first_offsets(t, 0, first) == list(range(first))
+        assert await first_offsets(t, last + 1, 3) == [last + 1, last + 2, last + 3]
+        with pytest.raises(TimeoutError):
+            await first_offsets(t, first, 1)
+        assert t.cluster.members[t.leader()].node.components.remote.describe().damaged_reads
+
+        await t.client.admin.delete_records("t", {0: 20})
+        await t.write(30)
+        await t.until_offloaded()
+        await t.cluster.until(lambda: t.numbers()[0] == t.pointer.kept_number > 0, "deleted")
+        objects |= lost
+        await asyncio.sleep(65)
+        assert await t.read() == t.written_from(20)
+        assert not (await check_store(t.client, True)).findings
+
+    run_tiered(story, replication=1)
+
+
 @pytest.mark.parametrize("failing", ["block", "footer"])
 def test_a_queue_waits_for_the_store(failing: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """It reads records for workers and for dead letters, and footers for aborted transactions."""

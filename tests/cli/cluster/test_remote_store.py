@@ -40,7 +40,7 @@ DEADLINE_S = 60.0
         ),
         (
             {1: replace(HEALTHY, damaged_reads=1)},
-            [("n1 has read damaged data from the remote store since its start.", False)],
+            [("n1 has found missing or damaged objects in the remote store since its start.", False)],
         ),
     ],
 )
