@@ -42,6 +42,7 @@ from ..errors import CorruptCheckpoint, CorruptLog, InconsistentTopicId, LogErro
 from ..model import BrokerEpoch, Offset, TopicId, TopicPartition
 from ..partition.checkpoint import (
     CLEAN_SHUTDOWN_FILE,
+    METADATA_FILE,
     read_clean_shutdown,
     read_partition_metadata,
     write_atomically,
@@ -404,6 +405,8 @@ class LogManager:
             log.close()
         target = self._free_path(topic_partition, str(topic_id or "unknown"), STRAY_SUFFIX)
         self._storage.replace(self.path / str(topic_partition), target)
+        if topic_id is None and set(self._storage.listdir(target)) <= {f"{METADATA_FILE}.tmp"}:
+            self._storage.remove_tree(target)  # its creation has failed, and nothing else deletes an unknown stray
         if (stray := Stray.at(target)) is not None:
             self._strays[target] = stray._replace(
                 delete_delay_ms=None if log is None else log.config.file_delete_delay_ms
