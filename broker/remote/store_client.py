@@ -37,6 +37,7 @@ T = TypeVar("T")
 STORE_ID = "store-id"
 REQUEST_S, WRITE_S = 20.0, 120.0
 FIRST_RETRY_S, RETRY_S_MAX = 0.5, 8.0
+RATE_CHECK_S, WAIT_S_MIN = 1.0, 0.001
 NO_STORE = "this node has no remote store: start it with --remote URL"
 
 
@@ -70,6 +71,22 @@ def open_store(stack: ExitStack, settings: Settings, storage: Storage, clock: Cl
         ) from None
 
 
+class _RateLimit:
+    """One of a node's rates. A transfer may exceed it; the next one then waits until the average is back below it."""
+
+    def __init__(self, manager: ReplicaManager, setting: str) -> None:
+        self._bucket = TokenBucket(lambda: rate_of(manager.image, manager.local, setting), manager.clock)
+        self._queue = asyncio.Lock()
+
+    async def acquire(self, size: int) -> None:
+        """Wait until ``size`` bytes may be transferred. Earlier callers come first; a cancelled one is not counted."""
+        async with self._queue:
+            while (wait_s := self._bucket.wait_s()) > WAIT_S_MIN:  # noqa: ASYNC110 - the rate may change meanwhile
+                await asyncio.sleep(min(wait_s, RATE_CHECK_S))
+            if self._bucket.allowance() is not None:
+                self._bucket.take(size)
+
+
 class StoreClient:
     """The store of one node, as a RemoteStore whose requests end in time. ``store`` is None if the node has none."""
 
@@ -84,8 +101,8 @@ class StoreClient:
         self._manager = manager
         self._rng = rng
         self._failed = asyncio.Event()
-        self._copy = TokenBucket(lambda: rate_of(manager.image, manager.local, COPY_RATE), manager.clock)
-        self._fetch = TokenBucket(lambda: rate_of(manager.image, manager.local, FETCH_RATE), manager.clock)
+        self._copy = _RateLimit(manager, COPY_RATE)
+        self._fetch = _RateLimit(manager, FETCH_RATE)
 
     async def run(self) -> None:
         """Check the store's id at the start and after each failure, until cancelled."""
@@ -159,7 +176,7 @@ class StoreClient:
 
     async def pace_download(self, size: int) -> None:
         """Wait until the node's rate allows so many bytes."""
-        await _pace(self._fetch, size)
+        await self._fetch.acquire(size)
 
     async def read_for_reader(self, name: str, position: int, size: int) -> bytes:
         """Return bytes of an object, within the node's rate. Raises RemoteUnavailable."""
@@ -184,7 +201,8 @@ class StoreClient:
     async def create(self, name: str, parts: Sequence[Buffer]) -> None:
         """See RemoteStore."""
         size = sum(map(len, parts))
-        await _pace(self._copy, size)
+        if not _is_control_object(name):
+            await self._copy.acquire(size)
         await self._request("create", name, self._require().create(name, parts), WRITE_S)
         self.uploaded_bytes += size
 
@@ -210,8 +228,7 @@ class StoreClient:
         except TimeoutError:
             raise self._note(f"{kind} of {name}: no response within {timeout_s:g} s") from None
         except StoreError as error:
-            is_probe = name == STORE_ID or is_ownership_file(name)
-            if not is_probe or not isinstance(error, ObjectMissing | ObjectExists):
+            if not _is_control_object(name) or not isinstance(error, ObjectMissing | ObjectExists):
                 self._note(f"{kind} of {name}: {error}")
             raise
 
@@ -222,9 +239,6 @@ class StoreClient:
         return StoreError(problem)
 
 
-async def _pace(bucket: TokenBucket, size: int) -> None:
-    """Wait until ``size`` bytes may be transferred. Earlier callers come first."""
-    if bucket.allowance() is not None:
-        wait_s = bucket.wait_s()
-        bucket.take(size)
-        await asyncio.sleep(wait_s)
+def _is_control_object(name: str) -> bool:
+    """Return whether an object is the store's id or names an owner. These are small, and may be absent."""
+    return name == STORE_ID or is_ownership_file(name)

@@ -6,8 +6,10 @@ from random import Random
 
 import pytest
 
+from ottla.broker.remote.store_client import StoreClient
 from ottla.client.errors import OttlaError
 from ottla.protocol.offsets import AT_TIME, EARLIEST, EARLIEST_LOCAL, LATEST, LATEST_TIERED, MAX_TIME
+from ottla.raft.metadata.config_tables import COPY_RATE, FETCH_RATE
 
 from .patches import EPOCH_S
 from .recovery import Operator
@@ -452,3 +454,37 @@ def test_a_recovered_quorum_with_an_old_pointer_takes_over_the_later_parts(is_tr
         await t.until_store_is_exact()
 
     run_tiered(story)
+
+
+@pytest.mark.parametrize("later", [1_000_000, None])
+def test_a_changed_rate_applies_to_transfers_that_wait(later: int | None) -> None:
+    async def story(t: Tiered) -> None:
+        await t.client.admin.alter_broker_config(None, {COPY_RATE: 1})
+        await t.write(30)
+        await asyncio.sleep(5)
+        assert len(t.numbers()) <= 1
+        await t.client.admin.alter_broker_config(None, {COPY_RATE: later})
+        await t.until_offloaded()
+        await t.client.admin.alter_broker_config(None, {FETCH_RATE: 1})
+        reading = asyncio.create_task(t.read())
+        await asyncio.sleep(5)
+        assert not reading.done()
+        await t.client.admin.alter_broker_config(None, {FETCH_RATE: later})
+        assert await reading == t.written
+
+    run_tiered(story, replication=1)
+
+
+def test_a_download_that_is_cancelled_while_it_waits_uses_none_of_the_rate() -> None:
+    async def story(t: Tiered) -> None:
+        await t.client.admin.alter_broker_config(None, {FETCH_RATE: 1_000})
+        await asyncio.sleep(2)
+        member = next(iter(t.cluster.members.values()))
+        store = StoreClient(None, member.node.components.manager, Random(1))
+        await store.pace_download(10_000)
+        for _ in range(3):  # as requests of `ottla remote check` that time out
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(store.pace_download(1_000_000), 1)
+        await asyncio.wait_for(store.pace_download(1), 60)
+
+    run_tiered(story, replication=1)
