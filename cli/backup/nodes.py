@@ -72,10 +72,15 @@ class Nodes:
         """All active nodes of the cluster."""
         return [broker.broker_id for broker in self._client.cluster.brokers.values() if not broker.fenced]
 
-    async def ask(self, node: BrokerId, request: BackupRequest, kind: type[ResponseT]) -> tuple[ResponseT, memoryview]:
-        """Return the response of a node, with the batches that follow it. Raises OttlaError."""
+    async def ask(
+        self, node: BrokerId, request: BackupRequest, kind: type[ResponseT], *, throttle_s: float = 0.0
+    ) -> tuple[ResponseT, memoryview]:
+        """Return the response of a node, with the batches that follow it. Raises OttlaError.
+
+        The timeout is longer by ``throttle_s``, for which a rate limit may delay the request.
+        """
         connection = await self._client.cluster.connection(node, "fetch")
-        message, body = await connection.request(request, timeout_s=TIMEOUT_S)
+        message, body = await connection.request(request, timeout_s=TIMEOUT_S + throttle_s)
         if isinstance(message, ErrorResponse):
             raise _refusal(message)
         if not isinstance(message, kind):

@@ -28,6 +28,7 @@ from ottla.log.remote.part import PartName, before_number, folder_of, partition_
 from ottla.log.remote.store import PAGE, ObjectMissing, StoredObject, StoreError, list_all
 from ottla.log.remote_pointer import RemotePart
 from ottla.protocol.backups import BackupRequest, ListStoreRequest, ReadStoreRequest, StoreListed, StoreRead
+from ottla.raft.metadata.config_tables import FETCH_RATE
 from ottla.raft.metadata.image import MetadataImage
 
 from ..backup.contents import BACKUPS, DAMAGED, DATA
@@ -81,7 +82,7 @@ async def check_store(client: "Client", is_deep: bool) -> StoreReport:
         raise NotFound("this cluster has no remote store.", hint="Start every node with --remote URL.")
     pointers = [each for topic in before.remote.pointers.values() for each in topic.values()]
     with progress("Checking", sum(each.size_bytes for each in pointers), in_bytes=True) as bar:
-        checker = _Checker(StoreThroughNodes(nodes), before, StoreReport(is_deep), bar)
+        checker = _Checker(StoreThroughNodes(nodes, before), before, StoreReport(is_deep), bar)
         await checker.run()
     _, after = await nodes.read_metadata()
     report = checker.report
@@ -290,14 +291,22 @@ def show_report(report: StoreReport, output: Output) -> int:
 class StoreThroughNodes:
     """The cluster's RemoteStore, only for reading. The nodes take turns. It raises ObjectMissing and OttlaError."""
 
-    def __init__(self, nodes: Nodes) -> None:
+    def __init__(self, nodes: Nodes, image: MetadataImage) -> None:
         self._nodes = nodes
         self._turn = 0
+        rates = [int(each[FETCH_RATE]) for each in image.broker_configs.values() if FETCH_RATE in each]
+        self._rate = min(rates, default=float("inf"))
+        self._pending_bytes = self._largest_bytes = 0
 
     async def read(self, name: str, position: int = 0, size: int | None = None) -> bytes:
         assert size is not None
         assert size <= READ_BYTES
-        response, data = await self._ask(ReadStoreRequest(name, position, size), StoreRead)
+        self._pending_bytes += size
+        self._largest_bytes = max(self._largest_bytes, size)
+        try:
+            response, data = await self._ask(ReadStoreRequest(name, position, size), StoreRead)
+        finally:
+            self._pending_bytes -= size
         if response.is_missing:
             raise ObjectMissing(f"{name} does not exist")
         return bytes(data)
@@ -318,8 +327,11 @@ class StoreThroughNodes:
         while True:
             attempt += 1
             nodes = self._nodes.all
+            node = nodes[(first + attempt) % len(nodes)]
+            # A node delays a read until its rate covers the pending reads, and the last one that it has answered.
+            throttle_s = (self._pending_bytes + self._largest_bytes) / self._rate
             try:
-                return await self._nodes.ask(nodes[(first + attempt) % len(nodes)], request, kind)
+                return await self._nodes.ask(node, request, kind, throttle_s=throttle_s)
             except OttlaError as error:
                 if not error.retriable or attempt == ATTEMPTS:
                     raise

@@ -25,6 +25,7 @@ from ottla.client.errors import OttlaError
 from ottla.log.model import TopicIdPartition
 from ottla.log.remote.part import PartName
 from ottla.protocol.backups import DescribeLogsRequest, DescribeLogsResponse, ReadStoreRequest, StoreRead
+from ottla.raft.metadata.config_tables import FETCH_RATE
 
 from .remote_store import StoreFaults
 from .test_restore_from_store import folder_of, parts_in, store_of, trim, write_transaction
@@ -229,3 +230,15 @@ def test_a_full_backup_of_a_tiered_topic_is_restored_into_a_cluster_without_a_st
 
     run_tiered(story, config={"remote.storage.enable": True})
     assert simulate(2, without_store, brokers=1).error is None
+
+
+def test_a_deep_check_waits_for_a_low_download_rate() -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(12)
+        await t.until_offloaded()
+        await t.client.admin.alter_broker_config(None, {FETCH_RATE: 3})
+        await asyncio.sleep(1)
+        report = await check_store(t.client, True)
+        assert (report.parts, report.findings) == (t.pointer.next_number, [])
+
+    run_tiered(story, replication=1)
