@@ -489,7 +489,7 @@ class RemoteLogManager:
         yield "ottla_remote_upload_age_seconds", "Age of the oldest waiting upload", self.upload_age_s
         yield "ottla_remote_bytes", "Remote bytes of the partitions that this node leads", led_bytes
         yield "ottla_remote_uploaded_bytes", "Bytes written to the remote store", store.uploaded_bytes
-        yield "ottla_remote_downloaded_bytes", "Bytes of blocks read from the remote store", blocks.downloaded_bytes
+        yield "ottla_remote_downloaded_bytes", "Bytes read from the remote store", store.downloaded_bytes
         yield "ottla_remote_cache_bytes", "Cached blocks and footers", footers.size_bytes + blocks.size_bytes
         yield "ottla_remote_errors", "Requests to the remote store that have failed", store.errors
         yield (

@@ -95,7 +95,7 @@ class StoreClient:
         self.is_healthy = False
         self.last_error = "" if store is not None else NO_STORE
         self.requests = dict.fromkeys(("read", "create", "list", "delete"), 0)
-        self.errors = self.damaged = self.uploaded_bytes = 0
+        self.errors = self.damaged = self.uploaded_bytes = self.downloaded_bytes = 0
         self.lost_folders: set[str] = set()  # of this cluster's topics, which a restore has taken over
         self._store = store
         self._manager = manager
@@ -136,7 +136,7 @@ class StoreClient:
         except ObjectMissing as error:
             if expected:
                 raise self._note(
-                    f"the remote store has no object {STORE_ID}; is it the right one, and mounted?"
+                    f"the remote store has no object {STORE_ID}, so it is the wrong one, or is not mounted"
                 ) from error
             with suppress(ObjectExists):
                 await self.create(STORE_ID, [f"{new_id(self._rng)}\n".encode()])
@@ -172,7 +172,9 @@ class StoreClient:
 
     async def read(self, name: str, position: int = 0, size: int | None = None) -> bytes:
         """See RemoteStore."""
-        return await self._request("read", name, self._require().read(name, position, size), REQUEST_S)
+        data = await self._request("read", name, self._require().read(name, position, size), REQUEST_S)
+        self.downloaded_bytes += len(data)
+        return data
 
     async def pace_download(self, size: int) -> None:
         """Wait until the node's rate allows so many bytes."""

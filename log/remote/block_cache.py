@@ -48,7 +48,6 @@ class BlockCache:
 
     def __init__(self, bytes_max: int, now_s: Callable[[], float], on_size: Callable[[int], None]) -> None:
         self.size_bytes = 0
-        self.downloaded_bytes = 0
         self._bytes_max = bytes_max
         self._now_s = now_s
         self._on_size = on_size
@@ -132,7 +131,6 @@ class BlockCache:
     async def _load(self, key: Hashable, entry: _Entry) -> None:
         try:
             entry.value, entry.is_loaded = await entry.download(), True
-            self.downloaded_bytes += entry.size
         except Exception as error:  # also a bug, which its readers then report
             entry.error = str(error) if isinstance(error, RemoteUnavailable) else repr(error)
             entry.is_lost = isinstance(error, RemotePartLost)

@@ -240,5 +240,8 @@ def test_a_deep_check_waits_for_a_low_download_rate() -> None:
         await asyncio.sleep(1)
         report = await check_store(t.client, True)
         assert (report.parts, report.findings) == (t.pointer.next_number, [])
+        nodes = [each.node.components.remote for each in t.cluster.members.values()]
+        downloaded = [value for each in nodes for name, _, value in each.gauges() if name.endswith("downloaded_bytes")]
+        assert sum(downloaded) >= report.size_bytes > 0
 
     run_tiered(story, replication=1)
