@@ -109,6 +109,10 @@ class LoopThread:
                 task.cancel()
             if left:
                 loop.run_until_complete(asyncio.wait(left, timeout=STOP_TIMEOUT_S / 2))
+            # A closed TLS connection keeps its socket until the peer's close_notify arrives. No public call lists
+            # these.
+            for transport in list(getattr(loop, "_transports", {}).values()):
+                transport.abort()
             loop.run_until_complete(loop.shutdown_asyncgens())
             loop.close()
 

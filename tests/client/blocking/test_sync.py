@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import inspect
 import signal
+import socket
 import threading
 import time
 from collections.abc import Iterator
@@ -15,6 +16,7 @@ import pytest
 
 import ottla.client as asyncio_sdk
 from ottla.client import admin, client, consumer, group_consumer, producer, sync, transaction
+from ottla.client.blocking.threads import LoopThread
 from ottla.client.consume.unfinished_records import Lease, UnfinishedRecords
 from ottla.client.errors import OttlaError, TopicNotFound
 from ottla.client.queue import queue
@@ -269,3 +271,13 @@ def test_a_record_that_is_revoked_while_the_handler_advances_to_it_is_handled_or
         while True:
             handled.append(next(consumer).offset)
     assert handled == list(range(lease.taken[KEY])), "and what is read again begins there"
+
+
+def test_a_stopped_loop_leaves_no_socket_open() -> None:
+    """A closed TLS connection stays open while it waits for its peer."""
+    thread, (near, far) = LoopThread(), socket.socketpair()
+    with far:
+        loop = thread.call(asyncio.get_running_loop)
+        transport, _ = thread.run(lambda: loop.create_connection(asyncio.Protocol, sock=near))
+        thread.stop()
+        assert (transport.is_closing(), near.fileno()) == (True, -1)
