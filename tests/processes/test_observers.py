@@ -64,8 +64,8 @@ async def test_an_observer_continues_when_any_voter_is_killed(cluster, tmp_path)
             await voter.until_ready()
 
 
-async def test_a_wiped_voter_has_no_vote_and_comes_back_as_an_observer(cluster, tmp_path):
-    """It may have voted and cannot remember it, so it must not vote again (defect D11)."""
+async def test_a_wiped_voter_comes_back_with_a_new_id_and_a_new_vote(cluster, tmp_path):
+    """It may have voted and cannot remember it, so it must not vote with its old id again (defect D11)."""
     await writes_and_reads(cluster.servers, "before")
     wiped = cluster.node(2)
     await wiped.kill()
@@ -74,15 +74,16 @@ async def test_a_wiped_voter_has_no_vote_and_comes_back_as_an_observer(cluster, 
     await wiped.until_ready()
     assert wiped.describe()["node_id"] == 4
     assert identity(wiped)["node_id"] == 4
-    await writes_and_reads([wiped.address], "as-an-observer")
+    await writes_and_reads([wiped.address], "with-a-new-id")
 
-    # Two voters are left, and both are needed: with one of them the metadata cannot change.
-    third = cluster.node(3)
+    # The new id replaces the old one among the voters, so another node may fail.
+    def voters(node: NodeProcess) -> list[int]:
+        return [voter[0] for voter in node.describe()["voters"]]
+
+    survivor, third = cluster.node(1), cluster.node(3)
+    await until(lambda: all(voters(node) == [1, 3, 4] for node in cluster), "n4 votes in place of n2", survivor)
     await third.kill()
-    survivor = cluster.node(1)
-    await until(lambda: survivor.describe()["quorum_leader"] is None, "nobody leads", survivor)
-    assert survivor.running
-    assert wiped.running
+    await writes_and_reads([wiped.address], "without-the-third")
     await third.start()
     await third.until_ready()
     await writes_and_reads([wiped.address], "again")

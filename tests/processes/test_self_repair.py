@@ -68,6 +68,8 @@ async def test_an_empty_node_takes_over_and_a_second_loss_stops_no_writes(tmp_pa
                     await until_in_sync(client, {node.describe()["node_id"] for node in after})
                     in_sync_s = time.monotonic() - started_s
                     await until_voting(after)
+                    voting_s = time.monotonic() - started_s
+                    await until_all_write(load)  # or a pause after the first loss would count for the second
                     killed_s = time.monotonic()
                     await after[second].kill()
                     await until_all_write(load)
@@ -79,6 +81,6 @@ async def test_an_empty_node_takes_over_and_a_second_loss_stops_no_writes(tmp_pa
                 await node.kill()
     pauses = (b - a for times in load.report.acked_at.values() for a, b in pairwise(times) if b > killed_s)
     print(
-        f"\nthe empty node is in sync after {in_sync_s:.1f} s and votes after {killed_s - started_s:.1f} s; the second "
+        f"\nthe empty node is in sync after {in_sync_s:.1f} s and votes after {voting_s:.1f} s; the second "
         f"loss stops writes for {max(pauses):.2f} s; all {load.report.total} records are stored"
     )

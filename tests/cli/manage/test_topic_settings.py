@@ -13,7 +13,7 @@ from ottla.client.testing import LocalCluster
 from ...compatibility.topic_configs import kafka_topic_configs
 
 
-def test_all_settings_are_listed_and_fixed_ones_are_marked(
+def test_all_settings_are_listed_with_their_meaning(
     ottla_cluster: LocalCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     servers = ("--servers", ",".join(ottla_cluster))
@@ -26,7 +26,8 @@ def test_all_settings_are_listed_and_fixed_ones_are_marked(
     assert run(["topic", "show", "t", "-a", *servers]) == 0
     listed = [line.split() for line in capsys.readouterr().out.split("\nNAME ", 1)[1].splitlines()[1:]]
     assert {words[0]: "" if words[1] == "topic" else words[1] for words in listed if "topic" in words[1:3]} == expected
-    assert [" ".join(words[3:]) for words in listed if words[0] == "remote.storage.enable"] == ["cannot be changed"]
+    (about,) = [" ".join(words[3:]) for words in listed if words[0] == "preallocate"]
+    assert about.startswith("no effect")
 
 
 def test_kafkas_spellings_pass_the_commands_http_and_a_backup(ottla_cluster: LocalCluster, tmp_path: Path) -> None:
