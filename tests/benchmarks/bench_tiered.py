@@ -30,6 +30,7 @@ from tests.processes.harness import Cluster
 
 RECORD_BYTES, WINDOW, ROUND_MB = 100_000, 200, 500
 PADDING = bytes(RECORD_BYTES - 8)
+SETTINGS = ("--set", "remote.backup.interval.ms=0", "--set", "log.retention.check.interval.ms=5000")
 NODE = """
 import asyncio, pathlib, runpy, sys
 from ottla.log.remote.directory_store import DirectoryStore
@@ -215,7 +216,7 @@ async def read_wide(servers: str) -> None:
 
 async def main(directory: Path, options: argparse.Namespace) -> None:
     (delay := directory / "delay").write_text("0")
-    cluster = Cluster(directory, 3, "--remote", str(directory / "store"), "--set", "remote.backup.interval.ms=0")
+    cluster = Cluster(directory, 3, "--remote", str(directory / "store"), *SETTINGS)
     for node in cluster:
         node.command = (sys.executable, "-c", NODE)
 
