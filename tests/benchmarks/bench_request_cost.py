@@ -105,8 +105,8 @@ def cases(raw: Raw, sdk: Connection, topic: str, topic_id: str, batch: bytes) ->
     return {
         "Kafka produce, fast path": partial(kafka_produce, produce(topic, batch)),
         "Kafka produce, general path": partial(kafka_produce, produce(topic, batch, acks=1)),
-        "Kafka fetch, fast path": partial(kafka_fetch, fetch(*wanted)),
-        "Kafka fetch, general path": partial(kafka_fetch, fetch(*wanted, rack_id="r")),
+        "Kafka fetch": partial(kafka_fetch, fetch(*wanted)),
+        "Kafka fetch with a rack": partial(kafka_fetch, fetch(*wanted, rack_id="r")),
         "SDK produce": sdk_produce,
         "SDK fetch": sdk_fetch,
     }
