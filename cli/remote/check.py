@@ -79,7 +79,8 @@ async def check_store(client: "Client", is_deep: bool) -> StoreReport:
     nodes = Nodes(client)
     _, before = await nodes.read_metadata()
     if not before.remote.store_id:
-        raise NotFound("this cluster has no remote store.", hint="Start every node with --remote URL.")
+        hint = "Start every node with --remote URL. If they have it, see what is missing: ottla doctor"
+        raise NotFound("tiered storage has not begun in this cluster.", hint=hint)
     pointers = [each for topic in before.remote.pointers.values() for each in topic.values()]
     with progress("Checking", sum(each.size_bytes for each in pointers), in_bytes=True) as bar:
         checker = _Checker(StoreThroughNodes(nodes, before), before, StoreReport(is_deep), bar)

@@ -90,3 +90,12 @@ def test_uploads_and_an_outage_are_shown(tmp_path: Path, capsys: pytest.CaptureF
         code, text = command("doctor")
         assert (code, "n1 cannot use the remote store" in text) == (1, True)
         assert "n1 cannot use the remote store" in command("status")[1]
+
+
+def test_check_refers_to_doctor_before_tiering_begins(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (store := tmp_path / "store").write_text("not a directory")
+    with cluster(remote_storage_url=str(store)) as nodes:
+        assert run(["remote", "check", "--servers", nodes.servers[0]]) == 3
+        error = capsys.readouterr().err
+        assert "has not begun" in error
+        assert "ottla doctor" in error
