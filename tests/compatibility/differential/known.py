@@ -53,10 +53,6 @@ def _search_after_deletion(kind, request, ottla, kafka):
     return kind == "search by time that Kafka misses"
 
 
-def _session(kind, request, ottla, kafka):
-    return kind == "fetch session" and ottla == 0
-
-
 def _later_partition(kind, request, ottla, kafka):
     return kind == "batches of a later partition" and ottla[: len(kafka)] == kafka
 
@@ -75,7 +71,7 @@ def _small_segments(kind, request, ottla, kafka):
 
 KNOWN = {
     "`segment.bytes` may be below 1 MiB.": _small_segments,
-    "`unclean.leader.election.enable` and `remote.storage.enable` can only be `false`.": _missing_feature,
+    "`unclean.leader.election.enable` can only be `false`, and so can `remote.storage.enable`": _missing_feature,
     "A batch with wrong offset deltas or lengths, or with a producer id but no epoch, is refused": _malformed,
     "Where Kafka answers a bad batch with `UNKNOWN_SERVER_ERROR`, Ottla's error names the cause.": _named_cause,
     "It also recompresses records from before 1970, which Kafka refuses.": _before_1970,
@@ -85,7 +81,6 @@ KNOWN = {
     "After DeleteRecords, a search by time also finds records in later segments": _search_after_deletion,
     "The response to a duplicate batch has a log append time only in topics with `LogAppendTime`.": _duplicate,
     "A negative byte limit counts as 0.": _negative_limit,
-    "Fetch sessions are declined": _session,
     "Every partition of a Fetch may return one batch above its own limit": _later_partition,
 }
 

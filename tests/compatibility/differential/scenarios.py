@@ -92,7 +92,7 @@ def compare_fetch(pair, kind, version, request):
     if CLOSED in responses:
         return pair.compare(kind, context, *responses)
     ours, theirs = map(fetched, pair.brokers, responses)
-    pair.compare("fetch session", context, ours.get("session_id"), theirs.get("session_id"))
+    pair.compare("fetch session", context, bool(ours.get("session_id")), bool(theirs.get("session_id")))
     found = [_partitions_of(response) for response in (ours, theirs)]
     pair.compare(
         kind, context, (ours.get("error_code"), sorted(found[0])), (theirs.get("error_code"), sorted(found[1]))
