@@ -29,16 +29,13 @@ from ottla.log.remote.builder import BuiltPart, DamagedSource, build_part, end_e
 from ottla.log.remote.lifecycle import Retention, unused_parts
 from ottla.log.remote.ownership import topic_folder_of
 from ottla.log.remote.part import (
-    TRAILER,
     DamagedPart,
     Footer,
     PartName,
     before_number,
-    decode_footer,
     folder_of,
-    footer_size,
 )
-from ottla.log.remote.reader import RemoteAccess, RemoteLog
+from ottla.log.remote.reader import RemoteAccess, RemoteLog, read_footer
 from ottla.log.remote.store import StoreError, list_all
 from ottla.log.remote_pointer import RemotePart, RemotePointer
 from ottla.raft.metadata.commands import AppendedParts, PointerUpdate
@@ -255,8 +252,7 @@ class LeaderJobs:
     async def _footer(self, name: PartName, size: int) -> Footer:
         whole, store = name.within(folder_of(name.number, self._folder, self.pointer)), self._context.store
         try:
-            length = footer_size(await store.read(whole, max(0, size - TRAILER.size), TRAILER.size))
-            return decode_footer(await store.read(whole, max(0, size - length), length))
+            return await read_footer(partial(store.read, whole), size)
         except DamagedPart as error:
             store.note_damage(whole, str(error))
             raise RemoteUnavailable(f"{whole} is damaged: {error}") from error

@@ -65,9 +65,9 @@ def _schedule_as_batch() -> None:
 
 def _lower_priority() -> None:
     """Let the event loop have the CPU before this thread. Only Linux has priorities for single threads."""
+    _schedule_as_batch()
     if sys.platform == "linux":
         with suppress(OSError):
-            os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
             os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), LOWEST_PRIORITY)
 
 

@@ -216,8 +216,7 @@ class RemoteLog:
         if len(found) == 1:
             name, size = found[0]
             try:
-                length = footer_size(await self._access.read(name, max(0, size - TRAILER.size), TRAILER.size))
-                footer = decode_footer(await self._access.read(name, max(0, size - length), length))
+                footer = await read_footer(partial(self._access.read, name), size)
             except DamagedPart as error:
                 raise self._damaged(name, str(error)) from error
             if self._name(footer.part) == name and precedes(footer.part, lost):
@@ -227,6 +226,15 @@ class RemoteLog:
     def _damaged(self, name: str, problem: str) -> RemotePartLost:
         self._access.on_damage(name, problem)
         return RemotePartLost(f"the object {name} in the remote store is damaged: {problem}")
+
+
+async def read_footer(read: Callable[[int, int], Awaitable[bytes]], size: int) -> Footer:
+    """Return the footer of an object of which only the size is known. Raises DamagedPart.
+
+    ``read`` takes a position and a length.
+    """
+    length = footer_size(await read(max(0, size - TRAILER.size), TRAILER.size))
+    return decode_footer(await read(max(0, size - length), length))
 
 
 def _whole_batches(data: bytes, offset: Offset, max_bytes: int, upper_bound: Offset, end_offset: Offset) -> bytes:
