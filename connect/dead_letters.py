@@ -20,10 +20,10 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ottla.client import Client, ConfigError, ConsumerRecord, NotAuthorized, OttlaError, TopicNotFound, murmur2
+from ottla.client.table_headers import TABLE, TableHeader, header, parse_table
 
 from .configuration import Configured
 from .model import Bad, Headers, Record
-from .table_headers import TABLE, TableHeader, header, parse_table
 from .tasks.dead_letters import IDENTITY, ORDER, OWN_TIME, PENDING, PREFIX, SIZE, TIME, TYPES, dead_letter_topic
 from .tasks.encoding import NoSchema, SchemaForm, encoded, field_values
 from .tasks.transforms import chain

@@ -16,9 +16,10 @@ from typing import Any, Literal, NamedTuple
 
 import msgspec
 
-from .. import table_headers
+from ottla.client import table_headers
+from ottla.client.table_headers import header, parse_names, parse_table
+
 from ..model import Bad, DestinationError, Record
-from ..table_headers import header, parse_names, parse_table
 
 Decimals = Literal["precise", "string", "double"]
 """Debezium's ``decimal.handling.mode``."""

@@ -4,8 +4,9 @@ from collections.abc import Iterator
 
 import msgspec
 
+from ottla.client.table_headers import TRUNCATE, header
+
 from ..model import Bad, Batch, Record
-from ..table_headers import TRUNCATE, header
 
 
 def described(batch: Batch, table: str) -> Iterator[str]:

@@ -15,10 +15,10 @@ from ottla.client.cluster.tasks import CallbackFailed
 from ottla.client.group_consumer import has_backlog, has_unfinished, stable_offsets
 from ottla.client.records import TopicPartitionKey
 from ottla.client.schemas.readable import JsonRow, Readable, ReadableCodec
+from ottla.client.table_headers import BLOBS, QUOTED, UNSET
 
 from ..connector import Sink
 from ..model import Bad, Batch, Columns, Headers, Record
-from ..table_headers import BLOBS, QUOTED, UNSET
 from .dead_letters import write_dead_letters
 from .offset_store import OFFSETS
 from .progress import TaskProgress

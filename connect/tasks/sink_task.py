@@ -30,10 +30,10 @@ from typing import Protocol, runtime_checkable
 
 from ottla.client import ConfigError
 from ottla.client.records import TopicPartitionKey
+from ottla.client.table_headers import TRUNCATE, header
 
 from ..connector import Sink
 from ..model import Bad, Batch, DestinationError, Origin, Record
-from ..table_headers import TRUNCATE, header
 from .bisect_batch import FailurePolicy, index_of, is_dropped, write_bisecting
 from .calls import call
 from .encoding import encoded, field_values, json_fields

@@ -9,8 +9,9 @@ from typing import Any
 
 import msgspec
 
+from ottla.client.table_headers import BLOBS, KEY, NULLS, TABLE, UNSET, header, parse_names, parse_table
+
 from ..model import Record
-from ..table_headers import BLOBS, KEY, NULLS, TABLE, UNSET, header, parse_names, parse_table
 from .encoding import encoded
 
 log = logging.getLogger("ottla.connect")

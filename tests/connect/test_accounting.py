@@ -14,11 +14,11 @@ import pytest
 import ottla.client as ottla
 from ottla.cli.main import run as command
 from ottla.client import ConfigError
+from ottla.client.table_headers import TABLE, TableHeader
 from ottla.client.testing import cluster
 from ottla.connect import Bad, Record, Sink, Source, dead_letters
 from ottla.connect.configuration import Configured, check_connector
 from ottla.connect.run import make_task, run
-from ottla.connect.table_headers import TABLE, TableHeader
 from ottla.connect.tasks import group_inputs
 from ottla.connect.tasks.dead_letters import write_dead_letters
 from ottla.connect.tasks.offset_store import ClusterOffsetStore, forget_positions

@@ -5,10 +5,10 @@ import json
 import msgspec
 import pytest
 
-from ottla.connect import table_headers
+from ottla.client import table_headers
+from ottla.client.table_headers import TableHeader, header
 from ottla.connect.connectors.debezium import PLACEHOLDER, row_record
 from ottla.connect.model import Bad, DestinationError, Record
-from ottla.connect.table_headers import TableHeader, header
 
 pytest.importorskip("psycopg", reason="psycopg is not installed")
 

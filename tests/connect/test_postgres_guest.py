@@ -9,8 +9,8 @@ from contextlib import asynccontextmanager
 import pytest
 
 from ottla.client import ConfigError
+from ottla.client.table_headers import KEY, NULLS, OBSOLETE, TABLE, TRUNCATE, header, parse_table
 from ottla.connect.configuration import check_connector
-from ottla.connect.table_headers import KEY, NULLS, OBSOLETE, TABLE, TRUNCATE, header, parse_table
 from ottla.connect.tasks.encoding import position_value, unit_key
 from ottla.connect.tasks.source_task import SourceTask
 from ottla.connect.testing import MemoryOffsetStore

@@ -9,12 +9,12 @@ import msgspec
 import pytest
 
 from ottla.client import ConfigError
+from ottla.client.table_headers import KEY, NULLS, TABLE, TRUNCATE, TableHeader, parse_table
 from ottla.connect import Bad, Batch, CaughtUp, DestinationError, Position, Record, Sink, Source, Waiting, testing
 from ottla.connect.configuration import check_connector, read_file
 from ottla.connect.connectors.search.sink import _check
 from ottla.connect.connectors.singer.protocol import run_target
 from ottla.connect.model import Records
-from ottla.connect.table_headers import KEY, NULLS, TABLE, TRUNCATE, TableHeader, parse_table
 from ottla.connect.tasks import calls, progress, source_task
 from ottla.connect.tasks.bisect_batch import FailurePolicy, write_bisecting
 from ottla.connect.tasks.sink_task import SinkTask

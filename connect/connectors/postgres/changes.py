@@ -18,8 +18,9 @@ from typing import Literal, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from ottla.client.table_headers import KEY, OBSOLETE, TABLE, TRUNCATE, TableHeader
+
 from ...model import Item, Record, Records
-from ...table_headers import KEY, OBSOLETE, TABLE, TRUNCATE, TableHeader
 from .catalog import TypeInfo, TypesByOid
 from .messages import (
     BeginMessage,

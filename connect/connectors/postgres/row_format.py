@@ -10,8 +10,9 @@ from typing import NamedTuple
 
 import msgspec
 
+from ottla.client.table_headers import NULLS, TRUNCATE_KEY
+
 from ...model import Headers, Record
-from ...table_headers import NULLS, TRUNCATE_KEY
 from ..rows import key_of
 from .messages import PlainRow
 from .row_changes import BOOL, JSON, NUMBERS, TEXT, TIMES, RowChange, TableSchema, TextRow, json_kind, json_value

@@ -13,10 +13,10 @@ from typing import Any
 import msgspec
 
 from ottla.client import ConfigError
+from ottla.client.table_headers import BLOBS, KEY, TABLE, TableHeader
 
 from ...connector import Source
 from ...model import Headers, Position, Record
-from ...table_headers import BLOBS, KEY, TABLE, TableHeader
 from ..rows import key_of
 from ..tables.destination import folded, quoted
 from .database import columns_of, open_database, primary_key

@@ -8,8 +8,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from ...model import Bad, Batch, Columns, Headers
-from ...table_headers import (
+from ottla.client.table_headers import (
     BLOBS,
     KEY,
     NULLS,
@@ -22,6 +21,8 @@ from ...table_headers import (
     parse_names,
     parse_table,
 )
+
+from ...model import Bad, Batch, Columns, Headers
 from ..debezium import TYPES, UNAVAILABLE, Decimals, row_record
 from .column_types import JSONS, NUMBERS, TIMESTAMP, TIMESTAMPTZ, parse_type
 

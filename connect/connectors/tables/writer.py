@@ -23,10 +23,10 @@ import msgspec
 
 from ottla.client import ConfigError
 from ottla.client.records import TopicPartitionKey
+from ottla.client.table_headers import KEY
 
 from ...connector import Sink
 from ...model import Bad, Batch, Record
-from ...table_headers import KEY
 from ..rows import described
 from .applying import Applier, ChangeError
 from .changes import Decoder, Keying, NeedsColumnsError, TableChanges, UnknownOrderError

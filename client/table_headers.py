@@ -24,7 +24,7 @@ from functools import lru_cache
 
 import msgspec
 
-from .model import Headers
+from ottla.log.batch.batch_format import Header
 
 KEY, TABLE, NULLS, OBSOLETE, TRUNCATE = "ottla.key", "ottla.table", "ottla.nulls", "ottla.obsolete", "ottla.truncate"
 BLOBS, UNSET, QUOTED = "ottla.blobs", "ottla.unset", "ottla.quoted"
@@ -54,7 +54,7 @@ class TableHeader(msgspec.Struct, frozen=True, omit_defaults=True):
     """``postgresql`` or ``sqlite``."""
 
 
-def header(headers: Headers, name: str) -> bytes | None:
+def header(headers: tuple[Header, ...], name: str) -> bytes | None:
     """Return the value of the last header with this name, or None."""
     return next((value or b"" for key, value in reversed(headers) if key == name), None)
 
