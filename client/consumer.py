@@ -30,7 +30,7 @@ from .consume.reader import Decode, Decoding, RecordReader, corrupt
 from .consume.single_reader import Loop, ReaderGuard
 from .errors import ConfigError, OttlaError, TopicNotFound
 from .metrics import ConsumerMetrics
-from .records import ConsumerRecord, K, V
+from .records import ConsumerRecord, K, RecordColumns, V
 
 __all__ = ["Consumer", "ConsumerOptions", "ConsumerRecord", "LogTruncated", "check_start", "corrupt"]
 
@@ -199,6 +199,29 @@ class Consumer(Generic[K, V]):
                     self._filling = []
             if batch:
                 yield batch
+
+    def columns(self, max_records: int = 5_000) -> AsyncIterator[RecordColumns[K, V]]:
+        """Iterate over records as columns: lists of 1 to ``max_records`` keys, values and so on, of one partition.
+
+        This is the fastest way to read, because no object is created for each record. It waits only for the first
+        record of each item.
+        """
+        check_batches(max_records, 0)
+        return self._alone.looped(lambda loop: self._columns(loop, max_records))
+
+    async def _columns(self, loop: Loop, max_records: int) -> AsyncGenerator[RecordColumns[K, V], None]:
+        await self._ready()
+        self._alone.enter(loop)
+        while True:
+            with self._alone:
+                if self._reader.decodes or self._reader.learns:
+                    batch: list[ConsumerRecord[K, V]] = [await self._reader.next()]
+                    await self._reader.fill(batch, max_records, None)
+                    found: RecordColumns[K, V] | None = RecordColumns.of(batch)
+                elif (found := self._reader.take_columns(max_records)) is None:
+                    await self._reader.turn()
+            if found is not None:
+                yield found
 
     def take_back(self) -> None:
         """Make the records that another thread fetched, but did not show to the user, the next to be read."""

@@ -90,6 +90,14 @@ class Consumer(BlockingWrapper, Generic[K, V]):
         lists: Iterator[list[ConsumerRecord[K, V]]] = self._slices(self._inner.batches(max_records, max_wait), 1)
         return lists if self._decode is None else self._decoded_lists(self._decode, lists)
 
+    def columns(self, max_records: int = 5_000) -> Iterator[RecordColumns[K, V]]:
+        """Iterate over records as columns, as the asyncio version does."""
+        self._give_back()
+        found: Iterator[RecordColumns[K, V]] = self._slices(self._inner.columns(max_records), 1)
+        if self._decode is None:
+            return found
+        return map(RecordColumns.of, self._decoded_lists(self._decode, (list(each.records()) for each in found)))
+
     def _decoded_lists(
         self, decode: Decode, lists: Iterator[list[ConsumerRecord[K, V]]]
     ) -> Iterator[list[ConsumerRecord[K, V]]]:

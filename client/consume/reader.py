@@ -246,6 +246,11 @@ class RecordReader:
         """Return whether this reader must pass records through codecs or interceptors."""
         return not self._plain
 
+    @property
+    def learns(self) -> bool:
+        """Whether schemas are fetched for each batch, even if another thread decodes its records."""
+        return self._learns
+
     def decode_elsewhere(self) -> Decode | None:
         """Return records undecoded from now on, and leave decoding to another thread.
 
