@@ -63,6 +63,7 @@ if TYPE_CHECKING:
     from .schemas.avro_types import Digits
     from .schemas.kinds import Avro, Json, Protobuf
     from .serializers import Codec, UndecodableRecord, UnencodableRecord
+    from .tables.table import Table as Table
     from .transaction import Transaction
 
 __all__ = [
@@ -195,6 +196,9 @@ _MODULES = {
 
 
 def __getattr__(name: str) -> Any:
+    if name == "Table":  # it is not in __all__, since it needs an extra
+        import_module("ottla.client.tables").require_arrow()
+        return import_module("ottla.client.tables.table").Table
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     value = getattr(import_module(_MODULES.get(name, "ottla.client.errors")), name)

@@ -2,11 +2,11 @@
 
 import asyncio
 import weakref
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Self, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, overload
 
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.randomness import RandomSource
@@ -41,7 +41,12 @@ from .queue.queue import Queue
 from .queue.shared_fetcher import SharedFetchers
 from .records import K, V
 from .serializers import AnyCodec, Codec, NeedsCluster, codec_for
+from .tables import require_arrow
 from .transaction import Transaction
+
+if TYPE_CHECKING:
+    from .tables.scan import TableBound
+    from .tables.table import Table
 
 CLIENT_ID = "ottla-python"
 PRODUCER_ARGUMENTS = ("key", "value", "interceptors")
@@ -318,6 +323,57 @@ class Client:
         created: Queue[K, V] = Queue(self.cluster, self._shared_fetchers, chosen_topics(topic), group, start, decoding)
         self._queues.add(created)
         return created
+
+    def table(
+        self,
+        topic: str,
+        *,
+        since: "TableBound" = None,
+        until: "TableBound" = None,
+        partitions: Iterable[int] | None = None,
+        columns: Iterable[str] | Mapping[str, Any] | None = None,
+        schema: Any = None,
+        latest: bool | Literal["merge"] = False,
+        key: type | None = None,
+        value: type | None = None,
+        sample: int | None = 1000,
+        on_error: OnError = "raise",
+        on_progress: Callable[[int, int], object] | None = None,
+    ) -> "Table":
+        """Return the committed records of a topic as a table. This needs the extra ``tables``, and joins no group.
+
+        * ``since``, ``until``: a time such as "-1h" or "2026-11-01T00:00Z", a datetime, a timedelta before now, or
+          offsets by partition, such as the ``ends`` of an earlier table.
+        * ``columns``: the names of the wanted columns, or a mapping from these to their types.
+        * ``schema``: a mapping with the types of some fields; or an Arrow schema or a class with those of all.
+        * ``latest``: only the newest row of each key that is not deleted. With "merge", a field that a JSON object
+          lacks keeps its earlier value.
+        * ``key``: ``str``, ``bytes`` or ``int``. ``value``: ``dict`` for fields, or ``str`` or ``bytes`` for one
+          column. By default both are inferred.
+        * ``sample``: how many records at each end of each partition the inference reads. None means all.
+        * ``on_error``: "raise", "skip" or a function, for undecodable records.
+        * ``on_progress``: is called during each read with the offsets that are done, and their total.
+
+        Raises ConfigError.
+        """
+        require_arrow()
+        from .tables.table import Table
+
+        return Table(
+            self.cluster,
+            topic,
+            since=since,
+            until=until,
+            partitions=partitions,
+            columns=columns,
+            schema=schema,
+            latest=latest,
+            key=key,
+            value=value,
+            sample=sample,
+            on_error=on_error,
+            on_progress=on_progress,
+        )
 
     def _codec(self, what: Any, flag: str) -> AnyCodec | None:
         return what.bound(self.cluster, flag) if isinstance(what, NeedsCluster) else codec_for(what, flag)

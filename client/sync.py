@@ -15,11 +15,11 @@ call raises OTTLA-BLOCKING-IN-LOOP.
 """
 
 import weakref
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from importlib import import_module
 from pathlib import Path
 from types import SimpleNamespace, TracebackType
-from typing import TYPE_CHECKING, Any, Self, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, overload
 
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.randomness import RandomSource
@@ -38,6 +38,7 @@ from .consume.reader import Decode, OnConsume, OnError
 from .metrics import ClientMetrics
 from .produce.encoding import OnSend
 from .records import K, V
+from .tables import require_arrow
 
 if TYPE_CHECKING:
     from . import (
@@ -101,6 +102,8 @@ if TYPE_CHECKING:
         murmur2,
         partition_for_key,
     )
+    from .blocking.table import Table as Table
+    from .tables.scan import TableBound
 
 PatternConsumer = GroupConsumer
 """A blocking consumer of a pattern has the class of one in a group."""
@@ -284,6 +287,44 @@ class Client(BlockingWrapper):
             lambda: Queue(make(topic, group=group, start=start, key=key, value=value), self._background)
         )
 
+    def table(
+        self,
+        topic: str,
+        *,
+        since: "TableBound" = None,
+        until: "TableBound" = None,
+        partitions: Iterable[int] | None = None,
+        columns: Iterable[str] | Mapping[str, Any] | None = None,
+        schema: Any = None,
+        latest: bool | Literal["merge"] = False,
+        key: type | None = None,
+        value: type | None = None,
+        sample: int | None = 1000,
+        on_error: OnError = "raise",
+        on_progress: Callable[[int, int], object] | None = None,
+    ) -> "Table":
+        """Return a table, as ``ottla.client.Client.table`` does, and fix its offsets and columns. Raises OttlaError."""
+        inner = self._inner.table(
+            topic,
+            since=since,
+            until=until,
+            partitions=partitions,
+            columns=columns,
+            schema=schema,
+            latest=latest,
+            key=key,
+            value=value,
+            sample=sample,
+            on_error=on_error,
+            on_progress=on_progress,
+        )
+        from .blocking.table import Table
+
+        async def opened() -> Table:
+            return Table(await inner, self._background)
+
+        return self._background.run(opened)
+
     def metrics(self) -> ClientMetrics:
         """Return the metrics of all open producers and consumers."""
         inner: _client.Client = self._inner
@@ -383,6 +424,9 @@ __all__ = [
 
 def __getattr__(name: str) -> Any:
     """Return an error, codec or other name that never waits: it is that of the asyncio SDK."""
+    if name == "Table":  # it is not in __all__, since it needs an extra
+        require_arrow()
+        return import_module("ottla.client.blocking.table").Table
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return getattr(import_module("ottla.client"), name)

@@ -22,7 +22,7 @@ NAMED_BY_KAFKA = {"broker/kafka/codec/requests.py", "broker/kafka/codec/response
 """Their classes are named after Kafka's requests, and are used with the name of their module."""
 
 TWINS = {
-    *("Admin", "Client", "Consumer", "GroupConsumer", "Job", "Producer", "Queue", "Transaction"),  # the blocking SDK
+    *("Admin", "Client", "Consumer", "GroupConsumer", "Job", "Producer", "Queue", "Table", "Transaction"),  # blocking
     *("AclEntry", "AclFilter", "QuotaChange", "QuotasAltered", "UserChange", "UsersAltered"),  # sent, and stored
     *("AclDecision", "Done", "GroupList", "RefusalList", "Setting"),  # also schemas of the OpenAPI document
     *("Record", "Retry"),  # public in several packages

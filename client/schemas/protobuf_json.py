@@ -56,12 +56,12 @@ def _message(content: bytes, written: KnownSchema) -> Any:
     for _ in range(count):
         index, at = decode_varint(content, at)
         message_indexes.append(index)
-    return _class_of(written, tuple(message_indexes) or (0,)).FromString(content[at:])
+    return message_class(written, tuple(message_indexes) or (0,)).FromString(content[at:])
 
 
 def protobuf_writer(schema: KnownSchema) -> Callable[[bytes], bytes]:
     """Return the function that writes JSON as the first message of a file. It raises ValueError."""
-    kind = _class_of(schema, (0,))
+    kind = message_class(schema, (0,))
 
     def write(data: bytes) -> bytes:
         try:
@@ -73,7 +73,8 @@ def protobuf_writer(schema: KnownSchema) -> Callable[[bytes], bytes]:
 
 
 @lru_cache(maxsize=100)
-def _class_of(written: KnownSchema, message_indexes: tuple[int, ...]) -> Any:
+def message_class(written: KnownSchema, message_indexes: tuple[int, ...]) -> Any:
+    """Return the class of the message that these indexes name in a schema."""
     pool = descriptor_pool.DescriptorPool()
     for name, text in (*written.others, ("", written.text)):
         proto = FileDescriptorProto.FromString(b64decode(text))

@@ -1,0 +1,26 @@
+"""Topics as Arrow tables, for data frames, ``ottla sql`` and the Parquet sinks.
+
+The modules of this package import pyarrow, which nodes must not load. So import them late, after ``require_arrow``.
+
+=================  =====================================================================================================
+``values``         the Python values that records are decoded to, and their JSON text
+``field_types``    the types of fields: inference, merging, and their Arrow types
+``cells``          parses text by a type, and fits values into the cells of a column
+``formats``        decodes a record by its format: JSON, JSON Schema, Avro, Protobuf, or a row of a database
+``layout``         the columns of a table, and their inference from records
+``conversion``     turns the records of a partition into an Arrow record batch
+``scan``           offset ranges of a topic, and reading them
+``latest``         the newest record of each key
+``table``          ``Table``, which puts these together
+=================  =====================================================================================================
+"""
+
+from importlib.util import find_spec
+
+from ..extras import missing_extra
+
+
+def require_arrow() -> None:
+    """Raise ConfigError with the command that installs pyarrow, if it is missing."""
+    if find_spec("pyarrow") is None:
+        raise missing_extra("pyarrow", "tables")

@@ -1,0 +1,329 @@
+"""Parses text by a type, and fits values into the cells of a column.
+
+Fitting never changes a value: it neither rounds, nor takes "007" for a number, nor assumes a time zone. Only a JSON
+fraction becomes the nearest float, as in any JSON library. Parsing comes before it, and only for fields whose type a
+schema or the user declares.
+"""
+
+import math
+import re
+import struct
+from base64 import b64decode
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from datetime import date, time
+from decimal import Context, Decimal, Inexact, InvalidOperation
+from functools import lru_cache
+from typing import Any
+from uuid import UUID
+
+import pyarrow as pa
+
+from .field_types import DIGITS_MAX, FLOATS, INTEGER_RANGES, TIMESTAMPS, FieldType, arrow_type
+from .values import (
+    DAY_NANOS,
+    EPOCH,
+    NANOS,
+    DayNanos,
+    EpochDays,
+    JsonFraction,
+    JsonText,
+    LocalNanos,
+    UtcNanos,
+    is_unicode,
+    json_text,
+)
+
+Convert = Callable[[Any], Any]
+
+# --- parsing ----------------------------------------------------------------------------------------------------------
+
+_NUMBER = re.compile(r"[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]{1,6})?")
+_TIME = r"([0-9]{2}):([0-9]{2})(?::([0-9]{2})(?:[.,]([0-9]{1,9})0*)?)?"
+_TIME_OF_DAY = re.compile(_TIME)
+_TIMESTAMP = re.compile(
+    rf"([0-9]{{4}}-[0-9]{{2}}-[0-9]{{2}})[Tt ]{_TIME} ?(?:([Zz]|UTC)|([+-])([0-9]{{2}}):?([0-5][0-9])?:?([0-5][0-9])?)?"
+)
+_BOOLEANS = {"true": True, "false": False, "t": True, "f": False}
+_NOT_FINITE = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
+_FLOAT32 = struct.Struct("f")
+
+
+def _matched(pattern: re.Pattern[str], text: str) -> re.Match[str]:
+    if (found := pattern.fullmatch(text)) is None:
+        raise ValueError(text)
+    return found
+
+
+def _days(text: str) -> int:
+    return date.fromisoformat(text).toordinal() - EPOCH.toordinal()
+
+
+def _day_nanos(hours: str, minutes: str, seconds: str | None, fraction: str | None) -> int:
+    parsed = time(int(hours), int(minutes), int(seconds or 0))
+    return (parsed.hour * 3600 + parsed.minute * 60 + parsed.second) * NANOS + int((fraction or "").ljust(9, "0"))
+
+
+def _timestamp(text: str) -> int:
+    found = _matched(_TIMESTAMP, text)
+    nanos = _days(found[1]) * DAY_NANOS + _day_nanos(found[2], found[3], found[4], found[5])
+    if found[7] is None:
+        return UtcNanos(nanos) if found[6] else LocalNanos(nanos)
+    offset = _day_nanos(found[8], found[9] or "0", found[10], None)
+    return UtcNanos(nanos - offset if found[7] == "+" else nanos + offset)
+
+
+def _decimal(value: Any) -> Decimal:
+    return Decimal(_matched(_NUMBER, repr(value) if type(value) is float else str(value))[0])
+
+
+def _float(value: Any) -> float:
+    if type(value) is str and value in _NOT_FINITE:
+        return _NOT_FINITE[value]
+    if math.isinf(number := float(_decimal(value))):
+        raise ValueError(value)
+    return number
+
+
+_TEXT_PARSERS: dict[str, Convert] = {
+    "binary": lambda text: b64decode(text, validate=True),
+    "uuid": UUID,
+    "date": lambda text: EpochDays(_days(text)),
+    "time": lambda text: DayNanos(_day_nanos(*_matched(_TIME_OF_DAY, text).groups())),
+    "decimal": _decimal,
+    **dict.fromkeys(TIMESTAMPS, _timestamp),
+}
+_TIME_CLASSES = {"timestamp": UtcNanos, "local_timestamp": LocalNanos, "time": DayNanos}
+
+
+def _scalar_parsers(kind: FieldType, coerces: bool) -> dict[type, Convert]:
+    """Return the function for each type of value that is converted."""
+    found: dict[type, Convert] = {str: _TEXT_PARSERS[kind.kind]} if kind.kind in _TEXT_PARSERS else {}
+    if kind.kind == "decimal":
+        return found | dict.fromkeys((int, float, JsonFraction), _decimal)
+    if not coerces:
+        return found
+    if kind.kind in INTEGER_RANGES:
+        return {str: _decimal}
+    if kind.kind == "float32":
+        return dict.fromkeys(
+            (str, Decimal, JsonFraction), lambda value: _FLOAT32.unpack(_FLOAT32.pack(_float(value)))[0]
+        )
+    if kind.kind == "float64":
+        return dict.fromkeys((str, Decimal), _float)
+    if kind.kind == "bool":
+        return {str: lambda text: _BOOLEANS[text.lower()]}
+    if kind.kind == "string":
+        found = dict.fromkeys((bool, int, float, Decimal, JsonFraction, JsonText, list, dict), json_text)
+        return found | dict.fromkeys((EpochDays, *_TIME_CLASSES.values()), lambda value: json_text(value)[1:-1])
+    if kind.kind in _TIME_CLASSES:
+        found[int] = lambda number: _TIME_CLASSES[kind.kind](number * 10 ** (9 - kind.scale))
+    return found
+
+
+@lru_cache(maxsize=4096)
+def parser(kind: FieldType, *, coerces: bool) -> Convert | None:
+    """Return the function that converts JSON to values of a declared type, or None if JSON has them already.
+
+    The function returns a value that it cannot convert as it is. If it ``coerces``, it also converts between text and
+    numbers, and takes an integer for a time in the type's unit.
+    """
+    if kind.kind == "struct":
+        fields = {name: parse for name, each in kind.fields if (parse := parser(each, coerces=coerces))}
+        return by_type({dict: lambda value: with_parsed(dict(value), fields)}) if fields else None
+    if kind.kind not in ("list", "map"):
+        return by_type(parsers) if (parsers := _scalar_parsers(kind, coerces)) else None
+    item = parser(kind.item, coerces=coerces)
+    if item is None:
+        return None
+    if kind.kind == "list":
+        return by_type({list: lambda items: list(map(item, items))})
+    return by_type({dict: lambda items: {key: item(each) for key, each in items.items()}})
+
+
+def by_type(parsers: dict[type, Convert]) -> Convert:
+    """Return the function that converts a value with the parser of its type, or else returns it as it is."""
+
+    def parse(value: Any) -> Any:
+        convert = parsers.get(type(value))
+        try:
+            return value if convert is None else convert(value)
+        except (ValueError, ArithmeticError, KeyError):
+            return value
+
+    return parse
+
+
+def with_parsed(row: dict[Any, Any], parsers: dict[str, Convert]) -> dict[Any, Any]:
+    """Convert the fields of a row in place, and return it."""
+    for name, parse in parsers.items():
+        if name in row:
+            row[name] = parse(row[name])
+    return row
+
+
+# --- fitting ----------------------------------------------------------------------------------------------------------
+
+
+class Unfit(Exception):
+    """A value does not fit its type. ``cell`` has the part that does, of an object, a list or a map."""
+
+    def __init__(self, cell: Any = None) -> None:
+        self.cell = cell
+
+
+_AS_THEY_ARE: dict[str, type] = {"bool": bool, "string": str, "binary": bytes, "float64": float}
+_AS_THEY_ARE |= dict.fromkeys(list(INTEGER_RANGES)[:-2], int)
+
+
+def column_of(values: Sequence[Any], kind: FieldType, form: str) -> tuple[pa.Array, list[int]]:
+    """Return values as an array, and the indexes of those that do not fit. ``form`` is that of ``arrow_type``."""
+    wanted = arrow_type(kind, form)
+    if kind.kind in _AS_THEY_ARE and set(map(type, values)) <= {_AS_THEY_ARE[kind.kind], type(None)}:
+        with suppress(ValueError, OverflowError):
+            return pa.array(values, wanted), []
+    cells, unfit = _fitted(values, _fitter(kind, form))
+    storage = arrow_type(kind, "storage" if form == "extension" else form)
+    array = pa.array(cells, storage)
+    return array if storage == wanted else array.view(wanted), unfit
+
+
+def _fitted(values: Sequence[Any], fit: Convert) -> tuple[list[Any], list[int]]:
+    cells: list[Any] = []
+    unfit: list[int] = []
+    for value in values:
+        try:
+            cells.append(None if value is None else fit(value))
+        except Unfit as error:
+            unfit.append(len(cells))
+            cells.append(error.cell)
+    return cells, unfit
+
+
+@lru_cache(maxsize=4096)
+def _fitter(kind: FieldType, form: str) -> Convert:
+    """Return the function that converts a value other than None for ``pa.array``. It raises Unfit."""
+    if kind.kind == "json":
+        return json_text
+    fitters = _fitters(kind, form)
+
+    def fit(value: Any) -> Any:
+        try:
+            return fitters[type(value)](value)
+        except (KeyError, ValueError, ArithmeticError):
+            raise Unfit from None
+
+    return fit
+
+
+def _fitters(kind: FieldType, form: str) -> dict[type, Convert]:
+    """Return the function for each type of value that may fit."""
+    if kind.kind in INTEGER_RANGES:
+        return _integer_fitters(kind)
+    if kind.kind in FLOATS:
+        exact = _as_float32 if kind.kind == "float32" else float
+        return {
+            int: lambda number: _equal(exact(number), number),
+            JsonFraction: lambda text: _finite(exact(float(text))),
+        } | {float: lambda number: number if math.isnan(number) else _equal(exact(number), number)}
+    if kind.kind in _TIME_CLASSES:
+        return {_TIME_CLASSES[kind.kind]: _time_fitter(kind)}
+    match kind.kind:
+        case "bool":
+            return {bool: bool}
+        case "string":
+            return {str: lambda text: _if(is_unicode(text), text), bytes: bytes.decode, UUID: str}
+        case "binary":
+            return {bytes: bytes}
+        case "uuid":
+            return {UUID: str if form == "text" else lambda value: value.bytes}
+        case "date":
+            return {EpochDays: lambda days: _if(-1 << 31 <= days < 1 << 31, int(days))}
+        case "decimal":
+            return dict.fromkeys((int, Decimal), _decimal_fitter(max(kind.digits + kind.scale, 1), kind.scale))
+        case "struct":
+            return {dict: _struct_fitter(kind, form)}
+        case "list":
+            item = _fitter(kind.item, form)
+            return {list: lambda items: _whole(*_fitted(items, item))}
+        case "map":
+            return {dict: _map_fitter(kind, form)}
+    return {}
+
+
+def _if(fits: bool, cell: Any) -> Any:
+    if not fits:
+        raise Unfit
+    return cell
+
+
+def _equal(cell: Any, value: Any) -> Any:
+    return _if(cell == value, cell)
+
+
+def _finite(number: float) -> Any:
+    return _if(math.isfinite(number), number)
+
+
+def _whole(cell: Any, unfit: object) -> Any:
+    if unfit:
+        raise Unfit(cell)
+    return cell
+
+
+def _as_float32(number: float) -> float:
+    return float(_FLOAT32.unpack(_FLOAT32.pack(float(number)))[0])
+
+
+def _decimal_fitter(precision: int, scale: int) -> Convert:
+    context, unit = Context(prec=precision, traps=[Inexact, InvalidOperation]), Decimal(1).scaleb(-scale)
+    return lambda number: Decimal(number).quantize(unit, context=context)
+
+
+def _integer_fitters(kind: FieldType) -> dict[type, Convert]:
+    bounds, whole = INTEGER_RANGES[kind.kind], _decimal_fitter(DIGITS_MAX, 0)
+
+    def fit(number: int) -> Any:
+        return _if(number in bounds, number)
+
+    return {int: fit} | dict.fromkeys((float, Decimal, JsonFraction), lambda number: fit(int(whole(number))))
+
+
+def _time_fitter(kind: FieldType) -> Convert:
+    unit = 10 ** (9 - kind.scale)
+    bounds = range(DAY_NANOS // unit) if kind.kind == "time" else INTEGER_RANGES["int64"]
+
+    def fit(nanos: int) -> Any:
+        units, left = divmod(nanos, unit)
+        return _if(not left and units in bounds, units)
+
+    return fit
+
+
+def _struct_fitter(kind: FieldType, form: str) -> Convert:
+    fields = {name: _fitter(each, form) for name, each in kind.fields if each.kind != "null"}
+
+    def fit(value: dict[str, Any]) -> Any:
+        cell, is_unfit = {}, False
+        for name, each in value.items():
+            if each is None:
+                continue
+            try:
+                cell[name] = fields[name](each)
+            except KeyError:
+                is_unfit = True
+            except Unfit as error:
+                cell[name], is_unfit = error.cell, True
+        return _whole(cell, is_unfit)
+
+    return fit
+
+
+def _map_fitter(kind: FieldType, form: str) -> Convert:
+    key, item = (_fitter(each, form) for _, each in kind.fields)
+
+    def fit(value: dict[Any, Any]) -> Any:
+        items, unfit = _fitted(list(value.values()), item)
+        return _whole(list(zip(map(key, value), items, strict=True)), unfit)
+
+    return fit

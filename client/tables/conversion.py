@@ -1,0 +1,283 @@
+"""Turns the records of a partition into an Arrow record batch. Each record becomes one row or one error.
+
+The general path decodes each value to Python, and fits each field into its column. What does not fit goes as JSON into
+``_rest``, as the whole top-level field, so that the columns and ``_rest`` together have all that the record has.
+
+The fast path is for plain JSON objects. It gives the joined values to pyarrow's JSON reader, and must have the same
+result as the general path. That reader ignores the bounds of records, so msgspec first checks that each value is one
+object. It rounds a large integer in a column of floats, so a batch with a float of at least 2**53 is converted again.
+Whatever else it refuses, such as an unknown field, also sends the batch to the general path.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import msgspec
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.json
+
+from ..records import RecordColumns
+from ..serializers import UndecodableRecord
+from .cells import column_of, parser, with_parsed
+from .field_types import FieldType, arrow_type
+from .formats import DESCRIBING_HEADERS, VALUE, FormatDecoder, Row, SchemaById
+from .layout import RECORD_COLUMNS, TableLayout, text_fields
+from .value_format import NOTES
+from .values import json_text
+
+_READ_BY_ARROW = frozenset(("null", "bool", "int32", "int64", "float64", "string", "struct", "list"))
+_EXACT_FLOAT_MAX = float(1 << 53)
+Rest = defaultdict[int, dict[str, Any]]
+"""The entries of ``_rest``, by the index of the row."""
+
+
+class _AnyObject(msgspec.Struct, gc=False):
+    pass
+
+
+_check_object = msgspec.json.Decoder(_AnyObject).decode
+
+
+class ConvertedBatch(NamedTuple):
+    """The rows of some records, in their order, and the errors of the others."""
+
+    rows: pa.RecordBatch
+    errors: list[UndecodableRecord]
+    unfit: dict[int, list[str]]
+    """The names in ``_rest``, by the offset of each row that has any."""
+
+
+class RowConverter:
+    """Converts records to a layout. ``schema_by_id`` must know their schemas.
+
+    ``selected`` names the columns that are wanted, in their order; None means all. ``form`` is that of ``arrow_type``.
+    """
+
+    def __init__(
+        self,
+        layout: TableLayout,
+        schema_by_id: SchemaById,
+        selected: Sequence[str] | None = None,
+        form: str = "extension",
+    ) -> None:
+        whole = layout.schema(form)
+        self.schema = whole if selected is None else pa.schema(map(whole.field, selected))
+        self._layout, self._form = layout, form
+        self._wanted = frozenset(self.schema.names)
+        self._has_rest = "_rest" in self._wanted
+        self._columns = [each for each in layout.columns if self._has_rest or each.name in self._wanted]
+        self._fields = frozenset(each.field for each in layout.columns if each.type.kind != "null")
+        given = {each.field: each.type for each in layout.columns if each.is_given}
+        self._decoder = FormatDecoder(schema_by_id, text_fields(given))
+        self._parsers = {name: parse for name, kind in given.items() if (parse := parser(kind, coerces=True))}
+        self._json_options = self._reader_options()
+
+    def _reader_options(self) -> pyarrow.json.ParseOptions | None:
+        """Return the options of the fast path, or None if the layout has a type that it cannot read."""
+        if self._layout.values != "fields" or not all(_is_read_by_arrow(each.type) for each in self._columns):
+            return None
+        is_flat = not any(each.type.fields for each in self._columns)
+        return pyarrow.json.ParseOptions(
+            explicit_schema=pa.schema((each.field, arrow_type(each.type, keeps_nulls=True)) for each in self._columns),
+            unexpected_field_behavior="ignore" if is_flat and not self._has_rest else "error",
+        )
+
+    def convert(self, records: RecordColumns[bytes, bytes]) -> ConvertedBatch:
+        """Convert records of one partition."""
+        errors: list[UndecodableRecord] = []
+        rest: Rest = defaultdict(dict)
+        arrays = self._read_json(records)
+        if arrays is None:
+            rows = self._rows(records, errors)
+            if errors:
+                records = _without(records, {each.offset for each in errors})
+            arrays = self._field_arrays(rows, rest)
+        arrays |= self._record_arrays(records, rest)
+        rows_batch = pa.RecordBatch.from_arrays([arrays[name] for name in self.schema.names], schema=self.schema)
+        return ConvertedBatch(rows_batch, errors, {records.offsets[index]: list(rest[index]) for index in sorted(rest)})
+
+    # --- the fast path ------------------------------------------------------------------------------------------------
+
+    def _read_json(self, records: RecordColumns[bytes, bytes]) -> dict[str, pa.Array] | None:
+        if self._json_options is None or not self._columns or not records.values:
+            return None
+        if any(records.headers) and any(
+            name in DESCRIBING_HEADERS for each in set(records.headers) for name, _ in each
+        ):
+            return None
+        values: list[Any] = records.values
+        if None in values:
+            values = [b"{}" if each is None else each for each in values]
+        try:
+            for value in values:
+                _check_object(value)
+            data = b"\n".join([*values, b""])
+            if not data.isascii():
+                data.decode()
+            options = pyarrow.json.ReadOptions(use_threads=False, block_size=len(data) + 1)
+            table = pyarrow.json.read_json(pa.BufferReader(data), options, self._json_options)
+            arrays = [_joined(each) for each in table.columns]
+            for array in arrays:
+                array.validate(full=True)
+        except (msgspec.MsgspecError, pa.ArrowException, ValueError, RecursionError):
+            return None
+        if table.num_rows != len(values) or any(map(_has_large_float, arrays)):
+            return None
+        return {
+            column.name: array.cast(arrow_type(column.type))  # without the nested fields that had only nulls
+            for column, array in zip(self._columns, arrays, strict=True)
+        }
+
+    # --- the general path ---------------------------------------------------------------------------------------------
+
+    def _rows(self, records: RecordColumns[bytes, bytes], errors: list[UndecodableRecord]) -> list[Row]:
+        rows: list[Row] = []
+        kind, decode, parsers = self._layout.values, self._decoder.row, self._parsers
+        for offset, data, headers in zip(records.offsets, records.values, records.headers, strict=True):
+            try:
+                if data is None:
+                    row = {}
+                elif kind == "fields":
+                    row = decode(data, headers)[0]
+                else:
+                    row = {VALUE: _text_or_bytes(data) if kind == "text" else data}
+            except ValueError as error:
+                errors.append(_undecodable(records, offset, error))
+            else:
+                rows.append(with_parsed(row, parsers) if parsers else row)
+        return rows
+
+    def _field_arrays(self, rows: list[Row], rest: Rest) -> dict[str, pa.Array]:
+        arrays = {}
+        for column in self._columns:
+            if column.type.kind != "null":
+                field = column.field
+                values = [row.get(field) for row in rows]
+                arrays[column.name], unfit = column_of(values, column.type, self._form)
+                for index in unfit:
+                    rest[index][column.name] = values[index]
+        known = self._fields
+        for index, row in enumerate(rows):
+            if not known.issuperset(row):
+                self._add_unknown(row, index, rest)
+        return arrays
+
+    def _add_unknown(self, row: Row, index: int, rest: Rest) -> None:
+        """Add the fields without a column to ``_rest``, under names that nothing else has there."""
+        for name, note in row.pop(NOTES, {}).items():
+            if self._has_rest or name != "_unchanged" or any(each.field in note for each in self._columns):
+                rest[index][name] = note
+        for field, value in row.items() if self._has_rest else ():
+            if value is not None and field not in self._fields:
+                name = field
+                while name in RECORD_COLUMNS or name in self._wanted or name in rest[index]:
+                    name += "_"
+                rest[index][name] = value
+
+    # --- the columns of every record ----------------------------------------------------------------------------------
+
+    def _record_arrays(self, records: RecordColumns[bytes, bytes], rest: Rest) -> dict[str, pa.Array]:
+        count, times = len(records.offsets), records.timestamps_ms
+        arrays = {
+            "_partition": pa.repeat(pa.scalar(records.partition, pa.int32()), count),
+            "_offset": pa.array(records.offsets, pa.int64()),
+            "_timestamp": pa.array(  # -1 is Kafka's mark for a record without one
+                [None if each == -1 else each for each in times] if -1 in times else times, pa.timestamp("ms", "UTC")
+            ),
+            "_deleted": pa.array([each is None for each in records.values], pa.bool_())
+            if None in records.values
+            else pa.repeat(False, count),
+        }
+        if "_key" in self._wanted:
+            arrays["_key"] = self._keys(records.keys, rest)
+        if "_headers" in self._wanted:
+            arrays["_headers"] = self._headers(records, rest)
+        if self._has_rest:
+            texts = [json_text(rest[index]) if index in rest else None for index in range(count)] if rest else None
+            array = pa.nulls(count, pa.string()) if texts is None else pa.array(texts, pa.string())
+            arrays["_rest"] = array.view(self.schema.field("_rest").type)
+        return arrays
+
+    def _keys(self, keys: list[bytes | None], rest: Rest) -> pa.Array:
+        kind, key_type = self._layout.keys, self._layout.key_type
+        if kind in ("text", "bytes"):
+            with suppress(pa.ArrowInvalid):
+                return pa.array(keys, pa.binary()).cast(arrow_type(key_type))
+        values: list[Any] = []
+        for index, key in enumerate(keys):
+            try:
+                values.append(None if key is None else self._key(key))
+            except ValueError:
+                values.append(None)
+                rest[index]["_key"] = key
+        array, unfit = column_of(values, key_type, self._form)
+        for index in unfit:
+            rest[index]["_key"] = values[index]
+        return array
+
+    def _key(self, key: bytes) -> Any:
+        if self._layout.keys == "schema":
+            return self._decoder.framed(key)[0]
+        if self._layout.keys == "text":
+            return key.decode()
+        if len(key) not in (4, 8):
+            raise ValueError("it is no integer")
+        return int.from_bytes(key, signed=True)
+
+    def _headers(self, records: RecordColumns[bytes, bytes], rest: Rest) -> pa.Array:
+        kind = self.schema.field("_headers").type
+        if not any(records.headers):
+            return pa.repeat(pa.scalar([], kind), len(records.headers))
+        with suppress(pa.ArrowInvalid):
+            return pa.array(records.headers, kind)
+        cells: list[Any] = []
+        for index, headers in enumerate(records.headers):
+            values = [None if value is None else _text_or_bytes(value) for _, value in headers]
+            cells.append(
+                [
+                    (name, None if type(value) is bytes else value)
+                    for (name, _), value in zip(headers, values, strict=True)
+                ]
+            )
+            if bytes in map(type, values):
+                rest[index]["_headers"] = [{"key": name, "value": value} for name, value in headers]
+        return pa.array(cells, kind)
+
+
+def _is_read_by_arrow(kind: FieldType) -> bool:
+    return kind.kind in _READ_BY_ARROW and all(_is_read_by_arrow(each) for _, each in kind.fields)
+
+
+def _joined(column: pa.ChunkedArray) -> pa.Array:
+    return column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()
+
+
+def _has_large_float(array: pa.Array) -> bool:
+    if pa.types.is_struct(array.type):
+        return any(_has_large_float(array.field(index)) for index in range(array.type.num_fields))
+    if pa.types.is_list(array.type):
+        return _has_large_float(array.values)
+    return pa.types.is_floating(array.type) and (pc.max(pc.abs(array)).as_py() or 0) >= _EXACT_FLOAT_MAX
+
+
+def _text_or_bytes(data: bytes) -> str | bytes:
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return data
+
+
+def _without(records: RecordColumns[bytes, bytes], offsets: Collection[int]) -> RecordColumns[bytes, bytes]:
+    kept = [index for index, offset in enumerate(records.offsets) if offset not in offsets]
+    columns: list[Any] = [[column[index] for index in kept] for column in records[2:]]
+    return RecordColumns(records.topic, records.partition, *columns)
+
+
+def _undecodable(records: RecordColumns[bytes, bytes], offset: int, reason: ValueError) -> UndecodableRecord:
+    error = UndecodableRecord(records.topic, records.partition, offset, "value", reason)
+    error.__cause__ = reason
+    error.hint = 'Give on_error="skip" to leave such records out, or value=str to read all values as text.'
+    return error

@@ -1,0 +1,116 @@
+"""The rows of ``postgres-source`` and ``sqlite-source`` as values of a table, with the types of their headers."""
+
+import re
+from base64 import b64decode
+from collections.abc import Collection
+from decimal import Decimal
+from typing import Any
+
+from ..table_headers import TableHeader
+from . import field_types as types
+from .cells import Convert, by_type, parser, with_parsed
+from .field_types import FieldType
+from .value_format import NOTES
+from .values import JsonText, parse_json
+
+_MONEY = types.decimal_of(19, 2)
+_POSTGRES = {
+    "boolean": types.BOOL,
+    "smallint": FieldType("int16"),
+    "integer": types.INT32,
+    "bigint": types.INT64,
+    "oid": types.INT64,
+    "real": types.FLOAT32,
+    "double precision": types.FLOAT64,
+    "numeric": types.OPEN_DECIMAL,
+    "money": _MONEY,
+    "bytea": types.BINARY,
+    "uuid": types.UUID_TYPE,
+    "json": types.JSON,
+    "jsonb": types.JSON,
+    "timestamp with time zone": types.TIMESTAMP,
+    "timestamp without time zone": types.LOCAL_TIMESTAMP,
+    "date": types.DATE,
+    "time without time zone": types.TIME,
+}
+"""All other types are text."""
+_SIZE = re.compile(r"\(([0-9]+)(?:,(-?[0-9]+))?\)")
+_ELEMENT = re.compile(r'(?:"((?:[^"\\]|\\.)*)"|([^"{},]+))(?:,|\Z)', re.DOTALL)
+_AMOUNT = re.compile(r"([^0-9]*)([0-9](?:[0-9.,'\u2019\s]*?[0-9])??)(?:[.,]([0-9]{2}))?([^0-9]*)")
+_WITHOUT_FRACTION = frozenset("¥￥₩₫")
+_JSON_NULL = JsonText("null")
+
+
+def database_format(
+    table: TableHeader | None, nulls: Collection[str], blobs: Collection[str], as_text: Collection[str]
+) -> tuple[FieldType, Convert]:
+    """Return the type of rows with these headers, and the function that parses their columns, except those ``as_text``.
+
+    In SQLite each value has its own type, so the types of its columns are inferred.
+    """
+    columns = table.columns if table else {}
+    is_typed = table is not None and table.dialect == "postgresql"
+    known = {name: _column(declared) if is_typed else (types.NULL, None) for name, declared in columns.items()}
+    parsers = {name: parse for name, (_, parse) in known.items() if parse and name not in as_text}
+    parsers |= dict.fromkeys(blobs, by_type({str: lambda text: b64decode(text, validate=True)}))
+    parsers |= dict.fromkeys(nulls, by_type({type(None): lambda _: _JSON_NULL}))
+
+    def parse_row(row: dict[Any, Any]) -> Any:
+        if not row.keys() >= columns.keys():
+            row[NOTES] = {"_unchanged": [name for name in columns if name not in row]}
+        return with_parsed(row, parsers)
+
+    return types.struct_of({name: kind for name, (kind, _) in known.items()}), parse_row
+
+
+def is_change_event(row: dict[str, Any], table: TableHeader | None) -> bool:
+    """Return whether a value is Debezium's envelope around a row, and not a row itself."""
+    declared = table.columns if table else {}
+    is_event = row.keys() >= {"op", "source"} and type(row["source"]) is dict and "connector" in row["source"]
+    return (is_event or row.keys() == {"schema", "payload"}) and not row.keys() <= declared.keys()
+
+
+def _column(declared: str) -> tuple[FieldType, Convert | None]:
+    """Return the type for one of PostgreSQL, and the function that parses its values."""
+    size = _SIZE.search(declared)
+    name = _SIZE.sub("", declared).replace("[]", "")
+    kind = _POSTGRES.get(name, types.STRING)
+    if name == "numeric" and size:
+        kind = types.decimal_of(int(size[1]), int(size[2] or 0))
+    parse = parser(types.OPEN_DECIMAL if name == "numeric" else kind, coerces=kind is not types.STRING)
+    if name in ("bytea", "money"):
+        parse = by_type({str: _money if name == "money" else lambda text: bytes.fromhex(text.removeprefix("\\x"))})
+    if not declared.endswith("[]"):
+        return kind, parse
+    if name == "box":  # its arrays have another delimiter
+        return kind, None
+    element = by_type({str: _json_element}) if name in ("json", "jsonb") else parse
+    return types.list_of(kind), by_type({str: lambda text: _array(text, element)})
+
+
+def _json_element(text: str) -> Any:
+    return _JSON_NULL if (found := parse_json(text)) is None else found
+
+
+def _array(text: str, parse: Convert | None) -> list[Any]:
+    """Parse an array of one dimension that begins at 1. Raises ValueError for others."""
+    if text[:1] != "{":
+        raise ValueError(text)
+    items: list[Any] = []
+    position, end = 1, len(text) - 1
+    while position < end:
+        if (found := _ELEMENT.match(text, position, end)) is None:
+            raise ValueError(text)
+        item = re.sub(r"(?s)\\(.)", r"\1", found[1]) if found[2] is None else None if found[2] == "NULL" else found[2]
+        items.append(parse(item) if parse else item)
+        position = found.end()
+    return items
+
+
+def _money(text: str) -> Decimal:
+    """Parse an amount in any ``lc_monetary``. Raises ValueError if a separator may be the point of three decimals."""
+    found = _AMOUNT.fullmatch(text)
+    if found is None or (found[3] is None and {*found[2]} & {*".,"} and _WITHOUT_FRACTION.isdisjoint(text)):
+        raise ValueError(text)
+    sign = "-" if {*found[1], *found[4]} & {*"-(\u2212"} else ""
+    return Decimal(f"{sign}{re.sub('[^0-9]', '', found[2])}.{found[3] or '00'}")

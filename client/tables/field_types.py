@@ -1,0 +1,305 @@
+"""The types of fields: their inference from values, their merging, and their Arrow types.
+
+A ``FieldType`` knows more than an Arrow type, such as whether an integer would survive in a float. The steps are:
+
+1. ``observed`` gives the type of some values, beginning with what their schema declares.
+2. ``merged`` gives the type that holds the values of two types. It is JSON text if there is no other.
+3. ``settled`` decides what is still open, once the type must not change any more.
+4. ``grown`` changes a settled type only so that files with the old and the new type can be read together.
+"""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from decimal import Decimal
+from functools import lru_cache, reduce
+from itertools import chain
+from typing import Any
+
+import msgspec
+import pyarrow as pa
+from msgspec.structs import replace
+
+from .values import DayNanos, JsonFraction, LocalNanos, UtcNanos, is_unicode
+
+DIGITS_MAX = 38
+"""The precision of decimals in DuckDB and Polars."""
+OPEN_SCALE = 12
+"""The least scale of a decimal whose schema has none, unless all its values have been seen."""
+DEPTH_MAX = 32
+NESTED_FIELDS_MAX = 200
+"""A nested JSON object with more names is JSON text, since its names are probably data."""
+
+INTEGER_RANGES = {
+    **{
+        f"{sign}int{bits}": range(1 << bits) if sign else range(-1 << bits - 1, 1 << bits - 1)
+        for bits in (8, 16, 32, 64)
+        for sign in ("", "u")
+    },
+    "int128": range(1 - 10**DIGITS_MAX, 10**DIGITS_MAX),
+}
+"""The kinds of integers, narrowest first. Arrow has the last two as decimals."""
+FLOATS = ("float32", "float64")
+TIMESTAMPS = ("timestamp", "local_timestamp")
+UNITS = {0: "s", 3: "ms", 6: "us", 9: "ns"}
+
+
+class FieldType(msgspec.Struct, frozen=True, omit_defaults=True, cache_hash=True):
+    """The type of a field. Sinks store it as JSON."""
+
+    kind: str
+    """One of INTEGER_RANGES, FLOATS or TIMESTAMPS, or null, bool, string, binary, json, uuid, decimal, date, time,
+    struct, list or map. ``null`` means that no value is known yet.
+    """
+    digits: int = 0
+    """Of a decimal, before the point."""
+    scale: int = 0
+    """The digits after the point, of a decimal or of seconds."""
+    is_open: bool = False
+    """Whether values decide: the scale of a decimal, whether a timestamp is local, or the fields of a struct."""
+    is_large: bool = False
+    """Whether an integer was seen that no float64 equals."""
+    fields: tuple[tuple[str, "FieldType"], ...] = ()
+    """Those of a struct, the ``item`` of a list, or the ``key`` and ``value`` of a map."""
+
+    @property
+    def item(self) -> "FieldType":
+        """The type of a list's items, or of a map's values."""
+        return self.fields[-1][1]
+
+    def with_fields(self, change: Callable[["FieldType"], "FieldType"]) -> "FieldType":
+        """Return this type with changed types of its fields."""
+        return replace(self, fields=tuple((name, change(each)) for name, each in self.fields))
+
+
+NULL, BOOL, STRING, BINARY, JSON, UUID_TYPE, DATE, INT32, INT64, INT128, FLOAT32, FLOAT64 = map(
+    FieldType,
+    ("null", "bool", "string", "binary", "json", "uuid", "date", "int32", "int64", "int128", "float32", "float64"),
+)
+TIMESTAMP, LOCAL_TIMESTAMP, TIME = (FieldType(kind, scale=6) for kind in (*TIMESTAMPS, "time"))
+OPEN_DECIMAL = FieldType("decimal", is_open=True)
+
+
+def struct_of(fields: Mapping[str, FieldType], *, is_open: bool = False) -> FieldType:
+    """Return the type of objects with these fields."""
+    return FieldType("struct", fields=tuple(fields.items()), is_open=is_open)
+
+
+def list_of(item: FieldType) -> FieldType:
+    """Return the type of lists."""
+    return FieldType("list", fields=(("item", item),))
+
+
+def map_of(key: FieldType, value: FieldType) -> FieldType:
+    """Return the type of maps."""
+    return FieldType("map", fields=(("key", key), ("value", value)))
+
+
+def decimal_of(precision: int, scale: int) -> FieldType:
+    """Return the type of decimals, or JSON text if they have too many digits. The scale may be negative."""
+    return _checked(FieldType("decimal", max(precision - scale, 0), max(scale, 0)))
+
+
+def _checked(kind: FieldType) -> FieldType:
+    if kind.kind == "decimal" and kind.digits + kind.scale > DIGITS_MAX:
+        return JSON
+    return JSON if kind.kind == "struct" and kind.is_open and len(kind.fields) > NESTED_FIELDS_MAX else kind
+
+
+# --- inference --------------------------------------------------------------------------------------------------------
+
+_INFERRED = {bool: BOOL, int: INT64, float: FLOAT64, JsonFraction: FLOAT64, str: STRING, bytes: BINARY}
+_INFERRED |= {list: list_of(NULL), dict: struct_of({}, is_open=True)}
+
+
+def observed(values: Sequence[Any], declared: FieldType = NULL, depth: int = 0) -> FieldType:
+    """Return the type of values. Those that contradict a declared type are ignored, and will not fit their column."""
+    if declared.kind == "null":
+        kinds = {_INFERRED.get(each, JSON) for each in set(map(type, values)) - {type(None)}}
+        return reduce(merged, (observed(values, each, depth) for each in kinds), NULL)
+    if declared.kind not in ("struct", "list", "map"):
+        return _observed_scalar(values, declared)
+    if depth >= DEPTH_MAX:
+        return JSON
+    if declared.kind == "list":
+        return list_of(observed(list(chain.from_iterable(_only(list, values))), declared.item, depth + 1))
+    objects = _only(dict, values)
+    if declared.kind == "map":
+        items = list(chain.from_iterable(map(dict.values, objects)))
+        return map_of(declared.fields[0][1], observed(items, declared.item, depth + 1))
+    return _checked(struct_of(observed_fields(objects, declared, depth + 1), is_open=declared.is_open))
+
+
+def observed_fields(objects: Iterable[Mapping[Any, Any]], declared: FieldType, depth: int = 0) -> dict[str, FieldType]:
+    """Return the type of each field: first the declared ones, then the others in the order of their appearance."""
+    known = dict(declared.fields)
+    columns: dict[str, list[Any]] = {name: [] for name in known}
+    for each in objects:
+        for name, value in each.items():
+            if name in columns:
+                columns[name].append(value)
+            elif type(name) is str:
+                columns[name] = [value]
+    return {name: observed(values, known.get(name, NULL), depth) for name, values in columns.items()}
+
+
+def _only(kind: type, values: Iterable[Any]) -> list[Any]:
+    return [each for each in values if type(each) is kind]
+
+
+def _observed_scalar(values: Sequence[Any], declared: FieldType) -> FieldType:
+    if (declared.kind in INTEGER_RANGES or declared.kind == "float64") and (numbers := _only(int, values)):
+        low, high = min(numbers), max(numbers)
+        found = _integer(low, high, is_large=False)
+        if max(-low, high) > 1 << 53 and found is not JSON:
+            found = replace(found, is_large=any(float(each) != each for each in numbers))
+        if (
+            declared.kind in INTEGER_RANGES
+            and low in INTEGER_RANGES[declared.kind]
+            and high in INTEGER_RANGES[declared.kind]
+        ):
+            return replace(declared, is_large=found.is_large)
+        return merged(declared, found)
+    if declared.kind == "decimal" and declared.is_open and (decimals := _only(Decimal, values)):
+        digits = max(each.adjusted() + 1 for each in decimals)
+        scale = max(-each.as_tuple().exponent for each in decimals)
+        return _checked(replace(declared, digits=max(digits, 0), scale=max(scale, 0)))
+    if declared.kind in (*TIMESTAMPS, "time"):
+        times = [each for each in values if type(each) in (UtcNanos, LocalNanos, DayNanos)]
+        if declared.is_open:
+            if not times:
+                return NULL
+            declared = TIMESTAMP if any(type(each) is UtcNanos for each in times) else LOCAL_TIMESTAMP
+        return replace(declared, scale=9) if any(each % 1000 for each in times) else declared
+    return declared
+
+
+def _integer(low: int, high: int, *, is_large: bool) -> FieldType:
+    """Return the narrowest type for a range. Inference never gives uint64, which would change with the first -1."""
+    kinds = (kind for kind, bounds in INTEGER_RANGES.items() if kind != "uint64" and low in bounds and high in bounds)
+    kind = next(kinds, None)
+    return JSON if kind is None else FieldType(kind, is_large=is_large)
+
+
+# --- merging ----------------------------------------------------------------------------------------------------------
+
+
+def merged(first: FieldType, second: FieldType) -> FieldType:
+    """Return the type that holds the values of both types without changing any."""
+    if first.kind == "null" or first == second:
+        return second
+    if second.kind == "null":
+        return first
+    kinds = {first.kind, second.kind}
+    is_large, is_open = first.is_large or second.is_large, first.is_open or second.is_open
+    if kinds <= INTEGER_RANGES.keys():
+        ranges = [INTEGER_RANGES[kind] for kind in kinds]
+        return _integer(min(each[0] for each in ranges), max(each[-1] for each in ranges), is_large=is_large)
+    if kinds <= {*INTEGER_RANGES, *FLOATS}:
+        return JSON if is_large else FLOAT64
+    if kinds <= {*INTEGER_RANGES, "decimal"}:
+        digits = max(each.digits or len(str(INTEGER_RANGES.get(each.kind, [""])[-1])) for each in (first, second))
+        return _checked(FieldType("decimal", digits, max(first.scale, second.scale), is_open))
+    if kinds == {"string", "uuid"}:
+        return STRING
+    if len(kinds) > 1:
+        return JSON
+    fields = merged_fields(dict(first.fields), dict(second.fields))
+    scale = max(first.scale, second.scale)
+    return _checked(FieldType(first.kind, scale=scale, is_open=is_open, fields=tuple(fields.items())))
+
+
+def merged_fields(first: Mapping[str, FieldType], second: Mapping[str, FieldType]) -> dict[str, FieldType]:
+    """Return the fields of both, those of the first before the others."""
+    return {name: merged(first.get(name, NULL), second.get(name, NULL)) for name in {**first, **second}}
+
+
+def is_name(name: str) -> bool:
+    """Return whether Arrow's C interface can have a field of this name."""
+    return "\0" not in name and is_unicode(name)
+
+
+def _has_plain_names(kind: FieldType) -> bool:
+    """Return whether DuckDB, which ignores case, can tell the fields of a struct apart."""
+    return len({name.lower() for name, _ in kind.fields if name and is_name(name)}) == len(kind.fields)
+
+
+def settled(kind: FieldType, *, is_complete: bool = False, can_grow: bool = False) -> FieldType:
+    """Decide what is still open. ``is_complete`` means that all values were seen.
+
+    With ``can_grow``, a field that had only empty lists gets its type later.
+    """
+    kind = kind.with_fields(lambda each: settled(each, is_complete=is_complete, can_grow=can_grow))
+    if kind.kind == "struct" and not (_has_plain_names(kind) and any(each.kind != "null" for _, each in kind.fields)):
+        return JSON
+    if kind.kind in ("list", "map") and kind.item.kind == "null":
+        return NULL if can_grow else kind.with_fields(lambda each: STRING if each.kind == "null" else each)
+    if kind.kind == "decimal" and kind.is_open:
+        scale = kind.scale if is_complete else max(kind.scale, min(OPEN_SCALE, DIGITS_MAX - kind.digits))
+        return FieldType("decimal", DIGITS_MAX - scale, scale)
+    return replace(kind, is_open=False, is_large=False)
+
+
+def grown(present: FieldType, wanted: FieldType) -> FieldType:
+    """Return a settled type with what another one adds: new fields, wider numbers, and more digits before the point."""
+    kinds = {present.kind, wanted.kind}
+    if present.kind == "null":
+        return wanted
+    if kinds <= set(FLOATS) or kinds <= INTEGER_RANGES.keys() - {"uint64", "int128"}:
+        return merged(present, wanted)
+    if len(kinds) > 1:
+        return present
+    if present.kind == "decimal":
+        return replace(present, digits=min(max(present.digits, wanted.digits), DIGITS_MAX - present.scale))
+    if present.kind == "map" and present.fields[0] != wanted.fields[0]:
+        return present
+    before, new = dict(present.fields), dict(wanted.fields)
+    fields = tuple((name, grown(before.get(name, NULL), new.get(name, NULL))) for name in before | new)
+    found = replace(present, fields=fields)
+    return (
+        found if _has_plain_names(found) and len(fields) <= max(len(before), len(new), NESTED_FIELDS_MAX) else present
+    )
+
+
+# --- Arrow ------------------------------------------------------------------------------------------------------------
+
+_ARROW = {
+    **{kind: pa.type_for_alias(kind) for kind in (*list(INTEGER_RANGES)[:-2], *FLOATS)},
+    **dict.fromkeys(("uint64", "int128"), pa.decimal128(DIGITS_MAX, 0)),
+    "null": pa.null(),
+    "bool": pa.bool_(),
+    "string": pa.string(),
+    "binary": pa.binary(),
+    "date": pa.date32(),
+}
+EXTENSION_TYPES = {"json": pa.json_(), "uuid": pa.uuid()}
+_FORMS = {
+    "extension": EXTENSION_TYPES,
+    "storage": {kind: each.storage_type for kind, each in EXTENSION_TYPES.items()},
+    "text": dict.fromkeys(EXTENSION_TYPES, pa.string()),
+}
+
+
+@lru_cache(maxsize=4096)
+def arrow_type(kind: FieldType, form: str = "extension", *, keeps_nulls: bool = False) -> pa.DataType:
+    """Return the Arrow type of a settled type. A struct lacks its fields of the kind null, unless it ``keeps_nulls``.
+
+    ``form`` says what JSON text and UUIDs are: Arrow's ``extension`` types, their ``storage``, or ``text``.
+    """
+    fields = [
+        pa.field(name, arrow_type(each, form, keeps_nulls=keeps_nulls))
+        for name, each in kind.fields
+        if keeps_nulls or each.kind != "null"
+    ]
+    match kind.kind:
+        case "struct":
+            return pa.struct(fields)
+        case "list":
+            return pa.list_(fields[0].type)
+        case "map":
+            return pa.map_(fields[0].type, fields[1].type)
+        case "decimal":
+            return pa.decimal128(max(kind.digits + kind.scale, 1), kind.scale)
+        case "timestamp" | "local_timestamp":
+            return pa.timestamp(UNITS[kind.scale], "UTC" if kind.kind == "timestamp" else None)
+        case "time":
+            return (pa.time64 if kind.scale > 3 else pa.time32)(UNITS[kind.scale])
+    return _ARROW[kind.kind] if kind.kind in _ARROW else _FORMS[form][kind.kind]

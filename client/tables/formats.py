@@ -1,0 +1,127 @@
+"""Decodes keys and values by their formats: JSON, a schema of the registry, or a row of a database."""
+
+from collections.abc import Callable, Collection, Iterable
+from functools import lru_cache
+from typing import Any
+
+import msgspec
+
+from ottla.log.batch.batch_builder import decode_varint
+from ottla.log.batch.batch_format import Header
+from ottla.protocol.schemas import MAGIC, PREFIX_SIZE, id_in
+
+from ..schemas.codec import KnownSchema
+from ..table_headers import BLOBS, NULLS, TABLE, header, parse_names, parse_table
+from . import field_types as types
+from .database_format import database_format, is_change_event
+from .field_types import FieldType
+from .value_format import ValueFormat
+from .values import parse_json
+
+SchemaById = Callable[[int], KnownSchema | None]
+Row = dict[Any, Any]
+DESCRIBING_HEADERS = frozenset((TABLE, NULLS, BLOBS))
+VALUE = "value"
+"""The field of a value that has no fields."""
+
+
+def schema_ids(contents: Iterable[bytes | None]) -> set[int]:
+    """Return the ids of the schemas that keys or values may have. Other binary data can begin in the same way."""
+    found = {data[1:PREFIX_SIZE] for data in contents if data and data[0] == MAGIC and len(data) >= PREFIX_SIZE}
+    return {number for each in found if 0 < (number := int.from_bytes(each)) < 1 << 31}
+
+
+@lru_cache(maxsize=1024)
+def schema_format(schema: KnownSchema, message_indexes: tuple[int, ...] = (0,)) -> ValueFormat:
+    """Return the format of a schema. Its libraries are loaded only now."""
+    if schema.kind == "AVRO":
+        from .avro_format import avro_format
+
+        return avro_format(schema.text)
+    if schema.kind == "PROTOBUF":
+        from ..schemas.protobuf_json import message_class
+        from .protobuf_format import protobuf_format
+
+        return protobuf_format(message_class(schema, message_indexes))
+    from .json_schema_format import json_schema_format
+
+    return json_schema_format(schema)
+
+
+@lru_cache(maxsize=1024)
+def row_type(declared: FieldType) -> FieldType:
+    """Return the struct for the fields of a value of this type."""
+    return declared if declared.kind in ("struct", "null") else types.struct_of({VALUE: declared})
+
+
+class FormatDecoder:
+    """Decodes keys and values whose schemas ``schema`` knows. The fields ``as_text`` of database rows stay text."""
+
+    def __init__(self, schema: SchemaById, as_text: Collection[str] = ()) -> None:
+        self._schema = schema
+        self._as_text = frozenset(as_text)
+
+    def row(self, data: bytes, headers: tuple[Header, ...]) -> tuple[Row, FieldType]:
+        """Return the fields of a value, and the struct that declares their types or NULL. Raises ValueError."""
+        if data and data[0] == MAGIC:
+            found, declared = self.framed(data)
+            is_row = type(found) is dict and declared.kind in ("struct", "null")
+            return found if is_row else {VALUE: found}, row_type(declared)
+        if not data:
+            raise ValueError("it is empty")
+        form = (
+            _described(tuple(each for each in headers if each[0] in DESCRIBING_HEADERS), self._as_text)
+            if headers
+            else None
+        )
+        try:
+            found, declared = (parse_json(data), types.NULL) if form is None else form(data)
+        except ValueError as error:
+            raise ValueError(f"it is not JSON: {error}") from None
+        if type(found) is not dict:
+            raise ValueError("it is JSON, but no object")
+        return found, declared
+
+    def framed(self, data: bytes) -> tuple[Any, FieldType]:
+        """Decode what begins with the id of a schema. Returns it with its declared type. Raises ValueError."""
+        schema_id = id_in(data)
+        schema = None if schema_id is None else self._schema(schema_id)
+        if schema is None:
+            raise ValueError(
+                "it has no schema id" if schema_id is None else f"its schema {schema_id} is not in the registry"
+            )
+        try:
+            indexes, start = _message_indexes(data) if schema.kind == "PROTOBUF" else ((), PREFIX_SIZE)
+            form = schema_format(schema, indexes or (0,))
+            return form.decode(data[start:]), form.declared
+        except Exception as error:  # the libraries raise anything for foreign bytes
+            raise ValueError(f"it does not fit its schema {schema_id}: {str(error) or type(error).__name__}") from error
+
+
+def _message_indexes(data: bytes) -> tuple[tuple[int, ...], int]:
+    """Return which message of its file a record of Protobuf is, and where the message begins."""
+    count, position = decode_varint(data, PREFIX_SIZE)
+    indexes = []
+    for _ in range(count):
+        index, position = decode_varint(data, position)
+        indexes.append(index)
+    return tuple(indexes), position
+
+
+@lru_cache(maxsize=1024)
+def _described(headers: tuple[Header, ...], as_text: frozenset[str]) -> Callable[[bytes], tuple[Any, FieldType]] | None:
+    """Return the function that decodes rows with these headers, or None without any. Raises ValueError."""
+    if not headers:
+        return None
+    try:
+        table = None if (described := header(headers, TABLE)) is None else parse_table(described)
+        nulls, blobs = (parse_names(header(headers, name) or b"[]") for name in (NULLS, BLOBS))
+    except (ValueError, msgspec.MsgspecError) as error:
+        raise ValueError(f"a header that describes its table is invalid: {error}") from None
+    declared, form = database_format(table, nulls, blobs, as_text)
+
+    def decode(data: bytes) -> tuple[Any, FieldType]:
+        row = parse_json(data)
+        return (row, types.NULL) if type(row) is not dict or is_change_event(row, table) else (form(row), declared)
+
+    return decode

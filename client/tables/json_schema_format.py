@@ -1,0 +1,76 @@
+"""JSON records with a JSON Schema as values of a table. What the schema leaves open is inferred."""
+
+import json
+from collections.abc import Callable
+from functools import reduce
+from typing import Any
+from urllib.parse import unquote
+
+from msgspec.structs import replace
+
+from ..schemas.codec import KnownSchema
+from . import field_types as types
+from .cells import parser
+from .field_types import FieldType
+from .value_format import ValueFormat
+from .values import parse_json
+
+_TYPES = {"boolean": types.BOOL, "integer": types.INT64, "number": types.FLOAT64, "string": types.STRING}
+_FORMATS = {"date": types.DATE, "uuid": types.UUID_TYPE, "decimal": types.OPEN_DECIMAL}
+_FORMATS["date-time"] = replace(types.TIMESTAMP, is_open=True)
+"""The format ``time`` stays text, since it has an offset from UTC, which no Arrow type for times of day has."""
+
+
+def json_schema_format(schema: KnownSchema) -> ValueFormat:
+    """Return the format of a schema."""
+    documents = {name: json.loads(text) for name, text in (*schema.others, ("", schema.text))}
+    declared = _type(documents[""], documents, "", (("", ""),))
+    parse = parser(declared, coerces=False)
+    return ValueFormat(declared, parse_json if parse is None else lambda data: parse(parse_json(data)))
+
+
+def _type(schema: Any, documents: dict[str, Any], document: str, outer: tuple[tuple[str, str], ...]) -> FieldType:
+    """``outer`` has the references that were followed to this schema."""
+    if not isinstance(schema, dict):
+        return types.NULL
+    if isinstance(reference := schema.get("$ref"), str):
+        name, _, pointer = reference.partition("#")
+        target = name or document, pointer
+        if target in outer or len(outer) > types.DEPTH_MAX:
+            return types.JSON
+        return _type(_resolved(documents.get(target[0]), pointer), documents, target[0], (*outer, target))
+
+    def inner(each: Any) -> FieldType:
+        return _type(each, documents, document, outer)
+
+    names = schema.get("type", "object" if "properties" in schema else [])
+    names = set([names] if isinstance(names, str) else names) - {"null"}
+    branches = [each for key in ("allOf", "anyOf", "oneOf") for each in schema.get(key, ()) if each != {"type": "null"}]
+    if not names and branches:
+        found = list(map(inner, branches))
+        return types.NULL if types.NULL in found else reduce(types.merged, found)
+    if len(names) != 1:
+        return types.FLOAT64 if names == {"integer", "number"} else types.NULL
+    return _simple_type(names.pop(), schema, inner)
+
+
+def _simple_type(name: str, schema: dict[str, Any], inner: Callable[[Any], FieldType]) -> FieldType:
+    if name == "array":
+        return types.list_of(types.NULL if "prefixItems" in schema else inner(schema.get("items")))
+    if name == "object" and "properties" not in schema and isinstance(schema.get("additionalProperties"), dict):
+        return types.map_of(types.STRING, inner(schema["additionalProperties"]))
+    if name == "object":
+        fields = {field: inner(each) for field, each in schema.get("properties", {}).items()}
+        return types.struct_of(fields, is_open=not fields)
+    if name == "string" and schema.get("contentEncoding") == "base64":
+        return types.BINARY
+    return _FORMATS.get(schema.get("format", ""), types.STRING) if name == "string" else _TYPES.get(name, types.NULL)
+
+
+def _resolved(document: Any, pointer: str) -> Any:
+    """Return what a JSON pointer names, or None. An anchor is not resolved, so its values are inferred."""
+    if pointer[:1] not in ("", "/"):
+        return None
+    for part in unquote(pointer).split("/")[1:]:
+        document = document.get(part.replace("~1", "/").replace("~0", "~")) if isinstance(document, dict) else None
+    return document

@@ -1,0 +1,134 @@
+"""The newest record of each key, which is what a sink for a database would have.
+
+Within a partition the offset decides which record is newer, and between partitions the timestamp. A tombstone removes
+its key, and a record without a key is always kept. For rows of a database (see ``table_headers``), a new generation
+removes the rows of earlier ones, and a column that a record lacks keeps its value.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator
+from functools import lru_cache
+from operator import attrgetter
+from typing import Any
+
+import msgspec
+
+from ottla.log.batch.batch_format import Header
+
+from ..records import ConsumerRecord, RecordColumns
+from ..table_headers import BLOBS, KEY, NULLS, TABLE, TRUNCATE, TableHeader, header, parse_names, parse_table
+from .database_format import is_change_event
+from .scan import CHUNK_BYTES, CHUNK_RECORDS
+from .values import json_text, parse_json
+
+_Record = ConsumerRecord[bytes, bytes]
+
+
+@lru_cache(maxsize=1024)
+def _table(headers: tuple[Header, ...]) -> TableHeader | None:
+    described = header(headers, TABLE)
+    try:
+        return None if described is None else parse_table(described)
+    except (msgspec.MsgspecError, ValueError):  # the conversion reports it
+        return None
+
+
+class NewestRecords:
+    """Collects the newest records. With ``merges``, a field that any JSON object lacks keeps its earlier value."""
+
+    def __init__(self, *, merges: bool) -> None:
+        self._merges = merges
+        self._by_partition: defaultdict[int, dict[bytes, _Record]] = defaultdict(dict)
+        self._keyless: list[_Record] = []
+        self._generations: dict[tuple[str, str, str], int] = {}
+        self._truncated: dict[tuple[str, str, str, int], int] = {}  # the first timestamp of such generations
+
+    def add(self, records: RecordColumns[bytes, bytes]) -> None:
+        """Add the next records of a partition."""
+        newest = self._by_partition[records.partition]
+        for record in records.records():
+            if record.headers:
+                self._note_generation(record)
+                if header(record.headers, TRUNCATE) is not None:
+                    continue
+            if record.key is None:
+                self._keyless.append(record)
+            else:
+                earlier = newest.get(record.key)
+                newest[record.key] = record if earlier is None else self._updated(earlier, record)
+
+    def _note_generation(self, record: _Record) -> None:
+        if (table := _table(record.headers)) is not None:
+            origin = table.source, table.schema, table.table
+            self._generations[origin] = max(self._generations.get(origin, 0), table.generation)
+            if table.truncated:
+                began = self._truncated.get((*origin, table.generation), record.timestamp_ms)
+                self._truncated[*origin, table.generation] = min(began, record.timestamp_ms)
+
+    def _updated(self, earlier: _Record, later: _Record) -> _Record:
+        """Return the later record, with the earlier value of each field that it lacks, if it is a partial one."""
+        if not earlier.value or not later.value or not (self._merges or header(later.headers, KEY) is not None):
+            return later
+        table, before = _table(later.headers), _table(earlier.headers)
+        if table and before and table.generation != before.generation:
+            return later
+        try:
+            row = parse_json(later.value)
+            if type(row) is not dict or is_change_event(row, table):
+                return later
+            if table and table.columns and row.keys() >= table.columns.keys():
+                return later
+            old: Any = parse_json(earlier.value)
+            kept = old.keys() - row.keys() if type(old) is dict else set()
+            kept &= table.columns.keys() if table and table.columns else kept
+            if not kept:
+                return later
+            value = json_text({name: each for name, each in old.items() if name in kept or name in row} | row).encode()
+            return later._replace(value=value, headers=_with_names(later.headers, earlier.headers, kept))
+        except (msgspec.MsgspecError, ValueError):  # it has a schema and so all fields, or the conversion reports it
+            return later
+
+    def chunks(self) -> Iterator[RecordColumns[bytes, bytes]]:
+        """Iterate over the records that remain, in the order of their partitions and offsets."""
+        newest: dict[bytes, _Record] = {}
+        shared: defaultdict[bytes, list[_Record]] = defaultdict(list)  # keys that are in several partitions
+        for records in self._by_partition.values():
+            for key, record in records.items():
+                if newest.setdefault(key, record) is not record:
+                    shared[key].append(record)
+        for key, others in shared.items():
+            newest[key], *later = sorted((newest[key], *others), key=attrgetter("timestamp_ms", "partition"))
+            for record in later:
+                newest[key] = self._updated(newest[key], record)
+        truncated_ms = max(self._truncated.values(), default=None)
+        left = [each for each in (*newest.values(), *self._keyless) if self._is_current(each, truncated_ms)]
+        return _chunks(sorted(left, key=attrgetter("partition", "offset")))
+
+    def _is_current(self, record: _Record, truncated_ms: int | None) -> bool:
+        if record.value is None:
+            return False
+        if (table := _table(record.headers) if record.headers else None) is not None:
+            return table.generation == self._generations[table.source, table.schema, table.table]
+        return truncated_ms is None or record.timestamp_ms > truncated_ms
+
+
+def _with_names(headers: tuple[Header, ...], earlier: tuple[Header, ...], kept: set[str]) -> tuple[Header, ...]:
+    """Add what the earlier headers say about the fields that are kept."""
+    for name in (NULLS, BLOBS):
+        if added := kept.intersection(parse_names(header(earlier, name) or b"[]")):
+            names = [*parse_names(header(headers, name) or b"[]"), *sorted(added)]
+            headers = (*(each for each in headers if each[0] != name), (name, msgspec.json.encode(names)))
+    return headers
+
+
+def _chunks(records: list[_Record]) -> Iterator[RecordColumns[bytes, bytes]]:
+    chunk: list[_Record] = []
+    size = 0
+    for record in records:
+        if chunk and (record.partition != chunk[0].partition or len(chunk) >= CHUNK_RECORDS or size >= CHUNK_BYTES):
+            yield RecordColumns.of(chunk)
+            chunk, size = [], 0
+        chunk.append(record)
+        size += len(record.value or b"")
+    if chunk:
+        yield RecordColumns.of(chunk)

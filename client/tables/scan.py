@@ -1,0 +1,179 @@
+"""The offset ranges of a table, and reading them one partition after the other."""
+
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from datetime import datetime, timedelta
+from typing import Any, NamedTuple
+
+from ottla.log.model import Offset, TopicId
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.log_ends import with_plain_end
+from ottla.protocol.offsets import EARLIEST, LATEST
+
+from ..administration.times import parse_time
+from ..cluster.metadata import Cluster
+from ..consume.arguments import check_offset, is_whole
+from ..consume.fetcher import Fetcher
+from ..consume.offsets import look_up, offsets_for_time
+from ..consume.options import ConsumerOptions, FetchedBatch, PartitionState
+from ..consume.reader import Decoding, RecordReader
+from ..errors import ConfigError, OttlaError, TopicNotFound
+from ..records import RecordColumns
+
+CHUNK_RECORDS = 8192
+CHUNK_BYTES = 4 << 20
+"""Records are returned when there are CHUNK_RECORDS of them, or when their values have so many bytes."""
+_OPTIONS = ConsumerOptions(partition_bytes=2 << 20)
+_BOUND_HINT = 'Give a time such as "-1h" or "2026-11-01T00:00Z", a datetime, a timedelta, or offsets by partition.'
+
+TableBound = str | datetime | timedelta | Mapping[int, int] | None
+"""The beginning or end of a table: a time, a duration before now, or the offset for each partition."""
+
+
+class TableEnds(dict[int, int]):
+    """The end offset of each partition of a table. It knows its topic's id, so that a new topic is noticed."""
+
+    topic_id: TopicId | None = None
+
+
+class TopicRanges(NamedTuple):
+    """The offsets of a table, by partition."""
+
+    topic: str
+    topic_id: TopicId
+    ranges: dict[int, range]
+
+    @property
+    def size(self) -> int:
+        """The number of offsets. Compaction and transactions leave fewer records than that."""
+        return sum(map(len, self.ranges.values()))
+
+    def ends(self) -> TableEnds:
+        """Return where a later table continues."""
+        ends = TableEnds({number: each.stop for number, each in self.ranges.items()})
+        ends.topic_id = self.topic_id
+        return ends
+
+
+def parse_bound(name: str, given: Any, now_ms: int) -> int | str | Mapping[int, int] | None:
+    """Convert ``since`` or ``until`` to milliseconds since 1970, an end of the log, or offsets. Raises ConfigError."""
+    if given is None:
+        return None
+    if isinstance(given, timedelta):
+        return max(0, now_ms - abs(given) // timedelta(milliseconds=1))
+    if isinstance(given, datetime):
+        given = given.isoformat()
+    if isinstance(given, str):
+        try:
+            return end if (end := with_plain_end(given)) in (EARLIEST, LATEST) else parse_time(given, now_ms)
+        except ValueError:
+            pass
+    elif isinstance(given, Mapping) and all(is_whole(key) or str(key).isdecimal() for key in given):
+        for offset in given.values():
+            check_offset(offset)
+        return given if isinstance(given, TableEnds) else {int(key): offset for key, offset in given.items()}
+    raise ConfigError(f"{name} is {given!r:.100}.", hint=_BOUND_HINT)
+
+
+async def find_ranges(
+    cluster: Cluster,
+    topic: str,
+    partitions: Sequence[int] | None,
+    since: int | str | Mapping[int, int] | None,
+    until: int | str | Mapping[int, int] | None,
+) -> TopicRanges:
+    """Look up the committed offsets between two results of ``parse_bound``. Raises OttlaError."""
+    timeout_s = _OPTIONS.request_timeout_s
+    metadata = await cluster.current_topic(topic, timeout_s=timeout_s)
+    topic_id, count = metadata.topic_id, len(metadata.partitions)
+    assert topic_id is not None
+    numbers = sorted(range(count) if partitions is None else set(partitions))
+    for bound in (since, until):
+        if getattr(bound, "topic_id", None) not in (None, topic_id):
+            message = f"the offsets belong to another topic than {topic}, or it was deleted and created again."
+            raise TopicNotFound(
+                message, code=ErrorCode.UNKNOWN_TOPIC_ID.stable_code, hint="Read it from its beginning."
+            )
+    for number in (*numbers, *(each for bound in (since, until) if isinstance(bound, Mapping) for each in bound)):
+        if not 0 <= number < count:
+            raise TopicNotFound(f"{topic} has partitions 0 to {count - 1}, not {number}.")
+    states = [PartitionState(topic, topic_id, number, EARLIEST) for number in numbers]
+    limits: dict[str, dict[int, int]] = {}
+    for position in (EARLIEST, LATEST):
+        found = await look_up(cluster, states, position, timeout_s=timeout_s, committed=True)
+        limits[position] = {key.partition: offset or 0 for key, offset in found.items()}
+
+    async def offsets(bound: int | str | Mapping[int, int]) -> dict[int, int]:
+        if isinstance(bound, str):
+            return limits[bound]
+        if isinstance(bound, int):
+            at = await offsets_for_time(cluster, topic_id, numbers, bound, timeout_s=timeout_s, committed=True)
+            return {number: min(offset, limits[LATEST][number]) for number, offset in at.items()}
+        return {number: bound.get(number, limits[EARLIEST][number]) for number in numbers}
+
+    starts, ends = (
+        await offsets(EARLIEST if since is None else since),
+        await offsets(LATEST if until is None else until),
+    )
+    for number in numbers:
+        first, last = limits[EARLIEST][number], limits[LATEST][number]
+        for offset in (starts[number], ends[number]):
+            if not first <= offset <= last:
+                raise OttlaError(
+                    f"{topic}-{number} has the committed offsets {first} to {last}, and not {offset}.",
+                    code=ErrorCode.OFFSET_OUT_OF_RANGE.stable_code,
+                    hint="Records may have been deleted. Give other offsets, or a time.",
+                )
+    return TopicRanges(
+        topic, topic_id, {number: range(starts[number], max(starts[number], ends[number])) for number in numbers}
+    )
+
+
+async def read_range(
+    cluster: Cluster, ranges: TopicRanges, partition: int, offsets: range, chunk_records: int = CHUNK_RECORDS
+) -> AsyncGenerator[RecordColumns[bytes, bytes], None]:
+    """Iterate over the committed records of a partition at these offsets. Raises OttlaError."""
+    if not offsets:
+        return
+    state, end = PartitionState(ranges.topic, ranges.topic_id, partition, offsets.start), Offset(offsets.stop)
+    fetcher = Fetcher(cluster, _OPTIONS)
+    reader = RecordReader(fetcher, cluster.clock, Decoding())
+    chunk, size = _empty(state), 0
+    try:
+        fetcher.add([state])
+        fetcher.fetch_until({partition: end})
+        while state.position is None or state.position < end:
+            opened = reader.opened
+            if opened is None or opened.peek() is None:
+                reader.open(await _next_batch(fetcher))
+                if reader.opened is not None:
+                    reader.opened.end_at(end)
+                continue
+            found = opened.take(chunk_records - len(chunk.offsets))
+            chunk.extend(
+                RecordColumns(*chunk[:2], found.offsets, found.timestamps, found.keys, found.values, found.headers)
+            )
+            size += sum(map(len, filter(None, found.values)))
+            if len(chunk.offsets) >= chunk_records or size >= CHUNK_BYTES:
+                yield chunk
+                chunk, size = _empty(state), 0
+        if chunk.offsets:
+            yield chunk
+    finally:
+        reader.close()
+        await fetcher.close()
+
+
+def _empty(state: PartitionState) -> RecordColumns[bytes, bytes]:
+    return RecordColumns(state.topic, state.number, [], [], [], [], [])
+
+
+async def _next_batch(fetcher: Fetcher) -> FetchedBatch:
+    try:
+        fetched = await fetcher.next(_OPTIONS.request_timeout_s)
+    except OttlaError as error:
+        if error.code == ErrorCode.OFFSET_OUT_OF_RANGE.stable_code:
+            error.hint = "Records were deleted after the table was made. Make a new one, perhaps with a later `since`."
+        raise
+    if fetched is None:
+        raise fetcher.stalled()
+    return fetched

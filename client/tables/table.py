@@ -1,0 +1,346 @@
+"""A range of a topic as a table.
+
+Opening a table fixes its offsets, and infers its columns from a sample: the first and the last records of each
+partition. Every read then fetches the same offsets again, and converts them one chunk at a time, so its memory does not
+grow with the topic. A table with ``latest`` instead reads all records when it opens, keeps the newest of each key, and
+infers its columns from all of these.
+"""
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Mapping
+from contextlib import aclosing, suppress
+from typing import TYPE_CHECKING, Any, Self
+
+import pyarrow as pa
+
+from ..administration.schemas import SchemaNotFound
+from ..cluster.metadata import Cluster
+from ..consume.arguments import check_whole, chosen_partitions
+from ..consume.reader import Decoding, OnError
+from ..errors import ConfigError, NotAuthorized, OttlaError
+from ..records import RecordColumns
+from ..schemas.codec import SchemaCache
+from .conversion import RowConverter
+from .formats import schema_format, schema_ids
+from .given_types import given_types
+from .latest import NewestRecords
+from .layout import KeyKind, LayoutInference, TableLayout, ValueKind
+from .scan import TableBound, TableEnds, TopicRanges, find_ranges, parse_bound, read_range
+
+if TYPE_CHECKING:
+    import pandas
+    import polars
+
+log = logging.getLogger("ottla.client")
+
+LOOKUPS_MAX = 50
+"""The number of schemas that are requested at once."""
+_VALUES: dict[Any, ValueKind | None] = {None: None, dict: "fields", str: "text", bytes: "bytes"}
+_KEYS: dict[Any, KeyKind | None] = {None: None, str: "text", bytes: "bytes", int: "int"}
+Chunk = RecordColumns[bytes, bytes]
+
+
+class Table:
+    """The committed records of a topic between fixed offsets, as rows. ``Client.table`` creates it.
+
+    Awaiting the table fixes its offsets and columns; its first read does that otherwise. Each read returns the rows in
+    the order of their partitions and offsets. Its methods raise UndecodableRecord as ``on_error`` says, and another
+    OttlaError if the topic cannot be read, or has lost records since the offsets were fixed.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        topic: str,
+        *,
+        since: TableBound,
+        until: TableBound,
+        partitions: Iterable[int] | None,
+        columns: Iterable[str] | Mapping[str, Any] | None,
+        schema: Any,
+        latest: bool | str,
+        key: type | None,
+        value: type | None,
+        sample: int | None,
+        on_error: OnError,
+        on_progress: Callable[[int, int], object] | None,
+    ) -> None:
+        _check(latest, key, value, sample, on_error)
+        self.topic = topic
+        self._cluster, self._latest, self._sample = cluster, latest, sample
+        self._on_progress = on_progress or (lambda done, total: None)
+        now_ms = cluster.clock.now_ms()
+        self._bounds = parse_bound("since", since, now_ms), parse_bound("until", until, now_ms)
+        self._partitions = chosen_partitions(partitions)
+        self._selected = _selected(columns)
+        self._given = given_types(schema)
+        if isinstance(columns, Mapping):
+            self._given.fields.update(given_types(columns).fields)
+        self._kinds = _VALUES[value], _KEYS[key]
+        self._registry = SchemaCache(cluster)
+        self._requested: set[int] = set()
+        self._opening = asyncio.Lock()
+        self._opened: tuple[TopicRanges, TableLayout] | None = None
+        self._newest: list[Chunk] | None = None
+        self._report = _Report(topic, on_error)
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        return self._open().__await__()
+
+    async def _open(self) -> Self:
+        self._cluster.check_loop()
+        async with self._opening:
+            if self._opened is None:
+                ranges = await find_ranges(self._cluster, self.topic, self._partitions, *self._bounds)
+                self._opened = ranges, self._checked(await self._infer(ranges))
+        return self
+
+    # --- attributes ---------------------------------------------------------------------------------------------------
+
+    def _fixed(self) -> tuple[TopicRanges, TableLayout]:
+        if self._opened is None:
+            raise ConfigError("the table has no offsets and columns yet.", hint="Write: await client.table(...).")
+        return self._opened
+
+    @property
+    def schema(self) -> pa.Schema:
+        """The Arrow schema."""
+        return self.converter().schema
+
+    @property
+    def ends(self) -> TableEnds:
+        """The end offset of each partition. As ``since`` of a later table, it continues where this one ends."""
+        return self._fixed()[0].ends()
+
+    @property
+    def skipped_records(self) -> int:
+        """The number of records so far that could not be decoded, and were skipped because of ``on_error``."""
+        return self._report.skipped
+
+    @property
+    def unfit_records(self) -> int:
+        """The number of rows so far with unknown fields, or with values that do not fit their columns."""
+        return self._report.unfit
+
+    # --- reading ------------------------------------------------------------------------------------------------------
+
+    async def batches(self) -> AsyncGenerator[pa.RecordBatch, None]:
+        """Iterate over Arrow record batches, each with rows of one partition."""
+        async with aclosing(self._batches("extension")) as batches:
+            async for batch in batches:
+                yield batch
+
+    async def to_arrow(self) -> pa.Table:
+        """Return all rows as an Arrow table."""
+        return await self._table("extension")
+
+    async def to_polars(self) -> "polars.DataFrame":
+        """Return all rows as a data frame of Polars. JSON text and UUIDs are strings."""
+        return polars_converter()(await self._table("text"))
+
+    async def to_pandas(self) -> "pandas.DataFrame":
+        """Return all rows as a data frame of pandas, with Arrow's dtypes. JSON text and UUIDs are strings."""
+        return pandas_converter()(await self._table("text"))
+
+    async def _table(self, form: str) -> pa.Table:
+        batches = [batch async for batch in self._batches(form)]
+        return pa.Table.from_batches(batches, self.converter(form).schema)
+
+    async def _batches(self, form: str) -> AsyncGenerator[pa.RecordBatch, None]:
+        converter = (await self).converter(form)
+        try:
+            async with aclosing(self.chunks()) as chunks:
+                async for chunk in chunks:
+                    if (rows := self.rows_of(chunk, converter)).num_rows:
+                        yield rows
+        finally:
+            self.log_warnings()
+
+    # --- the steps of a read, of which the blocking SDK runs only ``chunks`` in the event loop ------------------------
+
+    def converter(self, form: str = "extension") -> RowConverter:
+        """Return the converter for one read."""
+        return RowConverter(self._fixed()[1], self._registry.schema, self._selected, form)
+
+    async def chunks(self) -> AsyncGenerator[Chunk, None]:
+        """Iterate over the records of one read. Their schemas are known."""
+        ranges, layout = self._fixed()
+        for chunk in self._newest or ():
+            yield chunk
+        if self._newest is None:
+            async with aclosing(self._scan(ranges)) as chunks:
+                async for chunk in chunks:
+                    await self._learn(chunk, layout.values, layout.keys)
+                    yield chunk
+
+    def rows_of(self, chunk: Chunk, converter: RowConverter) -> pa.RecordBatch:
+        """Convert a chunk, and report its errors."""
+        return self._report.rows_of(chunk, converter)
+
+    def log_warnings(self) -> None:
+        """Log what a read has skipped or could not fit."""
+        self._report.log_warnings(has_rest=self._selected is None or "_rest" in self._selected)
+
+    async def _scan(self, ranges: TopicRanges) -> AsyncGenerator[Chunk, None]:
+        done, total = 0, ranges.size
+        for partition, offsets in ranges.ranges.items():
+            async with aclosing(read_range(self._cluster, ranges, partition, offsets)) as chunks:
+                async for chunk in chunks:
+                    self._on_progress(done + chunk.offsets[-1] + 1 - offsets.start, total)
+                    yield chunk
+            done += len(offsets)
+        self._on_progress(total, total)
+
+    async def _learn(self, chunk: Chunk, values: ValueKind | None, keys: KeyKind | None) -> None:
+        """Fetch the schemas of records. An id that the registry lacks is requested once."""
+        ids = schema_ids(chunk.values) if values in (None, "fields") else set()
+        ids |= schema_ids(chunk.keys) if keys in (None, "schema") else set()
+        missing = sorted(ids - self._requested)
+        for start in range(0, len(missing), LOOKUPS_MAX):
+            await self._registry.learn(missing[start : start + LOOKUPS_MAX])
+        self._requested.update(missing)
+
+    # --- inference ----------------------------------------------------------------------------------------------------
+
+    async def _infer(self, ranges: TopicRanges) -> TableLayout:
+        values, keys = self._kinds
+        inference = LayoutInference(
+            self._registry.schema, self._given.fields, is_complete=self._given.is_complete, values=values, keys=keys
+        )
+        has_seen_all = bool(self._latest) or self._sample is None
+        async with aclosing(self._all(ranges) if has_seen_all else self._sampled(ranges)) as chunks:
+            async for chunk in chunks:
+                await self._learn(chunk, values, keys)
+                inference.observe(chunk)
+        if not inference.has_values and values in (None, "fields"):
+            with suppress(SchemaNotFound, NotAuthorized):
+                inference.declare(schema_format((await self._registry.newest(f"{self.topic}-value"))[1]).declared)
+        is_small = all(len(each) <= 2 * (self._sample or 0) for each in ranges.ranges.values())
+        return inference.layout(has_seen_all=has_seen_all or is_small)
+
+    async def _all(self, ranges: TopicRanges) -> AsyncGenerator[Chunk, None]:
+        newest = NewestRecords(merges=self._latest == "merge") if self._latest else None
+        async with aclosing(self._scan(ranges)) as chunks:
+            async for chunk in chunks:
+                if newest is None:
+                    yield chunk
+                else:
+                    newest.add(chunk)
+        if newest is not None:
+            self._newest = list(newest.chunks())
+            for chunk in self._newest:
+                yield chunk
+
+    async def _sampled(self, ranges: TopicRanges) -> AsyncGenerator[Chunk, None]:
+        """Iterate over the first records of each partition, and over those at its last offsets."""
+        assert self._sample is not None
+        for partition, offsets in ranges.ranges.items():
+            count, rest = 0, range(0)
+            async with aclosing(read_range(self._cluster, ranges, partition, offsets, self._sample)) as chunks:
+                async for chunk in chunks:
+                    yield chunk
+                    count += len(chunk.offsets)
+                    if count >= self._sample:
+                        rest = range(max(chunk.offsets[-1] + 1, offsets.stop - self._sample), offsets.stop)
+                        break
+            async with aclosing(read_range(self._cluster, ranges, partition, rest)) as chunks:
+                async for chunk in chunks:
+                    yield chunk
+
+    def _checked(self, layout: TableLayout) -> TableLayout:
+        names = layout.schema().names
+        for name in self._selected or ():
+            if name not in names:
+                raise ConfigError(
+                    f"{self.topic} has no column {name}, but {', '.join(names):.1000}.",
+                    hint="If the sample has no value of this field, give its type in `schema`, or sample=None.",
+                )
+        return layout
+
+
+class _Report:
+    """Counts and reports the records that were skipped or did not fit, each once however often the table is read."""
+
+    def __init__(self, topic: str, on_error: OnError) -> None:
+        self._topic, self._on_error = topic, on_error
+        self.skipped = self.unfit = 0
+        self._logged = 0, 0
+        self._first_error: OttlaError | None = None
+        self._names: Counter[str] = Counter()
+        self._reported: dict[int, int] = {}  # the last offset of each partition; all reads have the same order
+
+    def rows_of(self, chunk: Chunk, converter: RowConverter) -> pa.RecordBatch:
+        rows, errors, unfit = converter.convert(chunk)
+        reported = self._reported.get(chunk.partition, -1)
+        for error in (each for each in errors if each.offset > reported):
+            if self._on_error == "raise":
+                raise error
+            if self._on_error != "skip":
+                self._on_error(error)
+            self.skipped += 1
+            self._first_error = self._first_error or error
+        for names in (names for offset, names in unfit.items() if offset > reported):
+            self.unfit += 1
+            self._names.update(name for name in names if name in self._names or len(self._names) < 100)
+        self._reported[chunk.partition] = max(reported, chunk.offsets[-1])
+        return rows
+
+    def log_warnings(self, *, has_rest: bool) -> None:
+        (skipped, unfit), self._logged = self._logged, (self.skipped, self.unfit)
+        if self.skipped > skipped and self._first_error is not None and self._on_error == "skip":
+            log.warning(
+                "Records of %s that were skipped: %d. The first: %s",
+                self._topic,
+                self.skipped,
+                self._first_error.args[0],
+            )
+        if self.unfit > unfit:
+            log.warning(
+                "Rows of %s with values that are not in their columns: %d (%s). %s "
+                "To fit them, give types or a larger sample.",
+                self._topic,
+                self.unfit,
+                ", ".join(f"{name!r:.60} in {count}" for name, count in self._names.most_common(5)),
+                "The column _rest has them as JSON." if has_rest else "Select the column _rest to see them.",
+            )
+
+
+def _check(latest: Any, key: Any, value: Any, sample: Any, on_error: OnError) -> None:
+    Decoding(on_error=on_error).check()
+    if sample is not None:
+        check_whole("sample", sample)
+    if not isinstance(latest, bool) and latest != "merge":
+        raise ConfigError(f"latest is {latest!r:.100}.", hint='Give True, False or "merge".')
+    if key not in tuple(_KEYS):
+        raise ConfigError(f"key is {key!r:.100}.", hint="Give str, bytes or int. Keys with a schema need nothing.")
+    if value not in tuple(_VALUES):
+        raise ConfigError(
+            f"value is {value!r:.100}.", hint="Give dict, str or bytes. A class of records is a `schema`."
+        )
+
+
+def _selected(columns: Any) -> list[str] | None:
+    if columns is None:
+        return None
+    names = [columns] if isinstance(columns, str) else list(columns) if isinstance(columns, Iterable) else []
+    if not names or not all(isinstance(name, str) for name in names) or len(set(names)) < len(names):
+        raise ConfigError(
+            f"columns is {columns!r:.100}.", hint="Give different names, or a mapping from names to types."
+        )
+    return names
+
+
+def polars_converter() -> "Callable[[pa.Table], polars.DataFrame]":
+    """Return the function that makes a data frame of Polars. Raises ImportError before anything is read."""
+    import polars
+
+    return polars.DataFrame
+
+
+def pandas_converter() -> "Callable[[pa.Table], pandas.DataFrame]":
+    """Return the same for pandas. NumPy's dtypes would round the large integers of a column with nulls."""
+    import pandas
+
+    return lambda table: table.to_pandas(types_mapper=pandas.ArrowDtype)
