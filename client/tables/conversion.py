@@ -229,7 +229,7 @@ class RowConverter:
 
     def _headers(self, records: RecordColumns[bytes, bytes], rest: Rest) -> pa.Array:
         kind = self.schema.field("_headers").type
-        if not any(records.headers):
+        if records.headers and not any(records.headers):
             return pa.repeat(pa.scalar([], kind), len(records.headers))
         with suppress(pa.ArrowInvalid):
             return pa.array(records.headers, kind)
