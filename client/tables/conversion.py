@@ -9,9 +9,10 @@ object. It rounds a large integer in a column of floats, so a batch with a float
 Whatever else it refuses, such as an unknown field, also sends the batch to the general path.
 """
 
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Collection, Sequence
 from contextlib import suppress
+from itertools import repeat
 from typing import Any, NamedTuple
 
 import msgspec
@@ -112,8 +113,7 @@ class RowConverter:
         if None in values:
             values = [b"{}" if each is None else each for each in values]
         try:
-            for value in values:
-                _check_object(value)
+            deque(map(_check_object, values), maxlen=0)
             data = b"\n".join([*values, b""])
             if not data.isascii():
                 data.decode()
@@ -154,8 +154,7 @@ class RowConverter:
         arrays = {}
         for column in self._columns:
             if column.type.kind != "null":
-                field = column.field
-                values = [row.get(field) for row in rows]
+                values = list(map(dict.get, rows, repeat(column.field)))
                 arrays[column.name], unfit = column_of(values, column.type, self._form)
                 for index in unfit:
                     rest[index][column.name] = values[index]
@@ -229,8 +228,9 @@ class RowConverter:
 
     def _headers(self, records: RecordColumns[bytes, bytes], rest: Rest) -> pa.Array:
         kind = self.schema.field("_headers").type
-        if records.headers and not any(records.headers):
-            return pa.repeat(pa.scalar([], kind), len(records.headers))
+        if not any(records.headers):
+            bounds = pa.repeat(pa.scalar(0, pa.int32()), len(records.headers) + 1)
+            return pa.ListArray.from_arrays(bounds, pa.array([], kind.value_type))
         with suppress(pa.ArrowInvalid):
             return pa.array(records.headers, kind)
         cells: list[Any] = []

@@ -60,13 +60,15 @@ class FormatDecoder:
     def __init__(self, schema: SchemaById, as_text: Collection[str] = ()) -> None:
         self._schema = schema
         self._as_text = frozenset(as_text)
+        self._formats: dict[bytes, ValueFormat] = {}  # by prefix, for the schemas that have one format
 
     def row(self, data: bytes, headers: tuple[Header, ...]) -> tuple[Row, FieldType]:
         """Return the fields of a value, and the struct that declares their types or NULL. Raises ValueError."""
         if data and data[0] == MAGIC:
             found, declared = self.framed(data)
-            is_row = type(found) is dict and declared.kind in ("struct", "null")
-            return found if is_row else {VALUE: found}, row_type(declared)
+            if type(found) is dict and declared.kind in ("struct", "null"):
+                return found, declared
+            return {VALUE: found}, row_type(declared)
         if not data:
             raise ValueError("it is empty")
         form = (
@@ -84,18 +86,28 @@ class FormatDecoder:
 
     def framed(self, data: bytes) -> tuple[Any, FieldType]:
         """Decode what begins with the id of a schema. Returns it with its declared type. Raises ValueError."""
-        schema_id = id_in(data)
-        schema = None if schema_id is None else self._schema(schema_id)
-        if schema is None:
-            raise ValueError(
-                "it has no schema id" if schema_id is None else f"its schema {schema_id} is not in the registry"
-            )
+        prefix = data[:PREFIX_SIZE]
+        form = self._formats.get(prefix)
+        schema = None if form else self._schema_of(data)
         try:
-            indexes, start = _message_indexes(data) if schema.kind == "PROTOBUF" else ((), PREFIX_SIZE)
-            form = schema_format(schema, indexes or (0,))
+            start = PREFIX_SIZE
+            if schema is not None and schema.kind == "PROTOBUF":
+                indexes, start = _message_indexes(data)
+                form = schema_format(schema, indexes or (0,))
+            elif schema is not None:
+                form = self._formats[prefix] = schema_format(schema)
+            assert form is not None
             return form.decode(data[start:]), form.declared
         except Exception as error:  # the libraries raise anything for foreign bytes
-            raise ValueError(f"it does not fit its schema {schema_id}: {str(error) or type(error).__name__}") from error
+            reason = str(error) or type(error).__name__
+            raise ValueError(f"it does not fit its schema {id_in(data)}: {reason}") from error
+
+    def _schema_of(self, data: bytes) -> KnownSchema:
+        if (schema_id := id_in(data)) is None:
+            raise ValueError("it has no schema id")
+        if (schema := self._schema(schema_id)) is None:
+            raise ValueError(f"its schema {schema_id} is not in the registry")
+        return schema
 
 
 def _message_indexes(data: bytes) -> tuple[tuple[int, ...], int]:
