@@ -2,7 +2,7 @@
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Iterable
+from collections.abc import Coroutine, Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
@@ -35,12 +35,15 @@ from .produce.transactional_id import CurrentTransaction
 from .produce.unflushed import warn_of_unflushed
 from .records import TEN_DIGITS, K, V, timestamp_error
 from .serializers import Unframed, encode_with
+from .tables import require_arrow
 
 # --- column methods, shared with transactions -------------------------------------------------------------------------
 
 
 class SendsColumns(ABC, Generic[K, V]):
     """The part of producers and transactions that sends many records at once."""
+
+    _encoding: RecordEncoding | None
 
     async def send_columns(
         self,
@@ -76,6 +79,39 @@ class SendsColumns(ABC, Generic[K, V]):
         the records is sent.
         """
         return self._send_given_nowait(OutgoingColumns(topic, values, keys, headers, partition, timestamps_ms))
+
+    async def send_table(
+        self, topic: str, frame: Any, *, key: str | Sequence[str] | None = None, timestamp: str | None = None
+    ) -> int:
+        """Send each row of a data frame as a record, in order, and return their number once all are acknowledged.
+
+        ``frame`` is a data frame of pandas or Polars, a ``Table``, or anything with Arrow's C stream interface. ``key``
+        names one column or several, and ``timestamp`` one with times in a zone or with milliseconds since 1970. Without
+        a codec a value is a JSON object, and a key is text. This needs the extra ``tables``.
+
+        Raises ConfigError, UnencodableRecord for a row that cannot be written without a change, and the errors of
+        ``send``. Once sending has begun, an error's ``rows_sent`` is the number of first rows that are acknowledged.
+        """
+
+        async def send() -> int:
+            require_arrow()
+            from .tables.sending import send_frame, table_codecs
+
+            return await send_frame(self, await table_codecs(self._encoding, topic), topic, frame, key, timestamp)
+
+        return await self._as_whole(send())
+
+    async def _as_whole(self, work: Coroutine[Any, Any, int]) -> int:
+        """Await work that sends in several steps, of which a transaction must not commit only some."""
+        return await work
+
+    @abstractmethod
+    def encoded_columns(self, given: OutgoingColumns) -> EncodedColumns:
+        """Apply interceptors and codecs in the calling thread."""
+
+    @abstractmethod
+    async def send_encoded_columns(self, columns: EncodedColumns) -> None:
+        """Send what ``encoded_columns`` has prepared, and wait until all records are acknowledged."""
 
     @abstractmethod
     async def _send_given(self, given: OutgoingColumns) -> None:

@@ -21,6 +21,7 @@ the outcome of the commit is unknown, its positions are unknown, too, and the co
 
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping
+from contextlib import closing
 from datetime import datetime, timedelta
 from types import TracebackType
 from typing import Any, Self, TypeVar
@@ -78,7 +79,7 @@ class Transaction(SendsColumns[K, V]):
         self._cluster = cluster
         self._id = transactional_id
         self._options = options
-        self._encoding = encoding
+        self._encoding: RecordEncoding = encoding
         self._timeout_ms = max(1, int(timeout_s * 1000))
         self._on_producer = on_producer  # for the client's metrics
         self._on_commit = on_commit  # the same; it gets the seconds of each commit
@@ -318,6 +319,15 @@ class Transaction(SendsColumns[K, V]):
     async def _send_given(self, given: OutgoingColumns) -> None:
         opened, producer = self._running()
         await self._await_part(opened, producer._send_given(given))
+
+    async def _as_whole(self, work: Coroutine[Any, Any, int]) -> int:
+        with closing(work):  # it is never awaited if the transaction is not open
+            return await self._await_part(self._running()[0], work)
+
+    async def _fail(self, error: BaseException) -> None:
+        """Make the transaction abort-only, for an error in another thread."""
+        if self._open is not None:
+            self._open.fail(error)
 
     def _send_given_nowait(self, given: OutgoingColumns) -> "asyncio.Future[None]":
         return self._begun(lambda producer: producer._send_given_nowait(given))

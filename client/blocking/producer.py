@@ -1,6 +1,6 @@
 """The producer and the transaction of the blocking SDK (sync.py)."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from concurrent.futures import Future
 from datetime import datetime, timedelta
 from functools import partial
@@ -14,6 +14,7 @@ from ..produce.options import with_delivery
 from ..produce.unflushed import warn_of_unflushed
 from ..producer import RecordMetadata
 from ..records import K, V
+from ..tables import require_arrow
 from .threads import LoopThread, blocking, forwarded
 from .wrapper import BlockingWrapper
 
@@ -123,6 +124,32 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         future.add_done_callback(partial(self._resolved, count=len(columns.sizes)))
         return future
 
+    def send_table(
+        self, topic: str, frame: Any, *, key: str | Sequence[str] | None = None, timestamp: str | None = None
+    ) -> int:
+        """Send each row of a data frame as a record, in order, and return their number once all are acknowledged.
+
+        The arguments and errors are those of the asyncio version.
+        """
+        require_arrow()
+        from ..tables.frames import open_frame
+        from ..tables.sending import TableSending, table_codecs
+        from .table import Table
+
+        inner: _producer.Producer[K, V] | _transaction.Transaction[K, V] = self._inner
+        codecs = self._background.run(lambda: table_codecs(inner._encoding, topic))
+        if isinstance(frame, Table):  # the C interface would lose the types of its errors
+            schema, batches = frame.schema, (each.columns for each in frame.batches())
+        else:
+            schema, batches = open_frame(frame)  # type: ignore[assignment]
+        sending = TableSending(codecs, topic, schema, key, timestamp)
+        with sending.reporting():
+            for batch in batches:
+                for chunk in sending.chunks(batch):  # in this thread
+                    self._background.run(partial(inner.send_encoded_columns, sending.encoded(inner, chunk)))
+                    sending.acknowledge()
+        return sending.rows_sent
+
     def _check_capacity(self) -> None:
         if self._tally.sent - self._tally.acknowledged >= UNRESOLVED_MAX:
             raise BufferFull(f"{UNRESOLVED_MAX} records are not acknowledged yet.", hint="Use send() instead.")
@@ -156,3 +183,13 @@ class Transaction(BlockingSender[K, V]):
     commit_offsets = blocking(_transaction.Transaction.commit_offsets)
     consumed_up_to = forwarded(_transaction.Transaction.consumed_up_to)
     flush = blocking(_transaction.Transaction.flush)
+
+    def send_table(
+        self, topic: str, frame: Any, *, key: str | Sequence[str] | None = None, timestamp: str | None = None
+    ) -> int:
+        """Send a data frame as ``Producer.send_table`` does. After any error the transaction can only be aborted."""
+        try:
+            return super().send_table(topic, frame, key=key, timestamp=timestamp)
+        except BaseException as error:
+            self._background.run(partial(self._inner._fail, error))
+            raise

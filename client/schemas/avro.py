@@ -36,7 +36,7 @@ class AvroFormat(RecordFormatCodec[Any]):
                 f"ottla.Avro({getattr(record, '__name__', record)}) is not possible.",
                 hint="Give a dataclass, a msgspec struct or a pydantic model, or nothing for dictionaries.",
             )
-        self._record = record
+        self.record = record
         self.plain = codec_for(dict if record is None else record)  # type: ignore[assignment]
         self.name = "" if record is None else name or record.__name__
         schema = None if record is None else record_schema(record, self.name)
@@ -46,9 +46,9 @@ class AvroFormat(RecordFormatCodec[Any]):
         self._is_flat = record is not None and is_flat(record)
 
     def encode(self, value: Any, schema: str) -> bytes:
-        if self._record is not None:
-            if not isinstance(value, self._record):
-                raise TypeError(f"{value!r:.100} is not of type {self._record.__name__}")
+        if self.record is not None:
+            if not isinstance(value, self.record):
+                raise TypeError(f"{value!r:.100} is not of type {self.record.__name__}")
             value = self._document(value)
         out = BytesIO()
         try:
@@ -69,10 +69,10 @@ class AvroFormat(RecordFormatCodec[Any]):
             found = fastavro.schemaless_reader(BytesIO(data), schema, None if schema is self._wanted else self._wanted)
         except (EOFError, IndexError, KeyError, fastavro.read.SchemaResolutionError) as error:
             raise ValueError(f"its bytes do not fit its schema: {error!r}") from error
-        if self._record is None:
+        if self.record is None:
             return found
         if self._is_pydantic:
-            return self._record.model_validate(found)
+            return self.record.model_validate(found)
         if self._is_flat:
-            return self._record(**found)  # type: ignore[arg-type]  # fastavro has checked the types
-        return msgspec.convert(found, self._record, builtin_types=_KEPT)
+            return self.record(**found)  # type: ignore[arg-type]  # fastavro has checked the types
+        return msgspec.convert(found, self.record, builtin_types=_KEPT)

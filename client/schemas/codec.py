@@ -121,12 +121,13 @@ Subject = Literal["topic", "record", "topic-record"] | Callable[[str, str], str]
 class RecordFormatCodec(ABC, Generic[T]):
     """How records of one type become bytes. ``name`` is that of the record, and ``schema`` None for any record.
 
-    ``plain`` is a codec of the same objects without a schema.
+    ``record`` is the class of the records, or None. ``plain`` is a codec of the same objects without a schema.
     """
 
     kind: str
     name: str
     schema: str | None
+    record: Any
     plain: Codec[T]
 
     async def references(self, registry: SchemaCache) -> tuple[Reference, ...]:
@@ -187,7 +188,7 @@ class BoundCodec(ClusterCodec[T]):
         register: bool,
     ) -> None:
         self._registry = registry
-        self._form = form
+        self.form = form
         self._subject = subject
         self._register = register
         self._topics: dict[str, SchemaTopicCodec[T]] = {}
@@ -197,7 +198,7 @@ class BoundCodec(ClusterCodec[T]):
         found = self._topics.get(topic)
         if found is None:
             found = self._topics[topic] = SchemaTopicCodec(
-                self._registry, self._form, self._subject(topic), self._register
+                self._registry, self.form, self._subject(topic), self._register
             )
         return found
 
@@ -215,9 +216,9 @@ class BoundCodec(ClusterCodec[T]):
         written = self._registry.schema(schema_id)
         if written is None:
             raise ValueError(f"its schema {schema_id} is not in the registry")
-        if written.kind != self._form.kind:
-            raise ValueError(f"its schema {schema_id} is of the type {written.kind}, not {self._form.kind}")
-        return self._form.decode(data[PREFIX_SIZE:], written)
+        if written.kind != self.form.kind:
+            raise ValueError(f"its schema {schema_id} is of the type {written.kind}, not {self.form.kind}")
+        return self.form.decode(data[PREFIX_SIZE:], written)
 
 
 class SchemaTopicCodec(Generic[T]):
@@ -238,6 +239,13 @@ class SchemaTopicCodec(Generic[T]):
             return _unframed(b"", lambda: self._encoded_later(value))
         content = self._form.encode(value, self._schema)
         return self._prefix + content if self._prefix else _unframed(content, lambda: self._framed(content))
+
+    async def schema(self) -> str:
+        """Return the schema by which records are written. Raises OttlaError if it must be fetched and cannot be."""
+        if self._schema is None:
+            await self._know_id()
+        assert self._schema is not None
+        return self._schema
 
     async def _framed(self, content: bytes) -> bytes:
         await self._know_id()

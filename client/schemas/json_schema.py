@@ -18,7 +18,7 @@ class JsonFormat(RecordFormatCodec[Any]):
     def __init__(self, record: Any, name: str) -> None:
         codec = codec_for(dict if record is None else record)
         assert codec is not None
-        self.plain = codec
+        self.record, self.plain = record, codec
         self._encode = msgspec.json.encode if record is None else codec.encode
         self._decode = msgspec.json.decode if record is None else codec.decode
         self.name = "" if record is None else name or getattr(record, "__name__", "")

@@ -29,7 +29,7 @@ class ProtobufFormat(RecordFormatCodec[Any]):
                 hint="Give a class of messages, such as order_pb2.Order.",
             )
         messages: Any = record
-        self._record = messages
+        self.record = messages
         self.plain = FunctionCodec(lambda message: bytes(message.SerializeToString()), messages.FromString)
         self._file: FileDescriptor = descriptor.file
         self.name = descriptor.full_name
@@ -40,8 +40,8 @@ class ProtobufFormat(RecordFormatCodec[Any]):
         return await _references(registry, self._file)
 
     def encode(self, value: Any, schema: str) -> bytes:
-        if not isinstance(value, self._record):
-            raise TypeError(f"{value!r:.100} is not of type {self._record.__name__}")
+        if not isinstance(value, self.record):
+            raise TypeError(f"{value!r:.100} is not of type {self.record.__name__}")
         try:
             return self._message_indexes + bytes(value.SerializeToString())
         except EncodeError as error:
@@ -52,7 +52,7 @@ class ProtobufFormat(RecordFormatCodec[Any]):
         for _ in range(count):
             _, at = decode_varint(data, at)
         try:
-            return self._record.FromString(data[at:])
+            return self.record.FromString(data[at:])
         except DecodeError as error:
             raise ValueError(f"its bytes are no {self.name}: {error}") from error
 

@@ -12,6 +12,9 @@ The modules of this package import pyarrow, which nodes must not load. So import
 ``scan``           offset ranges of a topic, and reading them
 ``latest``         the newest record of each key
 ``table``          ``Table``, which puts these together
+``frames``         reads data frames as values, for the other direction
+``row_codecs``     turns rows into what a producer's codec takes, and checks that it changes nothing
+``sending``        sends a frame in chunks, with its keys and timestamps
 =================  =====================================================================================================
 """
 

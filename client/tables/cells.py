@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import date, time
 from decimal import Context, Decimal, Inexact, InvalidOperation
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any
 from uuid import UUID
 
@@ -25,6 +25,7 @@ from .values import (
     EPOCH,
     NANOS,
     DayNanos,
+    DurationNanos,
     EpochDays,
     JsonFraction,
     JsonText,
@@ -43,6 +44,9 @@ _TIME = r"([0-9]{2}):([0-9]{2})(?::([0-9]{2})(?:[.,]([0-9]{1,9})0*)?)?"
 _TIME_OF_DAY = re.compile(_TIME)
 _TIMESTAMP = re.compile(
     rf"([0-9]{{4}}-[0-9]{{2}}-[0-9]{{2}})[Tt ]{_TIME} ?(?:([Zz]|UTC)|([+-])([0-9]{{2}}):?([0-5][0-9])?:?([0-5][0-9])?)?"
+)
+_DURATION = re.compile(
+    r"(-?)P(?=.)(?:([0-9]+)D)?(?:T(?=.)(?:([0-9]+)H)?(?:([0-9]+)M)?(?:([0-9]+)(?:\.([0-9]{1,9})0*)?S)?)?"
 )
 _BOOLEANS = {"true": True, "false": False, "t": True, "f": False}
 _NOT_FINITE = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
@@ -73,6 +77,12 @@ def _timestamp(text: str) -> int:
     return UtcNanos(nanos - offset if found[7] == "+" else nanos + offset)
 
 
+def _duration(text: str) -> int:
+    sign, *parts, fraction = _matched(_DURATION, text).groups("0")
+    seconds = sum(int(part) * unit for part, unit in zip(parts, (86_400, 3600, 60, 1), strict=True))
+    return DurationNanos((seconds * NANOS + int(fraction.ljust(9, "0"))) * (-1 if sign else 1))
+
+
 def _decimal(value: Any) -> Decimal:
     return Decimal(_matched(_NUMBER, repr(value) if type(value) is float else str(value))[0])
 
@@ -90,10 +100,11 @@ _TEXT_PARSERS: dict[str, Convert] = {
     "uuid": UUID,
     "date": lambda text: EpochDays(_days(text)),
     "time": lambda text: DayNanos(_day_nanos(*_matched(_TIME_OF_DAY, text).groups())),
+    "duration": _duration,
     "decimal": _decimal,
     **dict.fromkeys(TIMESTAMPS, _timestamp),
 }
-_TIME_CLASSES = {"timestamp": UtcNanos, "local_timestamp": LocalNanos, "time": DayNanos}
+_TIME_CLASSES = {"timestamp": UtcNanos, "local_timestamp": LocalNanos, "time": DayNanos, "duration": DurationNanos}
 
 
 def _scalar_parsers(kind: FieldType, coerces: bool) -> dict[type, Convert]:
@@ -134,11 +145,21 @@ def parser(kind: FieldType, *, coerces: bool) -> Convert | None:
     if kind.kind not in ("list", "map"):
         return by_type(parsers) if (parsers := _scalar_parsers(kind, coerces)) else None
     item = parser(kind.item, coerces=coerces)
+    if kind.kind == "map" and kind.fields[0][1].kind != "string" and (key := parser(kind.fields[0][1], coerces=True)):
+        return by_type({dict: partial(_parsed_map, key, item or (lambda each: each))})
     if item is None:
         return None
     if kind.kind == "list":
         return by_type({list: lambda items: list(map(item, items))})
     return by_type({dict: lambda items: {key: item(each) for key, each in items.items()}})
+
+
+def _parsed_map(key: Convert, item: Convert, items: dict[Any, Any]) -> dict[Any, Any]:
+    """Parse a map whose keys JSON has as text. Raises ValueError if two of them are the same key."""
+    found = {key(name): item(each) for name, each in items.items()}
+    if len(found) < len(items):
+        raise ValueError(items)
+    return found
 
 
 def by_type(parsers: dict[type, Convert]) -> Convert:

@@ -47,7 +47,7 @@ class FieldType(msgspec.Struct, frozen=True, omit_defaults=True, cache_hash=True
 
     kind: str
     """One of INTEGER_RANGES, FLOATS or TIMESTAMPS, or null, bool, string, binary, json, uuid, decimal, date, time,
-    struct, list or map. ``null`` means that no value is known yet.
+    duration, struct, list or map. ``null`` means that no value is known yet.
     """
     digits: int = 0
     """Of a decimal, before the point."""
@@ -300,6 +300,8 @@ def arrow_type(kind: FieldType, form: str = "extension", *, keeps_nulls: bool = 
             return pa.decimal128(max(kind.digits + kind.scale, 1), kind.scale)
         case "timestamp" | "local_timestamp":
             return pa.timestamp(UNITS[kind.scale], "UTC" if kind.kind == "timestamp" else None)
+        case "duration":
+            return pa.duration(UNITS[kind.scale])
         case "time":
             return (pa.time64 if kind.scale > 3 else pa.time32)(UNITS[kind.scale])
     return _ARROW[kind.kind] if kind.kind in _ARROW else _FORMS[form][kind.kind]

@@ -29,6 +29,7 @@ _ARROW = {
     **dict.fromkeys((pa.binary(), pa.large_binary(), pa.binary_view()), types.BINARY),
     pa.null(): types.NULL,
     pa.bool_(): types.BOOL,
+    pa.float16(): types.FLOAT32,
     pa.date32(): types.DATE,
     pa.date64(): types.DATE,
 }
@@ -100,6 +101,10 @@ def _from_arrow(name: str, given: pa.DataType) -> FieldType:
         return FieldType("timestamp" if given.tz else "local_timestamp", scale=_SCALES[given.unit])
     if pa.types.is_time(given):
         return FieldType("time", scale=_SCALES[given.unit])
+    if pa.types.is_duration(given):
+        return FieldType("duration", scale=_SCALES[given.unit])
+    if pa.types.is_fixed_size_binary(given):
+        return types.BINARY
     if given not in _ARROW:
         raise ConfigError(f"the type of {name} has {given}, which tables do not support.", hint=HINT)
     return _ARROW[given]

@@ -57,6 +57,12 @@ class DayNanos(int):
     __slots__ = ()
 
 
+class DurationNanos(int):
+    """A duration, in nanoseconds."""
+
+    __slots__ = ()
+
+
 _decode = msgspec.json.Decoder(float_hook=JsonFraction).decode
 
 
@@ -136,6 +142,13 @@ def _time_text(nanos: int) -> str:
     return f'"{_with_fraction(text, fraction)}"'
 
 
+def duration_text(nanos: int, months: int = 0, days: int = 0) -> str:
+    """Return a duration in ISO 8601, such as ``PT90.5S``."""
+    seconds, fraction = divmod(abs(nanos), NANOS)
+    text, sign = f"{seconds}.{fraction:09}".rstrip("0").removesuffix("."), "-" if nanos < 0 else ""
+    return f"P{months}M{days}DT{sign}{text}S" if months or days else f"{sign}PT{text}S"
+
+
 _SCALARS: dict[type, Callable[[Any], str]] = {
     type(None): lambda _: "null",
     bool: lambda value: "true" if value else "false",
@@ -151,4 +164,5 @@ _SCALARS: dict[type, Callable[[Any], str]] = {
     LocalNanos: lambda value: _timestamp_text(value, ""),
     EpochDays: _date_text,
     DayNanos: _time_text,
+    DurationNanos: lambda value: f'"{duration_text(value)}"',
 }
