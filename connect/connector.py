@@ -22,6 +22,15 @@ class Connector:
     """
     skipped_records = 0
     """The number of records that the connector has skipped by design. It logs the reason. This is a task metric."""
+    unfit_records = 0
+    """The number of rows that were written with values outside of their columns. This is a task metric."""
+
+    def check_settings(self) -> None:
+        """Raise ConfigError if the settings contradict each other. References to secrets may be unresolved."""
+
+    def implementation(self) -> "Connector":
+        """Return the connector that runs with these settings. It is another one if a setting selects its class."""
+        return self
 
     def attach(self, client: Client) -> None:
         """Receive the client of the Ottla cluster. Few connectors need it, for example to create topics."""

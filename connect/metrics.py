@@ -16,6 +16,7 @@ COUNTERS = {
     "records": "Records that a task has written",
     "dead_letters": "Records that a task could not write",
     "skipped_records": "Records that a connector has left out by design, such as those that a TRUNCATE has superseded",
+    "unfit_records": "Rows of Parquet files with values that do not fit their columns, and are in the column _rest",
     "restarts": "How often a task has failed and was started again",
 }
 GAUGES = {
@@ -35,6 +36,7 @@ class TaskSample(NamedTuple):
     lag_seconds: float
     waiting: bool
     skipped_records: int
+    unfit_records: int = 0
 
 
 Samples = Mapping[tuple[str, int], TaskSample]

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncGenerator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, aclosing, suppress
+from dataclasses import replace
 from typing import Any
 
 from ottla.client import ConsumerRecord, OttlaError, RecordColumns, TopicNotFound, connect
@@ -15,6 +16,7 @@ from .secrets import hide
 from .tasks.calls import call, iterate
 from .tasks.encoding import Form, SchemaForm, encoded
 from .tasks.transforms import Transform, chain
+from .typed_sink import TypedSink
 
 QUIET_S = 5.0
 
@@ -34,6 +36,8 @@ async def preview(connector: Configured, servers: str, count: int) -> list[str]:
 
 async def _previewed(connector: Configured, servers: str, count: int) -> list[str]:
     instance, transform = connector.make(), chain(connector.transforms)
+    if isinstance(instance, TypedSink):
+        return await _of_typed_sink(instance, connector, servers, count)
     try:
         await call(instance.open)
         if isinstance(instance, Source):
@@ -49,6 +53,25 @@ async def _previewed(connector: Configured, servers: str, count: int) -> list[st
         return list(await call(instance.describe, batch)) or ["The topics have no records."]
     finally:
         await call(instance.close)
+
+
+async def _of_typed_sink(sink: TypedSink, connector: Configured, servers: str, count: int) -> list[str]:
+    async with connect(servers) as client:
+        sink.attach(client)
+        try:
+            await call(sink.open)
+            batch = await _first(connector.topics, servers, count)
+            if connector.transforms:
+                await sink.learn_schemas(batch)
+                transform = sink.keeping_schemas(chain(connector.transforms))
+                batch = Batch(
+                    replace(each, key=encoded(each.key), value=encoded(each.value))
+                    for record in batch
+                    for each in transform(record)
+                )
+            return list(await call(sink.describe, batch)) or ["The topics have no records."]
+        finally:
+            await call(sink.close)
 
 
 async def _of_source(source: Source, transform: Transform, form: Form | None, count: int) -> list[str]:

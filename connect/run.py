@@ -54,7 +54,7 @@ class _Run:
         self._supervisor = Supervisor(self.name, self._work)
         self._progress = TaskProgress(self.name)
         self._task: SourceTask | SinkTask | None = None
-        self._records = self._skipped = 0  # of earlier attempts
+        self._records = self._skipped = self._unfit = 0  # of earlier attempts
 
     async def run(self) -> ConfigError | None:
         log.info("%s runs.", self.name)
@@ -78,9 +78,10 @@ class _Run:
             self._task = None
             self._records += task.records
             self._skipped += task.skipped
+            self._unfit += task.unfit
             self._progress.stop_waiting()
 
-    def sample(self) -> tuple[int, int, int, bool, float, bool, int]:
+    def sample(self) -> tuple[int, int, int, bool, float, bool, int, int]:
         """Return the fields of a TaskSample."""
         task, progress, supervisor = self._task, self._progress, self._supervisor
         is_restarting = supervisor.state is ConnectorStatus.RESTARTING
@@ -92,6 +93,7 @@ class _Run:
             progress.lag_s(task is not None and task.is_idle),
             is_restarting or bool(progress.waiting),
             self._skipped + (0 if task is None else task.skipped),
+            self._unfit + (0 if task is None else task.unfit),
         )
 
 

@@ -61,7 +61,8 @@ def configured(kind: type[Connector], given: Mapping[str, Any], *, resolves: boo
             setattr(connector, name, _value(setting, values[name], resolves))
         elif setting.is_required:
             raise ConfigError(f"{kind.__name__} needs the setting {name}.")
-    return connector
+    connector.check_settings()
+    return connector.implementation() if resolves else connector
 
 
 def check_setting(setting: ConnectorSetting, given: Any) -> None:

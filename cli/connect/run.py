@@ -96,8 +96,8 @@ def _found(name: str, servers: str, group: str) -> list[tuple[Any, Any]]:
     if not found:
         hint = (
             f"The position of a sink is that of its group: ottla group show connect-{name}. postgres-sink, "
-            "sqlite-sink, files-sink and redis-sink follow a position in their destination instead. To move one, stop "
-            f"it, remove that position, and then run: ottla group seek connect-{name}"
+            "sqlite-sink, files-sink for lines, and redis-sink follow a position in their destination instead. To move "
+            f"one, stop it, remove that position, and then run: ottla group seek connect-{name}"
         )
         raise NotFound(f"no source {name} has stored a position", hint=hint)
     return found

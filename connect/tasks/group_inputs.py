@@ -19,6 +19,7 @@ from ottla.client.table_headers import BLOBS, QUOTED, UNSET
 
 from ..connector import Sink
 from ..model import Bad, Batch, Columns, Headers, Record
+from ..typed_sink import TypedSink
 from .dead_letters import write_dead_letters
 from .offset_store import OFFSETS
 from .progress import TaskProgress
@@ -40,7 +41,7 @@ READ_BYTES = 16 << 20
 class BatchReader:
     """Reads the batches of a sink from a group consumer.
 
-    ``readable`` converts records with a schema to JSON, which all sinks accept.
+    ``readable`` converts records with a schema to JSON, for all sinks except a TypedSink.
     """
 
     def __init__(
@@ -122,7 +123,8 @@ class SinkGroupInputs:
             auto_commit=False,
             on_assigned=self._begin,
         )
-        self._reader = BatchReader(self.consumer, sink, Readable().bound(client.cluster, "value"))
+        readable = None if isinstance(sink, TypedSink) else Readable().bound(client.cluster, "value")
+        self._reader = BatchReader(self.consumer, sink, readable)
         self._client = client
         self._positions = positions
         self._progress = progress

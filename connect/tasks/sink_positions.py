@@ -26,6 +26,7 @@ from ottla.client.records import TopicPartitionKey
 
 from ..connector import Sink
 from ..model import Bad, Record
+from ..typed_sink import TypedSink
 from .calls import call
 from .encoding import position_value, unit_key
 from .offset_store import OFFSETS, OFFSETS_PARTITIONS, create_compacted, read_positions
@@ -206,6 +207,8 @@ class SinkPositions:
             )
         sink.topic_ids = {**sink.topic_ids, **ids}
         await self._ids.check(ids)
+        if isinstance(sink, TypedSink):
+            sink.reassigned()
         stored = await call(sink.offsets, list(topic_partitions))
         commits = await fetch_commits(consumer, topic_partitions)
         starts: Mapping[TopicPartitionKey, int] = {**await consumer.beginning_offsets()}  # type: ignore[dict-item]

@@ -7,6 +7,8 @@
 3. Write the dead letters of the bad records.
 4. Commit the offsets of the records that are done, which may be only a prefix of the batch.
 
+A ``TypedSink`` names all bad records at once. Their dead letters come first, and the others are written in one call.
+
 If a topic is created or deleted, the task joins the group again. If the destination closes the connection, the sink is
 reopened before the next write. An error that no record explains ends ``run``, and the supervisor restarts the task.
 
@@ -26,7 +28,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from copy import copy
-from typing import Protocol, runtime_checkable
+from typing import Protocol, cast, runtime_checkable
 
 from ottla.client import ConfigError
 from ottla.client.records import TopicPartitionKey
@@ -34,10 +36,11 @@ from ottla.client.table_headers import TRUNCATE, header
 
 from ..connector import Sink
 from ..model import Bad, Batch, DestinationError, Origin, Record
-from .bisect_batch import FailurePolicy, index_of, is_dropped, write_bisecting
+from ..typed_sink import BadRecords, TypedSink
+from .bisect_batch import FailurePolicy, WriteResult, index_of, is_dropped, write_bisecting
 from .calls import call
 from .encoding import encoded, field_values, json_fields
-from .progress import TaskProgress
+from .progress import TaskProgress, not_tolerated
 from .transforms import UNCHANGED, Transform
 
 WriteDeadLetters = Callable[[list[Bad]], Awaitable[None]]
@@ -99,7 +102,8 @@ class SinkTask:
         self._sink = sink
         self._join = join
         self._write_dead_letters = write_dead_letters
-        self._transform = transform
+        keeps_schemas = isinstance(sink, TypedSink) and transform is not UNCHANGED
+        self._transform = cast(TypedSink, sink).keeping_schemas(transform) if keeps_schemas else transform
         self.progress = progress or TaskProgress(sink.connector_name)
         self.records = 0
         self.has_begun = False  # whether the sink has opened
@@ -117,6 +121,11 @@ class SinkTask:
     def skipped(self) -> int:
         """The number of records that the connector has left out by design."""
         return self._sink.skipped_records
+
+    @property
+    def unfit(self) -> int:
+        """The number of rows that the connector has written with values outside of their columns."""
+        return self._sink.unfit_records
 
     @property
     def dead_letters(self) -> int:
@@ -185,31 +194,44 @@ class SinkTask:
             raise
         return True
 
-    def _transformed(self, part: Batch) -> tuple[Batch, list[Record]]:
-        """Return the transformed records, and the origin of each. Raises Bad."""
-        records, origins = [], []
+    def _transformed(self, part: Batch, refused: list[Bad] | None = None) -> tuple[Batch, list[Record]]:
+        """Return the transformed records, and the origin of each. Raises Bad, or adds it to ``refused``."""
+        records: list[Record] = []
+        origins: list[Record] = []
         for origin in part:
             try:
-                for number, record in enumerate(map(copy, self._transform(origin))):
-                    record.origin = Origin(origin.topic, origin.partition or 0, origin.offset or 0, number)
-                    for name in ("partition", "offset", "timestamp_ms"):  # which a new record lacks
-                        if getattr(record, name) is None:
-                            setattr(record, name, getattr(origin, name))
-                    record.key, record.value = encoded(record.key), encoded(record.value)
-                    records.append(record)
-                    origins.append(origin)
+                derived = self._derived(origin)
             except Bad as bad:
-                bad.record = origin
-                raise
-            except (OSError, DestinationError):  # of a system that the transform calls
-                raise
-            except Exception as error:
-                raise Bad(origin, f"{type(error).__name__}: {error}") from error
+                if refused is None:
+                    raise
+                refused.append(bad)
+            else:
+                records += derived
+                origins += [origin] * len(derived)
         if not self._sink.merges_partitions:
             self._check_routes(records)
         transformed = Batch(records)
         transformed.read, transformed.origins = part, origins
         return transformed, origins
+
+    def _derived(self, origin: Record) -> list[Record]:
+        """Return what the transforms make of one record. Raises Bad."""
+        try:
+            records = list(map(copy, self._transform(origin)))
+            for number, record in enumerate(records):
+                record.origin = Origin(origin.topic, origin.partition or 0, origin.offset or 0, number)
+                for name in ("partition", "offset", "timestamp_ms"):  # which a new record lacks
+                    if getattr(record, name) is None:
+                        setattr(record, name, getattr(origin, name))
+                record.key, record.value = encoded(record.key), encoded(record.value)
+        except Bad as bad:
+            bad.record = origin
+            raise
+        except (OSError, DestinationError):  # of a system that the transform calls
+            raise
+        except Exception as error:
+            raise Bad(origin, f"{type(error).__name__}: {error}") from error
+        return records
 
     def _check_routes(self, records: Sequence[Record]) -> None:
         """Raise ConfigError if two partitions are routed into one, in which their offsets would collide."""
@@ -285,9 +307,12 @@ class SinkTask:
 
     async def _write(self, inputs: SinkInputs, batch: Batch) -> None:
         self._ahead, self._dead_letters_written, self._suspects = {}, 0, []
-        before_write = self._before_write if stores_offsets(self._sink) else None
-        policy = FailurePolicy(self._sink.errors_tolerance != "none", self._replays, before_write)
-        outcome = await write_bisecting(self._write_part, batch, policy)
+        if isinstance(self._sink, TypedSink):
+            outcome = await self._write_typed(self._sink, batch)
+        else:
+            before_write = self._before_write if stores_offsets(self._sink) else None
+            policy = FailurePolicy(self._sink.errors_tolerance != "none", self._replays, before_write)
+            outcome = await write_bisecting(self._write_part, batch, policy)
         await self._write_new_dead_letters(outcome.bad)
         self.records += outcome.done - len(outcome.bad)
         if outcome.done:
@@ -300,6 +325,38 @@ class SinkTask:
             )
         if outcome.error is not None:
             raise outcome.error
+
+    async def _write_typed(self, sink: TypedSink, batch: Batch) -> WriteResult:
+        """Write the good records of a batch together, after the dead letters of the others."""
+        if self._transform is not UNCHANGED:
+            await sink.learn_schemas(batch)
+        rest, bad, error = batch, list[Bad](), None
+        while refused := await self._write_or_refuse(rest):
+            reasons = {each.record.coordinates: each for each in refused}
+            if sink.errors_tolerance == "none":
+                index = next(index for index, record in enumerate(rest) if record.coordinates in reasons)
+                rest, error = rest[:index], not_tolerated(reasons[rest[index].coordinates])
+                continue
+            bad += (reasons[record.coordinates] for record in rest if record.coordinates in reasons)
+            await self._write_new_dead_letters(bad)
+            rest = Batch(record for record in rest if record.coordinates not in reasons)
+        return WriteResult(len(rest) + len(bad), bad, error)
+
+    async def _write_or_refuse(self, part: Batch) -> Sequence[Bad]:
+        """Write all records, or none. Returns the bad ones, as they were read."""
+        refused: list[Bad] = []
+        transformed, origins = (part, None) if self._transform is UNCHANGED else self._transformed(part, refused)
+        if refused or not transformed:
+            return refused
+        try:
+            await self._write_transformed(transformed)
+        except BadRecords as error:
+            if origins is not None:
+                read = dict(zip(map(id, transformed), origins, strict=True))
+                for each in error.bad:
+                    each.record = read[id(each.record)]
+            return error.bad
+        return ()
 
     async def _before_write(self, bad: Sequence[Bad], suspects: Sequence[Bad]) -> None:
         """Account for the records that the next write passes, since it moves the position in the destination."""

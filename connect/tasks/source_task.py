@@ -113,6 +113,11 @@ class SourceTask:
         return self._source.skipped_records
 
     @property
+    def unfit(self) -> int:
+        """The number of rows that the connector has written with values outside of their columns."""
+        return self._source.unfit_records
+
+    @property
     def dead_letters(self) -> int:
         """The number of dead letters that it has stored."""
         return self.progress.dead_letters

@@ -104,7 +104,7 @@ class TaskProcess:
         self.state = ConnectorStatus.UNASSIGNED
         self.trace: str | None = None
         self.report = Report()
-        self.records = self.dead_letters = self.skipped = 0  # of earlier processes
+        self.records = self.dead_letters = self.skipped = self.unfit = 0  # of earlier processes
         self._behind_since_s = time.monotonic()
         self._memory_max = bytes_of(MEMORY, spec.properties[MEMORY]) if MEMORY in spec.properties else 0
         self._process: AnyProcess | None = None
@@ -218,6 +218,7 @@ class TaskProcess:
         self.records += self.report.records
         self.dead_letters += self.report.dead_letters
         self.skipped += self.report.skipped
+        self.unfit += self.report.unfit
         cause = "the destination" if failure.is_held else "its next attempt"
         waiting = "" if failure.is_final else f"{cause}: {failure.message}"
         self.report = Report(topics=self.report.topics, limits=self.report.limits, waiting=waiting)

@@ -79,6 +79,7 @@ class Report(msgspec.Struct):
     lag_s: float | None = None  # since the task had stored everything; None if this process never had
     waiting: str = ""
     skipped: int = 0
+    unfit: int = 0
 
 
 def run_task(spec: TaskSpec, channel: socket.socket) -> None:
@@ -180,6 +181,7 @@ class _Reports:
         report = Report(
             task.records, task.dead_letters, task.is_idle, topics, dict(offset_store.limits), skipped=task.skipped
         )
+        report.unfit = task.unfit
         lag_s = task.progress.lag_s(report.is_idle)
         report.lag_s, report.waiting = lag_s if task.progress.was_complete else None, task.progress.waiting
         if (task.has_begun or report.waiting) and report != self._sent:

@@ -1,4 +1,4 @@
-"""The sink for files: each partition of a topic becomes a file of lines."""
+"""The sink for files: each partition of a topic becomes a file of lines, or Parquet files."""
 
 import fcntl
 import logging
@@ -6,13 +6,17 @@ import os
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 from urllib.parse import quote
 
 import msgspec
 
+from ottla.client import ConfigError
+
 from ...connector import Sink
 from ...model import Batch
+from ..parquet.folder import DirectoryFolder
+from ..parquet.options import NAME, Headers, Keys, ParquetOptions, Values, refuse_settings
 from ..rows import line_of
 
 STATE = ".ottla-connect.json"
@@ -33,14 +37,52 @@ class FileSink(Sink):
     Nothing is lost or repeated, even after ``kill -9``: a file that is longer than its committed size is truncated.
     Several processes may share the directory. A file that was moved or removed is followed by a new one. The records of
     a topic that was created again are appended to the same files.
+
+    With ``format = "parquet"`` it writes each record once into Parquet files, which never change, and stops at a topic
+    that was created again.
     """
 
     directory: str
     """It is created if it is missing."""
     suffix: str = "jsonl"
-    """The file name extension, without the dot."""
+    """The file name extension, without the dot, of files of lines."""
+    format: Literal["values", "parquet"] = "values"
+    """A line is a record's value. ``parquet`` writes a column for each field, and needs the extra ``tables``."""
+    name: str = NAME
+    """For Parquet: the path of a file in the directory. ``{date}`` is the day of all its records in UTC."""
+    every_s: float = 60.0
+    """For Parquet: a file ends this many seconds after its first record was read."""
+    records: int = 100_000
+    """For Parquet: the files of all partitions end when they have this many records together."""
+    megabytes: int = 64
+    """For Parquet: they also end when their records have about this size, before compression."""
+    columns: dict[str, str] = {}  # noqa: RUF012
+    """For Parquet: the types of fields, such as ``{price = "decimal(10,2)", at = "timestamp"}``. Other fields have the
+    types of their schema, or inferred ones.
+    """
+    values: Values = "fields"
+    """For Parquet: values are JSON objects or have a schema, or they are text or bytes for one column ``value``."""
+    keys: Keys = "auto"
+    """For Parquet: what the column ``_key`` has. With ``auto``, the registry and the first keys decide."""
+    headers: Headers = "text"
+    """For Parquet: what the values in the column ``_headers`` are."""
 
     checks_topic_ids = refills_destination = only_appends = True
+
+    def check_settings(self) -> None:
+        if self.format != "parquet":
+            refuse_settings(self, ParquetOptions._fields)
+        elif self.suffix not in (FileSink.suffix, "parquet"):
+            raise ConfigError("suffix is a setting for lines.", hint="For Parquet, set name.")
+        else:
+            ParquetOptions.of(self).check()
+
+    def implementation(self) -> Sink:
+        if self.format != "parquet":
+            return self
+        from ..parquet.sink import ParquetSink
+
+        return ParquetSink(ParquetOptions.of(self), lambda _: DirectoryFolder(Path(self.directory)))
 
     def open(self) -> None:  # type: ignore[override]
         self._directory = Path(self.directory)

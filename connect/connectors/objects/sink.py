@@ -6,7 +6,7 @@ import json
 import logging
 import re
 from bisect import bisect_left
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, Literal
@@ -25,7 +25,10 @@ from ottla.log.remote.access import BadAccess
 from ...connector import Sink
 from ...model import Bad, Batch, Columns, DestinationError, Record
 from ...secrets import Secret
+from ..days import TIMES_MS, end_of_day
+from ..parquet.options import COLUMN_SETTINGS, NAME, Headers, Keys, ParquetOptions, Values, refuse_settings
 from ..rows import line_of
+from .folder import ObjectFolder, error_line
 
 log = logging.getLogger("ottla.connect")
 
@@ -70,14 +73,11 @@ AZURE_END = "ottla_end"
 """Azure takes only C# identifiers as names of metadata."""
 ORIGIN = "ottlapartition"
 """The metadata with the topic and partition. A name such as ``{topic}{partition}`` is ambiguous."""
-DAY_MS = 86_400_000
-TIMES_MS = range(-62_135_596_800_000, 253_402_300_800_000)
-"""The years 1 to 9999."""
 NAME_BYTES_MAX = 1024
 
 
 class ObjectSink(Sink):
-    """Writes records as objects of lines into S3, Google Cloud Storage or Azure.
+    """Writes records as objects of lines, or as Parquet files, into S3, Google Cloud Storage or Azure.
 
     An object has successive records of one partition. Its name has the first offset, and an object that exists is never
     replaced, so each record is written once, even if two processes write at the same time.
@@ -87,9 +87,12 @@ class ObjectSink(Sink):
     """Such as ``s3://bucket/folder``, ``gs://bucket`` or ``az://account/container``."""
     name: str = "{topic}/{partition}/{offset}.jsonl"
     """The name of an object. ``{date}`` is the day of all its records in UTC. With ``.gz`` at the end it is compressed.
+    For Parquet, the default ends with ``.parquet``.
     """
-    format: Literal["values", "records"] = "values"
-    """A line is a record's value, or a JSON object with its offset, timestamp, key and value."""
+    format: Literal["values", "records", "parquet"] = "values"
+    """A line is a record's value, or a JSON object with its offset, timestamp, key and value. ``parquet`` writes a
+    column for each field, and needs the extra ``tables``.
+    """
     every_s: float = 60.0
     """An object ends this many seconds after its first record was read."""
     records: int = 100_000
@@ -104,20 +107,51 @@ class ObjectSink(Sink):
     """The address of another server than the cloud's, such as ``https://storage.example.com``."""
     region: str = ""
     """The region of the bucket."""
+    columns: dict[str, str] = {}  # noqa: RUF012
+    """For Parquet: the types of fields, such as ``{price = "decimal(10,2)", at = "timestamp"}``. Other fields have the
+    types of their schema, or inferred ones.
+    """
+    values: Values = "fields"
+    """For Parquet: values are JSON objects or have a schema, or they are text or bytes for one column ``value``."""
+    keys: Keys = "auto"
+    """For Parquet: what the column ``_key`` has. With ``auto``, the registry and the first keys decide."""
+    headers: Headers = "text"
+    """For Parquet: what the values in the column ``_headers`` are."""
 
     identifies_by_offset = only_appends = True
     merges_partitions = False
+
+    def check_settings(self) -> None:
+        if self.format == "parquet":
+            ParquetOptions.of(self).check()
+        else:
+            refuse_settings(self, COLUMN_SETTINGS)
+
+    def implementation(self) -> Sink:
+        if self.format != "parquet":
+            return self
+        from ..parquet.sink import ParquetSink
+
+        def open_folder(connector_name: str) -> ObjectFolder:
+            self._connect(connector_name)
+            return ObjectFolder(self._store, self._name_bytes_max)
+
+        name = NAME if self.name == ObjectSink.name else self.name
+        return ParquetSink(ParquetOptions.of(self)._replace(name=name), open_folder)
+
+    def _connect(self, connector_name: str) -> None:
+        self._store = connected(self.url, self.credentials, self.endpoint, self.region, is_cloud_login=self.cloud_login)
+        folder = getattr(self._store, "prefix", None)
+        if "?" in self.url or "#" in self.url:
+            text = "%s: url is ignored from ? or # on, so the folder is %r. In a folder's name, write %%3F or %%23."
+            log.warning(text, connector_name, str(folder or ""))
+        self._name_bytes_max = NAME_BYTES_MAX - (len(f"{folder}/".encode()) if folder else 0)
 
     async def open(self) -> None:
         for part in ("{partition}", "{offset}", "{topic}"):
             if part not in self.name:
                 raise ConfigError(f"name needs {part}, so that no two objects have the same one.")
-        self._store = connected(self.url, self.credentials, self.endpoint, self.region, is_cloud_login=self.cloud_login)
-        folder = getattr(self._store, "prefix", None)
-        if "?" in self.url or "#" in self.url:
-            text = "%s: url is ignored from ? or # on, so the folder is %r. In a folder's name, write %%3F or %%23."
-            log.warning(text, self.connector_name, str(folder or ""))
-        self._name_bytes_max = NAME_BYTES_MAX - (len(f"{folder}/".encode()) if folder else 0)
+        self._connect(self.connector_name)
         if len(self._name("t", 0, 0, 0).encode()) > self._name_bytes_max:
             raise ConfigError(f"name and the folder in url make names of more than {NAME_BYTES_MAX} bytes.")
         self.batch_s, self.batch_records, self.batch_bytes = self.every_s, self.records, self.megabytes * 1_000_000
@@ -132,7 +166,7 @@ class ObjectSink(Sink):
             if batch.read is not None and topic_partition not in self._ends and offsets[0]:
                 self._ends[topic_partition] = await self._end_before(topic_partition, origin, offsets[0], times_ms[0])
             while (begin := bisect_left(offsets, self._ends.get(topic_partition, 0))) < len(offsets):
-                end = self._end_of_day(offsets, times_ms, begin)
+                end = end_of_day(offsets, times_ms, begin) if "{date}" in self.name else len(offsets)
                 name = self._name(topic, partition, offsets[begin], times_ms[begin])
                 data = b"\n".join(lines[begin:end]) + b"\n"
                 self._ends[topic_partition] = await self._put(name, data, origin, offsets[end - 1] + 1)
@@ -158,7 +192,7 @@ class ObjectSink(Sink):
         except (BaseError, FileNotFoundError, ValueError) as error:
             # The library has no type for a refused listing.
             if not isinstance(error, PermissionDeniedError) and "403 Forbidden" not in str(error):
-                raise DestinationError(f"the object before {name} cannot be looked up: {_message(error)}") from error
+                raise DestinationError(f"the object before {name} cannot be looked up: {error_line(error)}") from error
             text = "%s may not list or read the objects before %s, so after crashes records may be written twice."
             log.warning(text, self.connector_name, name)
             return 0
@@ -197,15 +231,6 @@ class ObjectSink(Sink):
             fields |= _text("value_text", record.value)
         return msgspec.json.encode(fields)
 
-    def _end_of_day(self, offsets: Sequence[int], times_ms: Sequence[int], begin: int) -> int:
-        """Return the index after the object that starts at ``begin``. Records of one offset stay together."""
-        if "{date}" in self.name:
-            day = times_ms[begin] // DAY_MS
-            for index in range(begin + 1, len(offsets)):
-                if times_ms[index] // DAY_MS != day and offsets[index] != offsets[index - 1]:
-                    return index
-        return len(offsets)
-
     async def _put(self, name: str, data: bytes, origin: str, end: int) -> int:
         """Write an object. Returns the offset after its last record, or after that of the object that exists."""
         # Some stores ignore the condition of a write. If the lookup fails, as without the right to list, that decides.
@@ -226,13 +251,13 @@ class ObjectSink(Sink):
             except FileNotFoundError as error:  # S3 also reports a conflict with a write that then fails
                 raise DestinationError(f"{name} conflicts with another write, and does not exist yet") from error
             except BaseError as error:
-                raise DestinationError(f"{name} exists, and cannot be read: {_message(error)}") from error
+                raise DestinationError(f"{name} exists, and cannot be read: {error_line(error)}") from error
         except (
             BaseError,
             FileNotFoundError,
             ValueError,
         ) as error:  # a store never refuses an object for one of its lines
-            raise DestinationError(f"{name} cannot be written: {_message(error)}") from error
+            raise DestinationError(f"{name} cannot be written: {error_line(error)}") from error
         return end
 
     async def _end_of(self, name: str, origin: str) -> int:
@@ -262,13 +287,6 @@ class ObjectSink(Sink):
         for record in batch:
             name = self._name(record.topic, record.partition or 0, record.offset or 0, record.timestamp_ms or 0)
             yield f"{name} {self._line(record).decode('utf-8', 'backslashreplace').rstrip()}"
-
-
-def _message(error: Exception) -> str:
-    """Return an error of the library in one line. Of its debug output, only the cause of a network error is kept."""
-    text, _, details = str(error).partition("Debug source:")
-    causes = [line.strip(' ",').removeprefix('message: "') for line in details.splitlines() if "message: " in line]
-    return ": ".join([" ".join(text.split()), *causes])
 
 
 def _text(name: str, data: bytes | None) -> dict[str, Any]:

@@ -50,6 +50,7 @@ class WorkerMetrics:
                 lag_seconds=task.lag_s,
                 waiting=bool(task.waiting),
                 skipped_records=task.skipped + task.report.skipped,
+                unfit_records=task.unfit + task.report.unfit,
             )
             memory.add_metric([name, str(number)], task.memory_bytes())
         yield from (*task_metrics(samples), memory)

@@ -1,0 +1,16 @@
+"""Ends files where the day of their records changes, for names with ``{date}``."""
+
+from collections.abc import Sequence
+
+DAY_MS = 86_400_000
+TIMES_MS = range(-62_135_596_800_000, 253_402_300_800_000)
+"""The years 1 to 9999."""
+
+
+def end_of_day(offsets: Sequence[int], times_ms: Sequence[int], begin: int) -> int:
+    """Return the index after the file that starts at ``begin``. Records of one offset stay together."""
+    day = times_ms[begin] // DAY_MS
+    for index in range(begin + 1, len(offsets)):
+        if times_ms[index] // DAY_MS != day and offsets[index] != offsets[index - 1]:
+            return index
+    return len(offsets)

@@ -1,0 +1,116 @@
+"""Where a Parquet sink keeps its files: a directory, or a folder of an object store."""
+
+import os
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Protocol
+from uuid import uuid4
+
+from ...model import DestinationError
+from ...tasks.calls import call
+from .options import OWN_FOLDER
+
+ABANDONED_S = 3600.0
+"""A temporary file of this age is removed. If its writer was only paused, that write fails, and is repeated."""
+
+
+class Folder(Protocol):
+    """Immutable files, whose names are relative paths. All methods raise DestinationError."""
+
+    name_bytes_max: int
+
+    async def create(self, name: str, data: bytes) -> bool:
+        """Store a file atomically and durably. Returns False if it exists. After an error it may exist or not."""
+
+    async def read(self, name: str, last_bytes: int | None = None) -> bytes:
+        """Return a file, or at most so many bytes of its end."""
+
+    async def names(self, folder: str) -> list[str]:
+        """Return the names of all files below a folder, which may be missing."""
+
+
+class DirectoryFolder:
+    """A Folder in a file system with hard links. A file is written under a hidden name, synced, and then linked."""
+
+    name_bytes_max = 1024
+
+    def __init__(self, directory: Path, now_s: Callable[[], float] = time.time) -> None:
+        self._directory, self._now_s = directory.absolute(), now_s
+        self._temporary = self._directory / OWN_FOLDER / "tmp"
+
+    async def create(self, name: str, data: bytes) -> bool:
+        return bool(await self._in_thread(self._create, name, data))
+
+    async def read(self, name: str, last_bytes: int | None = None) -> bytes:
+        return bytes(await self._in_thread(self._read, name, last_bytes))
+
+    async def names(self, folder: str) -> list[str]:
+        return list(await self._in_thread(self._names, folder))
+
+    async def _in_thread(self, method: Callable[..., Any], name: str, *arguments: Any) -> Any:
+        try:
+            return await call(method, self._directory / name, *arguments)
+        except OSError as error:
+            raise DestinationError(f"{self._directory / name} cannot be accessed: {error}") from error
+
+    def _create(self, path: Path, data: bytes) -> bool:
+        _make_directory(self._temporary)
+        _make_directory(path.parent)
+        self._remove_abandoned()
+        hidden = self._temporary / f".{uuid4().hex}"
+        try:
+            with hidden.open("xb") as file:
+                file.write(data)
+                file.flush()
+                os.fsync(file.fileno())
+            os.link(hidden, path)
+        except FileExistsError:
+            return False
+        finally:
+            hidden.unlink(missing_ok=True)
+        self._sync_parents(path)
+        return True
+
+    def _remove_abandoned(self) -> None:
+        for path in self._temporary.iterdir():
+            with suppress(FileNotFoundError):
+                if self._now_s() - path.stat().st_mtime > ABANDONED_S:
+                    path.unlink()
+
+    def _read(self, path: Path, last_bytes: int | None) -> bytes:
+        with path.open("rb") as file:
+            self._sync_parents(path)  # its writer may have died before that, and the caller relies on the file
+            if last_bytes is not None:
+                file.seek(max(os.fstat(file.fileno()).st_size - last_bytes, 0))
+            return file.read()
+
+    def _sync_parents(self, path: Path) -> None:
+        for parent in path.relative_to(self._directory).parents:
+            _sync(self._directory / parent)
+
+    def _names(self, folder: Path) -> list[str]:
+        def fail(error: OSError) -> None:
+            if not isinstance(error, FileNotFoundError):
+                raise error
+
+        found = os.walk(folder, onerror=fail, followlinks=True)
+        return [
+            Path(parent, name).relative_to(self._directory).as_posix() for parent, _, names in found for name in names
+        ]
+
+
+def _make_directory(path: Path) -> None:
+    if not path.is_dir():
+        _make_directory(path.parent)
+        path.mkdir(exist_ok=True)
+        _sync(path.parent)
+
+
+def _sync(directory: Path) -> None:
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

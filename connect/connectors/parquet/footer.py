@@ -1,0 +1,45 @@
+"""Encodes Parquet files, and reads the range of offsets in their footers."""
+
+import msgspec
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from ...model import DestinationError
+from .folder import Folder
+
+RANGE_KEY = b"ottla.range"
+"""The key of a file's metadata that has its CoveredRange as JSON."""
+MAGIC = b"PAR1"
+# | ... | footer | length of the footer: u32, little endian | PAR1 |
+TRAILER_BYTES = 8
+
+
+class CoveredRange(msgspec.Struct, frozen=True):
+    """The partition from which the records of a file were read, and the offset after the last one."""
+
+    topic: str
+    topic_id: str
+    partition: int
+    end: int
+
+
+def encode_file(rows: pa.RecordBatch, covered: CoveredRange) -> bytes:
+    """Return rows as a Parquet file."""
+    output = pa.BufferOutputStream()
+    with pq.ParquetWriter(output, rows.schema, compression="zstd") as writer:
+        writer.write_batch(rows)
+        writer.add_key_value_metadata({RANGE_KEY: msgspec.json.encode(covered)})
+    return bytes(output.getvalue())
+
+
+async def read_range(folder: Folder, name: str) -> CoveredRange:
+    """Return the range of a file, of which only the footer is read. Raises DestinationError."""
+    trailer = await folder.read(name, TRAILER_BYTES)
+    try:
+        if not trailer.endswith(MAGIC):
+            raise ValueError("it is no Parquet file")
+        footer = await folder.read(name, int.from_bytes(trailer[:4], "little") + TRAILER_BYTES)
+        metadata = pq.read_metadata(pa.BufferReader(MAGIC + footer)).metadata or {}
+        return msgspec.json.decode(metadata[RANGE_KEY], type=CoveredRange)
+    except (KeyError, ValueError, OSError, pa.ArrowException, msgspec.MsgspecError) as error:
+        raise DestinationError(f"{name} is damaged, or is the file of another program") from error

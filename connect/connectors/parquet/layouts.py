@@ -1,0 +1,177 @@
+"""The columns of a topic's files: how they grow, and the schema objects that store them.
+
+A schema object has a ``TableLayout`` as JSON. Each is created only if its number is free, and is derived from the one
+before it. A task stores a layout before it writes a file with it, so all tasks give a column the same type.
+
+What can never change is not inferred from a few records. The kinds of values and headers are settings. The kind of keys
+stays open, and the files have no column ``_key``, until a record has a key.
+"""
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from ottla.client import ConfigError, NotAuthorized
+from ottla.client.administration.schemas import SchemaNotFound
+from ottla.client.schemas.codec import SchemaCache
+from ottla.client.tables import field_types as types
+from ottla.client.tables.conversion import ConvertedBatch, RowConverter
+from ottla.client.tables.field_types import FieldType, arrow_type
+from ottla.client.tables.formats import VALUE, schema_ids
+from ottla.client.tables.given_types import given_types
+from ottla.client.tables.layout import KeyKind, LayoutInference, TableColumn, TableLayout
+
+from ...model import Columns, DestinationError
+from ...tasks.calls import call
+from .folder import Folder
+from .options import FileNames, ParquetOptions
+
+UNCHANGED_FIELDS = "_unchanged"
+"""The entry of ``_rest`` that names the columns which a database has left out of an update. It is no misfit."""
+FORM = "text"
+"""JSON text and UUIDs are strings. With Parquet's own types, Polars has UUIDs as bytes, and can neither apply string
+functions to JSON nor write it as CSV.
+"""
+OTHER_FOLDER = "Restore the setting, or give the sink another folder."
+_PLAIN = {"text": types.STRING, "bytes": types.BINARY, "int": types.INT64}
+
+
+class StoredLayout(NamedTuple):
+    """The newest schema object of a topic. Without one, the number is 0."""
+
+    number: int = 0
+    layout: TableLayout | None = None
+
+
+class SchemaObjects:
+    """Reads and creates the schema objects in a folder."""
+
+    def __init__(self, folder: Folder, names: FileNames) -> None:
+        self._folder, self._names = folder, names
+
+    async def newest(self, topic: str) -> StoredLayout:
+        """Return the layout with the highest number. Raises DestinationError."""
+        listed = await self._folder.names(self._names.schema_name(topic, 0).rpartition("/")[0])
+        stems = (name.rpartition("/")[2].removesuffix(".json") for name in listed)
+        if not (number := max((int(stem) for stem in stems if stem.isdecimal()), default=0)):
+            return StoredLayout()
+        name = self._names.schema_name(topic, number)
+        try:
+            return StoredLayout(number, msgspec.json.decode(await self._folder.read(name), type=TableLayout))
+        except msgspec.MsgspecError as error:
+            raise DestinationError(f"the schema object {name} is damaged: {error}") from error
+
+    async def append(self, topic: str, previous: StoredLayout, layout: TableLayout) -> bool:
+        """Store the layout that follows another. Returns False if another task was first."""
+        name = self._names.schema_name(topic, previous.number + 1)
+        return await self._folder.create(name, msgspec.json.encode(layout))
+
+
+class ConvertedTopic(NamedTuple):
+    """The rows for each partition of a batch, and their layout."""
+
+    layout: TableLayout
+    partitions: list[ConvertedBatch]
+
+
+class TopicConverter:
+    """Converts records to the stored layout, which it grows as they need. Raises ConfigError for an invalid type."""
+
+    def __init__(self, options: ParquetOptions, registry: SchemaCache) -> None:
+        self._options, self._registry = options, registry
+        self._given = given_types(options.columns).fields
+
+    async def convert(self, stored: TableLayout | None, partitions: Sequence[Columns]) -> ConvertedTopic:
+        """Convert records of one topic, whose schemas are known. Raises ConfigError if a setting contradicts it."""
+        topic = partitions[0].topic
+        layout = self._with_settings(topic, stored)
+        if layout.key_type.kind == "null" and self._options.keys == "auto":
+            kind = await self._key_kind(topic, {key for each in partitions for key in each.keys if key is not None})
+            layout = replace(layout, keys=kind, key_type=_PLAIN.get(kind, types.NULL))
+        found: ConvertedTopic = await call(self._convert, layout, partitions, stored is None)
+        return found
+
+    def _convert(self, layout: TableLayout, partitions: Sequence[Columns], is_new: bool) -> ConvertedTopic:
+        """Inference is slow, so after the first batch it sees only the records that do not fit."""
+        if is_new:
+            layout = self._grown(layout, partitions)
+        converted = self._rows(layout, partitions)
+        unfit = [_at(records, misfits(each)) for records, each in zip(partitions, converted, strict=True)]
+        if (grown := self._grown(layout, unfit)) != layout:
+            return ConvertedTopic(grown, self._rows(grown, partitions))
+        return ConvertedTopic(layout, converted)
+
+    def _rows(self, layout: TableLayout, partitions: Sequence[Columns]) -> list[ConvertedBatch]:
+        converted = map(RowConverter(layout, self._registry.schema, form=FORM).convert, partitions)
+        if layout.key_type.kind == "null":
+            return [each._replace(rows=each.rows.drop_columns("_key")) for each in converted]
+        return list(converted)
+
+    def _grown(self, layout: TableLayout, partitions: Sequence[Columns]) -> TableLayout:
+        inference = LayoutInference(self._registry.schema, self._given, values=layout.values, keys=layout.keys)
+        for records in partitions:
+            inference.observe(records)
+        observed = inference.layout(can_grow=True)
+        if not any(self._has_schema(records.keys) for records in partitions):
+            observed = replace(observed, key_type=layout.key_type)
+        return layout.grown(observed)
+
+    def _has_schema(self, keys: Sequence[bytes | None]) -> bool:
+        return any(map(self._registry.schema, schema_ids(keys)))
+
+    async def _key_kind(self, topic: str, keys: set[bytes]) -> KeyKind:
+        """Return what the first keys of a topic are. For ``schema``, a key that has one decides the type."""
+        if not keys or self._has_schema(list(keys)):
+            return "schema"
+        try:
+            await self._registry.newest(f"{topic}-key")
+        except (SchemaNotFound, NotAuthorized):
+            return "text" if 2 * sum(map(_is_text, keys)) >= len(keys) else "bytes"
+        return "schema"
+
+    def _with_settings(self, topic: str, stored: TableLayout | None) -> TableLayout:
+        options = self._options
+        layout = stored or TableLayout(keys="schema", key_type=types.NULL, header_type=_PLAIN[options.headers])
+        if not layout.columns:
+            layout = replace(layout, values=options.values)
+        if layout.key_type.kind == "null" and options.keys != "auto":
+            layout = replace(layout, keys=options.keys, key_type=_PLAIN.get(options.keys, types.NULL))
+        headers = "text" if layout.header_type == types.STRING else "bytes"
+        for setting, present in (("values", layout.values), ("keys", layout.keys), ("headers", headers)):
+            if (wanted := getattr(options, setting)) not in (present, "auto"):
+                text = f"{setting} is {wanted}, but the files of {topic} were written with {present}."
+                raise ConfigError(text, hint=OTHER_FOLDER)
+        layout = replace(layout, columns=tuple(_with_type(topic, each, self._given) for each in layout.columns))
+        plain = {} if options.values == "fields" else {VALUE: _PLAIN[options.values]}
+        return layout.with_fields(plain | self._given, self._given)
+
+
+def _with_type(topic: str, column: TableColumn, given: dict[str, FieldType]) -> TableColumn:
+    """Return a stored column with the type that the user has given, which may only be wider."""
+    if (wanted := given.get(column.field)) is None:
+        return column
+    if types.grown(column.type, wanted) != wanted:
+        present = arrow_type(column.type)
+        text = f"columns has {arrow_type(wanted)} for {column.field}, but the files of {topic} have {present}."
+        raise ConfigError(text, hint=OTHER_FOLDER)
+    return replace(column, type=wanted, is_given=True)
+
+
+def misfits(converted: ConvertedBatch) -> dict[int, list[str]]:
+    """Return the names of the values that are not in their columns, by the offsets of their rows."""
+    return {offset: names for offset, names in converted.unfit.items() if names != [UNCHANGED_FIELDS]}
+
+
+def _at(records: Columns, offsets: dict[int, list[str]]) -> Columns:
+    kept = [index for index, offset in enumerate(records.offsets) if offset in offsets] if offsets else []
+    lists: list[Any] = [[column[index] for index in kept] for column in records[2:]]
+    return Columns(records.topic, records.partition, *lists)
+
+
+def _is_text(key: bytes) -> bool:
+    try:
+        return "\0" not in key.decode()
+    except UnicodeDecodeError:
+        return False

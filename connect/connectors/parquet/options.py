@@ -1,0 +1,113 @@
+"""The settings of a Parquet sink, and the names of its files."""
+
+import re
+from collections.abc import Iterable, Mapping
+from datetime import UTC, datetime
+from typing import Any, Literal, NamedTuple
+from urllib.parse import quote
+
+from ottla.client import ConfigError
+from ottla.client.tables import require_arrow
+
+from ...connector import Sink
+
+Values = Literal["fields", "text", "bytes"]
+Keys = Literal["auto", "schema", "text", "bytes", "int"]
+Headers = Literal["text", "bytes"]
+
+NAME = "{topic}/{partition}/{offset}.parquet"
+OWN_FOLDER = "_ottla"
+"""Has all that is no Parquet file. pyarrow and Spark ignore names that begin with an underscore."""
+COLUMN_SETTINGS = ("columns", "values", "keys", "headers")
+PART_BYTES_MAX = 255
+"""The limit of file systems for each part of a path."""
+_VARIABLE = re.compile(r"(\{(?:topic|partition|offset|date)\})")
+
+
+class ParquetOptions(NamedTuple):
+    """The settings that both sinks have. See FileSink."""
+
+    name: str
+    every_s: float
+    records: int
+    megabytes: int
+    columns: Mapping[str, str]
+    values: Values
+    keys: Keys
+    headers: Headers
+
+    @classmethod
+    def of(cls, sink: Any) -> "ParquetOptions":
+        """Return the settings of a sink."""
+        return cls(*(getattr(sink, name) for name in cls._fields))
+
+    def check(self) -> None:
+        """Raise ConfigError if pyarrow is missing, or a setting is invalid. This does not import pyarrow."""
+        require_arrow()
+        for setting in ("every_s", "records", "megabytes"):
+            if not getattr(self, setting) > 0:
+                raise ConfigError(f"{setting} is {getattr(self, setting)}.", hint="Give a number above 0.")
+        if self.values != "fields" and self.columns.keys() - {"value"}:
+            raise ConfigError(f"values is {self.values}, so columns can only have the column value.")
+
+
+def refuse_settings(sink: Sink, names: Iterable[str]) -> None:
+    """Raise ConfigError if one of these settings, which only Parquet has, differs from its default."""
+    for name in names:
+        if getattr(sink, name) != getattr(type(sink), name):
+            raise ConfigError(f"{name} is a setting for Parquet.", hint='Add format = "parquet", or remove it.')
+
+
+class FileNames:
+    """The names of files by the setting ``name``. Raises ConfigError for an invalid one."""
+
+    def __init__(self, template: str, bytes_max: int) -> None:
+        for part in ("{partition}", "{offset}", "{topic}"):
+            if part not in template:
+                raise ConfigError(f"name needs {part}, so that no two files have the same one.")
+        if template.endswith((".gz", ".jsonl")):
+            raise ConfigError(f"name is {template!r:.100}.", hint="End it with .parquet. The columns are compressed.")
+        self._template, self._bytes_max = template, bytes_max
+        self.has_date = "{date}" in template
+        if not self.is_valid("t", 0):
+            hint = f"Give a relative path without . or .., of at most {bytes_max} bytes."
+            raise ConfigError(f"name is {template!r:.100}.", hint=hint)
+
+    def _filled(self, topic: str, partition: int) -> str:
+        return self._template.replace("{topic}", quote(topic, safe="")).replace("{partition}", str(partition))
+
+    def name(self, topic: str, partition: int, offset: int, time_ms: int) -> str:
+        """Return the name of the file whose range begins at an offset, and whose first record has this timestamp."""
+        name = self._filled(topic, partition).replace("{offset}", f"{offset:019}")
+        if self.has_date:
+            return name.replace("{date}", datetime.fromtimestamp(time_ms // 1000, UTC).date().isoformat())
+        return name
+
+    def is_valid(self, topic: str, partition: int) -> bool:
+        """Whether the files and the schema objects of a partition can have names. A transform may give any topic."""
+        names = self.name(topic, partition, 0, 0), self.schema_name(topic, 0)
+        parts = [part for name in names for part in name.split("/")]
+        return all(len(name.encode()) <= self._bytes_max for name in names) and all(
+            part not in ("", ".", "..") and len(part.encode()) <= PART_BYTES_MAX for part in parts
+        )
+
+    def folder(self, topic: str, partition: int) -> str:
+        """Return the innermost folder that has all files of a partition."""
+        return _fixed_folder(self._filled(topic, partition))
+
+    def last(self, topic: str, partition: int, names: Iterable[str]) -> str | None:
+        """Return that of the names of a partition's files which has the highest offset."""
+        patterns = {"{offset}": "([0-9]{19})", "{date}": "[0-9]{4}-[0-9]{2}-[0-9]{2}"}
+        parts = _VARIABLE.split(self._filled(topic, partition))
+        pattern = re.compile("".join(patterns.get(part) or re.escape(part) for part in parts))
+        found = max(filter(None, map(pattern.fullmatch, names)), key=lambda match: match[1], default=None)
+        return None if found is None else found[0]
+
+    def schema_name(self, topic: str, number: int) -> str:
+        """Return the name of a schema object. It is outside the topic's folder, which so has only Parquet files."""
+        name = f"{OWN_FOLDER}/schemas/{quote(topic, safe='')}/{number:010}.json"
+        return f"{root}/{name}" if (root := _fixed_folder(self._template)) else name
+
+
+def _fixed_folder(template: str) -> str:
+    return _VARIABLE.split(template)[0].rpartition("/")[0]

@@ -1,0 +1,83 @@
+"""The base class of sinks that keep the types of records with a schema, such as those for Parquet."""
+
+import logging
+from collections.abc import Iterable, Sequence
+from copy import copy
+from dataclasses import replace
+
+from ottla.client import Client, OttlaError
+from ottla.client.schemas.codec import SchemaCache
+from ottla.client.schemas.readable import ReadableCodec
+
+from .connector import Sink
+from .model import Bad, Batch, DestinationError, Record
+from .tasks.encoding import encoded
+from .tasks.transforms import Transform
+
+log = logging.getLogger("ottla.connect")
+
+LOOKUPS_MAX = 50
+"""The number of schemas that are requested at once."""
+
+
+class BadRecords(Exception):
+    """The error with which a TypedSink names all bad records of a batch, before it has written any record."""
+
+    def __init__(self, bad: Sequence[Bad]) -> None:
+        super().__init__(f"{len(bad)} records cannot be written")
+        self.bad = bad
+
+
+class TypedSink(Sink):
+    """A sink that gets keys and values with a schema as their bytes, and not as JSON.
+
+    Its batches are never bisected. If ``write`` raises BadRecords, the task stores their dead letters, and then calls
+    it with the other records. Any other error restarts the task.
+    """
+
+    _registry: SchemaCache | None = None
+    _has_warned = False
+
+    def attach(self, client: Client) -> None:
+        self._registry = SchemaCache(client.cluster)
+
+    @property
+    def registry(self) -> SchemaCache:
+        """The schemas that ``learn_schemas`` has fetched."""
+        assert self._registry is not None, "attach was not called"
+        return self._registry
+
+    def schema_ids(self, batch: Batch) -> set[int]:
+        """Return the ids of the schemas that the records may have."""
+        raise NotImplementedError
+
+    def reassigned(self) -> None:
+        """Called when the task is assigned partitions, which other tasks may have written in the meantime."""
+
+    async def learn_schemas(self, batch: Batch) -> None:
+        """Fetch the schemas of records. Raises DestinationError, since no record is at fault if the registry fails."""
+        ids = sorted(self.schema_ids(batch))
+        try:
+            for start in range(0, len(ids), LOOKUPS_MAX):
+                await self.registry.learn(ids[start : start + LOOKUPS_MAX])
+        except OttlaError as error:
+            raise DestinationError(f"the schemas of the records cannot be fetched: {error.args[0]}") from error
+
+    def keeping_schemas(self, transform: Transform) -> Transform:
+        """Return a transform that gives JSON to another. A key or value that stays the same gets its bytes back."""
+        decode = ReadableCodec(self.registry).decode
+
+        def apply(record: Record) -> Iterable[Record]:
+            key, value = record.key and decode(record.key), record.value and decode(record.value)
+            for each in map(copy, transform(replace(record, key=key, value=value))):
+                if encoded(each.key) == key:
+                    each.key = record.key
+                if encoded(each.value) == value:
+                    each.value = record.value
+                elif value != record.value and each.value is not None and not self._has_warned:
+                    self._has_warned = True
+                    text = "%s: a transform changes values of %s that have a schema. They lose its types; set columns."
+                    log.warning(text, self.connector_name, record.topic)
+                yield each
+
+        return apply
