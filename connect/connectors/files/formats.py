@@ -13,7 +13,7 @@ import msgspec
 
 from ...model import Bad, Headers, Record, Records
 from .finder import size_of
-from .layout import Dialect, OpenQuote, TableLayout, csv_rows, find_layout, with_decimal_point
+from .layout import CsvLayout, Dialect, OpenQuote, csv_rows, find_layout, with_decimal_point
 from .text import LINE_BYTES_MAX, UNDECODED, FileEncoding, TextLines, Unreadable, chunks, lines
 
 RECORDS_AT_ONCE = 500
@@ -181,7 +181,7 @@ class FileParser:
         end = begin if "columns" in self.state else self._layout(dialect)
         if end is None:
             return
-        layout = TableLayout(self.state["separator"], self.state["columns"])
+        layout = CsvLayout(self.state["separator"], self.state["columns"])
         for setting, name in (("key", self.key), *(("decimal_comma", name) for name in decimal_comma)):
             if name and name not in layout.columns:
                 columns = ", ".join(layout.columns)[:500]
@@ -215,7 +215,7 @@ class FileParser:
         if records or end != begin:
             yield records, end
 
-    def _row(self, layout: TableLayout, cells: list[str], decimal_comma: list[str]) -> Record | Bad:
+    def _row(self, layout: CsvLayout, cells: list[str], decimal_comma: list[str]) -> Record | Bad:
         joined = layout.separator.join(cells)
         if not joined.isascii() and UNDECODED.search(joined):
             return self._bad(self.encoding.encode(joined), f"the row {self.encoding.refusal}")

@@ -22,7 +22,7 @@ END = "\x1e\x1e\x1e"
 csv.field_size_limit(1 << 20)
 
 
-class TableLayout(NamedTuple):
+class CsvLayout(NamedTuple):
     """The layout of a table. A position has it, so that rows mean the same after a restart."""
 
     separator: str
@@ -67,7 +67,7 @@ class SampleRow(NamedTuple):
         return sum(map(bool, self.cells))
 
 
-def find_layout(sample: Iterable[str], dialect: Dialect) -> tuple[TableLayout, int] | None:
+def find_layout(sample: Iterable[str], dialect: Dialect) -> tuple[CsvLayout, int] | None:
     """Return the layout of a table from its first lines, and the number of lines before its data.
 
     Returns None if there is no data yet. Raises Unreadable if the lines allow several layouts.
@@ -91,7 +91,7 @@ def find_layout(sample: Iterable[str], dialect: Dialect) -> tuple[TableLayout, i
     header, *rows = tables[separator]
     if is_guess:
         _check_header(header, rows, skipped)
-    return TableLayout(separator, dialect.columns or _names(header.cells)), skipped + header.end
+    return CsvLayout(separator, dialect.columns or _names(header.cells)), skipped + header.end
 
 
 def _title_rows(rows: list[SampleRow]) -> int:

@@ -196,7 +196,9 @@ def test_a_given_type_parses_a_value_or_leaves_it_in_rest(kind, value, cell):
     assert (column(found, "x"), bool(found.unfit)) == ([cell], cell is None)
 
 
-@pytest.mark.parametrize("schema", [{"x": "decimal(39,2)"}, {"x": "text "}, {"x": pa.month_day_nano_interval()}, ["x"], {1: int}])
+@pytest.mark.parametrize(
+    "schema", [{"x": "decimal(39,2)"}, {"x": "text "}, {"x": pa.month_day_nano_interval()}, ["x"], {1: int}]
+)
 def test_a_wrong_type_is_refused(schema):
     with pytest.raises(ConfigError):
         given_types(schema)
