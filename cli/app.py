@@ -41,6 +41,7 @@ from .security.commands import (
     token_app,
     user_app,
 )
+from .sql.commands import sql_command
 from .streams.commands import streams_app
 
 _PLAIN = {"add_completion": False, "pretty_exceptions_enable": False, "rich_markup_mode": None}
@@ -147,6 +148,13 @@ def _add_records(app: typer.Typer) -> None:
         help="Print the records of topics up to their current end. With -f, also wait for more.",
         epilog=examples("ottla consume greetings -f", "ottla consume greetings --from @-1h -o '%T %k %v'"),
     )(consume_command)
+    app.command(
+        "sql",
+        help="Query topics with DuckDB's SQL. DESCRIBE TOPIC shows the columns. This needs the extra `tables`.",
+        epilog=examples(
+            "ottla sql 'select city, count(*) from orders group by city'", "ottla sql 'from orders' --since -1d -o csv"
+        ),
+    )(sql_command)
     app.add_typer(streams_app(), name="streams")
     app.add_typer(connect_app(), name="connect")
     app.add_typer(bench_app(), name="bench")
@@ -330,6 +338,7 @@ COMMAND_ALIASES = {
     "decommission": ("remove", "rm"),
     "produce": ("publish", "pub", "producer", "console-producer", "send"),
     "consume": ("subscribe", "sub", "consumer", "console-consumer", "read", "tail"),
+    "sql": ("query", "select", "ksql"),
     "start": ("run", "serve", "server", "broker"),
     "group": ("groups", "consumer-group", "consumer-groups"),
     "topic": ("topics", "stream", "streams"),

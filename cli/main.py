@@ -14,9 +14,19 @@ from typing import Any
 from .output import talk
 from .signals import end_early_on_ctrl_c
 
-_ONLY_PRINT = frozenset({"audit", "consume", "dump", "generate", "ls", "settings", "show", "status", "top", "try"})
+_ONLY_PRINT = frozenset(
+    {"audit", "consume", "dump", "generate", "ls", "settings", "show", "sql", "status", "top", "try"}
+)
 _SERVERS = frozenset({"dev", "run", "start"})
 _CANNOT_WRITE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EBADF)
+
+
+class _WithoutPandas:
+    """Hides pandas from pyarrow and DuckDB. They import it if they can, which takes longer than a small query."""
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> None:
+        if name == "pandas":
+            raise ModuleNotFoundError("ottla sql does not use pandas", name=name)
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
@@ -25,6 +35,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
     arguments = sys.argv[1:] if arguments is None else arguments
     _occupy_closed_streams(needs_output=_SERVERS.isdisjoint(arguments[:2]))
     _print_utf8()
+    if "sql" in arguments[:1]:
+        sys.meta_path.insert(0, _WithoutPandas())
     code = run(arguments)
     if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # Python would print a traceback from here on

@@ -73,6 +73,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Two nodes follow different quorums, because one was [recovered](operations.md#a-majority-is-lost).",
         "The older one follows by itself. If the quorum was recovered twice, empty the directories on one side.",
     ),
+    "QUERY-FAILED": ("DuckDB has refused the query of `ottla sql`, or could not complete it.", "Read the message."),
     "QUORUM-RECOVERED": (
         "The quorum was recovered, and this node starts again to follow the new one.",
         "Nothing.",

@@ -1,0 +1,164 @@
+"""Reads the query of `ottla sql`, and converts its flags to the arguments of ``Client.table``."""
+
+import sys
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from ottla.client.errors import ConfigError, OttlaError
+from ottla.client.tables.given_types import given_types
+from ottla.client.tables.scan import parse_bound
+from ottla.client.text_files import NotText, read_text
+from ottla.log.environment.clock import SystemClock
+from ottla.protocol.text_files import one_line_end
+
+from ..problems import NotFound, UsageProblem
+
+QUERY_BYTES_MAX = 1 << 20
+_TYPES_HINT = (
+    "Types include bool, int32, int64, float64, decimal(PRECISION,SCALE), string, binary, json, uuid, date, time, "
+    "timestamp, local_timestamp and list<TYPE>."
+)
+_HINTS = {
+    "on_error=": "Skip such records with --skip-undecodable, or read all values as text with --values text.",
+    "`since`": "Records were deleted during the query. Run it again, perhaps with a later --since.",
+    "other offsets": "Records were deleted during the query. Run it again, perhaps with a later --since.",
+}
+"""The hints of the command, by a part of the SDK's hint that they replace."""
+
+
+def read_query(query: str | None, file: str | None) -> str:
+    """Return the query from the argument, a file or standard input. Raises OttlaError."""
+    if query is not None and file is not None:
+        raise UsageProblem("there is both a query and --file", hint="Give one of them.")
+    if query is None and file is None and sys.stdin.isatty():
+        raise UsageProblem("there is no query", hint="Try: ottla sql 'from TOPIC limit 10'")
+    is_argument = query not in (None, "-")
+    data = query.encode(errors="surrogateescape") if query is not None and is_argument else _read(file or "-")
+    if len(data) > QUERY_BYTES_MAX:
+        raise UsageProblem("the query is larger than 1 MiB")
+    try:
+        text = read_text(data)
+    except NotText as error:
+        raise UsageProblem(f"the query cannot be read: {error}") from error
+    return text if is_argument else one_line_end(text)
+
+
+def _read(file: str) -> bytes:
+    if file == "-":
+        return sys.stdin.buffer.read(QUERY_BYTES_MAX + 1)
+    try:
+        with Path(file).open("rb") as opened:
+            return opened.read(QUERY_BYTES_MAX + 1)
+    except FileNotFoundError as error:
+        raise NotFound(f"there is no file {file}") from error
+    except OSError as error:
+        raise OttlaError(f"{file} cannot be read: {error.strerror}.", code="OTTLA-UNREADABLE") from error
+
+
+class TableFlags:
+    """The flags that say how topics become tables. Raises UsageProblem.
+
+    A value for a named topic replaces that for all topics, which is stored under the name "".
+    """
+
+    def __init__(
+        self,
+        *,
+        scoped: Mapping[str, Sequence[str] | None],
+        types: Sequence[str],
+        latest: bool,
+        latest_of: Sequence[str],
+        merge: bool,
+        sample: str,
+    ) -> None:
+        if merge and not latest and not latest_of:
+            raise UsageProblem("--merge needs --latest or --latest-of")
+        if sample != "all" and not (_is_number(sample) and int(sample) > 0):
+            raise UsageProblem(f"--sample {sample!r} is not a number from 1 on, or all")
+        self._arguments: dict[str, dict[str, Any]] = {"": {"sample": None if sample == "all" else int(sample)}}
+        for topic in [*latest_of, *([""] if latest else [])]:
+            self._of(topic)["latest"] = "merge" if merge else True
+        for flag, texts in scoped.items():
+            for text in texts or ():
+                self._add(flag, text)
+        for text in types:
+            self._add_type(text)
+
+    def _of(self, topic: str) -> dict[str, Any]:
+        return self._arguments.setdefault(topic, {})
+
+    def _add(self, flag: str, text: str) -> None:
+        topic, _, value = text.rpartition("=")
+        name, parse = _SCOPED[flag]
+        if name == "partitions":
+            self._of(topic).setdefault(name, []).append(parse(flag, value))
+        elif name in self._of(topic):
+            raise UsageProblem(f"{flag} is given twice for {topic or 'all topics'}")
+        else:
+            self._of(topic)[name] = parse(flag, value)
+
+    def _add_type(self, text: str) -> None:
+        target, _, kind = text.rpartition("=")
+        topic, field = target.split(":", 1) if ":" in target else ("", target)
+        if not field:
+            raise UsageProblem(f"--type {text!r} is not FIELD=TYPE or TOPIC:FIELD=TYPE", hint=_TYPES_HINT)
+        try:
+            given_types({field: kind})
+        except ConfigError as error:
+            raise UsageProblem(f"--type {text!r} has no known type", hint=_TYPES_HINT) from error
+        self._of(topic).setdefault("schema", {})[field] = kind
+
+    def check(self, topics: Collection[str]) -> None:
+        """Raise UsageProblem if the flags do not fit the topics of the query."""
+        for topic in self._arguments:
+            if topic and topic not in topics:
+                hint = f"It reads {', '.join(topics) or 'no topic'}."
+                raise UsageProblem(f"an option names the topic {topic}, which the query does not read", hint=hint)
+        if len(topics) > 1 and "schema" in self._arguments[""]:
+            raise UsageProblem("the query reads several topics", hint="Name the topic: --type TOPIC:FIELD=TYPE")
+
+    def arguments(self, topic: str) -> dict[str, Any]:
+        """Return the arguments of ``Client.table`` for a topic."""
+        common, own = self._arguments[""], self._arguments.get(topic, {})
+        return common | own | {"schema": common.get("schema", {}) | own.get("schema", {}) or None}
+
+
+def name_flags(error: OttlaError) -> None:
+    """Let the hint of an error name flags instead of the arguments of ``Client.table``."""
+    error.hint = next((hint for part, hint in _HINTS.items() if part in (error.hint or "")), error.hint)
+
+
+def _is_number(text: str) -> bool:
+    return text.isascii() and text.isdigit() and len(text) < 10
+
+
+def _time(flag: str, text: str) -> str:
+    try:
+        parse_bound(flag, text, SystemClock().now_ms())
+    except ConfigError as error:
+        raise UsageProblem(f"{flag} {text!r} is not a time such as -1h or 2026-11-01T00:00Z") from error
+    return text
+
+
+def _partition(flag: str, text: str) -> int:
+    if not _is_number(text):
+        raise UsageProblem(f"{flag} {text!r} is not the number of a partition")
+    return int(text)
+
+
+def _choice(choices: Mapping[str, type], flag: str, text: str) -> type:
+    if text not in choices:
+        raise UsageProblem(f"{flag} {text!r} is not one of {', '.join(choices)}")
+    return choices[text]
+
+
+_SCOPED: dict[str, tuple[str, Callable[[str, str], Any]]] = {
+    "--since": ("since", _time),
+    "--until": ("until", _time),
+    "--partition": ("partitions", _partition),
+    "--keys": ("key", partial(_choice, {"text": str, "bytes": bytes, "int": int})),
+    "--values": ("value", partial(_choice, {"fields": dict, "text": str, "bytes": bytes})),
+}
+"""The argument of ``Client.table`` and the parser of each flag whose value may begin with ``TOPIC=``."""

@@ -1,0 +1,93 @@
+"""The options of `ottla sql`."""
+
+from importlib.util import find_spec
+from typing import Annotated
+
+import typer
+
+from ..options import DEFAULT_SERVERS, Servers
+from .formats import ResultFormat
+
+
+def sql_command(
+    query: Annotated[
+        str | None,
+        typer.Argument(metavar="QUERY", help="Query in DuckDB's SQL. Default: standard input", show_default=False),
+    ] = None,
+    file: Annotated[str | None, typer.Option("--file", metavar="FILE", help="Read the query from this file.")] = None,
+    output: Annotated[ResultFormat, typer.Option("-o", "--output", help="Format of the output.")] = ResultFormat.table,
+    since: Annotated[
+        list[str] | None,
+        typer.Option(metavar="[TOPIC=]TIME", help="Read from this time on, such as -1h or 2026-11-01T00:00Z."),
+    ] = None,
+    until: Annotated[
+        list[str] | None, typer.Option(metavar="[TOPIC=]TIME", help="Stop before this time. Default: the current end")
+    ] = None,
+    partitions: Annotated[
+        list[str] | None,
+        typer.Option("-p", "--partition", metavar="[TOPIC=]N", help="Read only this partition; may be repeated."),
+    ] = None,
+    latest: Annotated[
+        bool, typer.Option("--latest", help="Use only the newest row of each key, without deleted keys.")
+    ] = False,
+    latest_of: Annotated[
+        list[str] | None, typer.Option(metavar="TOPIC", help="Like --latest, for this topic only; may be repeated.")
+    ] = None,
+    merge: Annotated[
+        bool, typer.Option("--merge", help="In the newest rows, a missing field keeps its earlier value.")
+    ] = False,
+    types: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--type",
+            metavar="[TOPIC:]FIELD=TYPE",
+            help="Type of a field, such as timestamp or 'decimal(10,2)'; may be repeated.",
+        ),
+    ] = None,
+    sample: Annotated[
+        str, typer.Option(metavar="N|all", help="Infer the columns from N records at each end of each partition.")
+    ] = "1000",
+    keys: Annotated[
+        list[str] | None,
+        typer.Option("--keys", metavar="[TOPIC=]text|bytes|int", help="Type of the column _key. Default: inferred"),
+    ] = None,
+    values: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--values",
+            metavar="[TOPIC=]fields|text|bytes",
+            help="Read values as fields, or as one column `value`. Default: inferred",
+        ),
+    ] = None,
+    skip_undecodable: Annotated[
+        bool, typer.Option("--skip-undecodable", help="Skip records that cannot be decoded, and count them.")
+    ] = False,
+    max_rows: Annotated[
+        int, typer.Option(metavar="N", min=0, help="With -o table: show at most N rows. 0 means all.")
+    ] = 1000,
+    raw_csv: Annotated[
+        bool, typer.Option("--raw-csv", help="With -o csv: do not escape text that a spreadsheet runs as a formula.")
+    ] = False,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    """`ottla sql`: run a query, in which topics are tables."""
+    from ottla.client.extras import missing_extra
+
+    for package in ("pyarrow", "duckdb"):
+        if find_spec(package) is None:
+            raise missing_extra(package, "tables")
+    from .arguments import TableFlags, read_query
+    from .results import ResultOptions
+    from .run import run_query
+
+    shown = ResultOptions(output, max_rows, raw_csv)
+    shown.check()
+    flags = TableFlags(
+        scoped={"--since": since, "--until": until, "--partition": partitions, "--keys": keys, "--values": values},
+        types=types or [],
+        latest=latest,
+        latest_of=latest_of or [],
+        merge=merge,
+        sample=sample,
+    )
+    run_query(servers, read_query(query, file), flags, shown, skips=skip_undecodable)

@@ -1,0 +1,114 @@
+"""Checks the statements of a query, and finds the topics that it names.
+
+The names come from DuckDB's syntax tree. DuckDB exports that only for SELECT, so for other statements, such as a PIVOT
+without IN, every topic counts whose name stands where a table can. A needless one costs only its sample.
+"""
+
+import json
+import re
+from collections.abc import Collection, Iterator
+from pathlib import Path
+from typing import Any
+
+import duckdb
+
+from ..problems import UsageProblem
+
+TableName = tuple[str, ...]
+"""The parts of a name: two for ``public.orders``, and one for ``"public.orders"``."""
+
+_QUERIES = ("SELECT", "MULTI", "EXPLAIN")  # MULTI is a PIVOT
+_PREPARATIONS = ("SET", "VARIABLE_SET", "CREATE", "CREATE_FUNC", "ATTACH", "TRANSACTION")
+_TOPIC = re.compile(r"[a-zA-Z0-9._-]{1,249}")
+_NOT_TOPIC = re.compile(
+    r"(information_schema\.|pg_catalog\.|duckdb_|sqlite_|pg_).*|.*\.(csv|tsv|parquet|json|jsonl|ndjson)(\.gz|\.zst)?",
+    re.IGNORECASE,
+)
+_PART = r'"(?:[^"]|"")*"|\w+'
+_TOKEN = re.compile(rf"--[^\n]*|/\*.*?\*/|'[^']*'|(?:{_PART})(?:\s*\.\s*(?:{_PART}))*|\S", re.DOTALL)
+_BEFORE_TABLE = frozenset(("from", "join", "pivot", "pivot_wider", "unpivot", "describe", "summarize", "table", ","))
+
+
+def quoted(name: str) -> str:
+    """Return a name as an identifier of SQL."""
+    return '"' + name.replace('"', '""') + '"'
+
+
+def check_statements(database: duckdb.DuckDBPyConnection, query: str) -> None:
+    """Raise UsageProblem unless the text is one query, which statements such as SET and CREATE MACRO may precede."""
+    kinds = [statement.type.name for statement in database.extract_statements(query)]
+    if not kinds:
+        raise UsageProblem("the query is empty", hint="Try: ottla sql 'from TOPIC limit 10'")
+    if kinds[-1] not in _QUERIES or any(kind not in _PREPARATIONS for kind in kinds[:-1]):
+        raise UsageProblem(
+            f"ottla sql runs one query, and not {', '.join(kinds):.200}",
+            hint="Only SET, CREATE and ATTACH may precede it. To write a file, use -o and redirect the output.",
+        )
+
+
+def find_topics(database: duckdb.DuckDBPyConnection, query: str, listed: Collection[str]) -> dict[TableName, str]:
+    """Return the topic for each name of the query that means one. Raises UsageProblem.
+
+    A name that can be nothing else is returned even if it is not ``listed``, so that reading it gives the reason.
+    """
+    [(text,)] = database.execute("select json_serialize_sql(?)", [query]).fetchall()
+    tree = json.loads(text)
+    found: dict[TableName, str] = {}
+    for name in _possible_tables(query) if tree["error"] else _tables(tree, frozenset(), query.encode()):
+        written = ".".join(name)
+        if topic := _listed_topic(written, listed):
+            found[name] = topic
+        elif not tree["error"] and _TOPIC.fullmatch(written) and not _NOT_TOPIC.fullmatch(written):
+            found[name] = written
+    by_lower: dict[str, str] = {}
+    for topic in found.values():
+        if (other := by_lower.setdefault(topic.lower(), topic)) != topic and {topic, other} <= set(listed):
+            raise UsageProblem(f"one query cannot read both {other} and {topic}, because DuckDB ignores case")
+    return found
+
+
+def _listed_topic(written: str, listed: Collection[str]) -> str | None:
+    if written in listed:
+        return written
+    similar = sorted(each for each in listed if each.lower() == written.lower())
+    if len(similar) > 1:
+        raise UsageProblem(f"{written} may be {' or '.join(similar)}", hint="Write the name in the topic's own case.")
+    return similar[0] if similar else None
+
+
+def _tables(node: Any, ctes: frozenset[str], query: bytes) -> Iterator[TableName]:
+    """Iterate over the tables in a syntax tree, without the common table expressions that are in scope."""
+    if isinstance(node, list):
+        for each in node:
+            yield from _tables(each, ctes, query)
+    if not isinstance(node, dict):
+        return
+    for entry in node.get("cte_map", {}).get("map", ()):
+        yield from _tables(entry["value"], ctes, query)
+        ctes |= {entry["key"].lower()}
+    kind = node.get("type")
+    if kind == "SHOW_REF" and node.get("query") is None:
+        raise UsageProblem("SHOW does not list topics", hint="List them: ottla topic ls")
+    if kind == "BASE_TABLE":
+        name = _name_of(node)
+        is_file = query[node["query_location"] :].startswith(b"'") and Path(name[-1]).exists()
+        if not is_file and (len(name) > 1 or name[0].lower() not in ctes):
+            yield name
+    for key, child in node.items():
+        if key != "cte_map":
+            is_recursive = kind == "RECURSIVE_CTE_NODE" and key == "right"
+            yield from _tables(child, ctes | {node["cte_name"].lower()} if is_recursive else ctes, query)
+
+
+def _name_of(table: dict[str, Any]) -> TableName:
+    parts = table.get("qualified_name", {}).get("path")
+    return tuple(filter(None, parts or (table["catalog_name"], table["schema_name"], table["table_name"])))
+
+
+def _possible_tables(query: str) -> Iterator[TableName]:
+    before = ""
+    for token in _TOKEN.findall(query):
+        if before in _BEFORE_TABLE and re.match(_PART, token):
+            yield tuple(part.strip('"') for part in re.findall(_PART, token))
+        if not token.startswith(("--", "/*", "(")):
+            before = token.lower()

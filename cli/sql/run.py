@@ -1,0 +1,153 @@
+"""Runs a query of `ottla sql` in a DuckDB database in memory, in which the topics that it names are views."""
+
+import os
+import re
+import shutil
+import signal
+import tempfile
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import duckdb
+
+from ottla.client import sync
+from ottla.client.errors import OttlaError
+
+from ..problems import NotFound, UsageProblem
+from ..progress import Bar, progress
+from ..sdk import advised
+from .arguments import TableFlags, name_flags
+from .names import TableName, check_statements, find_topics, quoted
+from .results import ResultOptions, ResultWriter
+from .scans import ScannedTopic, warnings_at_end
+
+_SETTINGS: dict[str, str | bool | int | float | list[str]] = {
+    "autoinstall_known_extensions": False,
+    "python_enable_replacements": False,  # a table's name would also be looked up among Python's variables
+}
+_NEEDS_QUOTES = re.compile(r"\b(?:from|join|describe|summarize|pivot)\s+((?:[\w.]+-|[\w.]*\b\d)[\w.-]*)", re.IGNORECASE)
+_MISSING_TABLE = re.compile(r'Table with name "?([\w.-]+)"? does not exist')
+
+
+class QueryFailed(OttlaError):
+    """DuckDB has refused a query, or could not complete it."""
+
+    code = "OTTLA-QUERY-FAILED"
+
+
+def run_query(servers: str, query: str, flags: TableFlags, options: ResultOptions, *, skips: bool) -> None:
+    """Run a query and write its result. Raises OttlaError."""
+    topics: list[ScannedTopic] = []
+    with tempfile.TemporaryDirectory(prefix="ottla-sql-") as directory, warnings_at_end(topics):
+        writer = ResultWriter(options, Path(directory))
+        with progress("Reading", None) as bar, advised(servers, is_removal=True), _exit_on_signals(directory, bar):
+            run = _QueryRun(query, flags, skips, topics, bar)
+            with ThreadPoolExecutor(1) as thread:  # Python handles signals only in a main thread that is not in DuckDB
+                thread.submit(run.run, servers, directory, writer).result()
+
+
+@contextmanager
+def _exit_on_signals(directory: str, bar: Bar) -> Iterator[None]:
+    """Let signals end the process at once. Its threads may be waiting for a node or a pipe, and it has no group."""
+
+    def end(number: int, frame: object) -> None:
+        try:
+            shutil.rmtree(directory, ignore_errors=True)
+            bar.end()
+        finally:
+            os._exit(128 + number)
+
+    is_main = threading.current_thread() is threading.main_thread()
+    numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP) if is_main else ()
+    before = {each: signal.signal(each, end) for each in numbers if signal.getsignal(each) is not signal.SIG_IGN}
+    try:
+        yield
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)
+
+
+class _QueryRun:
+    """One run of a query. It adds the topics that it opens to ``topics``."""
+
+    def __init__(self, query: str, flags: TableFlags, skips: bool, topics: list[ScannedTopic], bar: Bar) -> None:
+        self._query, self._flags, self._skips, self._topics, self._bar = query, flags, skips, topics, bar
+
+    def run(self, servers: str, directory: str, writer: ResultWriter) -> None:
+        with ExitStack() as stack, self._own_errors():
+            client = stack.enter_context(sync.connect(servers))
+            stack.callback(self._close_scans)  # after the database, whose threads use them
+            database = stack.enter_context(duckdb.connect(config=_SETTINGS | {"temp_directory": f"{directory}/spill"}))
+            database.execute("set TimeZone = 'UTC'; set enable_progress_bar = false")
+            check_statements(database, self._query)
+            self._add_topics(client, database)
+            writer.write(database.sql(self._query), self._check_scans, self._bar.end)
+
+    def _add_topics(self, client: sync.Client, database: duckdb.DuckDBPyConnection) -> None:
+        names = find_topics(database, self._query, {each.name for each in client.admin.list_topics()})
+        sources = {topic: f"ottla topic {topic}" for topic in names.values()}
+        self._flags.check(sources)
+        for topic, source in sources.items():
+            self._topics.append(ScannedTopic(client, topic, self._flags.arguments(topic), self._skips, self._draw))
+            database.register(source, self._topics[-1])
+        for name, topic in {tuple(map(str.lower, name)): topic for name, topic in names.items()}.items():
+            _create_view(database, name, sources[topic], topic)
+
+    def _draw(self) -> None:
+        self._bar.to(sum(each.done for each in self._topics), sum(each.total for each in self._topics) or None)
+
+    def _check_scans(self) -> None:
+        for each in self._topics:
+            if each.error is not None:
+                raise each.error
+
+    def _close_scans(self) -> None:
+        for each in self._topics:
+            each.close()
+
+    @contextmanager
+    def _own_errors(self) -> Iterator[None]:
+        """Raise the error of a scan in place of DuckDB's text of it, and DuckDB's own errors as OttlaError."""
+        try:
+            try:
+                yield
+            except duckdb.Error as error:
+                self._check_scans()
+                raise _explained(error, self._query) from error
+            except RecursionError as error:
+                raise QueryFailed("the query or its result is nested too deeply") from error
+        except OttlaError as error:
+            name_flags(error)
+            raise
+
+
+def _create_view(database: duckdb.DuckDBPyConnection, name: TableName, source: str, topic: str) -> None:
+    """Create the view of a topic, with the catalog and the schema that a name with dots implies."""
+    parts = [quoted(each) for each in name]
+    try:
+        if len(parts) > 2:
+            database.execute(f"attach if not exists ':memory:' as {parts[0]}")
+        for count in range(2 if len(parts) > 2 else 1, len(parts)):
+            database.execute(f"create schema if not exists {'.'.join(parts[:count])}")
+        database.execute(f"create view {'.'.join(parts)} as from temp.main.{quoted(source)}")
+    except (duckdb.CatalogException, duckdb.ParserException, duckdb.BinderException) as error:
+        if len(parts) == 1:
+            raise
+        raise UsageProblem(f"DuckDB cannot use {topic} as a name", hint=f"Quote it: {quoted(topic)}") from error
+
+
+def _explained(error: duckdb.Error, query: str) -> OttlaError:
+    message = str(error).strip()
+    if missing := _MISSING_TABLE.search(message):
+        return NotFound(f"there is no topic {missing[1]}", hint="List all topics: ottla topic ls")
+    hint = ""
+    if isinstance(error, duckdb.ParserException) and (name := _NEEDS_QUOTES.search(query)):
+        hint = f"If {name[1]} is a topic, quote it: {quoted(name[1])}"
+    elif isinstance(error, duckdb.BinderException) and "column" in message:
+        hint = "See the columns with DESCRIBE TOPIC. For a field that the sample lacks, use --sample all or --type."
+    elif "extension" in message.lower():
+        hint = "ottla sql downloads no extensions. It uses those that you have installed with DuckDB."
+    return QueryFailed(re.sub(r"\n+LINE (\d+): .*\n *\^+", r" (line \1)", message), hint=hint)

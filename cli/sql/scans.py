@@ -1,0 +1,101 @@
+"""A topic as DuckDB scans it, and the warnings about its records."""
+
+import logging
+import threading
+from collections.abc import Callable, Generator, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import pyarrow as pa
+
+from ottla.client import sync
+from ottla.client.errors import OttlaError
+
+from ..output import talk
+
+_SDK_ADVICE, _ADVICE = "give types or a larger sample", "use --type FIELD=TYPE or --sample all"
+
+
+class ScannedTopic:
+    """A table with a new Arrow stream for each scan. DuckDB keeps only the text of a stream's error, so this keeps it.
+
+    It has only Arrow's C interface, through which DuckDB requests one batch at a time.
+    """
+
+    def __init__(
+        self, client: sync.Client, topic: str, arguments: dict[str, Any], skips: bool, on_progress: Callable[[], None]
+    ) -> None:
+        self.error: Exception | None = None
+        self.done = self.total = 0
+        self._on_progress = on_progress
+        self._first_skipped: OttlaError | None = None
+        self._lock = threading.Lock()  # the scans of a self-join run in several threads, and share the table's counts
+        self._scans: list[Generator[pa.RecordBatch, None, None]] = []
+        self._table = client.table(
+            topic, on_error=self._skip if skips else "raise", on_progress=self._advance, **arguments
+        )
+
+    def _skip(self, error: OttlaError) -> None:
+        self._first_skipped = self._first_skipped or error
+
+    def _advance(self, done: int, total: int) -> None:
+        self.done, self.total = done, total
+        self._on_progress()
+
+    def __arrow_c_schema__(self) -> object:
+        return self._table.__arrow_c_schema__()
+
+    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
+        scan = self._scan()
+        self._scans.append(scan)
+        reader = pa.RecordBatchReader.from_batches(self._table.schema, iter(lambda: self._next(scan), None))
+        return reader.__arrow_c_stream__(requested_schema)
+
+    def _scan(self) -> Generator[pa.RecordBatch, None, None]:
+        yield from self._table.batches()
+
+    def _next(self, scan: Iterator[pa.RecordBatch]) -> pa.RecordBatch | None:
+        with self._lock:
+            try:
+                return next(scan, None)
+            except Exception as error:
+                self.error = self.error or error
+                raise
+
+    def close(self) -> None:
+        """End the scans that the query has left unfinished, as after a LIMIT."""
+        with self._lock:
+            for scan in self._scans:
+                scan.close()
+
+    def skipped_warning(self) -> str | None:
+        """Return the warning about skipped records, if there are any."""
+        if self._first_skipped is None:
+            return None
+        count = self._table.skipped_records
+        return f"Records of {self._table.topic} that were skipped: {count}. The first: {self._first_skipped.args[0]}"
+
+
+class _LastWarnings(logging.Handler):
+    """Keeps the last warning of each kind and topic. Each scan logs the counts so far."""
+
+    def __init__(self) -> None:
+        super().__init__(logging.WARNING)
+        self.messages: dict[tuple[str, str], str] = {}
+
+    def emit(self, record: logging.LogRecord) -> None:
+        subject = record.args[:1] if isinstance(record.args, tuple) else ()
+        self.messages[str(record.msg), str(subject)] = record.getMessage().replace(_SDK_ADVICE, _ADVICE)
+
+
+@contextmanager
+def warnings_at_end(topics: list[ScannedTopic]) -> Iterator[None]:
+    """Print the SDK's warnings and the counts of skipped records after the block, and so below the result."""
+    log, handler = logging.getLogger("ottla.client"), _LastWarnings()
+    log.addHandler(handler)
+    try:
+        yield
+    finally:
+        log.removeHandler(handler)
+        for message in filter(None, (*(each.skipped_warning() for each in topics), *handler.messages.values())):
+            talk(f"Warning: {message}")
