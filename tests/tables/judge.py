@@ -10,6 +10,10 @@ from typing import Any
 from uuid import UUID
 
 import pyarrow as pa
+import pytest
+
+from ottla.cli.main import run
+from ottla.client.testing import LocalCluster
 
 OF_RECORDS = {"_partition", "_offset", "_timestamp", "_key", "_headers", "_deleted", "_rest"}
 Row = dict[str, Any]
@@ -57,6 +61,8 @@ def same(sent: Any, found: Any) -> bool:
         return found is sent
     if isinstance(sent, float) and not math.isfinite(sent):
         return (found if isinstance(found, str) else json.dumps(found)) == json.dumps(sent)
+    if type(sent) is int and type(found) is Decimal and "E+" in str(found):  # a float64, which must equal it exactly
+        return sent == float(found)
     if isinstance(sent, int | float | Decimal):
         return type(found) in (int, float, Decimal) and sent == (float(found) if type(sent) is float else found)
     if isinstance(found, str) and isinstance(sent, datetime | date | time):
@@ -70,3 +76,12 @@ def differences(sent: Row, found: Row) -> Row:
     """Return both values of each field that has changed."""
     pairs = {name: (sent.get(name), found.get(name)) for name in sent | found}
     return {name: pair for name, pair in pairs.items() if not same(*pair)}
+
+
+def sql(servers: LocalCluster, output: pytest.CaptureFixture[bytes], query: str, *flags: str) -> bytes:
+    """Return what ``ottla sql`` prints."""
+    output.readouterr()
+    code = run(["sql", query, "--servers", ",".join(servers), *flags])
+    printed = output.readouterr()
+    assert code == 0, printed.err
+    return printed.out

@@ -17,7 +17,7 @@ from ottla.client.testing import LocalCluster
 from ottla.connect.configuration import check_connector
 from tests.connect.postgres_server import postgres
 from tests.connect.test_accounting import running
-from tests.tables.judge import Row, differences, fields_of, parse, rows_of
+from tests.tables.judge import Row, differences, fields_of, parse, rows_of, sql
 
 MICROS = pa.timestamp("us", "UTC")
 COLUMNS: dict[str, tuple[str, pa.DataType, list[str]]] = {
@@ -47,6 +47,7 @@ COLUMNS: dict[str, tuple[str, pa.DataType, list[str]]] = {
     "mood": ("mood", pa.string(), ["glad"]),
 }
 """The type of each column in PostgreSQL and in Arrow, and its values."""
+SUMMED = ("price", "amount", "cash", "big", "small", "fee")
 CASTS = {"cash": "cash::numeric", "single": "single::float8"}
 LARGE = "(SELECT string_agg(md5(n::text || %s), '') FROM generate_series(1, 300) n)"
 
@@ -122,7 +123,9 @@ class Changes:
 
 
 @pytest.mark.real_system
-def test_postgres(servers: LocalCluster, client: sync.Client, topic: str) -> None:
+def test_postgres(
+    servers: LocalCluster, client: sync.Client, topic: str, capsysbinary: pytest.CaptureFixture[bytes]
+) -> None:
     psycopg = pytest.importorskip("psycopg", reason="psycopg is not installed")
     with postgres() as url, psycopg.connect(url, autocommit=True, row_factory=psycopg.rows.tuple_row) as database:
         psycopg.types.json.set_json_loads(parse, database)
@@ -135,12 +138,18 @@ def test_postgres(servers: LocalCluster, client: sync.Client, topic: str) -> Non
         mirror(servers, topic, settings, *steps)
         selected = ", ".join(CASTS.get(name, name) for name in COLUMNS)
         rows = database.execute(f"SELECT id, {selected}, large FROM things ORDER BY id").fetchall()
+        totals = [f"sum({CASTS.get(name, name)})" for name in SUMMED] + ["count(*)", "sum(length(large))"]
+        sums = database.execute(f"SELECT {', '.join(totals)} FROM things").fetchone()
     assert any("_unchanged" in (rest or "") for rest in client.table(topic).to_arrow()["_rest"].to_pylist())
     schema = check_rows(client, topic, [dict(zip(["id", *COLUMNS, "large"], row, strict=True)) for row in rows])
     assert {name: schema.field(name).type for name in COLUMNS} == {name: kind for name, (_, kind, _) in COLUMNS.items()}
+    query = f"select {', '.join(totals).replace('::numeric', '')} from {topic}"
+    assert tuple(parse(sql(servers, capsysbinary, query, "--latest", "-o", "jsonl")).values()) == sums
 
 
-def test_sqlite(servers: LocalCluster, client: sync.Client, topic: str, tmp_path: Path) -> None:
+def test_sqlite(
+    servers: LocalCluster, client: sync.Client, topic: str, tmp_path: Path, capsysbinary: pytest.CaptureFixture[bytes]
+) -> None:
     rng, versions = random.Random(0), iter(range(1, 1000))
     values: dict[str, list[Any]] = {
         "big": [2**53 + 1, -(2**55), 0],
@@ -161,6 +170,7 @@ def test_sqlite(servers: LocalCluster, client: sync.Client, topic: str, tmp_path
 
         settings = {"use": "sqlite-source", "file": str(tmp_path / "shop.db"), "tables": "things", "column": "version"}
         mirror(servers, topic, settings, lambda: write(100), lambda: write(101))
+        sums = database.execute("SELECT sum(big), count(*) FROM things").fetchone()
         database.row_factory = sqlite3.Row
         schema = check_rows(client, topic, list(map(dict, database.execute("SELECT * FROM things ORDER BY id"))))
     assert [schema.field(name).type for name in values] == [
@@ -170,3 +180,5 @@ def test_sqlite(servers: LocalCluster, client: sync.Client, topic: str, tmp_path
         pa.binary(),
         pa.json_(),
     ]
+    query = f"select sum(big), count(*) from {topic}"
+    assert tuple(parse(sql(servers, capsysbinary, query, "--latest", "-o", "jsonl")).values()) == sums

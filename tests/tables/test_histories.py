@@ -1,6 +1,7 @@
-"""Frames and Parquet files have each committed record as one row or one error, with its values."""
+"""Frames, ``ottla sql`` and Parquet files have each committed record as one row or one error, with its values."""
 
 import asyncio
+import io
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -17,7 +18,7 @@ from ottla.connect.configuration import check_connector
 from ottla.connect.dead_letters import waiting_dead_letters
 from tests.connect.test_accounting import running
 from tests.tables.histories import FORMATS, Sent, send_history
-from tests.tables.judge import Row, differences, fields_of, parse, rows_of
+from tests.tables.judge import Row, differences, fields_of, parse, rows_of, sql
 
 History = dict[tuple[int, int], Sent]
 SAMPLE = 2
@@ -99,6 +100,7 @@ def test_every_reader_agrees_with_a_loop_over_the_records(
     form: str,
     seed: int,
     tmp_path: Path,
+    capsysbinary: pytest.CaptureFixture[bytes],
 ) -> None:
     history = send_history(client, registry, topic, form, seed)
     check_frames(client, topic, history, sample=SAMPLE)
@@ -107,3 +109,8 @@ def test_every_reader_agrees_with_a_loop_over_the_records(
     dead = asyncio.run(run_sink(servers, topic, tmp_path))
     check(parquet_rows(tmp_path), history)
     assert dead == undecodable(history)
+    query = f"from {topic} order by _partition, _offset"
+    flags = "--skip-undecodable", "--values", "fields", "--sample", str(SAMPLE)
+    check(rows_of(pq.read_table(io.BytesIO(sql(servers, capsysbinary, query, *flags, "-o", "parquet")))), history)
+    lines = sql(servers, capsysbinary, query, *flags, "--latest", "-o", "jsonl").splitlines()
+    check(list(map(parse, lines)), newest(history))
