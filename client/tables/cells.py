@@ -19,7 +19,7 @@ from uuid import UUID
 
 import pyarrow as pa
 
-from .field_types import DIGITS_MAX, FLOATS, INTEGER_RANGES, TIMESTAMPS, FieldType, arrow_type
+from .field_types import DIGITS_MAX, FLOAT_INTEGER_MAX, FLOATS, INTEGER_RANGES, TIMESTAMPS, FieldType, arrow_type
 from .values import (
     DAY_NANOS,
     EPOCH,
@@ -244,7 +244,7 @@ def _fitters(kind: FieldType, form: str) -> dict[type, Convert]:
     if kind.kind in FLOATS:
         exact = _as_float32 if kind.kind == "float32" else float
         return {
-            int: lambda number: _equal(exact(number), number),
+            int: lambda number: _if(abs(number) <= FLOAT_INTEGER_MAX, _equal(exact(number), number)),
             JsonFraction: lambda text: _finite(exact(float(text))),
         } | {float: lambda number: number if math.isnan(number) else _equal(exact(number), number)}
     if kind.kind in _TIME_CLASSES:

@@ -23,14 +23,13 @@ import pyarrow.json
 from ..records import RecordColumns
 from ..serializers import UndecodableRecord
 from .cells import column_of, parser, with_parsed
-from .field_types import FieldType, arrow_type
+from .field_types import FLOAT_INTEGER_MAX, FieldType, arrow_type
 from .formats import DESCRIBING_HEADERS, VALUE, FormatDecoder, Row, SchemaById
 from .layout import RECORD_COLUMNS, TableLayout, text_fields
 from .value_format import NOTES
 from .values import json_text
 
 _READ_BY_ARROW = frozenset(("null", "bool", "int32", "int64", "float64", "string", "struct", "list"))
-_EXACT_FLOAT_MAX = float(1 << 53)
 Rest = defaultdict[int, dict[str, Any]]
 """The entries of ``_rest``, by the index of the row."""
 
@@ -260,7 +259,7 @@ def _has_large_float(array: pa.Array) -> bool:
         return any(_has_large_float(array.field(index)) for index in range(array.type.num_fields))
     if pa.types.is_list(array.type):
         return _has_large_float(array.values)
-    return pa.types.is_floating(array.type) and (pc.max(pc.abs(array)).as_py() or 0) >= _EXACT_FLOAT_MAX
+    return pa.types.is_floating(array.type) and (pc.max(pc.abs(array)).as_py() or 0) >= FLOAT_INTEGER_MAX
 
 
 def _text_or_bytes(data: bytes) -> str | bytes:

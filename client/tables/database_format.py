@@ -1,5 +1,6 @@
 """The rows of ``postgres-source`` and ``sqlite-source`` as values of a table, with the types of their headers."""
 
+import math
 import re
 from base64 import b64decode
 from collections.abc import Collection
@@ -38,6 +39,7 @@ _SIZE = re.compile(r"\(([0-9]+)(?:,(-?[0-9]+))?\)")
 _ELEMENT = re.compile(r'(?:"((?:[^"\\]|\\.)*)"|([^"{},]+))(?:,|\Z)', re.DOTALL)
 _AMOUNT = re.compile(r"([^0-9]*)([0-9](?:[0-9.,'\u2019\s]*?[0-9])??)(?:[.,]([0-9]{2}))?([^0-9]*)")
 _WITHOUT_FRACTION = frozenset("¥￥₩₫")
+_INFINITIES = {"inf": math.inf, "-inf": -math.inf}
 _JSON_NULL = JsonText("null")
 
 
@@ -50,7 +52,7 @@ def database_format(
     """
     columns = table.columns if table else {}
     is_typed = table is not None and table.dialect == "postgresql"
-    known = {name: _column(declared) if is_typed else (types.NULL, None) for name, declared in columns.items()}
+    known = {name: _column(declared) if is_typed else _sqlite_column(declared) for name, declared in columns.items()}
     parsers = {name: parse for name, (_, parse) in known.items() if parse and name not in as_text}
     parsers |= dict.fromkeys(blobs, by_type({str: lambda text: b64decode(text, validate=True)}))
     parsers |= dict.fromkeys(nulls, by_type({type(None): lambda _: _JSON_NULL}))
@@ -68,6 +70,12 @@ def is_change_event(row: dict[str, Any], table: TableHeader | None) -> bool:
     declared = table.columns if table else {}
     is_event = row.keys() >= {"op", "source"} and type(row["source"]) is dict and "connector" in row["source"]
     return (is_event or row.keys() == {"schema", "payload"}) and not row.keys() <= declared.keys()
+
+
+def _sqlite_column(declared: str) -> tuple[FieldType, Convert | None]:
+    """Return no type, and for a column of floats the function that parses the infinities, which JSON has as text."""
+    is_real = any(part in declared.upper() for part in ("REAL", "FLOA", "DOUB"))
+    return types.NULL, by_type({str: _INFINITIES.__getitem__}) if is_real else None
 
 
 def _column(declared: str) -> tuple[FieldType, Convert | None]:

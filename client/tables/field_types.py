@@ -24,6 +24,8 @@ DIGITS_MAX = 38
 """The precision of decimals in DuckDB and Polars."""
 OPEN_SCALE = 12
 """The least scale of a decimal whose schema has none, unless all its values have been seen."""
+FLOAT_INTEGER_MAX = 1 << 53
+"""Up to here, each integer is a float64, and is printed with its digits."""
 DEPTH_MAX = 32
 NESTED_FIELDS_MAX = 200
 """A nested JSON object with more names is JSON text, since its names are probably data."""
@@ -56,7 +58,7 @@ class FieldType(msgspec.Struct, frozen=True, omit_defaults=True, cache_hash=True
     is_open: bool = False
     """Whether values decide: the scale of a decimal, whether a timestamp is local, or the fields of a struct."""
     is_large: bool = False
-    """Whether an integer was seen that no float64 equals."""
+    """Whether an integer beyond FLOAT_INTEGER_MAX was seen."""
     fields: tuple[tuple[str, "FieldType"], ...] = ()
     """Those of a struct, the ``item`` of a list, or the ``key`` and ``value`` of a map."""
 
@@ -148,9 +150,7 @@ def _only(kind: type, values: Iterable[Any]) -> list[Any]:
 def _observed_scalar(values: Sequence[Any], declared: FieldType) -> FieldType:
     if (declared.kind in INTEGER_RANGES or declared.kind == "float64") and (numbers := _only(int, values)):
         low, high = min(numbers), max(numbers)
-        found = _integer(low, high, is_large=False)
-        if max(-low, high) > 1 << 53 and found is not JSON:
-            found = replace(found, is_large=any(float(each) != each for each in numbers))
+        found = _integer(low, high, is_large=max(-low, high) > FLOAT_INTEGER_MAX)
         if (
             declared.kind in INTEGER_RANGES
             and low in INTEGER_RANGES[declared.kind]

@@ -70,6 +70,7 @@ def fields(found):
         ([1, 2.5], pa.float64(), None),
         ([1, 2**63], pa.decimal128(38, 0), None),
         ([2**53 + 1, 0.5], pa.json_(), ["9007199254740993", "0.5"]),
+        ([-(2**63), 0.5], pa.json_(), [str(-(2**63)), "0.5"]),
         ([10**40], pa.json_(), [str(10**40)]),
         ([1, "1", True], pa.json_(), ["1", '"1"', "true"]),
         (["2026-01-01", "2026-01-01T10:00:00+02:00"], pa.string(), None),
@@ -415,6 +416,12 @@ def described(columns, generation=0):
 def test_a_column_of_postgres_has_its_type(declared, value, cell):
     found = convert(chunk([{"x": value}], headers=[described({"x": declared})]))
     assert (column(found, "x"), column(found, "_rest")) == ([cell], [None if cell else f'{{"x":{json.dumps(value)}}}'])
+
+
+def test_an_infinite_real_of_sqlite_is_a_float():
+    table = TableHeader("shop", "main", "t", columns={"x": "REAL"}, dialect="sqlite")
+    records = chunk([{"x": 0.5}, {"x": "-inf"}], headers=[((TABLE, msgspec.json.encode(table)),)] * 2)
+    assert column(convert(records), "x") == [0.5, -math.inf]
 
 
 def newest(*chunks, merges=False):
