@@ -142,6 +142,8 @@ def _create_view(database: duckdb.DuckDBPyConnection, name: TableName, source: s
 def _explained(error: duckdb.Error, query: str) -> OttlaError:
     message = str(error).strip()
     if missing := _MISSING_TABLE.search(message):
+        if re.search(r"\bquery(_table)?\s*\(", query, re.IGNORECASE):
+            return QueryFailed(f"the table {missing[1]} is not found", hint="A topic cannot be named inside a string.")
         return NotFound(f"there is no topic {missing[1]}", hint="List all topics: ottla topic ls")
     hint = ""
     if isinstance(error, duckdb.ParserException) and (name := _NEEDS_QUOTES.search(query)):

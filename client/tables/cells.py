@@ -50,7 +50,7 @@ _DURATION = re.compile(
 )
 _BOOLEANS = {"true": True, "false": False, "t": True, "f": False}
 _NOT_FINITE = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
-_FLOAT32 = struct.Struct("f")
+_FLOAT32 = struct.Struct("<f")  # unlike the native format, it refuses an overflow
 
 
 def _matched(pattern: re.Pattern[str], text: str) -> re.Match[str]:
@@ -87,10 +87,13 @@ def _decimal(value: Any) -> Decimal:
     return Decimal(_matched(_NUMBER, repr(value) if type(value) is float else str(value))[0])
 
 
-def _float(value: Any) -> float:
+def _float(rounded: Callable[[float], float], value: Any) -> float:
+    """Return the nearest float to a fraction. An integer stays one, so that fitting does not round it."""
     if type(value) is str and value in _NOT_FINITE:
         return _NOT_FINITE[value]
-    if math.isinf(number := float(_decimal(value))):
+    if (exact := _decimal(value)).as_tuple().exponent == 0:
+        return int(exact)
+    if math.isinf(number := rounded(float(exact))) or (exact and not number):
         raise ValueError(value)
     return number
 
@@ -117,17 +120,15 @@ def _scalar_parsers(kind: FieldType, coerces: bool) -> dict[type, Convert]:
     if kind.kind in INTEGER_RANGES:
         return {str: _decimal}
     if kind.kind == "float32":
-        return dict.fromkeys(
-            (str, Decimal, JsonFraction), lambda value: _FLOAT32.unpack(_FLOAT32.pack(_float(value)))[0]
-        )
+        return dict.fromkeys((str, Decimal, JsonFraction), partial(_float, _as_float32))
     if kind.kind == "float64":
-        return dict.fromkeys((str, Decimal), _float)
+        return dict.fromkeys((str, Decimal), partial(_float, float))
     if kind.kind == "bool":
         return {str: lambda text: _BOOLEANS[text.lower()]}
     if kind.kind == "string":
         found = dict.fromkeys((bool, int, float, Decimal, JsonFraction, JsonText, list, dict), json_text)
         return found | dict.fromkeys((EpochDays, *_TIME_CLASSES.values()), lambda value: json_text(value)[1:-1])
-    if kind.kind in _TIME_CLASSES:
+    if kind.takes_integers:
         found[int] = lambda number: _TIME_CLASSES[kind.kind](number * 10 ** (9 - kind.scale))
     return found
 
@@ -137,7 +138,7 @@ def parser(kind: FieldType, *, coerces: bool) -> Convert | None:
     """Return the function that converts JSON to values of a declared type, or None if JSON has them already.
 
     The function returns a value that it cannot convert as it is. If it ``coerces``, it also converts between text and
-    numbers, and takes an integer for a time in the type's unit.
+    numbers.
     """
     if kind.kind == "struct":
         fields = {name: parse for name, each in kind.fields if (parse := parser(each, coerces=coerces))}
@@ -245,7 +246,7 @@ def _fitters(kind: FieldType, form: str) -> dict[type, Convert]:
         exact = _as_float32 if kind.kind == "float32" else float
         return {
             int: lambda number: _if(abs(number) <= FLOAT_INTEGER_MAX, _equal(exact(number), number)),
-            JsonFraction: lambda text: _finite(exact(float(text))),
+            JsonFraction: lambda text: _finite(_equal(exact(float(text)), float(text))),
         } | {float: lambda number: number if math.isnan(number) else _equal(exact(number), number)}
     if kind.kind in _TIME_CLASSES:
         return {_TIME_CLASSES[kind.kind]: _time_fitter(kind)}

@@ -59,6 +59,8 @@ class FieldType(msgspec.Struct, frozen=True, omit_defaults=True, cache_hash=True
     """Whether values decide: the scale of a decimal, whether a timestamp is local, or the fields of a struct."""
     is_large: bool = False
     """Whether an integer beyond FLOAT_INTEGER_MAX was seen."""
+    takes_integers: bool = False
+    """Whether the user has named the unit of a time, so that an integer is a time in it."""
     fields: tuple[tuple[str, "FieldType"], ...] = ()
     """Those of a struct, the ``item`` of a list, or the ``key`` and ``value`` of a map."""
 

@@ -69,11 +69,44 @@ def open_frame(frame: Any) -> OpenFrame:
             f"the frame is of type {type(frame).__name__}.",
             hint="Give a data frame of pandas or Polars, or an object with __arrow_c_stream__, such as an Arrow table.",
         )
+    polars, duckdb = sys.modules.get("polars"), sys.modules.get("duckdb")
+    if polars is not None and isinstance(frame, polars.DataFrame):
+        _check_polars(frame, polars)
+    json_indexes = _check_duckdb(frame) if duckdb is not None and isinstance(frame, duckdb.DuckDBPyRelation) else []
     try:
         reader = frame if isinstance(frame, pa.RecordBatchReader) else pa.RecordBatchReader.from_stream(frame)
     except pa.ArrowException as error:
         raise ConfigError(f"the {type(frame).__name__} cannot be read as a table: {error}.") from error
-    return OpenFrame(reader.schema, (batch.columns for batch in reader))
+    batches = (
+        [each.cast(pa.string()).view(pa.json_()) if n in json_indexes else each for n, each in enumerate(batch.columns)]
+        for batch in reader
+    )
+    return OpenFrame(reader.schema, batches)
+
+
+def _cannot_send(name: str, kind: object) -> ConfigError:
+    return ConfigError(f"the column {name} has the type {kind}.", hint="Cast it, for example to text.")
+
+
+def _check_polars(frame: Any, polars: Any) -> None:
+    """Refuse what Arrow lacks. Polars exports the memory addresses of objects."""
+    for name, kind in frame.schema.items():
+        if kind in (polars.Object, polars.Int128, polars.UInt128):
+            raise _cannot_send(name, kind)
+
+
+def _check_duckdb(relation: Any) -> list[int]:
+    """Refuse the types that DuckDB changes when it exports them. Returns the columns of JSON, which become strings."""
+
+    def is_changed(kind: Any, is_nested: bool) -> bool:
+        if kind.id in ("list", "array", "struct", "tuple", "map"):
+            return any(is_changed(each, True) for _, each in kind.children if hasattr(each, "id"))
+        return kind.id in ("uhugeint", "time with time zone", "bit") or (is_nested and str(kind) == "JSON")
+
+    for name, kind in zip(relation.columns, relation.types, strict=True):
+        if is_changed(kind, False):
+            raise _cannot_send(name, kind)
+    return [index for index, kind in enumerate(relation.types) if str(kind) == "JSON"]
 
 
 def check_schema(schema: pa.Schema) -> None:
@@ -81,7 +114,7 @@ def check_schema(schema: pa.Schema) -> None:
     _check_names(schema.names)
     for field in schema:
         if (unknown := _unsupported(field.type)) is not None:
-            raise ConfigError(f"the column {field.name} has the type {unknown}.", hint="Cast it, for example to text.")
+            raise _cannot_send(field.name, unknown)
 
 
 def _check_names(names: Sequence[str]) -> None:

@@ -21,6 +21,10 @@ _NAMED = {
     **{kind: FieldType(kind) for kind in (*types.INTEGER_RANGES, *types.FLOATS)},
     **{each.kind: each for each in (types.BOOL, types.STRING, types.BINARY, types.JSON, types.UUID_TYPE, types.DATE)},
     **{each.kind: each for each in (types.TIMESTAMP, types.LOCAL_TIMESTAMP, types.TIME)},
+    **{
+        f"timestamp[{unit}]": FieldType("timestamp", scale=scale, takes_integers=True)
+        for scale, unit in types.UNITS.items()
+    },
 }
 _DECIMAL = re.compile(r"decimal\(([0-9]{1,2})(?:,([0-9]{1,2}))?\)")
 _ARROW = {
@@ -98,11 +102,11 @@ def _from_arrow(name: str, given: pa.DataType) -> FieldType:
     if pa.types.is_decimal(given) and given.precision <= types.DIGITS_MAX:
         return types.decimal_of(given.precision, given.scale)
     if pa.types.is_timestamp(given):
-        return FieldType("timestamp" if given.tz else "local_timestamp", scale=_SCALES[given.unit])
+        return FieldType("timestamp" if given.tz else "local_timestamp", scale=_SCALES[given.unit], takes_integers=True)
     if pa.types.is_time(given):
-        return FieldType("time", scale=_SCALES[given.unit])
+        return FieldType("time", scale=_SCALES[given.unit], takes_integers=True)
     if pa.types.is_duration(given):
-        return FieldType("duration", scale=_SCALES[given.unit])
+        return FieldType("duration", scale=_SCALES[given.unit], takes_integers=True)
     if pa.types.is_fixed_size_binary(given):
         return types.BINARY
     if given not in _ARROW:

@@ -61,7 +61,7 @@ def parse_bound(name: str, given: Any, now_ms: int) -> int | str | Mapping[int, 
     if isinstance(given, timedelta):
         return max(0, now_ms - abs(given) // timedelta(milliseconds=1))
     if isinstance(given, datetime):
-        given = given.isoformat()
+        given = (given + timedelta(microseconds=-given.microsecond % 1000)).isoformat()
     if isinstance(given, str):
         try:
             return end if (end := with_plain_end(given)) in (EARLIEST, LATEST) else parse_time(given, now_ms)

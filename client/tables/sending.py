@@ -4,8 +4,8 @@ A frame is sent in chunks, each with one call of ``send_columns``. A chunk is ac
 converted. So memory is bounded, a slow broker slows the reading, and after an error the acknowledged rows are the first
 ones of the frame.
 
-A frame with all of ``RECORD_COLUMNS`` was read from a topic. These columns are then no fields: ``_key`` is the default
-key, a ``_deleted`` row is a tombstone, and the entries of ``_rest`` return to their fields.
+A frame with ``_deleted`` and another of ``RECORD_COLUMNS`` was read from a topic. These columns are then no fields:
+``_key`` is the default key, a ``_deleted`` row is a tombstone, and the entries of ``_rest`` return to their fields.
 """
 
 import asyncio
@@ -106,12 +106,14 @@ class TableSending:
     def __init__(self, codecs: TableCodecs, topic: str, schema: pa.Schema, key: Any, timestamp: Any) -> None:
         check_schema(schema)
         self._codecs, self._topic, self._names = codecs, topic, schema.names
-        self._is_from_topic = set(self._names).issuperset(RECORD_COLUMNS)
+        self._is_from_topic = "_deleted" in self._names and len({*self._names} & {*RECORD_COLUMNS}) > 1
         self._fields = {name: name for name in self._names}  # by column
         if self._is_from_topic:
             renamed = {each.name: (each.metadata or {}).get(FIELD_KEY, b"").decode() for each in schema}
             self._fields = {name: field or name for name, field in renamed.items() if name not in RECORD_COLUMNS}
-        self._keys = self._chosen("key", "_key" if key is None and self._is_from_topic else key)
+        self._nested = {each.name for each in schema if pa.types.is_nested(each.type)}
+        has_key = self._is_from_topic and "_key" in self._names
+        self._keys = self._chosen("key", "_key" if key is None and has_key else key)
         if not isinstance(timestamp, str | None):
             raise ConfigError(f"timestamp is {timestamp!r:.100}.", hint="Give the name of a column.")
         self._timestamp = next(iter(self._chosen("timestamp", timestamp)), None)
@@ -146,7 +148,9 @@ class TableSending:
         rows = _rows({field: columns[name] for name, field in self._fields.items()}, codec.cell, count)
         if not self._is_from_topic:
             return _each("its value", codec.finish, rows)
-        deleted, rests = (_cells(name, columns[name], lambda cell: cell) for name in ("_deleted", "_rest"))
+        deleted, rests = (
+            _cells(name, columns.get(name, pa.nulls(count)), lambda cell: cell) for name in ("_deleted", "_rest")
+        )
         return _each(
             "its value",
             lambda index: None if deleted[index] else codec.finish(self._with_rest(rows[index], rests[index])),
@@ -160,9 +164,12 @@ class TableSending:
         for name, entry in entries.items():
             if name == "_unchanged" and name not in self._fields:
                 for field in msgspec.json.decode(entry):
-                    row.pop(field, None)
+                    if row.get(field) is None:
+                        row.pop(field, None)
             elif name not in RECORD_COLUMNS:
-                row[self._fields.get(name, name)] = self._codecs.value.cell(JsonText(bytes(entry).decode()))
+                field = self._fields.get(name, name)
+                if row.get(field) is None or name in self._nested:  # otherwise the user has filled the cell
+                    row[field] = self._codecs.value.cell(JsonText(bytes(entry).decode()))
         return row
 
     def _key_list(self, columns: dict[str, Column]) -> list[Any] | None:

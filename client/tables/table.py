@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("ottla.client")
 
+SAMPLE = 1000
+"""The sample outside of a table without values, if the user has asked for all of its own."""
 LOOKUPS_MAX = 50
 """The number of schemas that are requested at once."""
 _VALUES: dict[Any, ValueKind | None] = {None: None, dict: "fields", str: "text", bytes: "bytes"}
@@ -210,15 +212,22 @@ class Table:
             self._registry.schema, self._given.fields, is_complete=self._given.is_complete, values=values, keys=keys
         )
         has_seen_all = bool(self._latest) or self._sample is None
-        async with aclosing(self._all(ranges) if has_seen_all else self._sampled(ranges)) as chunks:
-            async for chunk in chunks:
-                await self._learn(chunk, values, keys)
-                inference.observe(chunk)
+        await self._observe(self._all(ranges) if has_seen_all else self._sampled(ranges), inference)
+        if not inference.has_values:  # the columns of a quiet hour are those of the topic
+            await self._observe(
+                self._sampled(await find_ranges(self._cluster, self.topic, None, None, None)), inference
+            )
         if not inference.has_values and values in (None, "fields"):
             with suppress(SchemaNotFound, NotAuthorized):
                 inference.declare(schema_format((await self._registry.newest(f"{self.topic}-value"))[1]).declared)
         is_small = all(len(each) <= 2 * (self._sample or 0) for each in ranges.ranges.values())
         return inference.layout(has_seen_all=has_seen_all or is_small)
+
+    async def _observe(self, chunks: AsyncGenerator[Chunk, None], inference: LayoutInference) -> None:
+        async with aclosing(chunks):
+            async for chunk in chunks:
+                await self._learn(chunk, *self._kinds)
+                inference.observe(chunk)
 
     async def _all(self, ranges: TopicRanges) -> AsyncGenerator[Chunk, None]:
         newest = NewestRecords(merges=self._latest == "merge") if self._latest else None
@@ -235,15 +244,15 @@ class Table:
 
     async def _sampled(self, ranges: TopicRanges) -> AsyncGenerator[Chunk, None]:
         """Iterate over the first records of each partition, and over those at its last offsets."""
-        assert self._sample is not None
+        sample = self._sample or SAMPLE
         for partition, offsets in ranges.ranges.items():
             count, rest = 0, range(0)
-            async with aclosing(read_range(self._cluster, ranges, partition, offsets, self._sample)) as chunks:
+            async with aclosing(read_range(self._cluster, ranges, partition, offsets, sample)) as chunks:
                 async for chunk in chunks:
                     yield chunk
                     count += len(chunk.offsets)
-                    if count >= self._sample:
-                        rest = range(max(chunk.offsets[-1] + 1, offsets.stop - self._sample), offsets.stop)
+                    if count >= sample:
+                        rest = range(max(chunk.offsets[-1] + 1, offsets.stop - sample), offsets.stop)
                         break
             async with aclosing(read_range(self._cluster, ranges, partition, rest)) as chunks:
                 async for chunk in chunks:

@@ -173,7 +173,8 @@ with changes as (
 select arg_max(id, _offset), arg_max_null(body, _offset) filter ('body' not in unchanged)
 from changes
 where generation is not distinct from (select max(generation) from changes)
-group by _key having not arg_max(_deleted, _offset)
+group by coalesce(_key::varchar, _rest ->> '_key', _partition || ' ' || _offset), _key is null
+having not arg_max(_deleted, _offset)
 order by all
 """
 
@@ -188,10 +189,11 @@ async def test_a_reader_tells_unchanged_from_null_and_sees_a_truncate(client, na
     await send(client, name, None, key=TRUNCATE_KEY, headers=(*headers(1), (TRUNCATE, b"")))
     for key, change in ((1, {"id": 1, "fee": None}), (2, {"id": 2, "body": None, "fee": None}), (3, None)):
         await send(client, name, {"id": key, "body": "long", "fee": None}, change, key=b"%d" % key, headers=headers(1))
+    await send(client, name, *({"id": n, "body": None, "fee": None} for n in (4, 5)), headers=headers(1))
     async with running(client, sink(name, tmp_path)) as (task, until):
         await until(lambda: task.is_idle)
-    assert query(tmp_path, NEWEST_ROWS) == [(1, "long"), (2, None)]
-    assert query(tmp_path, "select max(fee), count(*) from log") == [(Decimal("1.50"), 8)]
+    assert query(tmp_path, NEWEST_ROWS) == [(1, "long"), (2, None), (4, None), (5, None)]
+    assert query(tmp_path, "select max(fee), count(*) from log") == [(Decimal("1.50"), 10)]
     assert (task.unfit, task.dead_letters) == (0, 0)
 
 

@@ -144,11 +144,37 @@ class Order:
     at: datetime
 
 
+def test_a_range_without_records_has_the_columns_of_the_topic(client, topic):
+    send(client, topic, [{"n": 1}])
+    assert numbers(client.table(topic, since="latest")) == numbers(client.table(topic, until="-1d", latest=True)) == []
+
+
+def test_an_edited_frame_is_sent_back_with_its_edits_and_tombstones(client, topic):
+    send(client, topic, [{"n": 1}, {"n": "none"}, None, {"n": 2}], keys=[b"a", b"b", b"c", b"d"])
+    frame = client.table(topic, sample=1).to_polars().drop("_headers").with_columns(polars.col("n").fill_null(0))
+    with client.producer() as producer:
+        producer.send_table(f"{topic}-copy", frame)
+        producer.send_table(f"{topic}-copy", duckdb.sql("""select 'e' as id, '{"x":1}'::json as j"""), key="id")
+    with client.consumer(f"{topic}-copy") as consumer:
+        assert {each.key: each.value for each in consumer.read_to_end()} == {
+            b"a": b'{"n":1}', b"b": b'{"n":0}', b"c": None, b"d": b'{"n":2}', b"e": b'{"id":"e","j":{"x":1}}',
+        }  # fmt: skip
+
+
+@pytest.mark.parametrize("value", [None, "1::uhugeint", "'10:00+02'::timetz", "['101'::bit]", "{'a': '1'::json}"])
+def test_a_type_that_its_library_exports_wrongly_is_not_sent(client, topic, value):
+    frame = duckdb.sql(f"select {value} as a") if value else polars.DataFrame({"a": [object()]})
+    with client.producer() as producer, pytest.raises(ottla.ConfigError, match="the column a has the type"):
+        producer.send_table(topic, frame)
+
+
 def test_a_table_without_records_has_the_columns_of_the_registry(client, topic):
     with client.producer(value=ottla.Avro(Order)) as producer:
         producer.send(topic, Order(1, datetime.now(UTC)))
+    with_records = client.table(topic).schema
+    client.admin.delete_records(topic, dict.fromkeys((0, 1)))
     wanted = [pa.int64(), pa.timestamp("us", "UTC")]
-    assert client.table(topic).schema.types[:2] == client.table(topic, since="latest").schema.types[:2] == wanted
+    assert with_records.types[:2] == client.table(topic, since="latest").schema.types[:2] == wanted
     assert client.table(topic, since="latest", schema=Order, columns=["n", "at"]).schema.types == wanted
 
 
