@@ -20,7 +20,9 @@ begins a higher one. A sink that meets a higher generation deletes all rows firs
 lower generation that it meets afterwards, in other partitions, are superseded, and it skips them.
 """
 
+from base64 import b64encode
 from functools import lru_cache
+from typing import Any
 
 import msgspec
 
@@ -30,6 +32,17 @@ KEY, TABLE, NULLS, OBSOLETE, TRUNCATE = "ottla.key", "ottla.table", "ottla.nulls
 BLOBS, UNSET, QUOTED = "ottla.blobs", "ottla.unset", "ottla.quoted"
 TRUNCATE_KEY = b"__ottla.truncate"
 """The key of a record with the header ``ottla.truncate``, since compacted topics need one."""
+
+PLACEHOLDER = "__debezium_unavailable_value"
+PLACEHOLDERS: dict[str, Any] = {
+    "bytea": b64encode(PLACEHOLDER.encode()).decode(),
+    "hstore": f'{{"{PLACEHOLDER}":"{PLACEHOLDER}"}}',
+    "int4[]": list(PLACEHOLDER.encode()),
+    "int8[]": list(PLACEHOLDER.encode()),
+    "uuid[]": ["b68a35a7-17ad-35b3-af2a-ae46edb4545a"],
+}
+"""Debezium's placeholders for unchanged TOAST values of the types that do not use ``PLACEHOLDER``, or a list of it."""
+ALL_PLACEHOLDERS = [PLACEHOLDER, [PLACEHOLDER], [PLACEHOLDERS["bytea"]], *PLACEHOLDERS.values()]
 
 
 class TableHeader(msgspec.Struct, frozen=True, omit_defaults=True):

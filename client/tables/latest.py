@@ -16,7 +16,18 @@ import msgspec
 from ottla.log.batch.batch_format import Header
 
 from ..records import ConsumerRecord, RecordColumns
-from ..table_headers import BLOBS, KEY, NULLS, TABLE, TRUNCATE, TableHeader, header, parse_names, parse_table
+from ..table_headers import (
+    ALL_PLACEHOLDERS,
+    BLOBS,
+    KEY,
+    NULLS,
+    TABLE,
+    TRUNCATE,
+    TableHeader,
+    header,
+    parse_names,
+    parse_table,
+)
 from .database_format import is_change_event
 from .scan import CHUNK_BYTES, CHUNK_RECORDS
 from .values import json_text, parse_json
@@ -67,6 +78,8 @@ class NewestRecords:
 
     def _updated(self, earlier: _Record, later: _Record) -> _Record:
         """Return the later record, with the earlier value of each field that it lacks, if it is a partial one."""
+        if earlier.value and later.value and b'"after"' in later.value:
+            later = _with_available_values(earlier, later)
         if not earlier.value or not later.value or not (self._merges or header(later.headers, KEY) is not None):
             return later
         table, before = _table(later.headers), _table(earlier.headers)
@@ -110,6 +123,18 @@ class NewestRecords:
         if (table := _table(record.headers) if record.headers else None) is not None:
             return table.generation == self._generations[table.source, table.schema, table.table]
         return truncated_ms is None or record.timestamp_ms > truncated_ms
+
+
+def _with_available_values(earlier: _Record, later: _Record) -> _Record:
+    """Replace the placeholders of a change event by the values of the event before it."""
+    try:
+        events = [parse_json(each.value or b"") for each in (earlier, later)]
+        old, new = (each.get("payload", each)["after"] for each in events)
+        available = {name: old[name] for name, value in new.items() if value in ALL_PLACEHOLDERS and name in old}
+    except (ValueError, AttributeError, KeyError, TypeError):  # they are no events with rows
+        return later
+    new.update(available)
+    return later._replace(value=json_text(events[1]).encode()) if available else later
 
 
 def _with_names(headers: tuple[Header, ...], earlier: tuple[Header, ...], kept: set[str]) -> tuple[Header, ...]:

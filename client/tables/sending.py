@@ -25,6 +25,7 @@ from ..errors import ConfigError, RecordTooLarge
 from ..produce.encoding import EncodedColumns, OutgoingColumns, RecordEncoding
 from ..records import timestamp_error
 from ..serializers import UnencodableRecord, codec_for, encode_with
+from ..table_headers import TRUNCATE_KEY
 from .cells import Convert
 from .frames import Column, Float32, check_schema, from_array, from_object, is_plain, open_frame, shortest
 from .layout import FIELD_KEY, RECORD_COLUMNS
@@ -34,6 +35,7 @@ from .values import DayNanos, JsonText, LocalNanos, UtcNanos
 
 CHUNK_BYTES, CHUNK_ROWS_MAX, FIRST_CHUNK_ROWS = 2 << 20, 10_000, 500
 """The size of the rows of one chunk decides how many the next one has."""
+_USE_LATEST = "read the whole topic with latest=True"
 
 
 class ColumnSender(Protocol):
@@ -151,11 +153,16 @@ class TableSending:
         deleted, rests = (
             _cells(name, columns.get(name, pa.nulls(count)), lambda cell: cell) for name in ("_deleted", "_rest")
         )
-        return _each(
-            "its value",
-            lambda index: None if deleted[index] else codec.finish(self._with_rest(rows[index], rests[index])),
-            range(count),
-        )
+        keys = _cells("_key", columns["_key"], lambda cell: cell) if "_key" in columns and any(deleted) else None
+
+        def value(index: int) -> Any:
+            if not deleted[index]:
+                return codec.finish(self._with_rest(rows[index], rests[index]))
+            if keys is not None and keys[index] in (TRUNCATE_KEY, TRUNCATE_KEY.decode()):
+                raise ValueError(f"it is a TRUNCATE, which needs its headers; {_USE_LATEST}")
+            return None
+
+        return _each("its value", value, range(count))
 
     def _with_rest(self, row: dict[str, Any], rest: str | None) -> dict[str, Any]:
         entries = msgspec.json.decode(str(rest), type=dict[str, msgspec.Raw]) if rest else {}
@@ -163,9 +170,8 @@ class TableSending:
             raise ValueError("its key is not in the column _key; read the table with key=bytes")
         for name, entry in entries.items():
             if name == "_unchanged" and name not in self._fields:
-                for field in msgspec.json.decode(entry):
-                    if row.get(field) is None:
-                        row.pop(field, None)
+                if lacking := [field for field in msgspec.json.decode(entry) if field in row and row[field] is None]:
+                    raise ValueError(f"an update has left out {', '.join(lacking)}; {_USE_LATEST}")
             elif name not in RECORD_COLUMNS:
                 field = self._fields.get(name, name)
                 if row.get(field) is None or name in self._nested:  # otherwise the user has filled the cell

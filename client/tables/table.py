@@ -307,12 +307,14 @@ class _Report:
             )
         if self.unfit > unfit:
             log.warning(
-                "Rows of %s with values that are not in their columns: %d (%s). %s "
-                "To fit them, give types or a larger sample.",
+                "Rows of %s with values that are not in their columns: %d (%s). %s %s",
                 self._topic,
                 self.unfit,
                 ", ".join(f"{name!r:.60} in {count}" for name, count in self._names.most_common(5)),
                 "The column _rest has them as JSON." if has_rest else "Select the column _rest to see them.",
+                "Updates have left these columns out; the newest rows of the whole topic have them."
+                if self._names.keys() == {"_unchanged"}
+                else "To fit them, give types or a larger sample.",
             )
 
 

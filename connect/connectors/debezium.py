@@ -5,7 +5,7 @@ comes from the header ``ottla.table``, else from the schema in the record, else 
 """
 
 import re
-from base64 import b64decode, b64encode
+from base64 import b64decode
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from datetime import date
@@ -17,7 +17,7 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 
 from ottla.client import table_headers
-from ottla.client.table_headers import header, parse_names, parse_table
+from ottla.client.table_headers import ALL_PLACEHOLDERS, header, parse_names, parse_table
 
 from ..model import Bad, DestinationError, Record
 
@@ -33,17 +33,6 @@ TYPES = "ottla.types"
 """The header that ``row_record`` adds for an embedded schema: a JSON object with the PostgreSQL type of each field."""
 TRUNCATE_KEY = '{"__ottla.truncate":true}'
 """The key of the operation ``t``. Debezium's is null, which compacted topics refuse."""
-
-PLACEHOLDER = "__debezium_unavailable_value"
-PLACEHOLDERS: dict[str, Any] = {
-    "bytea": b64encode(PLACEHOLDER.encode()).decode(),
-    "hstore": f'{{"{PLACEHOLDER}":"{PLACEHOLDER}"}}',
-    "int4[]": list(PLACEHOLDER.encode()),
-    "int8[]": list(PLACEHOLDER.encode()),
-    "uuid[]": ["b68a35a7-17ad-35b3-af2a-ae46edb4545a"],
-}
-"""The placeholders for unchanged TOAST values of the types that do not use ``PLACEHOLDER``, or a list of it."""
-ALL_PLACEHOLDERS = [PLACEHOLDER, [PLACEHOLDER], [PLACEHOLDERS["bytea"]], *PLACEHOLDERS.values()]
 
 NON_FINITE_NUMBERS = {"NAN": "NaN", "POSITIVE_INFINITY": "Infinity", "NEGATIVE_INFINITY": "-Infinity"}
 INFINITE_DAYS = {"infinity": 2146033979, "-infinity": -2147472691}

@@ -14,6 +14,8 @@ from typing import Any
 
 import msgspec
 
+from ottla.client.table_headers import PLACEHOLDER, PLACEHOLDERS
+
 from ...model import Headers, Record
 from .. import debezium
 from ..debezium import Decimals
@@ -99,8 +101,8 @@ class Envelope:
 def _placeholder(kind: ColumnType) -> Any:
     """Return the value that stands for an unchanged TOAST value."""
     if kind.element is None:
-        return debezium.PLACEHOLDERS.get(kind.name, debezium.PLACEHOLDER)
-    return debezium.PLACEHOLDERS.get(f"{kind.element.name}[]", [_placeholder(kind.element)])
+        return PLACEHOLDERS.get(kind.name, PLACEHOLDER)
+    return PLACEHOLDERS.get(f"{kind.element.name}[]", [_placeholder(kind.element)])
 
 
 def _encoder(kind: ColumnType, decimals: Decimals) -> Encoder:

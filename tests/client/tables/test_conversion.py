@@ -449,6 +449,12 @@ def test_a_column_that_a_row_lacks_keeps_its_value_and_null_clears_it():
     assert rest == [None, '{"_unchanged":["a"]}', '{"_unchanged":["a","b"]}']
 
 
+def test_debeziums_placeholder_gets_the_earlier_value():
+    rows = [{"n": 1, "body": "large"}, *({"n": n, "body": "__debezium_unavailable_value"} for n in (2, 3))]
+    events = [{"op": "u", "source": {"connector": "postgresql"}, "after": each} for each in rows]
+    assert [each["after"] for each in newest(chunk(events, [b"1"] * 3))] == [{"n": 3, "body": "large"}]
+
+
 def test_a_truncate_removes_the_rows_of_all_partitions():
     old, new = described({"id": "integer"}), described({"id": "integer"}, 1)
     first = chunk([{"id": 1}, None, {"id": 3}], [b"1", b"__ottla.truncate", b"3"], [old, (*new, (TRUNCATE, b"")), new])

@@ -161,6 +161,16 @@ def test_an_edited_frame_is_sent_back_with_its_edits_and_tombstones(client, topi
         }  # fmt: skip
 
 
+@pytest.mark.parametrize(
+    ("row", "reason"),
+    [({"_key": "__ottla.truncate", "_deleted": True}, "TRUNCATE"), ({"_rest": '{"_unchanged":["n"]}'}, "left out n")],
+)
+def test_a_change_that_needs_its_headers_is_not_sent(client, topic, row, reason):
+    frame = polars.DataFrame([{"n": None, "_key": "1", "_deleted": False} | row])
+    with client.producer() as producer, pytest.raises(ottla.UnencodableRecord, match=f"{reason}.*latest=True"):
+        producer.send_table(topic, frame)
+
+
 @pytest.mark.parametrize("value", [None, "1::uhugeint", "'10:00+02'::timetz", "['101'::bit]", "{'a': '1'::json}"])
 def test_a_type_that_its_library_exports_wrongly_is_not_sent(client, topic, value):
     frame = duckdb.sql(f"select {value} as a") if value else polars.DataFrame({"a": [object()]})
