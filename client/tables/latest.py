@@ -29,7 +29,9 @@ from ..table_headers import (
     parse_table,
 )
 from .database_format import is_change_event
+from .formats import FormatDecoder, SchemaById
 from .scan import CHUNK_BYTES, CHUNK_RECORDS
+from .value_format import NOTES
 from .values import json_text, parse_json
 
 _Record = ConsumerRecord[bytes, bytes]
@@ -45,11 +47,15 @@ def _table(headers: tuple[Header, ...]) -> TableHeader | None:
 
 
 class NewestRecords:
-    """Collects the newest records. With ``merges``, a field that any JSON object lacks keeps its earlier value."""
+    """Collects the newest records. With ``merges``, a field that any JSON object lacks keeps its earlier value.
 
-    def __init__(self, *, merges: bool) -> None:
+    Keys whose schemas ``schema`` knows are compared by their values, since their bytes change with the schema's id.
+    """
+
+    def __init__(self, schema: SchemaById, *, merges: bool) -> None:
+        self._decoder = FormatDecoder(schema)
         self._merges = merges
-        self._by_partition: defaultdict[int, dict[bytes, _Record]] = defaultdict(dict)
+        self._by_partition: defaultdict[int, dict[bytes | str, _Record]] = defaultdict(dict)
         self._keyless: list[_Record] = []
         self._generations: dict[tuple[str, str, str], int] = {}
         self._truncated: dict[tuple[str, str, str, int], int] = {}  # the first timestamp of such generations
@@ -65,8 +71,20 @@ class NewestRecords:
             if record.key is None:
                 self._keyless.append(record)
             else:
-                earlier = newest.get(record.key)
-                newest[record.key] = record if earlier is None else self._updated(earlier, record)
+                key = self._identity(record.key) if record.key.startswith(b"\0") else record.key
+                earlier = newest.get(key)
+                newest[key] = record if earlier is None else self._updated(earlier, record)
+
+    def _identity(self, key: bytes) -> bytes | str:
+        try:
+            value = self._decoder.framed(key)[0]
+        except ValueError:
+            return key
+        if type(value) is not dict:
+            return json_text(value)
+        if NOTES in value:
+            return key
+        return json_text({name: value[name] for name in sorted(value) if value[name] is not None})
 
     def _note_generation(self, record: _Record) -> None:
         if (table := _table(record.headers)) is not None:
@@ -103,8 +121,8 @@ class NewestRecords:
 
     def chunks(self) -> Iterator[RecordColumns[bytes, bytes]]:
         """Iterate over the records that remain, in the order of their partitions and offsets."""
-        newest: dict[bytes, _Record] = {}
-        shared: defaultdict[bytes, list[_Record]] = defaultdict(list)  # keys that are in several partitions
+        newest: dict[bytes | str, _Record] = {}
+        shared: defaultdict[bytes | str, list[_Record]] = defaultdict(list)  # keys that are in several partitions
         for records in self._by_partition.values():
             for key, record in records.items():
                 if newest.setdefault(key, record) is not record:

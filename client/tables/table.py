@@ -230,12 +230,15 @@ class Table:
                 inference.observe(chunk)
 
     async def _all(self, ranges: TopicRanges) -> AsyncGenerator[Chunk, None]:
-        newest = NewestRecords(merges=self._latest == "merge") if self._latest else None
+        keys = self._kinds[1]
+        schemas = self._registry.schema if keys is None else lambda _: None
+        newest = NewestRecords(schemas, merges=self._latest == "merge") if self._latest else None
         async with aclosing(self._scan(ranges)) as chunks:
             async for chunk in chunks:
                 if newest is None:
                     yield chunk
                 else:
+                    await self._learn(chunk, "bytes", keys)
                     newest.add(chunk)
         if newest is not None:
             self._newest = list(newest.chunks())

@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from ottla.client import table_headers
-from ottla.client.table_headers import TableHeader, header
-from ottla.connect.connectors.debezium import PLACEHOLDER, row_record
+from ottla.client.table_headers import PLACEHOLDER, TableHeader, header
+from ottla.connect.connectors.debezium import row_record
 from ottla.connect.model import Bad, DestinationError, Record
 
 pytest.importorskip("psycopg", reason="psycopg is not installed")

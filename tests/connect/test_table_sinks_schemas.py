@@ -11,8 +11,8 @@ import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
 from ottla.client.schemas.readable import ReadableCodec
+from ottla.client.table_headers import PLACEHOLDER
 from ottla.connect import Record
-from ottla.connect.connectors.debezium import PLACEHOLDER
 from ottla.connect.connectors.sqlite import SqliteSink
 from ottla.connect.model import Bad, Batch, DestinationError
 from ottla.connect.tasks.group_inputs import BatchReader

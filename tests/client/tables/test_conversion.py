@@ -431,8 +431,8 @@ def test_an_infinite_real_of_sqlite_is_a_float():
     assert column(convert(records), "x") == [0.5, -math.inf]
 
 
-def newest(*chunks, merges=False):
-    collected = NewestRecords(merges=merges)
+def newest(*chunks, merges=False, schemas=NO_SCHEMAS):
+    collected = NewestRecords(schemas, merges=merges)
     for each in chunks:
         collected.add(each)
     return [json.loads(value) for each in collected.chunks() for value in each.values]
@@ -453,6 +453,11 @@ def test_debeziums_placeholder_gets_the_earlier_value():
     rows = [{"n": 1, "body": "large"}, *({"n": n, "body": "__debezium_unavailable_value"} for n in (2, 3))]
     events = [{"op": "u", "source": {"connector": "postgresql"}, "after": each} for each in rows]
     assert [each["after"] for each in newest(chunk(events, [b"1"] * 3))] == [{"n": 3, "body": "large"}]
+
+
+def test_a_key_stays_the_same_in_a_new_version_of_its_schema():
+    schemas, keys = avro(("int", 1), ("long", 1), ("int", 2), ("long", 2))
+    assert newest(chunk([{"v": 1}, {"v": 2}, {"v": 3}, None], keys), schemas=schemas) == [{"v": 2}]
 
 
 def test_a_truncate_removes_the_rows_of_all_partitions():

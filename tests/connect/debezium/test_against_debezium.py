@@ -16,8 +16,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from ottla.client.table_headers import PLACEHOLDER
 from ottla.connect import Bad
-from ottla.connect.connectors.debezium import PLACEHOLDER
 from ottla.connect.model import Batch, Record
 from ottla.connect.settings import configured
 from ottla.connect.tasks.calls import call
