@@ -1,5 +1,5 @@
 # Two commands on a fresh machine: `make demo` and `make test`. Both need Python 3.11 or later, nothing else.
-# docs/contributing.md describes the other tiers of tests: `make quick`, `make test-systems` and `make test-all`.
+# docs/internals/contributing.md describes the other tiers of tests: `make quick`, `make test-systems` and `make test-all`.
 # `make upgrade-tools` raises the exact versions that the tests run with (constraints.txt, constraints-lowest.txt).
 PYTHON ?= python3
 VENV := .venv

@@ -348,7 +348,7 @@ def _field(name: str, shown: str | None = None, location: str = "") -> str:
     if (hint := _hint_for_foreign_setting(name.replace("_", ".").replace("-", "."))) is not None:
         raise ConfigError(f"{shown or name!r}{location} is not a setting of a node.", hint=hint)
     near = difflib.get_close_matches(field, Settings.__struct_fields__, n=1)
-    hint = f"Did you mean {setting_name(near[0])}?" if near else "See docs/configuration.md."
+    hint = f"Did you mean {setting_name(near[0])}?" if near else "See docs/reference/configuration.md."
     raise ConfigError(f"{shown or name!r}{location} is not a setting.", hint=hint)
 
 

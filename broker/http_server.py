@@ -94,7 +94,7 @@ async def _refuse_dry_runs(request: web.Request, handler: Handler) -> web.Stream
         is_dry = any(value.lower() not in ("false", "0") for value in request.query.getall("dry_run", ()))
         if is_dry and (request.method, resource.canonical) not in REST:
             detail = f"{request.method} {request.path} does not support dry_run; nothing was changed"
-            return problem(400, "OTTLA-INVALID-REQUEST", detail, hint="See docs/http.md.")
+            return problem(400, "OTTLA-INVALID-REQUEST", detail, hint="See docs/reference/http.md.")
     return await handler(request)
 
 

@@ -71,12 +71,14 @@ _Count = Annotated[int, msgspec.Meta(ge=1, le=1_000_000)]
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """All settings of a node. docs/configuration.md describes them."""
+    """All settings of a node. docs/reference/configuration.md describes them."""
 
     data: str = "./ottla-data"
     http: str = "127.0.0.1:7080"  # HOST:PORT of the HTTP listener
     kafka: str = "127.0.0.1:9092"  # HOST:PORT of the Kafka listener, or off
-    kafka_advertise: str | None = None  # HOST or HOST:PORT that Kafka clients connect to; None: see docs/kafka.md
+    kafka_advertise: str | None = (
+        None  # HOST or HOST:PORT that Kafka clients connect to; None: see docs/reference/kafka.md
+    )
     kafka_external_listen: str = "off"  # HOST:PORT of a second Kafka listener, for clients of another network, or off
     kafka_external_advertise: str | None = None  # HOST or HOST:PORT that its clients connect to
     schemas_http: str = "off"  # HOST:PORT of a second port with only the schema registry, or off

@@ -1,6 +1,6 @@
 """Connect Ottla with other systems: sources write what they read into topics, sinks write topics elsewhere.
 
-See docs/connect.md.
+See docs/guides/connect.md.
 """
 
 from .connector import Sink, Source

@@ -2,7 +2,7 @@
 
 A feature level is what all members of a cluster understand, like Kafka's ``metadata.version``. During an upgrade, nodes
 use nothing that the older release would not know. The levels of the quorum's commands are beside those, in
-raft/metadata/feature_levels.py. docs/contributing.md explains how to add a feature.
+raft/metadata/feature_levels.py. docs/internals/contributing.md explains how to add a feature.
 """
 
 # --- level 2 ---------------------------------------------------------------------------------------------------------

@@ -1,6 +1,6 @@
 """Process the records of topics with ordinary Python functions.
 
-An application describes what happens to records; any number of workers run it. See docs/streams.md.
+An application describes what happens to records; any number of workers run it. See docs/guides/streams.md.
 """
 
 from .app import App

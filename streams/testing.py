@@ -253,7 +253,7 @@ def _checked_configs(topics: Mapping[str, Mapping[str, object]]) -> Mapping[str,
             if name not in SETTINGS:
                 raise ConfigError(f"a test has no setting {name} of {topic}.", hint=f"It has {', '.join(SETTINGS)}.")
             if not re.fullmatch(SETTINGS[name], str(value)):
-                raise ConfigError(f"{name} of {topic} is {value!r:.100}.", hint="See docs/configuration.md.")
+                raise ConfigError(f"{name} of {topic} is {value!r:.100}.", hint="See docs/reference/configuration.md.")
     return topics
 
 

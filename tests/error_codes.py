@@ -1,4 +1,4 @@
-"""Writes docs/errors.md: ``python -m tests.error_codes --write``.
+"""Writes docs/reference/errors.md: ``python -m tests.error_codes --write``.
 
 The codes are read from the source's syntax trees: every ``OTTLA-...`` in a string, and the members of ``ErrorCode``.
 ``SENTENCES`` has the meaning and the remedy of each. A code without sentences fails the test.
@@ -14,7 +14,7 @@ from functools import cache
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
-PAGE = ROOT / "docs" / "errors.md"
+PAGE = ROOT / "docs/reference/errors.md"
 CODE = re.compile(r"OTTLA-[A-Z][A-Z0-9]*(?:-[A-Z0-9]+)*")
 
 INTRODUCTION = """\
@@ -43,7 +43,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "AUTHENTICATION-FAILED": (
         "The user, the password or the token is wrong, or the cluster serves only clients that log in.",
-        "[Log in](security.md#log-in).",
+        "[Log in](../guides/security.md#log-in).",
     ),
     "BACKUP-DAMAGED": (
         "A file of a backup is damaged or missing.",
@@ -63,14 +63,14 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "BAD-CERTIFICATE": (
         "A node cannot use the certificate in its files, or cannot make one.",
-        "The message names the reason. See [TLS](security.md#tls).",
+        "The message names the reason. See [TLS](../guides/security.md#tls).",
     ),
     "NO-CA NO-TLS TLS-REQUIRED": (
-        "One side wants [TLS](security.md#tls), and the other one uses plain text; or there is no CA to show.",
+        "One side wants [TLS](../guides/security.md#tls), and the other one uses plain text; or there is no CA to show.",
         "`ottla secure` lets a cluster answer TLS. Clients use it with `--ca FILE`, or `connect(..., ca=...)`.",
     ),
     "OTHER-GENERATION": (
-        "Two nodes follow different quorums, because one was [recovered](operations.md#a-majority-is-lost).",
+        "Two nodes follow different quorums, because one was [recovered](../guides/operations.md#a-majority-is-lost).",
         "The older one follows by itself. If the quorum was recovered twice, empty the directories on one side.",
     ),
     "QUERY-FAILED": ("DuckDB has refused the query of `ottla sql`, or could not complete it.", "Read the message."),
@@ -80,7 +80,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "RECOVERY-REFUSED": (
         "A node begins no new quorum: there is one, or could be without help.",
-        "The message names the reason. [When to recover](operations.md#a-majority-is-lost).",
+        "The message names the reason. [When to recover](../guides/operations.md#a-majority-is-lost).",
     ),
     "RECOVERY-FAILED": (
         "A node could not begin a new quorum, for example because its disk is full. It follows the old one as before.",
@@ -92,7 +92,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "PLAIN-CLIENTS": (
         "Clients on other machines do not use TLS yet, and mode on would cut them off.",
-        "Let them use [TLS](security.md#tls), or use `ottla secure on --force`.",
+        "Let them use [TLS](../guides/security.md#tls), or use `ottla secure on --force`.",
     ),
     "WRONG-CA": ("The cluster's CA has another fingerprint than `--fingerprint` says.", "Compare both on a node."),
     "WRONG-CERTIFICATE": (
@@ -146,10 +146,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
     "DOES-NOT-FIT": ("The other nodes are too few for this node's replicas.", "Add a node first."),
     "ERROR": ("An error without a code of its own.", "Read the message."),
     "FORMAT-UNKNOWN": ("Another release wrote the data directory.", "Start that release."),
-    "FORMING": ("The node waits for others.", "[A node does not join](operations.md#a-node-does-not-join)"),
+    "FORMING": ("The node waits for others.", "[A node does not join](../guides/operations.md#a-node-does-not-join)"),
     "IDENTITY-DAMAGED IDENTITY-LOST SNAPSHOT-DAMAGED WAL-DAMAGED": (
         "Files of the data directory are damaged or missing.",
-        "[A lost disk](operations.md#a-lost-disk)",
+        "[A lost disk](../guides/operations.md#a-lost-disk)",
     ),
     "IN-CALLBACK": ("A callback called something that waits for it.", "Call it outside of the callback."),
     "INCOMPLETE": ("A command did only a part of its work, or rows may be missing.", "Read the message."),
@@ -189,11 +189,11 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "PYSYNCOBJ-CHANGED": ("PySyncObj is not the release that Ottla needs.", "Install Ottla again."),
     "DIRECTORY-COPIED": (
-        "Two processes run on [copies of one data directory](operations.md#a-copied-disk), so neither votes.",
+        "Two processes run on [copies of one data directory](../guides/operations.md#a-copied-disk), so neither votes.",
         "Stop the one on the copy.",
     ),
     "LOG-WENT-BACK": (
-        "A voter lacks entries that it has acknowledged. It [gets them again](operations.md#a-copied-disk).",
+        "A voter lacks entries that it has acknowledged. It [gets them again](../guides/operations.md#a-copied-disk).",
         "If nobody restored an old copy of its disk, replace the disk.",
     ),
     "QUORUM-UNSAFE": (
@@ -215,7 +215,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "`head -c 32 /dev/urandom \\| base64 > cluster.key`",
     ),
     "SECRET-READABLE": (
-        "In [mode on](security.md#modes), other users of the machine could read the cluster's secret, or the node's "
+        "In [mode on](../guides/security.md#modes), other users of the machine could read the cluster's secret, or the node's "
         "key.",
         "`chmod o-r cluster.key`",
     ),
@@ -268,32 +268,32 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "SCHEMA-INCOMPATIBLE": (
         "Programs with other versions of the schema could not read the records.",
-        "The message says what breaks: [change a schema](schemas.md#change-a-schema).",
+        "The message says what breaks: [change a schema](../guides/schemas.md#change-a-schema).",
     ),
     "SCHEMA-INVALID": ("The text is no schema of its type.", "Correct what the message names."),
     "SCHEMA-NOT-FOUND": ("The registry has no such subject, version or id.", "`ottla schema ls`"),
     "SCHEMA-REFUSED": (
         "The schema registry refused a request for another reason.",
-        "The message names the cause: [schemas](schemas.md#errors).",
+        "The message names the cause: [schemas](../guides/schemas.md#errors).",
     ),
     "FOREIGN-PAGE UNKNOWN-HOST": (
         "Another address's web page sent this, or a browser without a login used a name that is not the node's.",
-        "Use the node's own [console](console.md#who-can-open-it), at its IP address.",
+        "Use the node's own [console](../guides/console.md#who-can-open-it), at its IP address.",
     ),
     "TOO-MANY-LOGINS TOO-MANY-USERS": (
         "Too many passwords are being checked, or too many users send HTTP requests to this node.",
         "Try again, or use another node.",
     ),
     "SECRET-MISSING": (
-        "The cluster is in [mode on](security.md#modes), but this node has no secret.",
+        "The cluster is in [mode on](../guides/security.md#modes), but this node has no secret.",
         "Start it with the cluster's `--secret-file`.",
     ),
     "TOO-MANY-CONNECTIONS TOO-MANY-STREAMS": (
         "The node has too many connections, or 200 event streams.",
-        "Use another node, or raise `connections.max` or the [limit of open files](operations.md#open-files).",
+        "Use another node, or raise `connections.max` or the [limit of open files](../guides/operations.md#open-files).",
     ),
     "MEMORY-LIMIT": (
-        "The request has waited too long for [memory](operations.md#memory). Nothing was written.",
+        "The request has waited too long for [memory](../guides/operations.md#memory). Nothing was written.",
         "Try again, or raise `inflight.bytes.max`.",
     ),
     "CONFIG INVALID-CONFIG INVALID-REQUEST INVALID-REQUIRED-ACKS": (
@@ -315,7 +315,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Read the message.",
     ),
     "CLUSTER-AUTHORIZATION-FAILED GROUP-AUTHORIZATION-FAILED TOPIC-AUTHORIZATION-FAILED": (
-        "The user lacks a [permission](security.md#permissions).",
+        "The user lacks a [permission](../guides/security.md#permissions).",
         "`ottla acl test USER OPERATION RESOURCE` says why; `ottla acl grant` allows it.",
     ),
     "COORDINATOR-LOAD-IN-PROGRESS COORDINATOR-NOT-AVAILABLE FENCED-LEADER-EPOCH LEADER-NOT-AVAILABLE NOT-COORDINATOR "
@@ -329,7 +329,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "ELIGIBLE-LEADERS-NOT-AVAILABLE PREFERRED-LEADER-NOT-AVAILABLE": (
         "The replica to lead is down, drained or not in sync.",
-        "[No leader](operations.md#no-leader)",
+        "[No leader](../guides/operations.md#no-leader)",
     ),
     "FENCED-INSTANCE-ID UNRELEASED-INSTANCE-ID": (
         "Two processes use one `instance_id`.",
@@ -465,7 +465,7 @@ def explained_codes() -> list[str]:
 
 
 def page() -> str:
-    """Return the content that docs/errors.md should have."""
+    """Return the content that docs/reference/errors.md should have."""
     from ottla.client import ErrorCode
 
     numbers = source_codes()
@@ -480,7 +480,7 @@ def page() -> str:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description="The page of error codes, from the source.")
-    parser.add_argument("--write", action="store_true", help="write docs/errors.md rather than print it")
+    parser.add_argument("--write", action="store_true", help="write docs/reference/errors.md rather than print it")
     if parser.parse_args().write:
         PAGE.write_text(page())
     else:

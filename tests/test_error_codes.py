@@ -1,4 +1,4 @@
-"""docs/errors.md has every code of the source, with its meaning."""
+"""docs/reference/errors.md has every code of the source, with its meaning."""
 
 import ast
 

@@ -1,4 +1,4 @@
-"""Assigns each test to one tier, which becomes its marker. docs/contributing.md has the command of each tier.
+"""Assigns each test to one tier, which becomes its marker. docs/internals/contributing.md has the command of each tier.
 
 The first rule that fits decides:
 

@@ -280,7 +280,10 @@ class AuthMiddleware:
             return response
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             return problem(
-                400, "OTTLA-INVALID-REQUEST", f"the body is not a valid login: {error}", hint="See docs/http.md."
+                400,
+                "OTTLA-INVALID-REQUEST",
+                f"the body is not a valid login: {error}",
+                hint="See docs/reference/http.md.",
             )
         try:
             if sent.last:
@@ -341,7 +344,10 @@ def show_session(caller: Caller, request: web.Request) -> web.Response:
             resource: Any = msgspec.convert(kind, ResourceType)
         except msgspec.ValidationError as error:
             return problem(
-                400, "OTTLA-INVALID-REQUEST", f"the permission is not valid: {error}", hint="See docs/http.md."
+                400,
+                "OTTLA-INVALID-REQUEST",
+                f"the permission is not valid: {error}",
+                hint="See docs/reference/http.md.",
             )
         host = request.query.get("host", caller.host)
         if request.query.get("any") == "true":

@@ -51,7 +51,10 @@ def takes_no_parameters(request: web.Request) -> web.Response:
     """Return the problem for a request with parameters, which its path does not have."""
     name = min(request.query)
     return problem(
-        400, "OTTLA-INVALID-REQUEST", f"unknown parameter {name[:50]!r}; this path takes none", hint="See docs/http.md."
+        400,
+        "OTTLA-INVALID-REQUEST",
+        f"unknown parameter {name[:50]!r}; this path takes none",
+        hint="See docs/reference/http.md.",
     )
 
 

@@ -103,9 +103,11 @@ async def problems(request: web.Request, handler: Handler) -> web.StreamResponse
             code = "OTTLA-NOT-READY"
         if error.status == 400 and "no websocket upgrade" in (error.text or "").lower():
             detail = f"{request.path} is the SDK's WebSocket, and this is an ordinary HTTP request"
-            return problem(400, code, detail, hint="To send and read records with curl, see docs/http.md.")
+            return problem(400, code, detail, hint="To send and read records with curl, see docs/reference/http.md.")
         detail = f"{request.method} {request.path}: {(error.text or error.reason).strip()}"
-        return problem(error.status, code, detail, hint="See docs/http.md." if error.status in (404, 405) else "")
+        return problem(
+            error.status, code, detail, hint="See docs/reference/http.md." if error.status in (404, 405) else ""
+        )
     except (ConnectionError, aiohttp.ClientConnectionError) as error:
         traceback.clear_frames(error.__traceback__)  # aiohttp keeps the error in a cycle, and its frames have records
         return web.Response(status=CLIENT_LEFT)  # the client has disconnected, so this is never read

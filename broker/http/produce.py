@@ -147,7 +147,7 @@ async def _read(request: web.Request) -> list[Outgoing] | web.Response:
     """Return the records in the body, or a problem."""
     if (refused := refuse_other_types(request)) is not None:
         return refused
-    hint = 'Send a record, such as {"value":{"data":1}}. See docs/http.md.'
+    hint = 'Send a record, such as {"value":{"data":1}}. See docs/reference/http.md.'
     try:
         records = await parse_body(request, read_records)
     except ValueError as error:
@@ -201,7 +201,7 @@ def _topic_record(index: str, body: RecordBody) -> TopicRecord:
 # --- Writing a transaction --------------------------------------------------------------------------------------------
 # All records of a request are written in one transaction, over any topics.
 
-HINT = 'Send {"records": [{"topic": "orders", "value": {"data": 1}}]}. See docs/http.md.'
+HINT = 'Send {"records": [{"topic": "orders", "value": {"data": 1}}]}. See docs/reference/http.md.'
 CONCURRENCY = 16
 """Transactions that a node writes at the same time. Each needs a transactional id of its own, and others wait."""
 TIMEOUT_S = 30.0

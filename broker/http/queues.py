@@ -30,7 +30,7 @@ from .record_json import RECORDS_MAX, Outgoing, RecordBody, outgoing, show_recor
 LEASES_MAX = 1_000
 WAIT_S_MAX = 60.0
 DelaySeconds = Annotated[float, msgspec.Meta(ge=0, le=2_000_000)]
-HINT = "See docs/http.md."
+HINT = "See docs/reference/http.md."
 
 
 class JobBody(RecordBody, forbid_unknown_fields=True):

@@ -51,7 +51,7 @@ async def send_value(client: Client, request: web.Request, isolation: str) -> we
         partition = whole(named["partition"], "partition", PARTITION_MAX)
         offset = whole(named["offset"], "offset", OFFSET_MAX)
     except ValueError as error:
-        return problem(400, "OTTLA-INVALID-REQUEST", str(error), hint="See docs/http.md.")
+        return problem(400, "OTTLA-INVALID-REQUEST", str(error), hint="See docs/reference/http.md.")
     topic = named["topic"]
     options = ReadOptions(start=offset, partition=partition, isolation=isolation)
     found = await request_memory().read(BATCH_BYTES, partial(_first_record, client, topic, options))
@@ -142,7 +142,7 @@ class RecordHandlers:
         try:
             options = read_options(request, self._clock.now_ms())
         except ValueError as error:
-            return problem(400, "OTTLA-INVALID-REQUEST", str(error), hint="See docs/http.md.")
+            return problem(400, "OTTLA-INVALID-REQUEST", str(error), hint="See docs/reference/http.md.")
         topic = request.match_info["topic"]
         client = await self._get_client()
         if SSE in request.headers.get("accept", ""):

@@ -132,7 +132,7 @@ class WorkerCertificates:
                 wanted = msgspec.json.decode(await read_body(request.content, BODY_BYTES_MAX), type=_Wanted)
         except (BodyTooLarge, TimeoutError, msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             reason = f"the body is not a certificate request: {str(error) or 'reading it timed out'}"
-            return problem(400, "OTTLA-INVALID-REQUEST", reason, hint="See docs/http.md.")
+            return problem(400, "OTTLA-INVALID-REQUEST", reason, hint="See docs/reference/http.md.")
         if (refusal := _refusal(caller, wanted.group)) is not None:
             return refusal
         if certificates is None or not isinstance(certificates.source, OwnCertificate) or image.security.mode == "open":

@@ -30,7 +30,7 @@ YEAR_S = 366 * 86_400.0
 """Timers of the event loop cannot be much longer."""
 BY_HTTP = "HTTP"
 """The program of clients for whom a node sends requests."""
-HINT = "Send 'Authorization: Bearer TOKEN'; see docs/security.md."
+HINT = "Send 'Authorization: Bearer TOKEN'; see docs/guides/security.md."
 
 
 class Challenge(NamedTuple):

@@ -122,7 +122,7 @@ def make_bootstrap_handler(
 
 
 # --- run record -------------------------------------------------------------------------------------------------------
-# The file ``run.json``, by which a node's next start judges how the last run ended (docs/guarantees.md).
+# The file ``run.json``, by which a node's next start judges how the last run ended (docs/reference/guarantees.md).
 #
 # A stop is unclean only if acknowledged records may have been lost. The page cache survives a killed process, so that
 # stop counts as clean while the same kernel runs. After a power cut, or a failed write or sync, the stop is unclean.

@@ -68,7 +68,7 @@ def certificate_problems(cluster: "ClusterDescription", now_ms: int) -> Iterator
         if tls.expires_ms is None:
             if tls.problem:
                 yield CertificateProblem(
-                    tls.needed, f"{name} does not accept TLS: {tls.problem}", "See docs/security.md."
+                    tls.needed, f"{name} does not accept TLS: {tls.problem}", "See docs/guides/security.md."
                 )
             continue
         days = (tls.expires_ms - now_ms) // DAY_MS
@@ -424,7 +424,7 @@ def _quorum(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
         )
         yield DoctorFinding(ERROR, "The metadata quorum has no leader.", then)
     for problem in lost_voters(cluster):
-        yield DoctorFinding(WARNING, problem, 'See "A lost disk" in docs/operations.md.')
+        yield DoctorFinding(WARNING, problem, 'See "A lost disk" in docs/guides/operations.md.')
     voters = voters_of(cluster)
     if len(voters) > 1 and len(voters) % 2 == 0:
         what = f"The quorum has {len(voters)} voters, which tolerate no more failures than {len(voters) - 1}."

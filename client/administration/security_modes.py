@@ -119,11 +119,11 @@ async def set_mode(admin: SecurityAdmin, mode: Mode, *, plain_text: bool = False
         await admin.set_security_mode(mode, plain_text=plain_text)
     except RequestFailed as error:
         if "no secret" in str(error):
-            error.hint = (
-                "Start all nodes with the same --secret-file FILE, or use ottla dev --secure. See docs/security.md."
-            )
+            error.hint = "Start all nodes with the same --secret-file FILE, or use ottla dev --secure. See docs/guides/security.md."
         elif "answer TLS" in str(error):
-            error.hint = "See docs/security.md. Without TLS, others can read the network: ottla secure on --plain-text"
+            error.hint = (
+                "See docs/guides/security.md. Without TLS, others can read the network: ottla secure on --plain-text"
+            )
         elif "super user" in str(error):
             error.hint = "Add one: ottla secure"
         raise
@@ -162,7 +162,7 @@ def check_no_plaintext_clients(nodes: Iterable[DescribeNodeResponse | None]) -> 
         raise OttlaError(
             f"these clients would be cut off, because they do not use TLS: {shown}.",
             code="OTTLA-PLAIN-CLIENTS",
-            hint="Let them use TLS, as docs/security.md says. Or use --force, or serve them with --plain-text.",
+            hint="Let them use TLS, as docs/guides/security.md says. Or use --force, or serve them with --plain-text.",
         )
 
 

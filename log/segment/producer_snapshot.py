@@ -7,7 +7,7 @@ The format is big endian (ProducerSnapshot.json of Kafka's storage module):
            | timestamp: i64 | coordinator epoch: i32 (-1: none) | first offset of the open transaction: i64 (-1: none) |
 
 Kafka writes one entry for each producer, with its last batch. Ottla writes one for each remembered batch, oldest first:
-Kafka uses a producer's last entry, and Ottla restores all five (docs/decisions/0010-producer-snapshots.md).
+Kafka uses a producer's last entry, and Ottla restores all five (docs/internals/decisions/0010-producer-snapshots.md).
 """
 
 import struct

@@ -1,6 +1,6 @@
 """Feature levels (like Kafka's metadata.version): what all members of a cluster understand.
 
-See docs/contributing.md for how to add something behind a feature level.
+See docs/internals/contributing.md for how to add something behind a feature level.
 
 A cluster stays at its feature level until an operator finalizes an upgrade (SetLevel), which raises it by one. Until
 then every node decides and writes exactly what the release that introduced this feature level does.

@@ -31,7 +31,7 @@ def test_variables_of_the_command_line_are_not_the_nodes():
     [
         ({"flags": {"num.partition": 3}}, "Did you mean num.partitions?"),
         ({"environment": {"OTTLA_RAKC": "a"}}, "OTTLA_RAKC"),
-        ({"file": b"zzz = 1"}, "docs/configuration.md"),
+        ({"file": b"zzz = 1"}, "docs/reference/configuration.md"),
         ({"file": b"= 1"}, "TOML"),
         ({"file": b"\xff"}, "TOML"),
         ({"flags": {"num.partitions": 0}}, "num.partitions is 0"),

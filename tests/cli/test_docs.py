@@ -18,7 +18,7 @@ NODE, TOPIC, SHARE_GROUP, RUNNING = (
 
 def _rows(section: str = NODE) -> dict[str, list[str]]:
     """Return the tables of a section: for each setting, the cells behind it."""
-    text = (DOCS / "configuration.md").read_text().split(section, 1)[1].split("\n## ", 1)[0]
+    text = (DOCS / "reference/configuration.md").read_text().split(section, 1)[1].split("\n## ", 1)[0]
     lines = re.findall(r"^\| `([a-z0-9.]+)` \| (.*) \|$", text, re.MULTILINE)
     assert len(dict(lines)) == len(lines)
     return {name: cells.split(" | ") for name, cells in lines}
@@ -67,7 +67,7 @@ def test_defaults_are_the_real_ones() -> None:
 
 
 def test_the_example_for_containers_gives_out_the_addresses_that_the_text_names() -> None:
-    section = (DOCS / "kafka.md").read_text().split("\n### Container networks\n", 1)[1].split("\n## ", 1)[0]
+    section = (DOCS / "reference/kafka.md").read_text().split("\n### Container networks\n", 1)[1].split("\n## ", 1)[0]
     assert "command: ottla start --advertise n1 --insecure\n" in section
     environment = dict(re.findall(r"^ +(OTTLA_\w+): (.+)$", section, re.MULTILINE))
     settings = load_settings({"advertise": "n1", "insecure": True}, environment=environment)
@@ -79,7 +79,7 @@ def test_the_example_for_containers_gives_out_the_addresses_that_the_text_names(
 
 
 def test_every_command_is_documented() -> None:
-    text = (DOCS / "cli.md").read_text()
+    text = (DOCS / "reference/cli.md").read_text()
     app = make_app()
     groups = {group.name: group.typer_instance for group in app.registered_groups}
     names = [str(command.name) for command in app.registered_commands]

@@ -52,7 +52,7 @@ async def _prepare(servers: LocalCluster) -> None:
 
 
 def test_no_example_is_passed_over() -> None:
-    assert {example.values[0] for example in EXAMPLES} >= {"README.md", "docs/python.md"}
+    assert {example.values[0] for example in EXAMPLES} >= {"README.md", "docs/guides/python.md"}
     for page in PAGES:
         fences = re.findall(r"^ *`{3,}(.*)", page.read_text(), re.MULTILINE)
         marked = [fence for fence in fences if fence.strip().lower().startswith(("py", "ipython"))]

@@ -1,4 +1,4 @@
-"""``python -m tests.compatibility`` runs every case with every installable client, and writes docs/compatibility.md.
+"""``python -m tests.compatibility`` runs every case with every installable client, and writes docs/reference/compatibility.md.
 
 ``--target kafka`` runs the same cases against Apache Kafka. A failure there is a fault of the case or the client.
 ``--ci`` runs a short selection with every client.
@@ -19,7 +19,7 @@ from .oracle import version
 from .table import ORACLE, document, read_rows, tally
 
 ROOT = Path(__file__).parents[2]
-DOCUMENT = ROOT / "docs" / "compatibility.md"
+DOCUMENT = ROOT / "docs/reference/compatibility.md"
 CACHE = Path.home() / ".cache" / "ottla-compatibility"
 # `make test` runs the cases that need the tree's own code beside the clients, or Kafka's classes.
 CASES = sorted(str(path) for path in Path(__file__).parent.glob("test_*.py") if "kafka_reads" not in path.name)

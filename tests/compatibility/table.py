@@ -1,4 +1,4 @@
-"""Writes docs/compatibility.md from the noted outcomes of the cases."""
+"""Writes docs/reference/compatibility.md from the noted outcomes of the cases."""
 
 import json
 from collections.abc import Iterable, Mapping, Sequence

@@ -248,7 +248,7 @@ def test_a_client_logs_in_with_a_token_of_another_issuer(
 
 
 def test_librdkafka_gets_its_token_from_the_identity_provider(address: str, issuer: Issuer) -> None:
-    """The client has the settings of docs/kafka.md."""
+    """The client has the settings of docs/reference/kafka.md."""
     failed: list[str] = []
     producer = ck.Producer(
         {
@@ -275,7 +275,7 @@ def test_librdkafka_gets_its_token_from_the_identity_provider(address: str, issu
 def test_the_java_client_gets_its_token_from_the_identity_provider(
     address: str, issuer: Issuer, tmp_path: Path
 ) -> None:
-    """The client has the settings of docs/kafka.md, and the CA of the provider's certificate."""
+    """The client has the settings of docs/reference/kafka.md, and the CA of the provider's certificate."""
     file, url = tmp_path / "client.properties", f"{issuer.url}/token"
     file.write_text(f"""bootstrap.servers={address}
 security.protocol=SASL_PLAINTEXT

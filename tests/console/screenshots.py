@@ -1,4 +1,4 @@
-"""Makes the pictures of docs/console.md: ``python -m tests.console.screenshots``."""
+"""Makes the pictures of docs/guides/console.md: ``python -m tests.console.screenshots``."""
 
 import json
 import math

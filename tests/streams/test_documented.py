@@ -9,7 +9,7 @@ from ottla.streams.dsl.aggregates import Aggregate
 from ottla.streams.dsl.stream import Results, Windowed
 from ottla.streams.testing import World
 
-MANUAL = Path(__file__).parents[2] / "docs" / "streams.md"
+MANUAL = Path(__file__).parents[2] / "docs/guides/streams.md"
 OF_THE_ENGINE = {
     "App": {"is_transactional", "old_records", "written_topics"},
     "Retry": {"pauses_s"},

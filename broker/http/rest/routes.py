@@ -183,7 +183,9 @@ async def handle(context: RestContext, request: web.Request) -> web.Response:
             given.append(msgspec.json.decode(await read_body(request), type=route.body))
         found = await route.handler(context, *given, **request.match_info)
     except (ValueError, msgspec.MsgspecError) as error:
-        return problem(400, "OTTLA-INVALID-REQUEST", str(error), hint="See docs/http.md, or GET /openapi.json.")
+        return problem(
+            400, "OTTLA-INVALID-REQUEST", str(error), hint="See docs/reference/http.md, or GET /openapi.json."
+        )
     return _json(request, msgspec.json.encode(found))
 
 

@@ -59,7 +59,7 @@ def test_fields_that_are_read_by_name_exist() -> None:
 
 
 def test_the_documentation_lists_what_is_served() -> None:
-    text = (Path(__file__).parents[3] / "docs" / "kafka.md").read_text()
+    text = (Path(__file__).parents[3] / "docs/reference/kafka.md").read_text()
     reported = {
         (name.lower(), int(oldest), int(newest or oldest))
         for name, oldest, newest in re.findall(r"\| (\w+) \| (\d+)(?:-(\d+))? (?=\|)", text)

@@ -1,4 +1,4 @@
-"""docs/alerts.md: its rules use existing metrics, and each alert has a remedy."""
+"""docs/guides/alerts.md: its rules use existing metrics, and each alert has a remedy."""
 
 import re
 import urllib.request
@@ -10,7 +10,7 @@ import yaml
 import ottla.client.sync as ottla
 from ottla.client.testing import cluster
 
-PAGE = (Path(__file__).parents[3] / "docs" / "alerts.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs/guides/alerts.md").read_text()
 FUNCTIONS = {
     "and",
     "by",

@@ -113,7 +113,7 @@ def test_the_lag_is_that_of_the_group(prometheus: str) -> None:
 
 
 def test_alerts_are_valid(tmp_path: Path) -> None:
-    page = (Path(__file__).parents[3] / "docs" / "alerts.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/guides/alerts.md").read_text()
     _, rules = [block.split("```")[0] for block in page.split("```yaml\n")[1:]]
     (tmp_path / "rules.yml").write_text(rules)
     done = subprocess.run(["promtool", "check", "rules", "rules.yml"], cwd=tmp_path, capture_output=True, text=True)

@@ -1,4 +1,4 @@
-"""docs/service.md: its files are the generated ones, and its commands work in their order."""
+"""docs/guides/service.md: its files are the generated ones, and its commands work in their order."""
 
 import re
 import shutil
@@ -13,7 +13,7 @@ from ottla.cli.generate.deployment import UNIT, settings_of
 
 from .deployments import Machines, of_systemd
 
-PAGE = (Path(__file__).parents[3] / "docs" / "service.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs/guides/service.md").read_text()
 WAITING_S = 90.0
 FOR_MACHINES = ("sudo ", "scp ")
 """The beginnings of commands that install something. The test does their work by itself."""

@@ -71,5 +71,5 @@ def test_ottla_responds_as_apache_kafka_does(addresses):
 
 
 def test_every_known_difference_is_documented():
-    page = " ".join((Path(__file__).parents[3] / "docs" / "kafka.md").read_text().split())
+    page = " ".join((Path(__file__).parents[3] / "docs/reference/kafka.md").read_text().split())
     assert [sentence for sentence in KNOWN if sentence not in page] == []

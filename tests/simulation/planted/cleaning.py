@@ -109,7 +109,7 @@ CLEANING = {
     "damage_opens_again": Bug(
         put_at("ottla.log.partition.partition_log.condemn", lambda *_: None),
         "A damaged log does not open again",
-        "docs/guarantees.md",
+        "docs/reference/guarantees.md",
     ),
     "crc_not_looked_at": Bug(
         put(RecordBatch, "verify_crc", lambda batch: None),
