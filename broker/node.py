@@ -1,4 +1,4 @@
-"""One node of the cluster, from its start and the bootstrap of a cluster to its stop (docs/internals/architecture.md)."""
+"""One node of the cluster, from its start and bootstrap to its stop (docs/internals/architecture.md)."""
 
 import asyncio
 import contextlib

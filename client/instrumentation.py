@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
-from .errors import ConfigError
+from .extras import missing_extra
 from .produce.encoding import header_list
 from .records import ConsumerRecord
 from .tracing import trace_context
@@ -22,7 +22,7 @@ from .tracing import trace_context
 try:
     from opentelemetry import metrics, propagate, trace
 except ImportError:
-    raise ConfigError("OpenTelemetry is not installed.", hint="Install it: pip install 'ottla[otel]'") from None
+    raise missing_extra("OpenTelemetry", "otel") from None
 
 ClientT = TypeVar("ClientT")
 SYSTEM, OPERATION, TYPE = "messaging.system", "messaging.operation.name", "messaging.operation.type"

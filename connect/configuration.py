@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ottla.client import ConfigError
+from ottla.client.extras import install_command
 from ottla.client.text_files import NotText, read_text
 
 from .connector import Connector, Sink, Source
@@ -197,7 +198,7 @@ def find_object(reference: str) -> Any:
         return getattr(importlib.import_module(module), name)
     except ImportError as error:
         extra = EXTRAS.get(getattr(error, "name", None) or "")
-        hint = f"Install it: pip install 'ottla[{extra}]'" if extra else ""
+        hint = f"Install it: {install_command(extra)}" if extra else ""
         raise ConfigError(f"{reference} cannot be imported: {error}.", hint=hint) from error
     except AttributeError:
         raise ConfigError(f"the module {module} has no {name}.") from None

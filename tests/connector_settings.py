@@ -1,4 +1,4 @@
-"""Writes docs/reference/connectors.md, the settings of all connectors: ``python -m tests.connector_settings --write``."""
+"""Writes docs/reference/connectors.md: ``python -m tests.connector_settings --write``."""
 
 import argparse
 import sys
@@ -14,11 +14,13 @@ INTRODUCTION = """\
 
 *Written by `python -m tests.connector_settings --write` from the source: do not edit this page.*
 
-They stand in the [file of connectors](../guides/connect.md). A list can also be a text with commas. `ottla connect settings`
+They stand in the [file of connectors](../guides/connect.md). A list can also be a text with commas.
+`ottla connect settings`
 shows this page, and with `MODULE:CLASS` the settings of a connector of your own.
 
 Each connector also has `use` (its name) and `transforms` (functions as `MODULE:NAME`). Each sink has `topics`, and each
-source `use_schema` (true: values are written [by the newest schemas](../guides/connect.md#values-with-a-schema) of their topics).
+source `use_schema` (true: values are written [by the newest schemas](../guides/connect.md#values-with-a-schema)
+of their topics).
 """
 
 

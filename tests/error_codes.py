@@ -66,7 +66,8 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "The message names the reason. See [TLS](../guides/security.md#tls).",
     ),
     "NO-CA NO-TLS TLS-REQUIRED": (
-        "One side wants [TLS](../guides/security.md#tls), and the other one uses plain text; or there is no CA to show.",
+        "One side wants [TLS](../guides/security.md#tls), and the other one uses plain text; "
+        "or there is no CA to show.",
         "`ottla secure` lets a cluster answer TLS. Clients use it with `--ca FILE`, or `connect(..., ca=...)`.",
     ),
     "OTHER-GENERATION": (
@@ -215,7 +216,8 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "`head -c 32 /dev/urandom \\| base64 > cluster.key`",
     ),
     "SECRET-READABLE": (
-        "In [mode on](../guides/security.md#modes), other users of the machine could read the cluster's secret, or the node's "
+        "In [mode on](../guides/security.md#modes), other users of the machine could read the cluster's secret, "
+        "or the node's "
         "key.",
         "`chmod o-r cluster.key`",
     ),
@@ -290,7 +292,8 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "TOO-MANY-CONNECTIONS TOO-MANY-STREAMS": (
         "The node has too many connections, or 200 event streams.",
-        "Use another node, or raise `connections.max` or the [limit of open files](../guides/operations.md#open-files).",
+        "Use another node, or raise `connections.max` or the "
+        "[limit of open files](../guides/operations.md#open-files).",
     ),
     "MEMORY-LIMIT": (
         "The request has waited too long for [memory](../guides/operations.md#memory). Nothing was written.",

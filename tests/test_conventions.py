@@ -1,4 +1,4 @@
-"""The conventions of docs/internals/contributing.md: no import cycles, the field's terms, and one meaning for each class name."""
+"""The conventions for contributors: no import cycles, the field's terms, and one meaning for each class name."""
 
 import ast
 import re

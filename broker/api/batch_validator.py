@@ -47,8 +47,8 @@ log = structlog.get_logger(__name__)
 # --- record sampling --------------------------------------------------------------------------------------------------
 # Chooses the produced batches whose records the leader validates. No I/O.
 #
-# Kafka validates every record. In Python that costs too much under heavy load (docs/reference/performance.md), so by default a
-# node validates:
+# Kafka validates every record. In Python that costs too much under heavy load (docs/reference/performance.md), so
+# by default a node validates:
 #
 # * every batch while that takes less than about 1 % of a core, which covers moderate traffic,
 # * the first batches of each connection, and a sample of its later ones,

@@ -1,1 +1,1 @@
-"""The Kafka wire protocol on a port of its own. It calls the same request handlers as HTTP (docs/reference/kafka.md)."""
+"""The Kafka wire protocol on its own port. It calls the same handlers as HTTP (docs/reference/kafka.md)."""

@@ -24,6 +24,7 @@ from ottla.log.remote.directory_store import DirectoryStore
 from ottla.log.remote.ownership import is_ownership_file, read_owner, topic_folder_of
 from ottla.log.remote.store import PAGE, ObjectExists, ObjectMissing, RemoteStore, StoredObject, StoreError
 from ottla.protocol.errors import ConfigError
+from ottla.protocol.extras import missing_extra
 from ottla.raft.metadata.config_tables import COPY_RATE, FETCH_RATE
 
 from ..replication.replica_manager import ReplicaManager
@@ -61,7 +62,7 @@ def open_store(stack: ExitStack, settings: Settings, storage: Storage, clock: Cl
     try:
         from ottla.log.remote.bucket_store import BucketStore
     except ImportError as error:
-        raise ConfigError("obstore is not installed.", hint="Install it: pip install 'ottla[objects]'") from error
+        raise missing_extra("obstore", "objects") from error
     endpoint, region = settings.remote_storage_endpoint or "", settings.remote_storage_region or ""
     try:
         return BucketStore(url, keys, threads, endpoint=endpoint, region=region, is_cloud_login=is_cloud_login)

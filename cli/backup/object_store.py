@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from ottla.client.errors import ConfigError, OttlaError
+from ottla.client.extras import install_command
 from ottla.log.environment.storage import Buffer
 from ottla.log.remote.access import BadAccess, StoreThreads, read_keys
 from ottla.log.remote.store import AccessDenied, ObjectMissing, StoreError, list_all
@@ -49,7 +50,7 @@ def open_store(url: str, access: StoreAccess) -> "BucketLocation":
     try:
         from ottla.log.remote.bucket_store import BucketStore
     except ImportError as error:
-        raise UsageProblem("obstore is not installed.", hint="Install it: pip install 'ottla[objects]'") from error
+        raise UsageProblem("obstore is not installed.", hint=f"Install it: {install_command('objects')}") from error
     try:
         return BucketLocation(
             url, BucketStore(url, keys, StoreThreads(), endpoint=access.endpoint, region=access.region)

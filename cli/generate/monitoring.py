@@ -1,4 +1,4 @@
-"""Monitoring files: the scrape configuration and alerts for Prometheus (docs/guides/alerts.md), and a Grafana dashboard."""
+"""The scrape configuration and alerts for Prometheus (docs/guides/alerts.md), and a Grafana dashboard."""
 
 import json
 from collections.abc import Iterable, Iterator, Sequence

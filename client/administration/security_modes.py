@@ -119,7 +119,10 @@ async def set_mode(admin: SecurityAdmin, mode: Mode, *, plain_text: bool = False
         await admin.set_security_mode(mode, plain_text=plain_text)
     except RequestFailed as error:
         if "no secret" in str(error):
-            error.hint = "Start all nodes with the same --secret-file FILE, or use ottla dev --secure. See docs/guides/security.md."
+            error.hint = (
+                "Start all nodes with the same --secret-file FILE, or use ottla dev --secure. "
+                "See docs/guides/security.md."
+            )
         elif "answer TLS" in str(error):
             error.hint = (
                 "See docs/guides/security.md. Without TLS, others can read the network: ottla secure on --plain-text"

@@ -173,8 +173,8 @@ class Storage(Protocol):
     def boot_id(self) -> str | None:
         """Return an id that changes whenever the machine boots; None if it is unknown.
 
-        While it is unchanged, the page cache has survived every process (docs/reference/guarantees.md: when a stop counts as
-        unclean).
+        While it is unchanged, the page cache has survived every process (docs/reference/guarantees.md: when a stop
+        counts as unclean).
         """
         ...
 

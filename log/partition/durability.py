@@ -199,8 +199,8 @@ class SyncPoint:
 # The flush promise: a file in a partition's directory which guarantees that every acknowledged record was durable.
 #
 # A replica with the promise has lost nothing after a power failure, so an unclean stop does not remove it from the ISR.
-# (KIP-966 counts on the page cache instead; see docs/reference/guarantees.md.) The file is written after a sync, and removed
-# durably before the first acknowledgement that does not wait for one.
+# (KIP-966 counts on the page cache instead; see docs/reference/guarantees.md.) The file is written after a sync,
+# and removed durably before the first acknowledgement that does not wait for one.
 
 PROMISE_FILE = "flush.ack"
 

@@ -72,7 +72,8 @@ def register(context: DecisionContext, body: Registration) -> Decision:
     """Register a new run of a broker, which starts fenced.
 
     The old run is fenced in the same step, so the broker keeps no leadership. After an unclean stop it leaves every ISR
-    and ELR before it may lead anything (docs/reference/guarantees.md). It always leaves those of partitions whose data it has
+    and ELR before it may lead anything (docs/reference/guarantees.md). It always leaves those of partitions whose
+    data it has
     lost.
     """
     image = context.image

@@ -217,8 +217,8 @@ def test_a_missing_library_is_named(tmp_path: Path, capsys: pytest.CaptureFixtur
     assert run(["connect", "settings"]) == 0
     listed = capsys.readouterr()
     assert "files-source" in listed.out
-    assert "postgres-source is left out. Install it: pip install 'ottla[postgres]'" in listed.err
+    assert f"postgres-source is left out. Install it: {sys.executable} -m pip install 'psycopg[binary]>=" in listed.err
     path = tmp_path / "shop.toml"
     path.write_text('[shop]\nuse = "postgres-source"\n')
     assert run(["connect", "run", str(path)]) != 0
-    assert "pip install 'ottla[postgres]'" in capsys.readouterr().err
+    assert "pip install 'psycopg[binary]>=" in capsys.readouterr().err

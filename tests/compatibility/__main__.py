@@ -1,4 +1,4 @@
-"""``python -m tests.compatibility`` runs every case with every installable client, and writes docs/reference/compatibility.md.
+"""``python -m tests.compatibility`` runs every case with every client, and writes docs/reference/compatibility.md.
 
 ``--target kafka`` runs the same cases against Apache Kafka. A failure there is a fault of the case or the client.
 ``--ci`` runs a short selection with every client.

@@ -11,6 +11,7 @@ import msgspec
 
 from ottla.log.environment.clock import Clock
 from ottla.protocol.errors import ConfigError
+from ottla.protocol.extras import install_command
 from ottla.raft.metadata.image import NAME_MAX
 
 from ...settings import Settings
@@ -34,7 +35,7 @@ def issued_tokens(settings: Settings, clock: Clock, run: RunVerification) -> "Is
     if source is None:
         return None
     if importlib.util.find_spec("jwt") is None:
-        raise ConfigError("oauth.issuer needs the package PyJWT.", hint="Install it: pip install 'ottla[jwt]'")
+        raise ConfigError("oauth.issuer needs the package PyJWT.", hint=f"Install it: {install_command('jwt')}")
     if "://" not in source:
         try:
             usable_keys(Path(source).read_bytes())

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from ottla.client import ConfigError
+from ottla.client.extras import missing_extra
 
 from ...connector import Sink, Source
 from ...model import Bad, Batch, CaughtUp, Origin, Record
@@ -19,7 +20,7 @@ from ..singer.protocol import by_topic, messages, note_tombstones, read_tap, run
 
 def _program(name: str) -> list[str]:
     if find_spec("dlt") is None:
-        raise ConfigError("dlt is not installed.", hint="Install it: pip install 'ottla[dlt]'")
+        raise missing_extra("dlt", "dlt")
     return [sys.executable, "-m", f"{__package__}.{name}"]
 
 

@@ -1,4 +1,4 @@
-"""PostgreSQL as a source of changes, and as a sink. Needs `pip install ottla[postgres]`."""
+"""PostgreSQL as a source of changes, and as a sink. Needs the extra ``postgres``."""
 
 from .sink import PostgresSink
 from .source import PostgresSource

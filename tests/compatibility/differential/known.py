@@ -1,4 +1,4 @@
-"""The intended differences from Apache Kafka. Each has a sentence in docs/reference/kafka.md, and the exact responses."""
+"""The intended differences from Apache Kafka. Each has a sentence in docs/reference/kafka.md."""
 
 UNKNOWN_SERVER_ERROR, INVALID_CONFIG, UNSUPPORTED_COMPRESSION_TYPE, INVALID_RECORD = -1, 40, 76, 87
 MALFORMED = {
