@@ -1,15 +1,19 @@
 # Two commands on a fresh machine: `make demo` and `make test`. Both need Python 3.11 or later, nothing else.
 # docs/internals/contributing.md describes the other tiers of tests: `make quick`, `make test-systems` and `make test-all`.
+# `make docs` builds the manual into site/.
 # `make upgrade-tools` raises the exact versions that the tests run with (constraints.txt, constraints-lowest.txt).
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 SEAWEEDFS := .tox/seaweedfs
 
-.PHONY: demo quick test test-systems test-all upgrade-tools clean
+.PHONY: demo docs quick test test-systems test-all upgrade-tools clean
 
 demo: $(VENV)/installed
 	$(BIN)/python -m ottla.cli.demo
+
+docs: $(BIN)/tox
+	$(BIN)/tox run -e docs
 
 # The checks keep only one core busy, so the tests run beside them.
 CHECKS_AND_TESTS := $(BIN)/tox run-parallel --parallel 2 --parallel-live -e checks,tests
@@ -29,7 +33,7 @@ test-systems: $(BIN)/tox
 # The client matrix runs even if an environment has failed.
 test-all: $(BIN)/tox $(SEAWEEDFS)/bin/weed
 	$(BIN)/tox run -e tests --notest
-	PATH="$$PATH:$(abspath $(SEAWEEDFS))/bin" $(BIN)/tox run -e checks,nightly,lowest,chaos-nightly; code=$$?; $(CLIENTS) --no-page && exit $$code
+	PATH="$$PATH:$(abspath $(SEAWEEDFS))/bin" $(BIN)/tox run -e checks,docs,nightly,lowest,chaos-nightly; code=$$?; $(CLIENTS) --no-page && exit $$code
 
 # A real S3 server. Without micromamba, its tests use a `weed` in the PATH, or are skipped with its name.
 $(SEAWEEDFS)/bin/weed:
@@ -56,5 +60,5 @@ $(VENV)/installed: $(SOURCES) | $(BIN)/python
 	touch $@
 
 clean:
-	rm -rf $(VENV) .tox build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
+	rm -rf $(VENV) .tox build dist site *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 	find . -name __pycache__ -type d -not -path './.git/*' -prune -exec rm -rf {} +

@@ -14,6 +14,7 @@ from ottla.cli.backup.create import BackupSelection, make_backup
 from ottla.cli.backup.locations import DirectoryLocation
 from ottla.cli.main import run
 from ottla.client.testing import LocalCluster, cluster
+from ottla.client.version import VERSION
 from tests.client.time_limit import limited
 
 from .backed_up import bytes_of, committed, newest, topic_of
@@ -135,7 +136,7 @@ def test_a_damaged_manifest_is_no_backup(
     assert run(["backup", "create", str(tmp_path), "--metadata", "--servers", ",".join(servers)]) == 0
     name = capsys.readouterr().out.strip()
     manifest = tmp_path / "backups" / f"{name}.json"
-    manifest.write_text(manifest.read_text().replace("0.1.0", "0.9.0"))
+    manifest.write_text(manifest.read_text().replace(VERSION, "0.0.9"))
     assert run(["backup", "verify", str(tmp_path), "--backup", name]) == 1
     assert "its content does not match its checksum" in capsys.readouterr().out
     assert run(["backup", "ls", str(tmp_path)]) == 1

@@ -1,0 +1,58 @@
+# `make docs` builds the manual into site/. A broken link or anchor, or a page outside the navigation, fails the build.
+site_name: Ottla
+strict: true
+use_directory_urls: false # so that the site can be opened from the disk
+theme:
+  name: readthedocs
+  highlightjs: false # it would be loaded from another site
+markdown_extensions:
+  - toc:
+      permalink: true
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+not_in_nav: |
+  internals/decisions/0*
+nav:
+  - index.md
+  - Guides:
+      - guides/python.md
+      - guides/tables.md
+      - guides/groups.md
+      - guides/queues.md
+      - guides/schemas.md
+      - guides/streams.md
+      - guides/connect.md
+      - guides/files.md
+      - guides/databases.md
+      - guides/debezium.md
+      - guides/services.md
+      - guides/coming-from-kafka.md
+      - guides/console.md
+      - guides/service.md
+      - guides/operations.md
+      - guides/security.md
+      - guides/tiered-storage.md
+      - guides/alerts.md
+  - Reference:
+      - reference/cli.md
+      - reference/configuration.md
+      - reference/python-api.md
+      - reference/http.md
+      - reference/kafka.md
+      - reference/connectors.md
+      - reference/metrics.md
+      - reference/errors.md
+      - reference/guarantees.md
+      - reference/compatibility.md
+      - reference/performance.md
+      - reference/not-yet.md
+  - Internals:
+      - internals/architecture.md
+      - internals/raft.md
+      - internals/simulation.md
+      - internals/contributing.md
+      - internals/releasing.md
+      - internals/decisions/index.md

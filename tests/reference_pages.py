@@ -1,0 +1,184 @@
+"""Writes the references of the Python API and of the metrics from the source: ``python -m tests.reference_pages``."""
+
+import ast
+import inspect
+import re
+import textwrap
+from enum import Enum
+from importlib import import_module
+from pathlib import Path
+
+ROOT = Path(__file__).parents[1]
+NOTE = "This page is generated from the source by `python -m tests.reference_pages`."
+
+# --- the Python API ---------------------------------------------------------------------------------------------------
+
+MODULES = {
+    "ottla.client": ("Table",),
+    "ottla.client.testing": ("cluster", "LocalCluster"),
+    "ottla.client.tracing": ("trace_headers", "trace_context"),
+    "ottla.client.instrumentation": ("instrument", "processing"),
+    "ottla.client.rebalancing": (),
+    "ottla.streams": (),
+    "ottla.streams.testing": ("World",),
+    "ottla.connect": (),
+    "ottla.connect.testing": ("check_source", "check_sink"),
+}
+"""The public modules, with the names that their ``__all__`` lacks."""
+API_HEAD = f"""# Python API
+
+{NOTE} The guides to [the SDK](../guides/python.md),
+[tables](../guides/tables.md), [Streams](../guides/streams.md) and [Connect](../guides/connect.md) have examples.
+
+`ottla.client.sync` has the names of `ottla.client`. Its methods wait instead of being awaited, and it has
+`with` and `for` in place of `async with` and `async for`.
+"""
+
+
+def public_names(module):
+    return sorted({*getattr(import_module(module), "__all__", ()), *MODULES[module]}, key=str.lower)
+
+
+def _definition(thing):
+    return ast.parse(textwrap.dedent(inspect.getsource(thing))).body[0]
+
+
+def _text(doc):
+    """Convert a docstring to Markdown."""
+    text = (doc or "").replace("``", "`")
+    return "".join(part if n % 2 else part.replace("<", "&lt;") for n, part in enumerate(re.split("(`[^`]*`)", text)))
+
+
+def _signature(function, name):
+    node = _definition(inspect.unwrap(function))
+    for arguments in (node.args.posonlyargs, node.args.args):
+        arguments[:] = [each for each in arguments if each.arg not in ("self", "cls")]
+    returns = f" -> {ast.unparse(node.returns)}" if node.returns and function.__name__ != "__init__" else ""
+    is_awaited = inspect.iscoroutinefunction(function)
+    return f"{'await ' * is_awaited}{name}({ast.unparse(node.args)}){returns}".replace("'", '"')
+
+
+def _members(kind):
+    """Yield the fields, properties and methods of a class, with those of its bases in Ottla."""
+    seen = set()
+    for base in (each for each in kind.__mro__ if each.__module__.startswith("ottla.")):
+        for node in _definition(base).body:
+            name = getattr(node, "name", None) or getattr(getattr(node, "target", None), "id", "_")
+            if name.startswith("_") or name in seen:
+                continue
+            seen.add(name)
+            member = inspect.getattr_static(base, name, None)
+            if isinstance(node, ast.AnnAssign):
+                if not issubclass(kind, Exception):
+                    yield f"- `{ast.unparse(node)}`".replace("'", '"')
+            elif isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+                function = getattr(member, "__func__", member)
+                head = _signature(function, name) if inspect.isfunction(function) else name
+                doc = _text(inspect.getdoc(getattr(kind, name)))
+                yield f"\n#### {kind.__name__}.{name}\n\n`{head}`\n\n{doc}\n"
+
+
+def _has_public_constructor(kind):
+    """Return whether programs create the objects of a class themselves, with a constructor that its source has."""
+    is_written = any(getattr(node, "name", "") == "__init__" for node in _definition(kind).body)
+    is_public = kind.__name__ in ("App", "Avro", "Json", "Protobuf", "Retry", "Reject", "Bad", "Batch", "Secret")
+    return is_written and (is_public or kind.__module__.endswith(".aggregates"))
+
+
+def _entry(name, thing):
+    lines = [f"\n### {name}\n"]
+    if inspect.isfunction(thing):
+        lines.append(f"`{_signature(thing, name)}`\n")
+    if not inspect.isfunction(thing) and not inspect.isclass(thing):
+        return [*lines, "A type alias or a constant."]
+    if not thing.__module__.startswith("ottla."):
+        return [*lines, "A type alias."]
+    if inspect.isclass(thing) and _has_public_constructor(thing):
+        lines.append(f"`{_signature(thing.__init__, name)}`\n")
+    lines.append(_text(ast.get_docstring(_definition(inspect.unwrap(thing)))) + "\n")
+    if inspect.isclass(thing) and issubclass(thing, Enum):
+        lines.append(", ".join(f"`{each.name}`" for each in thing))
+    elif inspect.isclass(thing):
+        if issubclass(thing, Exception) and hasattr(thing, "code"):
+            lines.append(f"It is a `{thing.__base__.__name__}` with the [code](errors.md) `{thing.code}`.\n")
+        lines += _members(thing)
+    return lines
+
+
+def api_page():
+    lines = [API_HEAD]
+    for module in MODULES:
+        lines.append(f"\n## {module}")
+        for name in public_names(module):
+            lines += _entry(name, getattr(import_module(module), name))
+    return re.sub(r"\n{3,}", "\n\n", "\n".join(lines)).rstrip() + "\n"
+
+
+# --- metrics ----------------------------------------------------------------------------------------------------------
+
+METRICS_HEAD = f"""# Metrics
+
+{NOTE} All metrics are in the text format of
+Prometheus. [Alerts](../guides/alerts.md) has rules for them. Nodes also have the standard `process_*` metrics.
+Some gauges are counts since the start of the process.
+"""
+KINDS = {"Counter": "counter", "CounterMetricFamily": "counter", "HistogramMetricFamily": "histogram"}
+
+
+def _is_text(node):
+    return isinstance(node, ast.Constant) and isinstance(node.value, str)
+
+
+def _declared(path):
+    """Yield the name, type and description of each metric that a module declares with its name and its description."""
+    source = path.read_text()
+    for node in ast.walk(ast.parse(source)) if re.search(r'"(ottla|kafka)_', source) else ():
+        parts = node.args if isinstance(node, ast.Call) else node.elts if isinstance(node, ast.Tuple) else []
+        if len(parts) < 2 or not all(map(_is_text, parts[:2])) or " " not in parts[1].value:
+            continue
+        name, kind = parts[0].value, KINDS.get(getattr(getattr(node, "func", None), "id", ""), "gauge")
+        if re.fullmatch(r"(ottla|kafka)_[a-z0-9_]+", name):
+            yield name, kind, parts[1].value
+        elif path.name == "node_metrics.py" and isinstance(node, ast.Tuple) and len(parts) == 5:
+            yield f"ottla_balance_{name}", kind, parts[1].value
+
+
+def _of_packages(*packages):
+    return [each for package in packages for path in sorted((ROOT / package).rglob("*.py")) for each in _declared(path)]
+
+
+def metric_sections():
+    from ottla.broker.metrics.kafka_names import FAMILIES
+    from ottla.connect.metrics import COUNTERS, GAUGES
+
+    remote = "ottla_remote_KIND_requests", "gauge", "Requests of one kind, such as get or put, to the remote store"
+    tasks = [
+        (f"ottla_connect_{name}", "counter" if name in COUNTERS else "gauge", text)
+        for name, text in (COUNTERS | GAUGES).items()
+    ]
+    return {
+        "A node: /metrics": [*_of_packages("broker", "log", "raft"), remote],
+        "A node, under Kafka's names: /metrics/kafka": [(name, *rest) for name, rest in FAMILIES.items()],
+        "Connect: /metrics": [*_of_packages("connect"), *tasks],
+        "A streams worker: /metrics": _of_packages("streams"),
+    }
+
+
+def metrics_page():
+    lines = [METRICS_HEAD]
+    for title, metrics in metric_sections().items():
+        rows = {
+            f"{name.removesuffix('_total')}_total" if kind == "counter" and "Kafka" not in title else name: (kind, text)
+            for name, kind, text in metrics
+        }
+        lines += [f"## {title}\n", "| metric | type | description |", "|---|---|---|"]
+        lines += [f"| `{name}` | {kind} | {text} |" for name, (kind, text) in rows.items()]
+        lines.append("")
+    return "\n".join(lines)
+
+
+PAGES = {ROOT / "docs/reference/python-api.md": api_page, ROOT / "docs/reference/metrics.md": metrics_page}
+
+if __name__ == "__main__":
+    for path, page in PAGES.items():
+        path.write_text(page())
