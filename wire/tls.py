@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 
 from ottla.log.environment.file_region import FileRegion
 from ottla.log.environment.page_cache import ReadPending
+from ottla.log.environment.system import CORK
 
 log = logging.getLogger(__name__)
 
@@ -102,7 +103,6 @@ FLUSH_S = 60.0
 SHUTDOWN_TIMEOUT_S = 10.0
 """How long it then waits for the client to close."""
 
-_CORK: int | None = getattr(socket, "TCP_CORK", None)  # Linux only
 _WOULD_BLOCK = (ssl.SSLWantReadError, ssl.SSLWantWriteError, BlockingIOError)
 
 
@@ -293,10 +293,10 @@ class TlsTransport(asyncio.Transport):
 
     def _flush(self) -> None:
         """Send data while the socket is writable."""
-        corks = _CORK is not None and self._unsent_bytes > RECORD_BYTES  # otherwise each record is a TCP segment
+        corks = CORK is not None and self._unsent_bytes > RECORD_BYTES  # otherwise each record is a TCP segment
         try:
             if corks:
-                self._sock.setsockopt(socket.IPPROTO_TCP, _CORK or 0, 1)
+                self._sock.setsockopt(socket.IPPROTO_TCP, CORK or 0, 1)
             try:
                 while self._unsent:
                     self._send_first()
@@ -307,7 +307,7 @@ class TlsTransport(asyncio.Transport):
                 self._loop.remove_writer(self._descriptor)
                 pending.call_when_ready(self._await_writable)
             if corks:
-                self._sock.setsockopt(socket.IPPROTO_TCP, _CORK or 0, 0)
+                self._sock.setsockopt(socket.IPPROTO_TCP, CORK or 0, 0)
         except OSError as error:
             if not isinstance(error, ConnectionError | TimeoutError | ssl.SSLError):
                 log.warning("a connection ends because stored records could not be sent: %s", error)

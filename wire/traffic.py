@@ -1,13 +1,9 @@
 """The bytes of a TCP connection, as the system counts them. So nothing has to be counted for each request."""
 
 import asyncio
-import socket
-import struct
 from typing import NamedTuple
 
-_ACKED_AND_RECEIVED = struct.Struct("=QQ")
-_AT = 120
-"""Where these two fields of Linux' ``struct tcp_info`` begin."""
+from ottla.log.environment.system import tcp_bytes
 
 
 class SocketTraffic(NamedTuple):
@@ -22,14 +18,8 @@ def traffic_of(transport: asyncio.BaseTransport) -> SocketTraffic | None:
     connection = transport.get_extra_info("socket")
     if connection is None or transport.is_closing():
         return None
-    try:
-        info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _AT + _ACKED_AND_RECEIVED.size)
-    except OSError:
-        return None
-    if len(info) < _AT + _ACKED_AND_RECEIVED.size:
-        return None
-    sent, received = _ACKED_AND_RECEIVED.unpack_from(info, _AT)
-    return SocketTraffic(received, sent)
+    counted = tcp_bytes(connection)
+    return None if counted is None else SocketTraffic(received=counted[1], sent=counted[0])
 
 
 def sent_bytes(transport: asyncio.BaseTransport | None) -> int:

@@ -15,6 +15,7 @@ from typing import TypeAlias
 
 from ottla.log.environment.file_region import FileRegion
 from ottla.log.environment.page_cache import ReadPending
+from ottla.log.environment.system import MORE_FOLLOWS
 
 from .tls import TlsTransport
 
@@ -26,7 +27,6 @@ PROBE_BYTES = 4 << 10
 """So many bytes of a backlog are given to the transport."""
 _ANY_STREAM = (int(socket.AF_INET), int(socket.SOCK_STREAM), 0)
 """Family, type and protocol for a socket object that only sends. Sending ignores these values."""
-_MORE = int(getattr(socket, "MSG_MORE", 0))  # Linux only
 
 
 class _BorrowedSocket(socket.SocketType):
@@ -170,7 +170,7 @@ class PartWriter:
                 if isinstance(part, FileRegion):
                     part.send(sock.fileno())
                     continue
-                sent = sock.send(part, _MORE if number < last else 0)
+                sent = sock.send(part, MORE_FOLLOWS if number < last else 0)
                 if sent < len(part):
                     return [memoryview(part)[sent:], *parts[number + 1 :]]
         except BlockingIOError:

@@ -8,9 +8,9 @@ import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import suppress
-from pathlib import Path
 
 from ottla.log.environment.scheduling import in_slices
+from ottla.log.environment.system import io_counters
 from ottla.log.model import BrokerId, TopicIdPartition
 from ottla.protocol.features import NODE_REQUESTS_LEVEL
 from ottla.protocol.nodes import KafkaMetricsRequest, KafkaMetricsResponse
@@ -136,8 +136,8 @@ class KafkaMetrics:
         yield from add_groups(page, self._groups.offsets())
         yield from add_node(page, image, manager.local, quorum, partitions, dict(manager.traffic), sizes())
         yield from self._requests.add(page, manager.local)
-        with suppress(OSError):  # no other system has this file
-            add_disk(page, manager.local, Path("/proc/self/io").read_text())
+        with suppress(OSError):  # only Linux has these counters
+            add_disk(page, manager.local, io_counters())
 
 
 async def _encoded(page: MetricsPage) -> AsyncIterator[bytes]:

@@ -1,12 +1,8 @@
 """The interfaces through which a node uses disk, clock, randomness, network and threads. Tests replace them."""
 
 import asyncio
-import os
-import sys
-import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar
 
@@ -14,6 +10,7 @@ from ottla.log.environment.clock import Clock
 from ottla.log.environment.randomness import RandomSource
 from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.environment.storage import Storage
+from ottla.log.environment.system import lower_priority, schedule_as_batch
 from ottla.raft.peers.session import PeerSession, PeerTls
 
 from ..tls.certificates import Certificates
@@ -53,22 +50,6 @@ READ_WORKERS = 2
 """They load what readers miss in the page cache. So no replay delays a sync, and no sync a reader."""
 SCHEMA_WORKERS = 2
 UPLOAD_WORKERS = 2
-LOWEST_PRIORITY = 19
-
-
-def _schedule_as_batch() -> None:
-    """Keep this thread from preempting the event loop that wakes it. Its share of the CPU stays the same."""
-    if sys.platform == "linux":
-        with suppress(OSError):
-            os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
-
-
-def _lower_priority() -> None:
-    """Let the event loop have the CPU before this thread. Only Linux has priorities for single threads."""
-    _schedule_as_batch()
-    if sys.platform == "linux":
-        with suppress(OSError):
-            os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), LOWEST_PRIORITY)
 
 
 class Executors:
@@ -77,9 +58,9 @@ class Executors:
     def __init__(self) -> None:
         self._raft = ThreadPoolExecutor(1, "raft-wal")
         self._logs = ThreadPoolExecutor(LOG_WORKERS, "log")
-        self._reads = ThreadPoolExecutor(READ_WORKERS, "read", initializer=_lower_priority)
+        self._reads = ThreadPoolExecutor(READ_WORKERS, "read", initializer=lower_priority)
         self._schemas = ThreadPoolExecutor(SCHEMA_WORKERS, "schemas")
-        self._uploads = ThreadPoolExecutor(UPLOAD_WORKERS, "upload", initializer=_schedule_as_batch)
+        self._uploads = ThreadPoolExecutor(UPLOAD_WORKERS, "upload", initializer=schedule_as_batch)
 
     def run_for_raft(self, call: Callable[[], T]) -> Awaitable[T]:
         """Run ``call`` in the Raft log's thread."""

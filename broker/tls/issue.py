@@ -12,6 +12,8 @@ from pathlib import Path
 
 import msgspec
 
+from ottla.log.environment.system import sync_file
+
 CA_FILE, NODE_FILE = "ca.pem", "node.pem"
 TIMEOUT_S = 60.0
 BAD_KEY = "the public key is not a P-256 key in PEM format"
@@ -86,7 +88,7 @@ def _write(path: Path, content: bytes) -> None:
     with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         file.write(content)
         file.flush()
-        os.fsync(file.fileno())
+        sync_file(file.fileno())
     temporary.replace(path)
 
 

@@ -12,6 +12,7 @@ from typing import Protocol
 
 from ottla.client.errors import OttlaError
 from ottla.log.environment.storage import Buffer
+from ottla.log.environment.system import sync_file
 
 from ..problems import NotFound
 from .contents import BACKUPS, DAMAGED, DATA, SUFFIX, Backup, BackupDamaged, StoredFile, decode_backup, name_in
@@ -104,7 +105,7 @@ class DirectoryLocation:
                 for part in parts:
                     file.write(part)
                 file.flush()
-                os.fsync(descriptor)
+                sync_file(descriptor)
             temporary.replace(path)
         finally:
             temporary.unlink(missing_ok=True)
@@ -125,7 +126,7 @@ class DirectoryLocation:
 def _sync(path: Path) -> None:
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(descriptor)
+        sync_file(descriptor)
     finally:
         os.close(descriptor)
 

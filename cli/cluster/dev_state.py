@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 
 from ottla.client.errors import OttlaError
+from ottla.log.environment.system import PROC, process_start
 
 from ..output import counted
 from ..problems import NotFound
@@ -21,24 +22,17 @@ from ..problems import NotFound
 class ProcessIdentity(msgspec.Struct, frozen=True):
     """A process id together with the start time, which no other process ever has too.
 
-    ``started`` is the boot id of the kernel, and the start time in clock ticks since that boot.
+    On Linux, ``started`` is the boot id of the kernel, and the start time in clock ticks since that boot.
     """
 
     pid: int
     started: str
 
 
-def identify(pid: int, proc: Path = Path("/proc")) -> ProcessIdentity | None:
+def identify(pid: int, proc: Path = PROC) -> ProcessIdentity | None:
     """Return the identity of the running process with this id, or None. A zombie does not count as running."""
-    try:
-        stat = (proc / str(pid) / "stat").read_text()
-        boot = (proc / "sys/kernel/random/boot_id").read_text().strip()
-    except OSError:
-        return None
-    # | pid (program name, which may hold anything) state ppid ... starttime is the 22nd field |
-    fields = stat[stat.rindex(")") + 2 :].split()
-    state, started = fields[0], fields[19]
-    return None if state in "ZX" else ProcessIdentity(pid, f"{boot}:{started}")
+    started = process_start(pid, proc)
+    return None if started is None else ProcessIdentity(pid, started)
 
 
 def is_alive(identity: ProcessIdentity | None) -> bool:

@@ -11,6 +11,7 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from ottla.client.records import to_timestamp_ms
+from ottla.log.environment.system import path_of
 from ottla.protocol.json_text import (
     compact,
     decode_base64,
@@ -419,8 +420,6 @@ def is_utf16(descriptor: int) -> bool:
 
 def name_of(descriptor: int) -> str:
     """Return the name of an input file for error messages, or nothing for a pipe or terminal."""
-    try:
-        path = os.readlink(f"/proc/self/fd/{descriptor}")
-    except OSError:
+    if not (path := path_of(descriptor)):
         return ""
     return f"{os.path.basename(path)}, " if stat.S_ISREG(os.fstat(descriptor).st_mode) else ""

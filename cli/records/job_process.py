@@ -6,7 +6,6 @@ It is in a session of its own, so only its parent signals it, and a kill reaches
 
 import asyncio
 import contextvars
-import ctypes
 import importlib
 import importlib.util
 import inspect
@@ -27,6 +26,7 @@ from typing import Any, BinaryIO
 from ottla.client.errors import OttlaError
 from ottla.client.queue.job import JobFields, Reject, Retry, describe
 from ottla.client.queue.runner import check_handler, end_if_forked, needs_await
+from ottla.log.environment.system import signal_at_parent_exit, watch_parent
 
 TARGET = re.compile(r"[^:\s][^:]*:[^\W\d][\w.]*")
 """``module:function`` or ``file.py:function``."""
@@ -34,8 +34,6 @@ LENGTH = struct.Struct(">Q")
 READY, DONE, FAILED, RETRY, REJECT = range(5)
 EXIT_S = 5.0
 """How long an idle child has for its exit handlers."""
-PR_SET_PDEATHSIG = 1
-_prctl = ctypes.CDLL(None).prctl if sys.platform == "linux" else None
 
 
 class NotLoaded(OttlaError):
@@ -46,8 +44,7 @@ class NotLoaded(OttlaError):
 
 def die_with_parent() -> None:
     """Let Linux kill this process when its parent ends, so that a job does not run on while another worker has it."""
-    if _prctl is not None:
-        _prctl(PR_SET_PDEATHSIG, int(signal.SIGKILL))
+    signal_at_parent_exit(signal.SIGKILL)
 
 
 def signal_group(process: asyncio.subprocess.Process, number: int) -> None:
@@ -296,6 +293,7 @@ def _default_signals() -> None:
 def main(target: str, descriptor: str) -> None:
     """Run a child until its parent closes the socket."""
     die_with_parent()
+    watch_parent(os.getppid(), signal.SIGKILL)
     for number in (signal.SIGTERM, signal.SIGINT):  # a service manager may signal all processes; the parent decides
         signal.signal(number, lambda *_: None)
     os.register_at_fork(after_in_child=_default_signals)  # ``multiprocessing`` ends its processes with SIGTERM

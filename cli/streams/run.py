@@ -1,15 +1,16 @@
 """`ottla streams run`: one worker in this process, or several in processes of their own."""
 
 import asyncio
-import ctypes
 import importlib.util
 import logging
+import os
 import signal
 import sys
 from pathlib import Path
 
 from ottla.client.cluster.worker_port import TlsOptions
 from ottla.client.errors import OttlaError
+from ottla.log.environment.system import signal_at_parent_exit, watch_parent
 from ottla.streams import App
 from ottla.streams.app import is_loading
 from ottla.streams.runtime.http_server import parse_address
@@ -83,12 +84,14 @@ def _line_in(error: Exception, path: str | None) -> str:
 OFF = "off"
 PAUSE_S = 1.0
 """The pause before a killed worker starts again."""
-PR_SET_PDEATHSIG = 1
-_LIBC = ctypes.CDLL(None)
+PARENT = "_OTTLA_STREAMS_PARENT"
+"""The environment variable in which a worker gets the id of the process that has started it."""
 
 
 def run(program: str, workers: int, http: str | None, data: str, servers: str, tls: TlsOptions | None = None) -> int:
     """Run the application until a signal ends it, or a worker fails. Returns the exit code."""
+    if parent := os.environ.pop(PARENT, ""):
+        watch_parent(int(parent), signal.SIGTERM)
     app = load_app(program)
     if http not in (None, OFF):
         parse_address(http)
@@ -126,7 +129,9 @@ async def _run_processes(
 async def _keep_running(number: int, command: list[str]) -> int:
     """Run a worker, and start it again if a signal kills it. Returns its exit code."""
     while True:
-        process = await asyncio.create_subprocess_exec(*command, start_new_session=True, preexec_fn=_end_with_parent)
+        process = await asyncio.create_subprocess_exec(
+            *command, env={**os.environ, PARENT: str(os.getpid())}, start_new_session=True, preexec_fn=_end_with_parent
+        )
         try:
             code = await process.wait()
         except asyncio.CancelledError:
@@ -141,7 +146,7 @@ async def _keep_running(number: int, command: list[str]) -> int:
 
 def _end_with_parent() -> None:
     """Let the kernel stop this new process when its parent dies, even if that is killed."""
-    _LIBC.prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
+    signal_at_parent_exit(signal.SIGTERM)
 
 
 def http_of(number: int, http: str | None) -> list[str]:

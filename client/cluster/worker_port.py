@@ -19,6 +19,7 @@ import aiohttp
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
+from ottla.log.environment.system import secret_file
 from ottla.wire.port import Port
 from ottla.wire.tls import require_uris
 
@@ -127,10 +128,8 @@ class WorkerTls:
         if status != 200:
             hint = "Upgrade the nodes." if found.get("code") == "OTTLA-NO-SUCH-PATH" else found.get("hint", "")
             raise OttlaError(f"{found.get('detail', status)}.", code=found.get("code", ""), hint=hint)
-        with open(os.memfd_create("certificate"), "w") as file:  # ssl reads only files, and no disk gets the key
-            file.write(private + found["certificate"])
-            file.flush()
-            context = _server_context(f"/proc/self/fd/{file.fileno()}", None)
+        with secret_file(private + found["certificate"]) as path:  # ssl reads only files
+            context = _server_context(path, None)
         if self.context is None:
             log.info("The port of this worker answers TLS as %s.", ", ".join(found["names"]))
             for name, reason in found["refused"].items():

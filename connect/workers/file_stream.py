@@ -3,10 +3,11 @@
 For new connectors there are ``files-source`` and ``files-sink``, which do more.
 """
 
-import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+
+from ottla.client.system import sync_file
 
 from ..connector import Sink, Source
 from ..model import Batch, Record
@@ -50,4 +51,4 @@ class FileStreamSink(Sink):
         with Path(self.file).open("ab") as file:
             file.write(b"".join((b"null" if record.value is None else record.value) + b"\n" for record in batch))
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())

@@ -10,13 +10,13 @@ import subprocess
 import time
 from collections.abc import Callable
 from multiprocessing.context import ForkServerProcess
-from pathlib import Path
 from typing import NoReturn
 
 import msgspec
 
 from ottla.client import ConfigError
 from ottla.client.sizes import bytes_of
+from ottla.client.system import exit_descriptor, private_bytes
 
 from ..model import DestinationError
 from ..tasks.supervisor import ConnectorStatus, Supervisor
@@ -50,7 +50,7 @@ class OtherPython:
         self._process = subprocess.Popen(
             command, stdin=subprocess.PIPE, pass_fds=(self._channel,), start_new_session=True
         )
-        self.sentinel = os.pidfd_open(self._process.pid)  # readable once the process has ended
+        self.sentinel = exit_descriptor(self._process)
         assert self._process.stdin is not None
         with self._process.stdin as stdin:
             stdin.write(msgspec.json.encode(self._spec[:-1]))
@@ -130,13 +130,8 @@ class TaskProcess:
 
     def memory_bytes(self) -> int:
         """Return the memory that belongs to its process alone, without what it shares with others."""
-        if self._process is None:
-            return 0
-        try:
-            lines = Path(f"/proc/{self._process.pid}/smaps_rollup").read_text().splitlines()
-        except OSError:  # it has just ended
-            return 0
-        return sum(1024 * int(line.split()[1]) for line in lines if line.startswith("Private_"))
+        pid = None if self._process is None else self._process.pid
+        return 0 if pid is None else private_bytes(pid)
 
     def set_level(self, logger: str, level: int) -> None:
         """Set the level of a logger in its process."""

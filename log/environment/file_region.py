@@ -1,10 +1,10 @@
 """Zero-copy reads: regions of a file that the kernel sends without a copy in this process (Kafka's FileRecords)."""
 
 import errno
-import os
 from typing import Protocol, TypeAlias
 
 from .page_cache import LoadableFile, PageLoader
+from .system import send_from_file
 
 CACHED_S = 0.05
 """For so long after a check, the bytes of a region are not checked again for eviction."""
@@ -96,7 +96,7 @@ class FileRegion:
         self._check()
         try:
             while self._left:
-                sent = os.sendfile(socket, self._file.descriptor, self._position, self._left)
+                sent = send_from_file(socket, self._file.descriptor, self._position, self._left)
                 if not sent:
                     raise _too_short()
                 self._position += sent

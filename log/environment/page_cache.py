@@ -16,8 +16,6 @@ Invariants: at most LOADS_MAX loads are running or queued, and every callback of
 """
 
 import asyncio
-import ctypes
-import mmap
 import os
 import threading
 from collections import deque
@@ -237,29 +235,8 @@ def _load(load: Callable[[int, int], bool], start: int, end: int, needed: tuple[
 
 
 # --- system calls -----------------------------------------------------------------------------------------------------
-# mincore starts no I/O, and does not count pages whose read is still in progress, as cachestat does.
 
-_libc = ctypes.PyDLL(None)  # keeps the GIL: the calls take microseconds
-_mmap, _mincore, _munmap = _libc["mmap"], _libc["mincore"], _libc["munmap"]
-_mmap.restype = ctypes.c_ssize_t
-_mmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_int64)
-_mincore.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_char_p)
-_munmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t)
-_LOWEST_BIT = bytes(value & 1 for value in range(256))
 _NOWAIT: int | None = getattr(os, "RWF_NOWAIT", None)
-
-
-def is_resident(descriptor: int, position: int, size: int) -> bool:
-    """Return whether all these bytes of a file are in the page cache. False if the system does not report it."""
-    start = position - position % mmap.PAGESIZE
-    length = position + size - start
-    address = _mmap(None, length, mmap.PROT_READ, mmap.MAP_SHARED, descriptor, start)
-    if address == -1:
-        return False
-    pages = ctypes.create_string_buffer(-(-length // mmap.PAGESIZE))
-    has_failed = _mincore(address, length, pages)
-    _munmap(address, length)
-    return not has_failed and 0 not in pages.raw.translate(_LOWEST_BIT)
 
 
 def read_resident(descriptor: int, position: int, size: int) -> bytes | None:

@@ -13,7 +13,6 @@ import fcntl
 import os
 import shutil
 import stat
-import sys
 import threading
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from pathlib import Path
@@ -21,7 +20,8 @@ from typing import NamedTuple, Protocol
 
 from ..model import Buffer as Buffer
 from .file_region import Content, FileRegion
-from .page_cache import ATTEMPT, is_resident, read_resident
+from .page_cache import ATTEMPT, read_resident
+from .system import IS_LINUX, boot_id, is_resident, load_without_copy, stop_read_ahead, sync_data, sync_file
 
 WRITE_BYTES_MAX = 1 << 20
 """Limit of one write call, and so of the time for which the copy into the page cache blocks the event loop."""
@@ -29,8 +29,6 @@ WRITE_PARTS_MAX = 1024
 """Linux's IOV_MAX: the most buffers that one pwritev call accepts."""
 NOWAIT_BYTES_MAX = 64 << 10
 """A non-blocking read copies its bytes twice. For more of them, it costs less to ask whether they are cached."""
-ADVICE_BYTES = 512 << 10
-"""Linux starts only a limited read for each POSIX_FADV_WILLNEED. Bytes that it leaves out are read on demand."""
 RECENT_BYTES = 8 << 20
 """If a file system does not report what is cached, so many of the bytes that this process appended last count."""
 
@@ -199,7 +197,7 @@ class SystemFile:
         self._lock = threading.RLock()  # a region may be collected as garbage while the lock is taken
         self._users = 0  # syncs and regions
         self._closed = False
-        self._kernel_reads_ahead = sys.platform == "linux"
+        self._kernel_reads_ahead = IS_LINUX
         self._size = self._opened_size = os.fstat(descriptor).st_size
 
     def append(self, data: Buffer) -> None:
@@ -286,20 +284,12 @@ class SystemFile:
     def _stop_kernel_read_ahead(self) -> None:
         """The kernel reads ahead in the thread that reads a marked page, even a cached one: in the event loop."""
         self._kernel_reads_ahead = False
-        with contextlib.suppress(OSError):
-            os.posix_fadvise(self.descriptor, 0, 0, os.POSIX_FADV_RANDOM)
+        stop_read_ahead(self.descriptor)
 
     def load(self, position: int, size: int) -> bool:
         """Read bytes into the page cache, and return whether they are there. Blocks."""
         end = position + size
-        if sys.platform == "linux":  # without a copy; after an error, the read below finds out whose it is
-            with contextlib.suppress(OSError), open(os.devnull, "wb", buffering=0) as sink:
-                for start in range(position, end, ADVICE_BYTES):
-                    os.posix_fadvise(self.descriptor, start, min(ADVICE_BYTES, end - start), os.POSIX_FADV_WILLNEED)
-                while position < end and (
-                    sent := os.sendfile(sink.fileno(), self.descriptor, position, end - position)
-                ):
-                    position += sent
+        position = load_without_copy(self.descriptor, position, end)  # after an error, the read finds out whose it is
         while position < end and (data := os.pread(self.descriptor, min(end - position, WRITE_BYTES_MAX), position)):
             position += len(data)
         return is_resident(self.descriptor, end - size, size)
@@ -316,7 +306,7 @@ class SystemFile:
     def sync(self) -> None:
         self._lend()
         try:
-            os.fdatasync(self.descriptor)
+            sync_data(self.descriptor)
         finally:
             self.give_back()
 
@@ -446,7 +436,7 @@ class SystemStorage:
     def sync_directory(self, path: Path) -> None:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(descriptor)
+            sync_file(descriptor)
         finally:
             os.close(descriptor)
 
@@ -466,10 +456,7 @@ class SystemStorage:
             return None
 
     def boot_id(self) -> str | None:
-        try:
-            return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-        except OSError:
-            return None
+        return boot_id()
 
     @contextlib.contextmanager
     def lock(self, path: Path) -> Iterator[None]:

@@ -1,10 +1,10 @@
 """The entries of the worker registry, for workers and for stores."""
 
-import os
 import socket
-from pathlib import Path
 
 import msgspec
+
+from ottla.client.system import loopback_id
 
 from ..dsl.topology import REPARTITION_SUFFIX
 
@@ -70,8 +70,7 @@ class WorkerEntry(msgspec.Struct, frozen=True):
 
 def this_network() -> str:
     """Return a name for the loopback addresses here. Containers of one machine have different ones."""
-    boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    return f"{boot}-{os.stat('/proc/self/ns/net').st_ino}"
+    return loopback_id()
 
 
 def reachable(address: str) -> str:

@@ -12,6 +12,7 @@ from typing import IO, NamedTuple
 from urllib.parse import quote, unquote
 
 from ottla.client import OttlaError
+from ottla.client.system import boot_id, sync_file
 
 from .task_file import StoreCache, TaskFile
 
@@ -76,7 +77,6 @@ def usable(directory: Path) -> Iterator[None]:
 
 # --- directory --------------------------------------------------------------------------------------------------------
 
-BOOT = Path("/proc/sys/kernel/random/boot_id")
 IN_USE_MARKER = "in-use-since-boot"
 PART = ".part"
 UNUSED_S = 7 * 86_400
@@ -96,7 +96,7 @@ def store_files(directory: Path, memory: StoreCache, now_ms: Callable[[], int]) 
     marker = directory / IN_USE_MARKER
     with usable(directory):
         directory.mkdir(0o700, exist_ok=True)
-        boot = BOOT.read_text().strip()
+        boot = boot_id() or uuid.uuid4().hex  # without an id, every crash may have been one of the machine
         is_intact = marker.exists() and marker.read_text() in ("", boot)
         for file in directory.rglob("*.sqlite*"):
             if not is_intact or file.stat().st_mtime < time.time() - UNUSED_S:
@@ -134,6 +134,6 @@ def _write(file: Path, text: str) -> None:
 def _sync(file: Path) -> None:
     descriptor = os.open(file, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        sync_file(descriptor)
     finally:
         os.close(descriptor)

@@ -278,12 +278,9 @@ def test_a_file_that_does_not_fit_its_changelog_is_emptied(
 def test_files_are_deleted_if_the_machine_stopped_while_they_were_in_use(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    boot = tmp_path / "boot"
-    monkeypatch.setattr(directory, "BOOT", boot)
-
-    def starts(number: int) -> list[str]:
+    def starts(number: int | None) -> list[str]:
         """Return the files that a worker finds after the machine has started so many times."""
-        boot.write_text(f"{number}\n")
+        monkeypatch.setattr(directory, "boot_id", lambda: number and str(number))
         with opened(tmp_path / "stores") as storages:
             found = [path.name for path in (tmp_path / "stores").rglob("*.sqlite")]
             storage = storages("topic", 0)
@@ -298,3 +295,8 @@ def test_files_are_deleted_if_the_machine_stopped_while_they_were_in_use(
     assert starts(2) == ["0.sqlite"]
     (tmp_path / "stores" / directory.IN_USE_MARKER).write_text("2")
     assert starts(3) == []
+    assert starts(None) == ["0.sqlite"], "a system without a boot id keeps synced files"
+    with opened(tmp_path / "stores"):
+        in_use = (tmp_path / "stores" / directory.IN_USE_MARKER).read_text()
+    (tmp_path / "stores" / directory.IN_USE_MARKER).write_text(in_use)
+    assert starts(None) == []

@@ -12,6 +12,7 @@ from urllib.parse import quote
 import msgspec
 
 from ottla.client import ConfigError
+from ottla.client.system import sync_file
 
 from ...connector import Sink
 from ...model import Batch
@@ -165,7 +166,7 @@ class FileSink(Sink):
         with path.open("ab") as file:
             file.write(data)
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
             if not os.fstat(file.fileno()).st_nlink:
                 raise FileNotFoundError(f"{path} was removed during a write, which is repeated")
             return file.tell()
@@ -175,6 +176,6 @@ class FileSink(Sink):
         with new.open("wb") as file:
             file.write(msgspec.json.encode(self._complete))
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
         new.replace(self._directory / STATE)
-        os.fsync(self._descriptor)
+        sync_file(self._descriptor)

@@ -4,10 +4,9 @@ import codecs
 import os
 import re
 from collections.abc import Callable, Iterator
-from contextlib import suppress
-from glob import glob
 from typing import BinaryIO, NamedTuple
 
+from ottla.client.system import is_open_for_writing, path_of
 from ottla.client.text_files import MARKS
 
 CHUNK_BYTES = 1 << 18
@@ -73,15 +72,9 @@ def encoding_of(file: BinaryIO, setting: str = "") -> FileEncoding:
 
 
 def has_writer(file: BinaryIO) -> bool:
-    """Return whether a process has the file open for writing, as far as Linux shows that to this user."""
-    name = ""
-    with suppress(OSError):
-        name = os.readlink(f"/proc/self/fd/{file.fileno()}")
-    for link in glob("/proc/[0-9]*/fd/*") if name else ():
-        with suppress(OSError):
-            if os.readlink(link) == name and os.lstat(link).st_mode & 0o200:
-                return True
-    return False
+    """Return whether a process has the file open for writing, as far as the system shows that to this user."""
+    path = path_of(file.fileno())
+    return bool(path) and is_open_for_writing(path)
 
 
 def chunks(

@@ -8,6 +8,8 @@ from pathlib import Path
 from typing import Any, Protocol
 from uuid import uuid4
 
+from ottla.client.system import sync_file
+
 from ...model import DestinationError
 from ...tasks.calls import call
 from .options import OWN_FOLDER
@@ -64,7 +66,7 @@ class DirectoryFolder:
             with hidden.open("xb") as file:
                 file.write(data)
                 file.flush()
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
             os.link(hidden, path)
         except FileExistsError:
             return False
@@ -111,6 +113,6 @@ def _make_directory(path: Path) -> None:
 def _sync(directory: Path) -> None:
     descriptor = os.open(directory, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        sync_file(descriptor)
     finally:
         os.close(descriptor)

@@ -23,6 +23,7 @@ def open_database(file: str, *, writes: bool) -> sqlite3.Connection:
     )
     try:
         database.execute("SELECT 1 FROM sqlite_master").fetchone()
+        database.execute("PRAGMA fullfsync = ON")  # on macOS, a commit is durable only with it
     except sqlite3.DatabaseError as error:
         database.close()
         if error.sqlite_errorname == "SQLITE_NOTADB":

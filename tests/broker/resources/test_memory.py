@@ -3,7 +3,6 @@
 import platform
 import subprocess
 import sys
-from types import SimpleNamespace
 
 import pytest
 
@@ -57,8 +56,8 @@ async def test_garbage_is_collected_only_if_clients_have_left_much(steps, collec
         budget.change((steps[at[0]][0] << 20) - budget.used)
 
     monkeypatch.setattr(process_memory, "next_tick", next_tick)
-    monkeypatch.setattr(process_memory, "_resident_bytes", lambda: steps[max(0, at[0])][1] << 20)
-    monkeypatch.setattr(process_memory.ctypes, "CDLL", lambda name: SimpleNamespace(malloc_trim=trims.append))
+    monkeypatch.setattr(process_memory, "resident_bytes", lambda: steps[max(0, at[0])][1] << 20)
+    monkeypatch.setattr(process_memory, "memory_trimmer", lambda: trims.append)
     with pytest.raises(TimeoutError):
         await process_memory.return_freed_memory(budget, lambda: collected.append(at[0]))
     assert (collected, len(trims) > len(collected)) == (collections, True)
