@@ -12,8 +12,13 @@ from ottla.client.testing import LocalCluster, cluster
 from .browser import chromium, open_page
 
 IMAGES = Path(__file__).parents[2] / "docs" / "images"
-PICTURES = {"overview": "overview", "records": "topics/orders", "group": "groups/billing"}
+PICTURES = {"overview": "overview", "records": "topics/orders", "group": "groups/billing",
+            "schemas": "schemas/orders-value?compare=1"}  # fmt: skip
 STATES = ("open", "paid", "sent")
+FIELDS = (
+    [{"name": "id", "type": "long"}, {"name": "cents", "type": "int"}],
+    [{"name": "id", "type": "long"}, {"name": "cents", "type": "long", "default": 0}],
+)
 
 
 def write(servers: LocalCluster, stop: threading.Event) -> None:
@@ -42,7 +47,11 @@ def main() -> None:
         writer.start()
         try:
             with chromium() as browser:
-                page = open_page(browser, [], viewport={"width": 1100, "height": 640})
+                page = open_page(browser, [], viewport={"width": 1100, "height": 720})
+                for fields in FIELDS:
+                    schema = json.dumps({"type": "record", "name": "Order", "fields": fields})
+                    versions = f"http://{next(iter(servers))}/subjects/orders-value/versions"
+                    assert page.request.post(versions, data={"schema": schema}).ok
                 for name, screen in PICTURES.items():
                     page.goto(f"http://{next(iter(servers))}/#/{screen}")
                     page.wait_for_timeout(60_000 if name == "overview" else 5_000)  # for the lines of the figures

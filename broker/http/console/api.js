@@ -5,7 +5,7 @@ sessionStorage.removeItem('authorization'); // earlier releases kept the passwor
 
 export class Failed extends Error {
   constructor(problem) {
-    super(problem.detail || problem.title || 'The request failed.');
+    super(problem.detail || problem.title || problem.message || 'The request failed.');
     this.status = problem.status;
     this.hint = problem.hint || '';
   }

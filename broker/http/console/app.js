@@ -7,7 +7,8 @@ import { Overview } from './overview.js';
 const LOADERS = {
   Access: () => import('./access.js'), Application: () => import('./streams.js'), Applications: () => import('./streams.js'), Clients: () => import('./clients.js'),
   Connector: () => import('./connectors.js'), Connectors: () => import('./connectors.js'), Group: () => import('./groups.js'), Groups: () => import('./groups.js'),
-  Nodes: () => import('./nodes.js'), OwnPassword: () => import('./access_forms.js'), Topic: () => import('./topic.js'), Topics: () => import('./topics.js'),
+  Nodes: () => import('./nodes.js'), OwnPassword: () => import('./access_forms.js'), Subject: () => import('./schemas.js'), Subjects: () => import('./schemas.js'),
+  Topic: () => import('./topic.js'), Topics: () => import('./topics.js'),
 };
 const loaded = new Map();
 
@@ -21,9 +22,9 @@ function Part({ part, ...rest }) {
   return found ? html`<${found} ...${rest} />` : error ? html`<${Problem} error=${error} />` : html`<p class="empty">Loading ...</p>`;
 }
 
-const SCREENS = { overview: 'Overview', topics: 'Topics', groups: 'Groups', connectors: 'Connectors', streams: 'Streams', nodes: 'Nodes', clients: 'Clients', access: 'Access' };
-const JUMPS = { o: 'overview', t: 'topics', g: 'groups', k: 'connectors', s: 'streams', n: 'nodes', c: 'clients', a: 'access' };
-const KEYS = [['/', 'filter'], ['Ctrl K', 'find a topic or group'], [Object.keys(JUMPS).map((key) => `g ${key}`).join(', '), Object.values(JUMPS).join(', ')], ['j, k, Enter', 'next record, previous, open'], ['l', 'live'], ['n', 'produce'], ['?', 'this list']];
+const SCREENS = { overview: 'Overview', topics: 'Topics', groups: 'Groups', schemas: 'Schemas', connectors: 'Connectors', streams: 'Streams', nodes: 'Nodes', clients: 'Clients', access: 'Access' };
+const JUMPS = { o: 'overview', t: 'topics', g: 'groups', m: 'schemas', k: 'connectors', s: 'streams', n: 'nodes', c: 'clients', a: 'access' };
+const KEYS = [['/', 'filter'], ['Ctrl K', 'find a topic or group'], [Object.keys(JUMPS).map((key) => `g ${key}`).join(', '), Object.values(JUMPS).join(', ')], ['j, k, Enter', 'next record, previous, open'], ['←, →, Home, End', 'values of a chart'], ['l', 'live'], ['n', 'produce'], ['?', 'this list']];
 
 // The URL holds the whole view state, so that it can be shared: #/topics?match=log&sort=-lag
 function useAddress() {
@@ -115,6 +116,7 @@ function App() {
   if (login) return html`<${LogIn} done=${() => setLogin(false)} />`;
   const page = screen === 'topics' ? (name ? html`<${Part} part="Topic" name=${name} tab=${tab} key=${name} query=${query} setQuery=${setQuery} />` : html`<${Part} part="Topics" query=${query} setQuery=${setQuery} />`)
     : screen === 'groups' ? (name ? html`<${Part} part="Group" name=${name} key=${name} />` : html`<${Part} part="Groups" query=${query} setQuery=${setQuery} />`)
+    : screen === 'schemas' ? (name ? html`<${Part} part="Subject" name=${name} tab=${tab} key=${name} query=${query} setQuery=${setQuery} />` : html`<${Part} part="Subjects" query=${query} setQuery=${setQuery} />`)
     : screen === 'connectors' ? (name ? html`<${Part} part="Connector" name=${name} key=${name} query=${query} />` : html`<${Part} part="Connectors" query=${query} setQuery=${setQuery} />`)
     : screen === 'streams' ? (name ? html`<${Part} part="Application" name=${name} key=${name} />` : html`<${Part} part="Applications" query=${query} setQuery=${setQuery} />`)
     : screen === 'clients' ? html`<${Part} part="Clients" tab=${name} instance=${tab} key=${name} query=${query} setQuery=${setQuery} />`

@@ -1,4 +1,4 @@
-import { Action, Command, Confirm, Dialog, Loaded, Problem, Sparkline, go, html, link, useHistory, usePoll, useRefusal, useState } from './parts.js';
+import { Action, Command, Confirm, Dialog, Loaded, Problem, Stat, go, html, link, useHistory, usePoll, useRefusal, useState } from './parts.js';
 import { send } from './api.js';
 import { Jobs } from './queues.js';
 import { whole } from './text.js';
@@ -64,7 +64,7 @@ export function Group({ name }) {
     const names = Object.fromEntries(group.members.map((each) => [each.member, each.instance || each.client || each.member]));
     const unowned = group.members.some((each) => each.partitions === null) ? 'unknown' : 'unassigned';
     return html`<dl class="facts"><div><dt>State</dt><dd>${group.state}</dd></div><div><dt>Members</dt><dd>${whole(group.members.length)}</dd></div>
-        <div><dt>Lag</dt><dd>${whole(group.lag)}<${Sparkline} values=${history} steps=${60} label="Lag, the last two minutes" /></dd></div></dl>
+        <${Stat} name="Lag" value=${whole(group.lag)} series=${history} /></dl>
       ${group.partitions.length === 0 ? html`<p class="empty">This group has committed nothing yet.</p>` : html`<table>
         <thead><tr><th>Partition</th><th class="number">Committed</th><th class="number">End offset</th><th class="number">Lag</th><th>Consumer</th></tr></thead>
         <tbody>${group.partitions.map((row) => html`<tr class="row" key=${`${row.topic}-${row.partition}`}><td><a href=${link('topics', row.topic)}>${row.topic}</a>-${row.partition}</td>

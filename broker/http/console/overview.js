@@ -1,5 +1,5 @@
 import { Stat, Loaded, html, link, useMetrics, usePoll } from './parts.js';
-import { bytes, rate, whole } from './text.js';
+import { byteRate, bytes, countRate, fraction, rate, whole } from './text.js';
 
 function Busiest() {
   const busy = usePoll('v1/topics?sort=-records_per_s&limit=5');
@@ -22,7 +22,9 @@ function Busiest() {
     }}<//>`;
 }
 
-const last = (series) => (series?.length ? series[series.length - 1] : null);
+const last = (series) => series?.at(-1)?.value ?? null;
+const milliseconds = (number) => `${fraction(number)} ms`;
+const percent = (share) => `${whole(100 * share)} %`;
 
 export function Overview() {
   const poll = usePoll('v1/cluster');
@@ -36,13 +38,13 @@ export function Overview() {
     return html`${cluster.problems.slice(0, 5).map((each) => html`<p class="note" key=${each.about + each.code}>${each.text} <span class="soft">${each.hint}</span></p>`)}
       ${moving.map((each) => html`<p class="soft" key=${each.reason}><a href=${link('nodes')}>Moving ${whole(each.moving)} ${each.moving === 1 ? 'partition' : 'partitions'}</a>: ${each.text}.</p>`)}
       <dl class="facts">
-        <${Stat} name="Bytes in" value=${rate(cluster.bytes_in_per_s, bytes)} series=${before.bytes_in || []} />
-        <${Stat} name="Bytes out" value=${rate(cluster.bytes_out_per_s, bytes)} series=${before.bytes_out || []} />
-        <${Stat} name="Records in" value=${rate(cluster.records_per_s)} series=${before.records_in || []} />
+        <${Stat} name="Bytes in" value=${rate(cluster.bytes_in_per_s, bytes)} series=${before.bytes_in || []} show=${byteRate} />
+        <${Stat} name="Bytes out" value=${rate(cluster.bytes_out_per_s, bytes)} series=${before.bytes_out || []} show=${byteRate} />
+        <${Stat} name="Records in" value=${rate(cluster.records_per_s)} series=${before.records_in || []} show=${countRate} />
         <${Stat} name="Consumer lag" value=${whole(cluster.lag)} series=${before.lag || []} />
-        <${Stat} name="Requests" value=${rate(last(before.requests))} series=${before.requests || []} />
-        <${Stat} name="Produce p99" value=${slow === null ? '–' : `${slow < 10 ? slow.toFixed(1) : whole(slow)} ms`} series=${before.produce_p99_ms || []} />
-        <${Stat} name="CPU" value=${last(before.cpu) === null ? '–' : `${whole(100 * last(before.cpu))} %`} series=${before.cpu || []} />
+        <${Stat} name="Requests" value=${rate(last(before.requests))} series=${before.requests || []} show=${countRate} />
+        <${Stat} name="Produce p99" value=${slow === null ? '–' : milliseconds(slow)} series=${before.produce_p99_ms || []} show=${milliseconds} />
+        <${Stat} name="CPU" value=${last(before.cpu) === null ? '–' : percent(last(before.cpu))} series=${before.cpu || []} show=${percent} least=${0.1} />
         <${Stat} name="Under-replicated partitions" value=${whole(cluster.partitions.under_replicated)} series=${before.under_replicated || []} tone=${cluster.partitions.under_replicated ? 'warn' : ''} />
         <${Stat} name="Nodes" value=${`${running} of ${nodes.length}`} tone=${running < nodes.length ? 'bad' : ''} />
         <${Stat} name="Partitions" value=${whole(cluster.partitions.total)} />

@@ -1,6 +1,8 @@
 // The components and hooks that all screens share.
 import { html, useCallback, useEffect, useRef, useState } from './vendor/preact.js';
 import { get } from './api.js';
+import { Chart } from './chart.js';
+import { whole } from './text.js';
 
 export { html, useCallback, useEffect, useRef, useState };
 export const POLL_MS = 2000;
@@ -61,7 +63,7 @@ export function Loaded({ of, children }) {
 const STEPS = 180;
 const SHORTEST = 24;
 
-// The nodes' metrics of the last 15 minutes, by name. After the first response, only the newest values are fetched.
+// The nodes' metrics of the last 15 minutes, by name, as points of a chart. After the first response, only the newest values are fetched.
 export function useMetrics(query = '') {
   const [series, setSeries] = useState({});
   useEffect(() => {
@@ -77,7 +79,9 @@ export function useMetrics(query = '') {
           const steps = Math.min(STEPS, Math.round(passed / 1000 / (found.step_s || 5)));
           if (!cancelled && steps) {
             until = steps === STEPS ? Date.now() : until + steps * found.step_s * 1000;
-            setSeries((last) => Object.fromEntries(Object.entries(found.series).map(([name, values]) => [name, [...(last[name] || []), ...values.slice(-steps)].slice(-STEPS)])));
+            const points = (values) => values.map((value, step) => ({ at: until - (values.length - 1 - step) * found.step_s * 1000, value }));
+            const added = Object.entries(found.series).map(([name, values]) => [name, points(values.slice(-steps))]);
+            setSeries((last) => Object.fromEntries(added.map(([name, newest]) => [name, [...(last[name] || []), ...newest].slice(-STEPS)])));
           }
         } catch { /* the other requests of this screen report the error */ }
       }
@@ -89,39 +93,26 @@ export function useMetrics(query = '') {
     return () => { cancelled = true; clearTimeout(timer); document.removeEventListener('visibilitychange', poll); };
   }, [query]);
   // All lines begin when the first one does, since a recently started node has a shorter history.
-  const begins = Math.min(STEPS - SHORTEST, ...Object.values(series).map((values) => values.findIndex((value) => value !== null)).map((at) => (at < 0 ? STEPS : at)));
-  return Object.fromEntries(Object.entries(series).map(([name, values]) => [name, values.slice(begins)]));
+  const begins = Math.min(STEPS - SHORTEST, ...Object.values(series).map((values) => values.findIndex((point) => point.value !== null)).map((at) => (at < 0 ? STEPS : at)));
+  return Object.fromEntries(Object.entries(series).map(([name, values]) => [name, values.slice(begins - STEPS)]));
 }
 
 const HISTORY = 60;
 
-// The last values of a metric, since the page was opened.
+// The last points of a metric, since the page was opened.
 export function useHistory(value, at) {
   const kept = useRef([]);
   const last = useRef(0);
   if (at !== last.current && value !== null && value !== undefined) {
     last.current = at;
-    kept.current = [...kept.current.slice(1 - HISTORY), value];
+    kept.current = [...kept.current.slice(1 - HISTORY), { at, value }];
   }
   return kept.current;
 }
 
-// A line without axes. What is not known is a gap.
-export function Sparkline({ values = [], label, steps = values.length }) {
-  const known = values.filter((value) => value !== null);
-  if (known.length < 2) return html`<svg class="spark" viewBox="0 0 100 28"></svg>`;
-  const top = Math.max(...known, 1e-9);
-  const first = steps - values.length;
-  let line = '';
-  values.forEach((value, step) => {
-    if (value !== null) line += `${step && values[step - 1] !== null ? 'L' : 'M'}${(((first + step) * 100) / (steps - 1)).toFixed(1)},${(26 - (24 * value) / top).toFixed(1)}`;
-  });
-  return html`<svg class="spark" viewBox="0 0 100 28" preserveAspectRatio="none" role="img" aria-label=${label}><path d=${line} vector-effect="non-scaling-stroke" /></svg>`;
-}
-
-// A metric with its name, and optionally a sparkline.
-export function Stat({ name, value, series, tone }) {
-  return html`<div><dt>${name}</dt><dd class=${tone || ''}>${value}${series !== undefined && html`<${Sparkline} values=${series} label=${`${name}, the last 15 minutes`} />`}</dd></div>`;
+// A metric with its name, and optionally a chart of its points.
+export function Stat({ name, value, series, tone, show = whole, least }) {
+  return html`<div><dt>${name}</dt><dd class=${tone || ''}>${value}${series !== undefined && html`<${Chart} points=${series} label=${name} show=${show} least=${least} />`}</dd></div>`;
 }
 
 // A real dialog: Escape closes it, and the focus returns.

@@ -1,5 +1,6 @@
 import { Action, Command, Dialog, Problem, html, useEffect, useRef, useRefusal, useState } from './parts.js';
 import { request, listen } from './api.js';
+import { Download, isCut, saveFile } from './download.js';
 import { RecordRows } from './record_rows.js';
 import { useSearch } from './search.js';
 import { bytes, exactOffsets as parse, pretty, shown, whole } from './text.js';
@@ -48,13 +49,10 @@ export function Produce({ topic, partitions, from, close, done }) {
 
 // Long values come when they are wanted: in the page up to 1 MB, else as a file.
 const WHOLE_MAX = 1e6;
-const isCut = (record) => [record.key, record.value, ...record.headers.map((header) => header.value)].some((part) => part?.size);
 
 async function save(record) {
   const file = await (await request(`v1/topics/${encodeURIComponent(record.topic)}/records/${record.partition}/${record.offset}/value`)).blob();
-  const link = Object.assign(document.createElement('a'), { href: URL.createObjectURL(file), download: `${record.topic}-${record.partition}-${record.offset}` });
-  link.click();
-  URL.revokeObjectURL(link.href);
+  saveFile(file, `${record.topic}-${record.partition}-${record.offset}`);
 }
 
 function Record({ record: begun, close, again, refusal }) {
@@ -87,6 +85,7 @@ export function Records({ topic, partitions, query, setQuery }) {
   const [error, setError] = useState(null);
   const [open, setOpen] = useState(null);
   const [producing, setProducing] = useState(null);
+  const [download, setDownload] = useState(null); // a snapshot, since a search or the live view may continue
   const [refreshes, setRefreshes] = useState(0);
   const [selected, setSelected] = useState(-1);
   const missed = useRef(0);
@@ -157,7 +156,9 @@ export function Records({ topic, partitions, query, setQuery }) {
         ${Array.from({ length: partitions }, (_, number) => html`<option key=${number} value=${number}>${number}</option>`)}</select></label>
       <label class="wide" title='Text, or key=1042, .state="paid", header:trace=00-4b in the whole topic'>Find<input id="filter" type="search" value=${find} onInput=${change('find')} /></label>
       <${Action} refusal=${live ? '' : ofReading} aria-pressed=${live} class=${live ? 'main' : ''} onClick=${() => setLive(!live)}>${live ? 'Live' : 'Go live'}<//>
-      <button onClick=${() => setRefreshes(refreshes + 1)}>Refresh</button><${Action} refusal=${refusal} class="main" onClick=${() => setProducing({})}>Produce<//></div>
+      <button onClick=${() => setRefreshes(refreshes + 1)}>Refresh</button>
+      <${Action} refusal=${ofReading} disabled=${found.length === 0} onClick=${() => setDownload({ records: found, search: search.state, find, partition })}>Download<//>
+      <${Action} refusal=${refusal} class="main" onClick=${() => setProducing({})}>Produce<//></div>
     <${Problem} error=${error || search.error} />
     ${find && html`<div class="tools"><span class="soft" role="status">${search.state ? `${whole(search.state.found.length)} found in ${whole(search.state.searched)} records${search.state.backTo === null ? '' : `, back to ${new Date(search.state.backTo).toLocaleString()}`}` : `In the records below`}</span>
       ${search.state?.busy ? html`<button onClick=${search.stop}>Stop</button>` : search.state?.more !== null && html`<${Action} refusal=${ofReading} onClick=${search.run}>${search.state ? 'Search older records' : 'Search the whole topic'}<//>`}</div>`}
@@ -166,5 +167,6 @@ export function Records({ topic, partitions, query, setQuery }) {
       : html`<${RecordRows} records=${found} selected=${selected} open=${setOpen} />
         <p class="soft">${whole(found.length)} records. ${missed.current > 0 && `${whole(missed.current)} older ones were left out.`}</p>`}
     ${open && html`<${Record} record=${open} refusal=${refusal} close=${() => setOpen(null)} again=${(whole) => { setProducing(whole); setOpen(null); }} />`}
+    ${download && html`<${Download} topic=${topic} ...${download} close=${() => setDownload(null)} />`}
     ${producing && html`<${Produce} topic=${topic} partitions=${partitions} from=${producing.topic && producing} close=${() => setProducing(null)} done=${() => !live && setRefreshes((last) => last + 1)} />`}`;
 }

@@ -12,6 +12,11 @@ export function bytes(number) {
 
 export const rate = (number, show = whole) => (number === null || number === undefined ? '–' : `${show(number)}/s`);
 
+// Formats of charts. A rate below 10 has a decimal, so that a slow topic does not look idle.
+export const fraction = (number) => (number < 10 ? String(Number(number.toFixed(1))) : whole(number));
+export const countRate = (number) => rate(number, fraction);
+export const byteRate = (number) => rate(number, bytes);
+
 export function duration(seconds) {
   if (seconds === null) return 'unknown';
   for (const [size, name] of [[86400, 'd'], [3600, 'h'], [60, 'min']]) if (seconds >= size) return `${Math.floor(seconds / size)} ${name}`;
@@ -32,10 +37,14 @@ export function pretty(text) {
   }
   let out = '';
   let depth = 0;
+  let opened = false;
   const line = () => '\n' + '  '.repeat(depth);
   for (const [token] of text.matchAll(/"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g)) {
-    if (token === '{' || token === '[') { depth++; out += token + line(); }
-    else if (token === '}' || token === ']') { depth--; out = out.trimEnd(); out += /[{[]$/.test(out) ? token : line() + token; }
+    const closes = token === '}' || token === ']';
+    if (closes) depth--;
+    if (opened !== closes) out += line(); // an empty object or array stays on one line
+    opened = token === '{' || token === '[';
+    if (opened) { depth++; out += token; }
     else if (token === ',') out += token + line();
     else if (token === ':') out += ': ';
     else out += token;

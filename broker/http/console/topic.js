@@ -1,7 +1,7 @@
 import { Action, Command, Confirm, Dialog, Stat, Loaded, Problem, go, html, link, useMetrics, usePoll, useRefusal, useState } from './parts.js';
 import { Records } from './records.js';
 import { send } from './api.js';
-import { bytes, rate, whole } from './text.js';
+import { byteRate, bytes, countRate, rate, whole } from './text.js';
 
 const TABS = { records: 'Records', partitions: 'Partitions', groups: 'Groups', settings: 'Settings' };
 
@@ -45,9 +45,9 @@ function Settings({ topic, settings, done }) {
 // The traffic of the topic's clients. Without any in 15 minutes there is nothing to show.
 function Traffic({ topic }) {
   const before = useMetrics(`&topic=${encodeURIComponent(topic)}`);
-  const mean = (values) => { const known = values.slice(-3).filter((value) => value !== null); return known.length ? known.reduce((sum, value) => sum + value, 0) / known.length : null; };
-  return before.bytes_in && html`<dl class="facts three"><${Stat} name="Bytes in" value=${rate(mean(before.bytes_in), bytes)} series=${before.bytes_in} />
-    <${Stat} name="Records in" value=${rate(mean(before.records_in))} series=${before.records_in} /><${Stat} name="Bytes out" value=${rate(mean(before.bytes_out), bytes)} series=${before.bytes_out} /></dl>`;
+  const mean = (points) => { const known = points.slice(-3).map((point) => point.value).filter((value) => value !== null); return known.length ? known.reduce((sum, value) => sum + value, 0) / known.length : null; };
+  return before.bytes_in && html`<dl class="facts three"><${Stat} name="Bytes in" value=${rate(mean(before.bytes_in), bytes)} series=${before.bytes_in} show=${byteRate} />
+    <${Stat} name="Records in" value=${rate(mean(before.records_in))} series=${before.records_in} show=${countRate} /><${Stat} name="Bytes out" value=${rate(mean(before.bytes_out), bytes)} series=${before.bytes_out} show=${byteRate} /></dl>`;
 }
 
 export function Topic({ name, tab = 'records', query, setQuery }) {

@@ -1,0 +1,107 @@
+"""Downloads of records in a real browser: what the files contain, and what the dialog says about them."""
+
+import csv
+import io
+import json
+from base64 import b64decode
+
+import pytest
+
+from ottla.client.testing import cluster
+
+playwright = pytest.importorskip("playwright.sync_api", reason="playwright is not installed")
+from playwright.sync_api import expect  # noqa: E402
+
+from .browser import CHROMIUM  # noqa: E402
+from .looks import check_looks  # noqa: E402
+from .test_console import EXACT, browser, by_sdk, messages, page, url  # noqa: E402, F401
+
+pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
+
+FORMULAS = [b"=1+1", b"+A1", b"-2+3", b"@SUM(A1)", b"\t=1", b"  =1", "\uff1d1".encode()]
+PLAIN = [EXACT.encode(), b"-1.10", b'a,"b"\r\n=c', b"null", b"1e999", b"", None, b"\xff\x00\xfe"]
+LONG = ["\ufeffé".encode() * 2_000, b"a" * 5_000 + b"\xff"]
+VALUES = FORMULAS + PLAIN + LONG
+
+
+def fill(client):
+    for topic in ("mixed", "many", "copy"):
+        client.admin.create_topic(topic, partitions=1)
+    with client.producer() as producer:
+        for value in VALUES:
+            producer.send("mixed", value, key=b"=wanted", headers={"trace": b"\xff"})
+        producer.send("mixed", b"other")
+        producer.send_columns("many", values=[b"tea"] * 20_000)
+
+
+@pytest.fixture(scope="module")
+def servers():
+    with cluster(nodes=1) as running:
+        by_sdk(running, fill)
+        yield running
+
+
+def search(opened, nodes, topic, find):
+    opened.goto(url(nodes, f"topics/{topic}?find={find}"))
+    opened.get_by_role("button", name="Search the whole topic").click()
+    expect(opened.get_by_role("status")).to_contain_text(" found in ")
+    expect(opened.get_by_role("button", name="Stop")).to_have_count(0)
+    opened.get_by_role("button", name="Download").click()
+    return opened.get_by_role("dialog")
+
+
+def save(opened, kind):
+    opened.get_by_label("Format").select_option(kind)
+    with opened.expect_download() as saved:
+        opened.get_by_role("button", name="Save").click()
+    return saved.value.suggested_filename, saved.value.path().read_bytes()
+
+
+def test_json_lines_can_be_produced_again_byte_for_byte(page, servers):  # noqa: F811
+    dialog = search(page, servers, "mixed", "wanted")
+    expect(dialog).to_contain_text("The search is complete: it read all 18 records")
+    name, content = save(page, "jsonl")
+    assert name == "mixed-17-records.jsonl"
+    expect(dialog.get_by_role("status")).to_contain_text("Saved 17 records")
+    assert f'"value":{{"type":"JSON","data":{EXACT}}}'.encode() in content
+    lines = sorted(content.splitlines(), key=lambda line: json.loads(line)["offset"])
+    copy = f"http://{next(iter(servers))}/v1/topics/copy/records"
+    assert page.request.post(copy, data=b"\n".join(lines), headers={"content-type": "application/json"}).ok
+    copied = page.request.get(f"{copy}?type=BINARY").json()
+    assert [each["value"] and b64decode(each["value"]["data"]) for each in copied] == VALUES
+    assert {(b64decode(each["key"]["data"]), each["headers"][0]["value"]["data"]) for each in copied} == {
+        (b"=wanted", "/w==")
+    }
+
+
+def test_csv_has_no_formula(page, servers):  # noqa: F811
+    search(page, servers, "mixed", "wanted")
+    rows = list(csv.DictReader(io.StringIO(save(page, "csv")[1].decode("utf-8-sig"), newline="")))
+    rows.sort(key=lambda row: int(row["offset"]))
+    decode = {"text": str.encode, "base64": b64decode, "null": lambda text: None}
+    values = [decode[row["value_encoding"]](row["value"]) for row in rows]
+    assert values == [b"'" + each for each in FORMULAS] + PLAIN + LONG
+    assert {row["key"] for row in rows} == {"'=wanted"}
+
+
+def test_an_incomplete_search_is_named(page, servers):  # noqa: F811
+    dialog = search(page, servers, "many", "tea")
+    expect(dialog).to_contain_text("The search is not complete")
+    name, content = save(page, "jsonl")
+    assert name == f"many-{len(content.splitlines())}-records-partial.jsonl"
+    check_looks(page, "download")
+    page.keyboard.press("Escape")
+    page.get_by_label("Find").fill("te")
+    expect(page.get_by_role("status")).to_have_text("In the records below")
+    page.get_by_role("button", name="Download").click()
+    expect(dialog).to_contain_text("only the records on the page")
+    assert save(page, "csv")[0] == "many-50-records-partial.csv"
+
+
+def test_nothing_is_saved_if_a_long_record_is_gone(page, servers):  # noqa: F811
+    dialog = search(page, servers, "mixed", "wanted")
+    later = page.request.get(f"http://{next(iter(servers))}/v1/topics/mixed/records?type=BINARY&from=17").json()
+    page.route("**/records?type=BINARY*", lambda route: route.fulfill(json=later))  # as after compaction
+    dialog.get_by_role("button", name="Save").click()
+    expect(dialog.get_by_role("alert")).to_contain_text("has been deleted")
+    expect(dialog.get_by_role("status")).to_have_text("")
