@@ -51,6 +51,7 @@ nav:
       - reference/not-yet.md
   - Internals:
       - internals/architecture.md
+      - internals/glossary.md
       - internals/raft.md
       - internals/simulation.md
       - internals/contributing.md
