@@ -31,7 +31,7 @@ def fill(client):
         for value in VALUES:
             producer.send("mixed", value, key=b"=wanted", headers={"trace": b"\xff"})
         producer.send("mixed", b"other")
-        producer.send_columns("many", values=[b"tea"] * 20_000)
+        producer.send_columns("many", values=[b"tea"] * 3_000)
 
 
 @pytest.fixture(scope="module")
@@ -90,6 +90,13 @@ def test_an_incomplete_search_is_named(page, servers):  # noqa: F811
     name, content = save(page, "jsonl")
     assert name == f"many-{len(content.splitlines())}-records-partial.jsonl"
     check_looks(page, "download")
+    page.keyboard.press("Escape")
+    page.get_by_role("button", name="Search for 10,000 more").click()
+    expect(page.get_by_role("status")).to_contain_text("3,000 found", timeout=30_000)
+    page.get_by_role("button", name="Download").click()
+    name, content = save(page, "jsonl")
+    assert name == "many-3000-records.jsonl"
+    assert sorted(json.loads(line)["offset"] for line in content.splitlines()) == list(range(3_000))
     page.keyboard.press("Escape")
     page.get_by_label("Find").fill("te")
     expect(page.get_by_role("status")).to_have_text("In the records below")

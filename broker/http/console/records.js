@@ -2,7 +2,7 @@ import { Action, Command, Dialog, Problem, html, useEffect, useRef, useRefusal, 
 import { request, listen } from './api.js';
 import { Download, isCut, saveFile } from './download.js';
 import { RecordRows } from './record_rows.js';
-import { useSearch } from './search.js';
+import { MANY, useSearch } from './search.js';
 import { bytes, exactOffsets as parse, pretty, shown, whole } from './text.js';
 
 const KEPT = 1000;
@@ -161,7 +161,8 @@ export function Records({ topic, partitions, query, setQuery }) {
       <${Action} refusal=${refusal} class="main" onClick=${() => setProducing({})}>Produce<//></div>
     <${Problem} error=${error || search.error} />
     ${find && html`<div class="tools"><span class="soft" role="status">${search.state ? `${whole(search.state.found.length)} found in ${whole(search.state.searched)} records${search.state.backTo === null ? '' : `, back to ${new Date(search.state.backTo).toLocaleString()}`}` : `In the records below`}</span>
-      ${search.state?.busy ? html`<button onClick=${search.stop}>Stop</button>` : search.state?.more !== null && html`<${Action} refusal=${ofReading} onClick=${search.run}>${search.state ? 'Search older records' : 'Search the whole topic'}<//>`}</div>`}
+      ${search.state?.busy ? html`<button onClick=${search.stop}>Stop</button>` : search.state?.more !== null && html`<${Action} refusal=${ofReading} onClick=${() => search.run()}>${search.state ? 'Search older records' : 'Search the whole topic'}<//>
+        ${search.state && html`<${Action} refusal=${ofReading} onClick=${() => search.run(MANY)}>Search for ${whole(MANY)} more<//>`}`}</div>`}
     ${records === null ? !error && html`<p class="empty">Loading ...</p>` : found.length === 0
       ? html`<p class="empty">${find ? 'None of these records matches.' : 'No records yet.'} ${live && 'Waiting for new ones.'}</p>`
       : html`<${RecordRows} records=${found} selected=${selected} open=${setOpen} />

@@ -111,7 +111,7 @@ function SchemaCheck({ subject, latest, level }) {
   // A result is shown only while everything that it depends on is unchanged.
   const { busy, verdict, error } = result?.given === given && result.level === level && result.latest === latest.id ? result : {};
   return html`<form class="stack" onSubmit=${submit}>
-    <label>Schema<textarea rows="12" value=${given.schema} onInput=${(event) => change('schema')(event.target.value)} spellcheck=${false} required /></label>
+    <label>Schema<textarea rows="8" value=${given.schema} onInput=${(event) => change('schema')(event.target.value)} spellcheck=${false} required /></label>
     <label>References (NAME=SUBJECT:VERSION, one on each line)<textarea class="short" rows="2" value=${given.references} onInput=${(event) => change('references')(event.target.value)} spellcheck=${false} /></label>
     <div class="tools"><${Choice} name="Type" value=${given.schemaType} set=${change('schemaType')} of=${TYPES} />
       <button type="button" onClick=${() => change('schema')(schemaText(latest))}>Insert the latest version</button><button class="main">Check</button></div></form>

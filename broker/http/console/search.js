@@ -3,6 +3,8 @@ import { request } from './api.js';
 import { exactOffsets } from './text.js';
 
 const ENOUGH = 100;
+const RESPONSE_MAX = 500;
+export const MANY = 10000;
 
 // Searches a whole topic, from its newest record back, until there are enough records or the user stops it.
 export function useSearch(topic, partition, find) {
@@ -14,16 +16,16 @@ export function useSearch(topic, partition, find) {
     running.current = null;
     setState((last) => last && { ...last, busy: false });
   };
-  const run = async () => {
+  const run = async (wanted = ENOUGH) => {
     const mine = new AbortController();
     let { found, searched, more } = state || { found: [], searched: 0, more: '' };
-    const enough = found.length + ENOUGH;
+    const enough = found.length + wanted;
     running.current = mine;
     setError(null);
     try {
       do {
         setState((last) => ({ backTo: null, ...last, found, searched, more, busy: true }));
-        const query = new URLSearchParams({ find, more, limit: ENOUGH, ...(partition === '' ? {} : { partition }) });
+        const query = new URLSearchParams({ find, more, limit: Math.min(wanted, RESPONSE_MAX), ...(partition === '' ? {} : { partition }) });
         const response = exactOffsets(await (await request(`v1/topics/${encodeURIComponent(topic)}/search?${query}`, { signal: mine.signal })).text());
         found = [...found, ...response.records].sort((a, b) => b.timestamp - a.timestamp);
         searched += response.searched;
