@@ -59,6 +59,8 @@ class TaskSupervisor:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+            if not self._tasks.isdisjoint(tasks):  # newer Pythons do not suspend in gather if all tasks are done
+                await asyncio.sleep(0)  # their callbacks remove them
 
 
 # --- callbacks --------------------------------------------------------------------------------------------------------
