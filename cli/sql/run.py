@@ -14,7 +14,7 @@ from pathlib import Path
 import duckdb
 
 from ottla.client import sync
-from ottla.client.errors import OttlaError
+from ottla.client.errors import NotAuthorized, OttlaError
 
 from ..problems import NotFound, UsageProblem
 from ..progress import Bar, progress
@@ -84,7 +84,12 @@ class _QueryRun:
             database.execute("set TimeZone = 'UTC'; set enable_progress_bar = false")
             check_statements(database, self._query)
             self._add_topics(client, database)
-            writer.write(database.sql(self._query), self._check_scans, self._bar.end)
+            try:
+                result = database.sql(self._query)
+            except duckdb.CatalogException as error:
+                _check_permission(client, error)
+                raise
+            writer.write(result, self._check_scans, self._bar.end)
 
     def _add_topics(self, client: sync.Client, database: duckdb.DuckDBPyConnection) -> None:
         names = find_topics(database, self._query, {each.name for each in client.admin.list_topics()})
@@ -122,6 +127,17 @@ class _QueryRun:
         except OttlaError as error:
             name_flags(error)
             raise
+
+
+def _check_permission(client: sync.Client, error: duckdb.Error) -> None:
+    """Raise NotAuthorized if a table is missing because the list of topics has only those that the user may see."""
+    if missing := _MISSING_TABLE.search(str(error)):
+        try:
+            client.admin.describe_topic(missing[1])
+        except NotAuthorized:
+            raise
+        except OttlaError:  # DuckDB's error is reported
+            pass
 
 
 def _create_view(database: duckdb.DuckDBPyConnection, name: TableName, source: str, topic: str) -> None:

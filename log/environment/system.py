@@ -13,7 +13,6 @@ import re
 import socket
 import struct
 import subprocess
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -167,6 +166,8 @@ def secret_file(text: str) -> Iterator[str]:
             file.flush()
             yield f"/proc/self/fd/{file.fileno()}"
     else:
+        import tempfile  # late, since it loads bz2 and lzma
+
         with tempfile.TemporaryDirectory() as directory:
             path = Path(directory, "secret")
             path.touch(0o600)

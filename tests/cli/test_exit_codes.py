@@ -185,7 +185,7 @@ schema add orders-value long.avsc | schema check orders-value long.avsc | schema
 schema rm orders-value -y | schema set compatibility=FULL | schema show orders-value
 secure --generate | secure forget | secure off | secure on | secure status | secure trial
 streams dead counter.py | streams plan counter.py | streams reset counter.py -y | streams top counter
-token add admin | token ls | token rm abcdefgh
+token add admin | token ls | token rm abcdefgh | sql 'from orders'
 topic create new | topic grow orders -p 2 | topic rm orders -y | topic set orders retention.ms=1d | topic show orders
 topic trim orders --to end -y | txn abort finished -y | txn show finished
 upgrade check | upgrade finalize -y | upgrade status
