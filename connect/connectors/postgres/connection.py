@@ -67,21 +67,25 @@ class SourceConnection:
         self.connection = connection
         self.version = connection.info.server_version
         self._timeout_s = timeout_s
+        self._has_timed_out = False  # also in a statement of another task, which has ended the connection
 
     async def execute(self, statement: sql.Composable | str, *arguments: Any) -> psycopg.AsyncCursor[Any]:
         """Run a statement. Raises psycopg.Error, and TimeoutError."""
         # Names may contain %, so a composed statement has literals instead of arguments.
         text = statement.encode() if isinstance(statement, str) else statement.as_bytes(self.connection)
-        loop = asyncio.get_running_loop()
-        timer = loop.call_later(self._timeout_s, self.abort)
+        timer = asyncio.get_running_loop().call_later(self._timeout_s, self._time_out)
         try:
             return await self.connection.execute(text, arguments or None, prepare=False)
         except psycopg.OperationalError as error:
-            if loop.time() >= timer.when() - 0.01:
+            if self._has_timed_out:
                 raise TimeoutError(f"PostgreSQL has not responded for {self._timeout_s:g} s") from error
             raise
         finally:
             timer.cancel()
+
+    def _time_out(self) -> None:
+        self._has_timed_out = True
+        self.abort()
 
     async def row(self, statement: sql.Composable | str, *arguments: Any) -> Any:
         """Return the first row of a query, or None."""
@@ -103,7 +107,7 @@ class SourceConnection:
         try:
             yield
         except Exception as error:
-            with suppress(psycopg.Error):
+            with suppress(psycopg.Error, TimeoutError):
                 await self.execute("ROLLBACK")
             if isinstance(error, psycopg.errors.LockNotAvailable | psycopg.errors.DeadlockDetected):
                 raise Blocked(f"a lock on {locks}") from error
