@@ -252,7 +252,7 @@ def test_parquet_has_exact_values(sql: Sql) -> None:
     assert rows(sql, "from 'out.parquet'") == rows(sql, EXACT)
 
 
-def test_unusual_types_and_names(sql: Sql) -> None:
+def test_rare_types_and_names(sql: Sql) -> None:
     query = "select (1, 'a'), union_value(a := 1), map {[1]: 2}, map {'a'::blob: 2}, {'a': 1}::variant"
     assert rows(sql, query) == [[[1, "a"], "1", {"[1]": 2}, {"YQ==": 2}, {"a": 1}]]
     assert sql(query, "-o", "parquet").code == 0
