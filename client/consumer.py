@@ -353,7 +353,7 @@ class Consumer(Generic[K, V]):
     async def seek(self, topic: str, partition: int, offset: int | str) -> None:
         """Continue at an offset, "earliest" or "latest". This also continues a partition that failed.
 
-        Raises OttlaError if the leader does not respond the offset lookup.
+        Raises OttlaError if the leader does not respond to the offset lookup.
         """
         self._check_open()
         if topic != self.topic:

@@ -66,7 +66,7 @@ class Fenced(OttlaError):
 
 
 class LockLost(OttlaError):
-    """The lock of a job has ended before its worker settled it. Another worker may have the job now."""
+    """The lock of a job expired before its worker settled it. Another worker may have the job now."""
 
     code = "OTTLA-INVALID-RECORD-STATE"
 

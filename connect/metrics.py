@@ -17,12 +17,12 @@ COUNTERS = {
     "dead_letters": "Records that a task could not write",
     "skipped_records": "Records that a connector has left out by design, such as those that a TRUNCATE has superseded",
     "unfit_records": "Rows of Parquet files with values that do not fit their columns, and are in the column _rest",
-    "restarts": "How often a task has failed and was started again",
+    "restarts": "Restarts of a task after a failure",
 }
 GAUGES = {
-    "running": "Whether a task runs",
+    "running": "1 if a task is running",
     "lag_seconds": "Time since a task was last caught up",
-    "waiting": "Whether a task waits for something, such as a topic or its destination",
+    "waiting": "1 if a task is waiting for something, such as a topic or its destination",
 }
 
 

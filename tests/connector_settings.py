@@ -12,11 +12,10 @@ PAGE = Path(__file__).parents[1] / "docs/reference/connectors.md"
 INTRODUCTION = """\
 # Settings of the connectors
 
-*Written by `python -m tests.connector_settings --write` from the source: do not edit this page.*
+This page is generated from the source by `python -m tests.connector_settings --write`.
 
-They stand in the [file of connectors](../guides/connect.md). A list can also be a text with commas.
-`ottla connect settings`
-shows this page, and with `MODULE:CLASS` the settings of a connector of your own.
+Settings go into a [connector file](../guides/connect.md). A list can also be a comma-separated string.
+`ottla connect settings` shows this page, and with `MODULE:CLASS` the settings of a custom connector.
 
 Each connector also has `use` (its name) and `transforms` (functions as `MODULE:NAME`). Each sink has `topics`, and each
 source `use_schema` (true: values are written [by the newest schemas](../guides/connect.md#values-with-a-schema)

@@ -20,11 +20,11 @@ CODE = re.compile(r"OTTLA-[A-Z][A-Z0-9]*(?:-[A-Z0-9]+)*")
 INTRODUCTION = """\
 # Error codes
 
-*Written by `python -m tests.error_codes --write` from the source: do not edit this page.*
+This page is generated from the source by `python -m tests.error_codes --write`.
 
 An error has the same code on the command line, in the SDK (`error.code`), over HTTP (`code`) and in a node's log.
 A code with a number is Kafka's: the binary protocols use the number, and Kafka writes NOT_COORDINATOR for
-OTTLA-NOT-COORDINATOR. Clients retry these by themselves:
+OTTLA-NOT-COORDINATOR. Clients retry these automatically:
 {retriable}.
 
 |code|meaning|what to do|
@@ -34,8 +34,8 @@ OTTLA-NOT-COORDINATOR. Clients retry these by themselves:
 SENTENCES: dict[str, tuple[str, str]] = {
     # ours
     "CONSUMER-BUSY OTHER-LOOP": (
-        "Two tasks use one consumer, or two event loops or processes one client.",
-        "Make one for each.",
+        "Two tasks share a consumer, or two event loops or processes share a client.",
+        "Create one for each.",
     ),
     "ADDRESS-CHANGED": (
         "A voter listens on another port than before.",
@@ -50,8 +50,8 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Use another one: `ottla backup ls DIR`. `verify` names all such files.",
     ),
     "BACKUP-INTERRUPTED": (
-        "A node restarted, or did not answer, while a backup was made.",
-        "Type the command again.",
+        "A node restarted or did not respond during a backup.",
+        "Run the command again.",
     ),
     "BAD-ASSIGNMENT": (
         "A classic group's leader sent an unreadable assignment.",
@@ -68,19 +68,20 @@ SENTENCES: dict[str, tuple[str, str]] = {
     "NO-CA NO-TLS TLS-REQUIRED": (
         "One side wants [TLS](../guides/security.md#tls), and the other one uses plain text; "
         "or there is no CA to show.",
-        "`ottla secure` lets a cluster answer TLS. Clients use it with `--ca FILE`, or `connect(..., ca=...)`.",
+        "`ottla secure` enables TLS. Clients use it with `--ca FILE`, or `connect(..., ca=...)`.",
     ),
     "OTHER-GENERATION": (
         "Two nodes follow different quorums, because one was [recovered](../guides/operations.md#a-majority-is-lost).",
-        "The older one follows by itself. If the quorum was recovered twice, empty the directories on one side.",
+        "The node with the older quorum follows automatically. If the quorum was recovered twice, empty the "
+        "directories on one side.",
     ),
     "QUERY-FAILED": ("DuckDB has refused the query of `ottla sql`, or could not complete it.", "Read the message."),
     "QUORUM-RECOVERED": (
-        "The quorum was recovered, and this node starts again to follow the new one.",
+        "The quorum was recovered, and this node restarts to follow the new one.",
         "Nothing.",
     ),
     "RECOVERY-REFUSED": (
-        "A node begins no new quorum: there is one, or could be without help.",
+        "Recovery is not needed: the quorum has a leader, or can elect one.",
         "The message names the reason. [When to recover](../guides/operations.md#a-majority-is-lost).",
     ),
     "RECOVERY-FAILED": (
@@ -88,8 +89,8 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Correct what the message names, and repeat the command.",
     ),
     "RECOVERY-UNKNOWN": (
-        "`ottla quorum recover` got no answer from the node that should begin a new quorum.",
-        "Look whether it did: `ottla quorum recover`.",
+        "`ottla quorum recover` got no response from the node that should begin a new quorum.",
+        "Check whether it did: `ottla quorum recover`.",
     ),
     "PLAIN-CLIENTS": (
         "Clients on other machines do not use TLS yet, and mode on would cut them off.",
@@ -98,7 +99,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     "WRONG-CA": ("The cluster's CA has another fingerprint than `--fingerprint` says.", "Compare both on a node."),
     "WRONG-CERTIFICATE": (
         "Two nodes see different certificates on one connection.",
-        "Look for a proxy between them that ends TLS: nodes need a direct connection.",
+        "Look for a proxy between them that terminates TLS: nodes need a direct connection.",
     ),
     "BAD-INTERCEPTOR": ("A consumer's interceptor did not return its record.", "Keep topic, partition and offset."),
     "BAD-RECORD": (
@@ -106,56 +107,68 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Correct it.",
     ),
     "BLOCKING-IN-LOOP": ("A coroutine called `ottla.client.sync`.", "Use `ottla.client` there."),
-    "BUFFER-FULL": ("`send_nowait` found no room.", "Use `await send(...)`, which waits."),
+    "BUFFER-FULL": ("The producer's buffer is full in `send_nowait`.", "Use `await send(...)`, which waits."),
     "CALLBACK-FAILED": ("Your callback, assignor or interceptor raised an error.", "See `__cause__`."),
     "CANNOT-LISTEN": ("The node cannot listen on this address.", "Use an address of this machine."),
     "CHECKPOINT-DAMAGED": (
-        "A small file of the data directory is damaged.",
+        "A checkpoint file in the data directory is damaged.",
         "Restore or remove it, as the message says.",
     ),
     "CLIENTS-NOT-READY": (
         "Mode on would refuse clients that are served now.",
         "`ottla secure status` lists them.",
     ),
-    "CLOSED": ("The client, producer, consumer or test cluster is closed.", "Make a new one."),
-    "COMMIT-FAILED": ("The group went on without this consumer.", "Go on reading; some records come again."),
+    "CLOSED": ("The client, producer, consumer or test cluster is closed.", "Create a new one."),
+    "COMMIT-FAILED": (
+        "The group has rebalanced without this consumer.",
+        "Continue reading; some records are redelivered.",
+    ),
     "COMMIT-UNKNOWN": (
         "No coordinator confirmed a transaction's commit.",
-        "Begin the next one with this id, then look for the records.",
+        "Begin the next transaction with this id, then check whether the records are there.",
     ),
-    "CONNECT-FAILED": ("No node answered.", "Start the cluster, or use the HTTP port (7080)."),
+    "CONNECT-FAILED": ("No node responded.", "Start the cluster, or use the HTTP port (7080)."),
     "CONNECTOR-EXISTS": ("The workers have a connector of this name.", "Change it, or use another name."),
     "CONNECTION-LOST BROKER-NOT-AVAILABLE NOT-CONTROLLER OFFSET-NOT-AVAILABLE": (
         "A node, or what it needs, is not available now.",
         "Nothing: clients retry.",
     ),
-    "DATA-UNUSABLE": ("The data directory cannot be written to.", "Change its rights, or `--data`."),
+    "DATA-UNUSABLE": ("The data directory cannot be written to.", "Change its permissions, or `--data`."),
     "DECOMMISSIONED": (
         "This data directory's node was removed from the cluster.",
         "Start it with an empty data directory.",
     ),
     "DELIVERY-TIMEOUT": ("A record was not acknowledged in time. It may be stored.", "`ottla doctor`"),
-    "DEMO-FAILED SEND-FAILED UNKNOWN-SERVER-ERROR": ("Ottla met a bug.", "Report it, with the node's log."),
-    "DEV-NOT-RUNNING": ("This node of `ottla dev` does not run.", "`ottla dev restart N`"),
+    "DEMO-FAILED SEND-FAILED UNKNOWN-SERVER-ERROR": (
+        "An internal error, which is a bug in Ottla.",
+        "Report it, with the node's log.",
+    ),
+    "DEV-NOT-RUNNING": ("This node of `ottla dev` is not running.", "`ottla dev restart N`"),
     "DEV-OTHER-CLUSTER": (
         "The directory's `ottla dev` cluster has another size or port.",
         "Use those, another `--data`, or `ottla dev wipe`.",
     ),
-    "DEV-RUNNING": ("The directory's `ottla dev` cluster runs already.", "Use it, or `ottla dev stop`."),
+    "DEV-RUNNING": ("The directory's `ottla dev` cluster is already running.", "Use it, or `ottla dev stop`."),
     "DEV-STATE": ("The file that describes an `ottla dev` cluster is damaged.", "Remove it if no node runs."),
     "DIRECTORY-LOCKED": ("Another process uses the data directory.", "Stop it, or use another `--data`."),
-    "DOES-NOT-FIT": ("The other nodes are too few for this node's replicas.", "Add a node first."),
+    "DOES-NOT-FIT": ("There are too few other nodes to take this node's replicas.", "Add a node first."),
     "ERROR": ("An error without a code of its own.", "Read the message."),
     "FORMAT-UNKNOWN": ("Another release wrote the data directory.", "Start that release."),
-    "FORMING": ("The node waits for others.", "[A node does not join](../guides/operations.md#a-node-does-not-join)"),
+    "FORMING": (
+        "The node is waiting for the others to form a cluster.",
+        "[A node does not join](../guides/operations.md#a-node-does-not-join)",
+    ),
     "IDENTITY-DAMAGED IDENTITY-LOST SNAPSHOT-DAMAGED WAL-DAMAGED": (
         "Files of the data directory are damaged or missing.",
         "[A lost disk](../guides/operations.md#a-lost-disk)",
     ),
-    "IN-CALLBACK": ("A callback called something that waits for it.", "Call it outside of the callback."),
+    "IN-CALLBACK": (
+        "A callback called a method that waits for the callback, which would deadlock.",
+        "Call it outside of the callback.",
+    ),
     "INCOMPLETE": ("A command did only a part of its work, or rows may be missing.", "Read the message."),
     "INSECURE": ("The node would serve the network without a secret.", "Use `--secret-file`, or `--insecure`."),
-    "INVALID-EVENT-ID": ("`Last-Event-ID` does not fit this stream.", "Leave it out."),
+    "INVALID-EVENT-ID": ("`Last-Event-ID` is not valid for this stream.", "Leave it out."),
     "JOIN-MISMATCH": ("`--join` or the data directory belongs to another cluster.", "Use the list in the message."),
     "JOIN-REFUSED REGISTRATION-REFUSED": ("The cluster refused the node.", "Read the message."),
     "LOG-DIRECTORY": ("A directory of `log.dirs` is another node's, or none works.", "Correct `log.dirs`."),
@@ -165,13 +178,16 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "LOG-TRUNCATED": ("An unclean election lost records that were read.", "`seek`, or `ottla group seek`."),
     "METADATA-DIVERGED METADATA-STOPPED RAFT-STOPPED": (
-        "The node cannot trust its metadata, and ends.",
-        "Start it. If it ends again, test its disk and memory.",
+        "The node has stopped, because its metadata may be inconsistent.",
+        "Restart it. If it stops again, test its disk and memory.",
     ),
-    "METHOD-NOT-ALLOWED NO-SUCH-PATH": ("The HTTP port has no such request.", "See [HTTP](http.md)."),
+    "METHOD-NOT-ALLOWED NO-SUCH-PATH": ("The HTTP API has no such path or method.", "See [HTTP](http.md)."),
     "NO-QUORUM": ("The node reaches no majority of the voters.", "Start the voters that it names."),
-    "NODE-AWAY": ("A node that has replicas would be missing.", "Start, undrain or decommission it."),
-    "NODE-STOPPED": ("The node ended.", "Read its log."),
+    "NODE-AWAY": (
+        "The operation needs a node with replicas that is down or drained.",
+        "Start, undrain or decommission it.",
+    ),
+    "NODE-STOPPED": ("The node has stopped.", "Read its log."),
     "NOT-ASSIGNED": ("Another consumer has the partition.", "Use `consumer.assignment`."),
     "NAME-IN-USE": (
         "Another streams application with this name is running.",
@@ -179,7 +195,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "NOT-READY": ("The node is starting or stopping.", "Try again, or ask another node."),
     "NOT-SETTLED": (
-        "Replicas of this node were not in sync since it started.",
+        "Some replicas of this node have not caught up since its start.",
         "Wait before you stop another node.",
     ),
     "NOTHING-CAME NOTHING-LEFT": ("`ottla bench` had nothing to read.", "`ottla group seek`, or stop other members."),
@@ -198,19 +214,19 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "If nobody restored an old copy of its disk, replace the disk.",
     ),
     "QUORUM-UNSAFE": (
-        "Too few of the new voters answer, so no vote is given or taken.",
-        "Start the silent nodes.",
+        "Too few of the new voters respond, so the voter set is not changed.",
+        "Start the unreachable nodes.",
     ),
     "QUOTA-EXCEEDED THROTTLING-QUOTA-EXCEEDED": (
         "The client is over its [quota](configuration.md#quotas).",
-        "Wait as long as the answer says, or raise the quota.",
+        "Wait as long as the response says, or raise the quota.",
     ),
     "READ-AGAIN": (
-        "A transaction was aborted, so the same records come again.",
-        "Go on reading.",
+        "A transaction was aborted, so the same records are redelivered.",
+        "Continue reading.",
     ),
     "REPLACED": ("Another process runs as this node.", "Stop one of the two."),
-    "RUNNING": ("The test cluster runs already.", "Make another."),
+    "RUNNING": ("The test cluster is already running.", "Create another one."),
     "SECRET-TOO-SHORT SECRET-UNREADABLE": (
         "The secret's file is missing or shorter than 16 bytes.",
         "`head -c 32 /dev/urandom \\| base64 > cluster.key`",
@@ -226,7 +242,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Return a new one instead.",
     ),
     "STEP-FAILED": ("A function of a streams application raised an error.", "Correct it, or set `on_error`."),
-    "STORAGE-FAILED": ("A write or sync failed, and the node ended.", "Check the disk, then start it."),
+    "STORAGE-FAILED": ("A write or sync failed, and the node stopped.", "Check the disk, then start it."),
     "STORE-UNREADABLE": (
         "A store has a key or value that its present type cannot decode.",
         "Go back to the old type, rename the store, or `ottla streams reset`.",
@@ -235,11 +251,14 @@ SENTENCES: dict[str, tuple[str, str]] = {
     "TXN-BUSY": ("The client has an open transaction with this id.", "Leave its block, or use another id."),
     "UNDECODABLE-RECORD": ("A record is not of the consumer's type.", '`seek` past it, or `on_error="skip"`.'),
     "UNENCODABLE-RECORD": ("A record is not of the producer's type.", "Send that type."),
-    "UNREADABLE": ("A file cannot be read or written.", "Check its name and rights, and the room on the disk."),
+    "UNREADABLE": ("A file cannot be read or written.", "Check its name and permissions, and the free disk space."),
     "UNSUPPORTED-MEDIA-TYPE": ("The request's body is not JSON.", "Send `content-type: application/json`."),
     "USAGE": ("The command line is wrong.", "Add `--help`."),
     "WRONG-CLUSTER": ("This node belongs to another cluster.", "Correct the address; over HTTP use `-` as the id."),
-    "WRONG-LEVEL": ("A node's release does not fit the others.", "Install the release that the message names."),
+    "WRONG-LEVEL": (
+        "A node's release does not support the cluster's feature level.",
+        "Install the release that the message names.",
+    ),
     "WRONG-PORT": ("HTTP was sent to the Kafka port.", "Use the HTTP port (7080)."),
     "WRONG-SECRET": ("The nodes have different secrets.", "Give all the same `--secret-file`."),
     # Kafka's
@@ -253,15 +272,16 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Update it, or see `ottla upgrade status`.",
     ),
     "INELIGIBLE-REPLICA INVALID-UPDATE-VERSION STALE-BROKER-EPOCH TRANSACTION-COORDINATOR-FENCED": (
-        "Between nodes: a request came too late.",
-        "Nothing: the node asks again.",
+        "A request between nodes has a stale epoch or version.",
+        "Nothing: the node retries.",
     ),
     "BALANCE-BLOCKED": (
-        "In `GET /v1/cluster`: automatic moves are paused, or an obstacle holds them back.",
+        "In `GET /v1/cluster`: automatic moves are paused or blocked.",
         "`hint` names the remedy.",
     ),
     "BEHIND FILE-LIMIT NODE-SILENT NO-LEADER NO-QUORUM-LEADER REMOTE-STORE REPLICAS-OFFLINE": (
-        "In `GET /v1/cluster`: replicas lag or are offline, a node is silent, lacks files or its store, or none leads.",
+        "In `GET /v1/cluster`: replicas lag or are offline; a node is unreachable, at its limit of open files, or "
+        "without its remote store; or a leader is missing.",
         "`hint` names the remedy.",
     ),
     "NO-SUCH-RECORD": (
@@ -272,14 +292,14 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Programs with other versions of the schema could not read the records.",
         "The message says what breaks: [change a schema](../guides/schemas.md#change-a-schema).",
     ),
-    "SCHEMA-INVALID": ("The text is no schema of its type.", "Correct what the message names."),
+    "SCHEMA-INVALID": ("The text is not a valid schema of its type.", "Correct what the message names."),
     "SCHEMA-NOT-FOUND": ("The registry has no such subject, version or id.", "`ottla schema ls`"),
     "SCHEMA-REFUSED": (
         "The schema registry refused a request for another reason.",
         "The message names the cause: [schemas](../guides/schemas.md#errors).",
     ),
     "FOREIGN-PAGE UNKNOWN-HOST": (
-        "Another address's web page sent this, or a browser without a login used a name that is not the node's.",
+        "A cross-origin request, or a browser without a login used a host name that is not the node's.",
         "Use the node's own [console](../guides/console.md#who-can-open-it), at its IP address.",
     ),
     "TOO-MANY-LOGINS TOO-MANY-USERS": (
@@ -304,7 +324,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Read the message.",
     ),
     "ELECTION-NOT-NEEDED NO-REASSIGNMENT-IN-PROGRESS": (
-        "The right node leads already, or nothing is moved.",
+        "The preferred replica already leads, or no move is in progress.",
         "Nothing.",
     ),
     "BROKER-ID-NOT-REGISTERED GROUP-ID-NOT-FOUND NOT-FOUND RESOURCE-NOT-FOUND TRANSACTIONAL-ID-NOT-FOUND "
@@ -314,7 +334,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "DUPLICATE-RESOURCE": ("There already is a user of this name.", "`ottla user passwd NAME` changes the password."),
     "UNACCEPTABLE-CREDENTIAL UNSUPPORTED-SASL-MECHANISM": (
-        "The name, the password's keys or their mechanism cannot be used.",
+        "The user name, the SCRAM credential or its mechanism is invalid.",
         "Read the message.",
     ),
     "CLUSTER-AUTHORIZATION-FAILED GROUP-AUTHORIZATION-FAILED TOPIC-AUTHORIZATION-FAILED": (
@@ -324,14 +344,14 @@ SENTENCES: dict[str, tuple[str, str]] = {
     "COORDINATOR-LOAD-IN-PROGRESS COORDINATOR-NOT-AVAILABLE FENCED-LEADER-EPOCH LEADER-NOT-AVAILABLE NOT-COORDINATOR "
     "NOT-LEADER-OR-FOLLOWER UNKNOWN-LEADER-EPOCH": (
         "A leader or coordinator is changing or missing.",
-        "If it lasts: `ottla doctor`",
+        "If it persists, run `ottla doctor`",
     ),
     "CORRUPT-MESSAGE": (
         "A batch of records is damaged.",
         "Clients send it again; readers can [skip it](kafka.md#unreadable-batches).",
     ),
     "ELIGIBLE-LEADERS-NOT-AVAILABLE PREFERRED-LEADER-NOT-AVAILABLE": (
-        "The replica to lead is down, drained or not in sync.",
+        "The chosen replica is down, drained or not in sync.",
         "[No leader](../guides/operations.md#no-leader)",
     ),
     "FENCED-INSTANCE-ID UNRELEASED-INSTANCE-ID": (
@@ -340,8 +360,11 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "FENCED-MEMBER-EPOCH ILLEGAL-GENERATION MEMBER-ID-REQUIRED REBALANCE-IN-PROGRESS STALE-MEMBER-EPOCH "
     "UNKNOWN-MEMBER-ID": ("The group has changed, or excluded this member.", "Nothing: consumers join again."),
-    "GROUP-MAX-SIZE-REACHED": ("The group or the node is full.", "Raise `group.max.size` or `group.max.groups`."),
-    "GROUP-SUBSCRIBED-TO-TOPIC NON-EMPTY-GROUP": ("Members still read.", "Stop the group's consumers first."),
+    "GROUP-MAX-SIZE-REACHED": (
+        "The group has too many members, or the node too many groups.",
+        "Raise `group.max.size` or `group.max.groups`.",
+    ),
+    "GROUP-SUBSCRIBED-TO-TOPIC NON-EMPTY-GROUP": ("The group has active members.", "Stop the group's consumers first."),
     "INCONSISTENT-GROUP-PROTOCOL": (
         "The member shares no assignor with the group.",
         "Use the other members' assignor.",
@@ -349,61 +372,76 @@ SENTENCES: dict[str, tuple[str, str]] = {
     "INCONSISTENT-TOPIC-ID": ("A directory belongs to a deleted topic of that name.", "Read the message."),
     "INVALID-COMMIT-OFFSET-SIZE": ("A commit is too large to store.", "Commit fewer partitions at once."),
     "INVALID-GROUP-ID": ("The group's name is empty.", "Give it a name."),
-    "INVALID-PARTITIONS": ("The number of partitions is impossible.", "It can only grow."),
+    "INVALID-PARTITIONS": ("The number of partitions is invalid.", "It can only grow."),
     "INVALID-PRODUCER-ID-MAPPING PRODUCER-FENCED": (
-        "Another producer uses this transactional id, or it was forgotten after a week.",
-        "Make a new producer, with an id for each process.",
+        "Another producer uses this transactional id, or it expired after a week.",
+        "Create a new producer, with an id for each process.",
     ),
     "INVALID-TRANSACTION-TIMEOUT": ("The transaction's timeout is 0 or above 15 minutes.", "Use a shorter one."),
     "OPERATION-NOT-ATTEMPTED": ("Another partition of the request failed.", "Correct that first."),
     "TRANSACTION-ABORTABLE": ("The transaction was aborted, perhaps after its timeout.", "Abort it, and begin again."),
-    "INVALID-TXN-STATE": ("A batch does not fit its producer's transaction.", "Begin a new transaction."),
-    "INVALID-PRODUCER-EPOCH": ("Another producer took over this identity.", "Make a new producer."),
+    "INVALID-TXN-STATE": (
+        "A batch does not match the state of its producer's transaction.",
+        "Begin a new transaction.",
+    ),
+    "INVALID-PRODUCER-EPOCH": ("A newer producer with this id has fenced this one.", "Create a new producer."),
     "TELEMETRY-TOO-LARGE UNKNOWN-SUBSCRIPTION-ID": (
-        "A client's own metrics were too large, or are not wanted any more.",
-        "Nothing: clients ask again which ones are wanted.",
+        "A client's telemetry is too large, or its subscription has changed.",
+        "Nothing: clients fetch the subscription again.",
     ),
     "INVALID-RECORD": ("The topic refuses the record.", "Read the message. A compacted topic needs keys."),
     "INVALID-RECORD-STATE": (
-        "The lock of a job has ended, and another worker may have the job.",
+        "The lock of a job has expired, and another worker may have the job.",
         "Nothing, or renew locks while a job runs.",
     ),
     "INVALID-SHARE-SESSION-EPOCH SHARE-SESSION-NOT-FOUND SHARE-SESSION-LIMIT-REACHED": (
-        "A share session of a Kafka client is not the one that the node knows, or one too many.",
+        "A Kafka client's share session is unknown or has a stale epoch, or the node has too many sessions.",
         "Nothing: clients open another one.",
     ),
-    "FENCED-STATE-EPOCH": ("A queue was reset while a worker had jobs of it.", "Nothing: it gets others."),
-    "INVALID-REGULAR-EXPRESSION": ("The pattern is not valid RE2.", "It has no look-around."),
+    "FENCED-STATE-EPOCH": (
+        "A queue was reset while a worker held some of its jobs.",
+        "Nothing: the worker gets new jobs.",
+    ),
+    "INVALID-REGULAR-EXPRESSION": ("The pattern is not valid RE2.", "Correct it. RE2 has no look-around."),
     "INVALID-REPLICA-ASSIGNMENT INVALID-REPLICATION-FACTOR": (
-        "The cluster has not enough nodes, or not these.",
+        "The cluster has too few nodes, or the named nodes do not exist.",
         "Ask for fewer replicas, or add nodes.",
     ),
-    "INVALID-SESSION-TIMEOUT": ("The session is too short or too long.", "See `group.min.session.timeout.ms`."),
-    "INVALID-TIMESTAMP": ("A record's time is impossible, or too far from now.", "Send milliseconds since 1970."),
-    "INVALID-TOPIC": ("The name is not allowed, or is the cluster's own.", "Choose another name."),
+    "INVALID-SESSION-TIMEOUT": (
+        "The session timeout is outside the allowed range.",
+        "See `group.min.session.timeout.ms`.",
+    ),
+    "INVALID-TIMESTAMP": (
+        "A record's timestamp is invalid, or too far from the broker's time.",
+        "Send milliseconds since 1970.",
+    ),
+    "INVALID-TOPIC": ("The name is not allowed, or is that of an internal topic.", "Choose another name."),
     "KAFKA-STORAGE-ERROR": ("A disk is full or failed, or a log is damaged.", "`ottla doctor`"),
     "NONE": ("No error.", "Nothing."),
     "NOT-ENOUGH-REPLICAS": ("Too few replicas are in sync. Nothing was stored.", "Start the missing nodes."),
     "NOT-ENOUGH-REPLICAS-AFTER-APPEND": (
-        "A replica was lost meanwhile. The record may be stored.",
+        "The ISR shrank below the minimum after the append. The record may be stored.",
         "Start the missing nodes.",
     ),
-    "OFFSET-METADATA-TOO-LARGE": ("The text beside a commit is too long.", "See `offset.metadata.max.bytes`."),
+    "OFFSET-METADATA-TOO-LARGE": ("The metadata of an offset commit is too long.", "See `offset.metadata.max.bytes`."),
     "OFFSET-OUT-OF-RANGE": ("The log does not have this offset.", "`ottla group seek`, or set `auto_offset_reset`."),
     "OUT-OF-ORDER-SEQUENCE-NUMBER UNKNOWN-PRODUCER-ID": (
         "Earlier records of this producer are missing.",
-        "The SDK goes on by itself; else make a new producer.",
+        "The SDK recovers automatically. With other clients, create a new producer.",
     ),
-    "POLICY-VIOLATION": ("A compacted topic is not trimmed; or too many partitions.", "Read the message."),
-    "REQUEST-TIMED-OUT": ("It took too long, and may still happen.", "`ottla doctor`, then try again."),
+    "POLICY-VIOLATION": (
+        "A compacted topic cannot be trimmed, or there would be too many partitions.",
+        "Read the message.",
+    ),
+    "REQUEST-TIMED-OUT": ("The request timed out, and may still be applied.", "`ottla doctor`, then try again."),
     "TOPIC-ALREADY-EXISTS": ("The topic exists already.", "Use it, or another name."),
     "TRANSACTIONAL-ID-AUTHORIZATION-FAILED": (
         "The user lacks a permission for this id, or the cluster's level is too low for transactions.",
         "See the message; `ottla upgrade status` shows the level.",
     ),
-    "UNKNOWN-TOPIC-ID": ("The topic was deleted.", "Make it again."),
+    "UNKNOWN-TOPIC-ID": ("The topic was deleted.", "Create it again."),
     "STREAMS-INVALID-TOPOLOGY": (
-        "No application of Kafka Streams can have these topics.",
+        "The topology of a Kafka Streams application is invalid.",
         "The message names the part that is wrong.",
     ),
     "UNSUPPORTED-ASSIGNOR": ("The nodes have no such assignor.", "Use `uniform` or `range`."),

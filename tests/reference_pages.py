@@ -25,6 +25,23 @@ MODULES = {
     "ottla.connect.testing": ("check_source", "check_sink"),
 }
 """The public modules, with the names that their ``__all__`` lacks."""
+INTERNAL = {
+    "Aggregate": "add merge result packed unpacked bound of choose largest",
+    "App": "is_transactional old_records written_topics",
+    "Avro Json Protobuf": "bound",
+    "Batch RecordColumns": "of by_partition",
+    "Consumer": "take_back limit_memory decode_elsewhere continue_at leader_epoch failure",
+    "ConsumerOptions GroupOptions ProducerOptions": "chosen_assignors acks_number limits",
+    "GroupConsumer": "decode_elsewhere take_lease show lease_moved take_part",
+    "Job": "failed",
+    "Producer Transaction": "encoded send_encoded encoded_columns send_encoded_columns",
+    "Queue": "settle",
+    "Store": (
+        "fold framed unframed raw_keys stored remove committed prefetch load changes changed_bytes commit roll_back"
+    ),
+    "Table": "converter chunks rows_of log_warnings",
+}
+"""By class, the methods that other modules of Ottla call. The page names them without a description."""
 API_HEAD = f"""# Python API
 
 {NOTE} The guides to [the SDK](../guides/python.md),
@@ -58,9 +75,14 @@ def _signature(function, name):
     return f"{'await ' * is_awaited}{name}({ast.unparse(node.args)}){returns}".replace("'", '"')
 
 
+def _internal_names(kind):
+    classes = {each.__name__ for each in kind.__mro__}
+    return {name for owners, names in INTERNAL.items() if classes & {*owners.split()} for name in names.split()}
+
+
 def _members(kind):
     """Yield the fields, properties and methods of a class, with those of its bases in Ottla."""
-    seen = set()
+    seen, internal = set(), _internal_names(kind)
     for base in (each for each in kind.__mro__ if each.__module__.startswith("ottla.")):
         for node in _definition(base).body:
             name = getattr(node, "name", None) or getattr(getattr(node, "target", None), "id", "_")
@@ -71,11 +93,16 @@ def _members(kind):
             if isinstance(node, ast.AnnAssign):
                 if not issubclass(kind, Exception):
                     yield f"- `{ast.unparse(node)}`".replace("'", '"')
-            elif isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+            elif isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and name not in internal:
                 function = getattr(member, "__func__", member)
                 head = _signature(function, name) if inspect.isfunction(function) else name
                 doc = _text(inspect.getdoc(getattr(kind, name)))
                 yield f"\n#### {kind.__name__}.{name}\n\n`{head}`\n\n{doc}\n"
+
+
+def _internal_note(kind):
+    names = ", ".join(f"`{name}`" for name in sorted(_internal_names(kind)) if hasattr(kind, name))
+    return [f"Methods for Ottla's own use: {names}.\n"] if names else []
 
 
 def _has_public_constructor(kind):
@@ -90,7 +117,7 @@ def _entry(name, thing):
     if inspect.isfunction(thing):
         lines.append(f"`{_signature(thing, name)}`\n")
     if not inspect.isfunction(thing) and not inspect.isclass(thing):
-        return [*lines, "A type alias or a constant."]
+        return [*lines, f"An alias of `{re.sub(r'ottla[.a-z_]*[.]|collections.abc.', '', str(thing))}`."]
     if not thing.__module__.startswith("ottla."):
         return [*lines, "A type alias."]
     if inspect.isclass(thing) and _has_public_constructor(thing):
@@ -101,7 +128,7 @@ def _entry(name, thing):
     elif inspect.isclass(thing):
         if issubclass(thing, Exception) and hasattr(thing, "code"):
             lines.append(f"It is a `{thing.__base__.__name__}` with the [code](errors.md) `{thing.code}`.\n")
-        lines += _members(thing)
+        lines += [*_internal_note(thing), *_members(thing)]
     return lines
 
 
@@ -172,7 +199,7 @@ def metrics_page():
             for name, kind, text in metrics
         }
         lines += [f"## {title}\n", "| metric | type | description |", "|---|---|---|"]
-        lines += [f"| `{name}` | {kind} | {text} |" for name, (kind, text) in rows.items()]
+        lines += [f"| `{name}` | {kind} | {text} |" for name, (kind, text) in sorted(rows.items())]
         lines.append("")
     return "\n".join(lines)
 

@@ -52,9 +52,9 @@ FAMILIES: Mapping[str, tuple[str, str]] = {
     "kafka_cluster_partition_atminisr": (GAUGE, "1 if as many replicas are in sync as min.insync.replicas"),
     "kafka_consumergroup_members": (GAUGE, "Members of a consumer group"),
     "kafka_consumergroup_current_offset": (GAUGE, "Offset that a consumer group has committed"),
-    "kafka_consumergroup_current_offset_sum": (GAUGE, "The same, summed over a topic"),
+    "kafka_consumergroup_current_offset_sum": (GAUGE, "Sum of a consumer group's offsets in a topic"),
     "kafka_consumergroup_lag": (GAUGE, "Lag of a consumer group, in records"),
-    "kafka_consumergroup_lag_sum": (GAUGE, "The same, summed over a topic"),
+    "kafka_consumergroup_lag_sum": (GAUGE, "Lag of a consumer group in a topic, in records"),
     "kafka_server_brokertopicmetrics_bytesin_total": (COUNTER, "Bytes produced by clients"),
     "kafka_server_brokertopicmetrics_bytesout_total": (COUNTER, "Bytes fetched by clients"),
     "kafka_server_brokertopicmetrics_messagesin_total": (COUNTER, "Records produced by clients"),
@@ -86,9 +86,12 @@ FAMILIES: Mapping[str, tuple[str, str]] = {
     "kafka_server_raftmetrics_high_watermark": (GAUGE, "Metadata entries that are committed"),
     "kafka_server_raftmetrics_log_end_offset": (GAUGE, "Metadata entries that the node has applied"),
     **{
-        f"{_REQUESTS}_{name}{suffix}": (kind, described.format(f"Phase {phase} of requests"))
+        f"{_REQUESTS}_{name}{suffix}": (kind, described.format(phase))
         for phase, name in _PHASE_NAMES.items()
-        for suffix, kind, described in (("", GAUGE, "{}, in milliseconds"), ("_count", COUNTER, "{}: the count"))
+        for suffix, kind, described in (
+            ("", GAUGE, "Request time ({}), in milliseconds"),
+            ("_count", COUNTER, "Number of samples of the request time ({})"),
+        )
     },
     f"{_REQUESTS}_requests_total": (COUNTER, "Completed requests"),
     f"{_REQUESTS}_errors_total": (COUNTER, "Errors in responses"),

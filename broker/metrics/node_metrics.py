@@ -48,7 +48,7 @@ class Metrics:
         self.quorum_syncs = LatencyHistogram()
         self.partition_syncs = LatencyHistogram()
         self.loop_lag = LatencyHistogram()
-        self.connections = Counter("ottla_streams", "Streams opened, by kind", ["kind"], registry=self.registry)
+        self.connections = Counter("ottla_streams", "Connections opened, by kind", ["kind"], registry=self.registry)
         # CPU, memory and open files, under their standard names for Prometheus
         ProcessCollector(registry=self.registry)
         self._sources: list[Gauges] = []
@@ -145,7 +145,7 @@ class ClusterCollector:
         """Yield the metrics. The registry calls this at every scrape."""
         view = self._view()
         yield GaugeMetricFamily("ottla_quorum_voters", "Voters of the metadata quorum", len(view.voters))
-        yield GaugeMetricFamily("ottla_quorum_spare", "Voters that may still fail", spare_voters(view))
+        yield GaugeMetricFamily("ottla_quorum_spare", "Voter failures that the quorum tolerates", spare_voters(view))
         silent = GaugeMetricFamily(
             "ottla_node_silent", "1 if the quorum gets no heartbeats from this node", labels=["id"]
         )
@@ -172,7 +172,7 @@ def _balance_metrics(balance: BalanceDescription) -> Iterator[Metric]:
         ("paused", "1 if no automatic move starts for this reason", "reason", PAUSES, {balance.paused: 1}),
         ("moving", "Partitions that the cluster moves by itself", "reason", REASONS, balance.moving),
         ("waiting", "Automatic moves that are planned and have not started", "reason", REASONS, balance.waiting),
-        ("blocked", "Partitions, or full nodes, that an obstacle holds back", "obstacle", OBSTACLES, balance.obstacles),
+        ("blocked", "Partitions, or full nodes, whose moves are blocked", "obstacle", OBSTACLES, balance.obstacles),
     )
     for name, description, label, values, counts in families:
         family = GaugeMetricFamily(f"ottla_balance_{name}", description, labels=[label])

@@ -63,7 +63,7 @@ class Scrubber:
     def gauges(self) -> Iterable[tuple[str, str, float]]:
         """Yield the gauges for `/metrics`."""
         yield "ottla_log_scrubbed_bytes", "Bytes of logs read to find damage", self.scrubbed_bytes
-        yield "ottla_log_suspicions", "Reports of damaged data from readers of this broker", self.suspicions
+        yield "ottla_log_suspicions", "Reports of corrupt data from readers of this broker", self.suspicions
         yield "ottla_log_damaged", "Replicas taken out of service because their logs were damaged", self.found
 
     def suspect(self, replica: Replica, offset: Offset) -> None:

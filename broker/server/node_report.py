@@ -138,7 +138,7 @@ class NodeReporter:
         )
         yield (
             "ottla_partition_unstable_records_max",
-            "Most committed records of a partition here that readers get only after a transaction has ended",
+            "Largest distance between a partition's high watermark and last stable offset",
             tally.unstable_records,
         )
         yield "ottla_partitions_leaderless", "Partitions of the cluster without a leader", tally.leaderless

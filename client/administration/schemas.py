@@ -40,7 +40,7 @@ class SchemaIncompatible(SchemaRefused):
 
 
 class SchemaInvalid(SchemaRefused):
-    """The text is no schema."""
+    """The text is not a valid schema."""
 
     code = "OTTLA-SCHEMA-INVALID"
 

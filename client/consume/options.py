@@ -105,7 +105,7 @@ class ConsumerOptions:
     * ``isolation``: "read_committed" returns no records of open or aborted transactions, and waits at the first record
       of an open one. "read_uncommitted" returns all records at once.
     * ``skip_unreadable``: log, count and skip a batch whose CRC is right but whose records cannot be decoded, instead
-      of raising CorruptBatchError. A faulty producer has written it so.
+      of raising CorruptBatchError. Such a batch comes from a faulty producer.
     """
 
     auto_offset_reset: str = "error"

@@ -68,7 +68,7 @@ class Retry(Exception):
 
 
 class Reject(Exception):
-    """Raise this in a worker to give up a job at once. It goes to the dead letters, with the reason."""
+    """Raise this in a worker to reject a job without retries. It goes to the dead letters, with the reason."""
 
 
 class Settles(Protocol):
@@ -178,7 +178,7 @@ class Job(JobFields[K, V]):
         self.settled = False
 
     async def ack(self) -> None:
-        """Finish the job for good. Raises LockLost if its lock has ended."""
+        """Acknowledge the job. Raises LockLost if its lock has ended."""
         await self._settles.settle(self, ACK, None, "")
 
     async def retry(self, *, delay_s: float | None = None, reason: str = "") -> None:
@@ -189,7 +189,7 @@ class Job(JobFields[K, V]):
         await self._settles.settle(self, RETRY, delay_ms_of(delay_s), reason)
 
     async def reject(self, reason: str = "") -> None:
-        """Give the job up. It goes to the dead letters, with the reason. Raises LockLost."""
+        """Reject the job. It goes to the dead letters, with the reason. Raises LockLost."""
         await self._settles.settle(self, REJECT, None, reason)
 
     async def renew(self) -> None:

@@ -103,7 +103,7 @@ HINT = (
 
 
 class Digits(NamedTuple):
-    """The size of a decimal number: ``Annotated[Decimal, ottla.Digits(10, 2)]`` has 10 digits, two behind the point."""
+    """The size of a decimal number: ``Annotated[Decimal, ottla.Digits(10, 2)]`` has 10 digits, two after the point."""
 
     precision: int
     scale: int = 0

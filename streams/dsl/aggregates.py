@@ -227,7 +227,7 @@ class First(_Chosen):
 
 
 class Last(_Chosen):
-    """The value that came last."""
+    """The last value, in the order of arrival."""
 
     def choose(self, earlier: Any, later: Any) -> Any:
         return later

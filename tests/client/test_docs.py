@@ -82,7 +82,7 @@ def test_the_example_runs(page: str, kind: str, code: str, clusters: dict[str, L
     body = f"async def example(client):\n{textwrap.indent(code, '    ')}"
     exec(compile(body, page, "exec"), names)
     makes = 'create_topic("orders"' in code
-    asyncio.run(_run(names["example"], servers, endless="# without end" in code, fill=not makes))
+    asyncio.run(_run(names["example"], servers, endless="# runs until cancelled" in code, fill=not makes))
 
 
 def _start(code: str, directory: Path) -> None:

@@ -72,7 +72,7 @@ HEAD = """# Kafka clients that were tested
 [Kafka clients](kafka.md) has what Ottla supports, and the differences that `tests/compatibility/differential` finds: it
 sends the same generated requests to Ottla and to Apache Kafka, and compares the responses.
 
-The clients named above a list pass its cases, unless a case says otherwise. Other clients have no such function.
+The clients named above a list pass its cases, unless a case says otherwise. Other clients lack the feature.
 A name without a version means all releases in this table.
 """
 
@@ -96,8 +96,8 @@ These consumer options shorten the gap to about ten seconds:
 Meanwhile `connect` of an idempotent producer may fail, and `commitOffsets` may fail, or return without an error and
 without a commit. Your program must retry and check.
 
-If a consumer disconnects while the number of brokers changes, kafkajs may repeat an empty step for ever, whatever the
-brokers answer. The program's timers then stand still too, so that only another process can end it.
+If a consumer disconnects while the number of brokers changes, kafkajs may enter an endless loop, whatever the
+brokers respond. That blocks the program's event loop, so it must be killed from outside.
 """
 
 
@@ -230,7 +230,7 @@ def _oracle() -> str:
         return ""
     known = json.loads(ORACLE.read_text())
     return (
-        f"To prove the cases themselves, they were also run against Apache Kafka {known['version']} "
+        f"To validate the test cases, they were also run against Apache Kafka {known['version']} "
         f"(`--target kafka`):\n{known['passed']} passed, {len(known['failed'])} failed. {known.get('only', '')}"
     ).strip() + "\n"
 

@@ -299,9 +299,9 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
         ]
         oldest_s = (self.clock.now_ms() - min(started)) / 1000 if started else 0.0
         yield "ottla_transactions_open", "Transactions coordinated here that have not ended", len(started)
-        yield "ottla_transactions_oldest_seconds", "Age of the oldest of them", max(0.0, oldest_s)
+        yield "ottla_transactions_oldest_seconds", "Age of the oldest open transaction", max(0.0, oldest_s)
         ending = sum(len(state.decided) for state in shards)
-        yield "ottla_transactions_ending", "Those that are decided, but not all partitions know it yet", ending
+        yield "ottla_transactions_ending", "Decided transactions whose markers are being written", ending
         committed, aborted = self._ended[TransactionState.PREPARE_COMMIT], self._ended[TransactionState.PREPARE_ABORT]
         yield "ottla_transactions_committed", "Transactions committed by this node since it started", committed
         yield "ottla_transactions_aborted", "Transactions aborted by this node since it started", aborted

@@ -44,10 +44,10 @@ incomplete.
 
 
 class FileSource(Source):
-    """The lines of files, those that are written later, and those of later files.
+    """Reads the lines of files, and follows appends and new files.
 
-    A file is known by its content, so it may be rotated or replaced. In tables each row becomes a JSON object with text
-    values.
+    A file is identified by its content, so it may be rotated or replaced. In tables each row becomes a JSON object with
+    text values.
     """
 
     files: list[str]
@@ -55,11 +55,11 @@ class FileSource(Source):
     topic: str
     """The topic of all records."""
     format: Literal["auto", "lines", "json", "csv"] = "auto"
-    """``auto`` goes by the extension: .json, .jsonl, .csv and .tsv are read as such, all others as lines."""
+    """``auto`` uses the extension: .json, .jsonl, .csv and .tsv are read as such, all others as lines."""
     key: str = ""
     """The field or column that becomes the key of a record."""
     encoding: str = ""
-    """That of files without a byte-order mark. By default UTF-8."""
+    """The encoding of files without a byte-order mark. By default UTF-8."""
     separator: str = ""
     """The character between the cells of a table. By default the comma, semicolon, tab or bar that the file uses."""
     header_line: int | None = None

@@ -48,9 +48,9 @@ STALE = (
 
 
 class KafkaSource(Source):
-    """Copies topics of a Kafka cluster, each partition into the same one. Keys, headers and timestamps stay.
+    """Copies topics of a Kafka cluster, each partition into the same one. Keys, headers and timestamps are kept.
 
-    Missing topics are created with the partitions and settings that they have there. Transactions that were aborted
+    Missing topics are created with the partitions and settings of the original. Transactions that were aborted
     there are left out. It stops at a record that it cannot copy. ``ottla connect cutover`` moves consumer groups.
     """
 
@@ -59,7 +59,7 @@ class KafkaSource(Source):
     patterns: list[str]
     """Names of topics or patterns, such as ``orders`` or ``metrics.*``."""
     topic: str = "{topic}"
-    """The name of each topic here."""
+    """The name of each copy in Ottla."""
     options: list[str] = []  # noqa: RUF012  # a default, which nobody changes
     """Settings of librdkafka, such as ``security.protocol=SASL_SSL`` and ``sasl.username=mirror``."""
     password: Secret = Secret("")

@@ -36,9 +36,9 @@ BUFFER_BYTES, MESSAGE_BYTES = 16 << 20, 500
 
 
 class MqttSource(Source):
-    """The messages of an MQTT broker. The record's key is the topic of the message.
+    """Subscribes to an MQTT broker. The record's key is the topic of the message.
 
-    The broker keeps messages while the source is stopped. If the source dies, a message may come twice.
+    The broker keeps messages while the source is stopped. After a crash, a message may be duplicated.
     """
 
     url: Secret

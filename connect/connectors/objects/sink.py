@@ -114,7 +114,7 @@ class ObjectSink(Sink):
     values: Values = "fields"
     """For Parquet: values are JSON objects or have a schema, or they are text or bytes for one column ``value``."""
     keys: Keys = "auto"
-    """For Parquet: what the column ``_key`` has. With ``auto``, the registry and the first keys decide."""
+    """For Parquet: the type of the column ``_key``. With ``auto``, the registry and the first keys decide."""
     headers: Headers = "text"
     """For Parquet: what the values in the column ``_headers`` are."""
 

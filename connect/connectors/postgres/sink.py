@@ -27,7 +27,7 @@ _NAME = re.compile(rf'(?:({_PART}|(?!").*?)\.)?({_PART}|[^.]*)', re.DOTALL)
 class PostgresSink(TableSink):
     """Writes keyed JSON objects into tables. A record without a value deletes its row.
 
-    How far each partition was written is in the table ``ottla_connect_offsets``, in the same transactions.
+    The offset of each partition is stored in the table ``ottla_connect_offsets``, in the same transactions.
     """
 
     url: Secret
@@ -35,7 +35,7 @@ class PostgresSink(TableSink):
     table: str
     """Such as ``orders`` or ``shop.orders``. ``{topic}``, ``{schema}`` and ``{table}`` are replaced."""
     timeout_s: float = 300.0
-    """The connection is ended if the server has not completed a transaction in this time."""
+    """The connection is closed if the server has not completed a transaction in this time."""
 
     batch_records = 20_000
 

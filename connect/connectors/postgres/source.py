@@ -73,7 +73,7 @@ class PostgresSource(Source):
     decimals: Literal["precise", "string", "double"] = "precise"
     """How the envelope has ``numeric`` and ``money``, as with Debezium's ``decimal.handling.mode``."""
     unchanged_columns: Literal["auto", "read", "omit"] = "auto"
-    """Whether large values that an update leaves alone are read from the table. ``auto``: for ``rows``, if new."""
+    """Whether unchanged TOAST values are read from the table. With ``auto``, new sources of ``rows`` read them."""
     generated_columns: bool = False
     """Whether records have generated columns. Those in the primary key are always there."""
     column_types: bool = True

@@ -43,7 +43,7 @@ RESPONSE_S = 5.0
 
 
 class RedisSource(Source):
-    """The entries of streams, as JSON objects with text values, and those that come later."""
+    """Reads and follows Redis streams. Each entry becomes a JSON object with text values."""
 
     url: Secret
     """Such as ``redis://localhost:6379/0`` or ``rediss://:${env:PASSWORD}@db``."""

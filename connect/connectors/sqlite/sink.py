@@ -509,7 +509,7 @@ T = TypeVar("T")
 class SqliteSink(TableSink):
     """Writes keyed JSON objects into tables. A record without a value deletes its row.
 
-    How far each partition was written is in the table ``ottla_connect_offsets``, in the same transactions.
+    The offset of each partition is stored in the table ``ottla_connect_offsets``, in the same transactions.
     """
 
     file: str

@@ -265,10 +265,10 @@ WARN_S = 60.0
 
 
 class SqliteSource(Source):
-    """The rows of tables as JSON objects, each with its primary key as the record's key, and later rows.
+    """Reads and polls tables. Each row becomes a JSON object, with its primary key as the record's key.
 
     New rows are found by their rowid. If rows change, name a column that grows with each change. Deleted rows are not
-    noticed. If rowids are reused, rows may come twice.
+    noticed. If rowids are reused, rows may be duplicated.
     """
 
     file: str
