@@ -1,7 +1,6 @@
 """Queues over HTTP: send jobs, lease some, and settle them from any process and at any node."""
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable
 from itertools import islice
 from typing import Annotated, Any
@@ -153,7 +152,7 @@ class QueueHandlers:
             return takes_no_parameters(request)
         client = await self._client()
         found = await client.admin.describe_queue(request.match_info["topic"], request.match_info["group"])
-        return _json(queue_document(found, int(time.time() * 1000)))
+        return _json(queue_document(found, self._clock.now_ms()))
 
 
 def _read_jobs(body: bytes) -> tuple[list[JobBody], list[Outgoing]]:

@@ -1,4 +1,4 @@
-"""Interface to time. Product code uses a Clock, never the time module."""
+"""Interface to time. Code that the simulator runs reads the time from a Clock."""
 
 import time
 from typing import Protocol
