@@ -156,10 +156,13 @@ def set_one(servers: str, words: list[str]) -> None:
             hint="For example: ottla schema set orders-value compatibility=FULL",
         )
     document: dict[str, Any] = {name: value.lower() == "true" if name == "normalize" else value}
+    if name == "compatibility" and value.lower() == "default":
+        document[name] = None
     query = {"force": "true"} if name == "mode" else {}
     _request(servers, "PUT", "mode" if name == "mode" else "config", *words[:-1], query=query, body=document)
     what = "The compatibility" if name == "compatibility" else name
-    talk(f"{what} of {words[0] if len(words) == 2 else 'all other subjects'} is {value.upper()} now.")
+    now = "the default" if document[name] is None else value.upper()
+    talk(f"{what} of {words[0] if len(words) == 2 else 'all other subjects'} is {now} now.")
 
 
 def remove(servers: str, subject: str, version: str, *, for_good: bool, yes: bool) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 from google.protobuf import descriptor_pool
 from google.protobuf.descriptor import FileDescriptor
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
-from google.protobuf.json_format import MessageToDict, MessageToJson, Parse, ParseError
+from google.protobuf.json_format import MessageToDict, Parse, ParseError
 from google.protobuf.message import EncodeError
 from google.protobuf.message_factory import GetMessageClass
 
@@ -18,9 +18,12 @@ from ottla.log.batch.batch_builder import decode_varint
 from .codec import KnownSchema
 
 
-def shown(content: bytes, written: KnownSchema) -> bytes:
+def shown(content: bytes, written: KnownSchema, *, with_defaults: bool = False) -> bytes:
     """Return a message as JSON. Raises an error if the bytes are none."""
-    return str(MessageToJson(_message(content, written), preserving_proto_field_name=True, indent=None)).encode()
+    fields = MessageToDict(
+        _message(content, written), always_print_fields_with_no_presence=with_defaults, preserving_proto_field_name=True
+    )
+    return json.dumps(fields, ensure_ascii=False).encode()
 
 
 def shown_row(content: bytes, written: KnownSchema) -> tuple[bytes, list[str], list[str]]:

@@ -102,8 +102,11 @@ def _with_non_finite_as_text(value: Any) -> Any:
     return list(map(_with_non_finite_as_text, value)) if isinstance(value, list) else value
 
 
-def shown(content: bytes, written: KnownSchema) -> bytes:
-    """Return as JSON what stands behind the id of a schema. Raises an error if it does not fit the schema."""
+def shown(content: bytes, written: KnownSchema, *, with_defaults: bool = False) -> bytes:
+    """Return as JSON what stands behind the id of a schema. Raises an error if it does not fit the schema.
+
+    ``with_defaults`` includes the fields that Protobuf omits because they have their default value.
+    """
     if written.kind == "AVRO":
         from .avro import AvroFormat
 
@@ -111,6 +114,6 @@ def shown(content: bytes, written: KnownSchema) -> bytes:
     if written.kind == "PROTOBUF":
         from .protobuf_json import shown as shown_message
 
-        return shown_message(content, written)
+        return shown_message(content, written, with_defaults=with_defaults)
     msgspec.json.decode(content)
     return content

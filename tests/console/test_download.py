@@ -108,7 +108,42 @@ def test_an_incomplete_search_is_named(page, servers):  # noqa: F811
 def test_nothing_is_saved_if_a_long_record_is_gone(page, servers):  # noqa: F811
     dialog = search(page, servers, "mixed", "wanted")
     later = page.request.get(f"http://{next(iter(servers))}/v1/topics/mixed/records?type=BINARY&from=17").json()
-    page.route("**/records?type=BINARY*", lambda route: route.fulfill(json=later))  # as after compaction
+    page.route("**/records?type=STRING*", lambda route: route.fulfill(json=later))  # as after compaction
     dialog.get_by_role("button", name="Save").click()
     expect(dialog.get_by_role("alert")).to_contain_text("has been deleted")
     expect(dialog.get_by_role("status")).to_have_text("")
+
+
+@pytest.mark.parametrize(("size", "is_refused"), [(199_000_000, False), (201_000_000, True)])
+def test_a_download_above_the_limit_is_refused(page, servers, size, is_refused):  # noqa: F811
+    found = page.request.get(f"http://{next(iter(servers))}/v1/topics/mixed/search?find=aaaa").json()
+    [record] = found["records"]
+    found["records"] = [record | {"offset": at, "value": record["value"] | {"size": size // 2}} for at in range(2)]
+    page.route("**/search?*", lambda route: route.fulfill(json=found))
+    dialog = search(page, servers, "mixed", "aaaa")
+    expect(dialog.get_by_role("button", name="Save")).to_be_enabled(enabled=not is_refused)
+    refusal = "These records have 201 MB, and the limit is 200 MB. Narrow the search, or use ottla consume."
+    expect(dialog.get_by_role("alert")).to_have_text([refusal] if is_refused else [])
+
+
+def test_records_with_a_schema_are_saved_as_json_and_undecoded_ones_are_reported(page, servers):  # noqa: F811
+    schema = json.dumps({"type": "record", "name": "Note", "fields": [{"name": "text", "type": "string"}]})
+    registered = page.request.post(
+        f"http://{next(iter(servers))}/subjects/notes-value/versions", data={"schema": schema}
+    )
+    prefix = b"\0" + registered.json()["id"].to_bytes(4, "big")
+
+    def write(client):
+        client.admin.create_topic("notes", partitions=1)
+        with client.producer() as producer:
+            for content in (b"\x06tea", b"\xa0\x9c\x01" + b"tea." * 2_500, b"\x06t"):
+                producer.send("notes", prefix + content)
+
+    by_sdk(servers, write)
+    dialog = search(page, servers, "notes", "tea")
+    expect(page.get_by_text("1 record could not be decoded")).to_have_count(2)  # on the page and in the dialog
+    expect(dialog).to_contain_text("Offset 2 of partition 0: its value cannot be decoded with schema")
+    expect(dialog).not_to_contain_text("The search is complete")
+    name, content = save(page, "jsonl")
+    assert name == "notes-2-records-partial.jsonl"
+    assert {json.loads(line)["value"]["data"]["text"] for line in content.splitlines()} == {"tea", "tea." * 2_500}

@@ -108,6 +108,63 @@ def test_a_schema_is_checked_at_the_level_of_its_subject(page, servers):  # noqa
     assert page.request.get(f"http://{next(iter(servers))}/subjects/bills-value/versions").json() == [1]
 
 
+def test_the_level_is_reset_and_other_settings_stay(page, servers):  # noqa: F811
+    register(page, servers, "fees-value", order(NUMBER))
+    config = f"http://{next(iter(servers))}/config"
+    assert page.request.put(f"{config}/fees-value", data={"compatibility": "NONE", "normalize": True}).ok
+    page.goto(url(servers, "schemas/fees-value"))
+    page.get_by_role("button", name="Change compatibility").click()
+    page.get_by_label("Level").select_option(label="Default (BACKWARD)")
+    expect(page.get_by_role("dialog")).to_contain_text("ottla schema set fees-value compatibility=default")
+    page.get_by_role("button", name="Apply").click()
+    expect(page.locator(".facts")).to_contain_text("BACKWARD")
+    assert page.request.put(config, data={"compatibility": "FULL"}).ok
+    found = page.request.get(f"{config}/fees-value?defaultToGlobal=true").json()
+    assert page.request.delete(config).ok
+    assert (found["compatibilityLevel"], found["normalize"]) == ("FULL", True)
+
+
+def proto(fields):
+    return f'syntax = "proto3"; message Order {{ {fields} }}'
+
+
+def closed(**types):
+    properties = {name: {"type": kind} for name, kind in types.items()}
+    return json.dumps({"type": "object", "properties": properties, "additionalProperties": False})
+
+
+@pytest.mark.parametrize(
+    ("kind", "title", "first", "second", "breaking"),
+    [
+        (
+            "PROTOBUF",
+            "Protobuf",
+            proto("int64 id = 1;"),
+            proto("int64 id = 1; string city = 2;"),
+            proto("string id = 1;"),
+        ),
+        ("JSON", "JSON Schema", closed(id="integer"), closed(id="integer", city="string"), closed(id="string")),
+    ],
+    ids=["protobuf", "json"],
+)
+def test_other_types_are_shown_compared_and_checked(page, servers, kind, title, first, second, breaking):  # noqa: F811
+    for schema in (first, second):
+        register(page, servers, kind, schema, schemaType=kind)
+    page.goto(url(servers, f"schemas/{kind}"))
+    expect(page.get_by_text(f"{title}, schema id")).to_be_visible()
+    page.get_by_label("Compare with").select_option("1")
+    expect(page.locator("ins").filter(has_text="city")).to_have_count(1)
+    expect(page.locator("del")).to_have_count(0)
+    page.get_by_role("link", name="Check a schema").click()
+    expect(page.get_by_role("combobox", name="Type")).to_have_value(kind)
+    page.get_by_role("button", name="Insert the latest version").click()
+    page.get_by_role("button", name="Check").click()
+    expect(page.get_by_role("status")).to_contain_text("Compatible (BACKWARD)")
+    page.get_by_role("textbox").first.fill(breaking)
+    page.get_by_role("button", name="Check").click()
+    expect(page.get_by_role("status")).to_contain_text("The registry would refuse this schema")
+
+
 def test_references_are_linked_and_checked(page, servers):  # noqa: F811
     register(page, servers, "money", '{"type": "fixed", "name": "Money", "size": 8}')
     references = [{"name": "Money", "subject": "money", "version": 1}]

@@ -2,14 +2,14 @@
 import { Dialog, Problem, html, useEffect, useRef, useState } from './parts.js';
 import { Failed, request } from './api.js';
 import { FORMATS } from './record_files.js';
-import { bytes, exactOffsets, whole } from './text.js';
+import { Undecoded, isComplete } from './search.js';
+import { bytes, counted, exactOffsets, whole } from './text.js';
 
 const BYTES_MAX = 200e6;
 
 const partsOf = (record) => [record.key, record.value, ...record.headers.map((header) => header.value)];
 export const isCut = (record) => partsOf(record).some((part) => part?.size);
 const sizeOf = (record) => partsOf(record).reduce((sum, part) => sum + (part?.size ?? part?.data.length ?? 0), 0);
-const counted = (count) => `${whole(count)} ${count === 1 ? 'record' : 'records'}`;
 
 export function saveFile(blob, name) {
   const link = Object.assign(document.createElement('a'), { href: URL.createObjectURL(blob), download: name });
@@ -17,24 +17,17 @@ export function saveFile(blob, name) {
   URL.revokeObjectURL(link.href);
 }
 
-// Base64 as text, if it is UTF-8.
-function asText(part) {
-  if (part?.type !== 'BINARY') return part;
-  const data = Uint8Array.from(atob(part.data), (character) => character.charCodeAt(0));
-  try { return { type: 'STRING', data: new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(data) }; } catch { return part; }
-}
-
-// A search returns the stored bytes (`raw`), and a list decodes records by their schemas. A file has one of these forms.
-async function readInFull({ topic, partition, offset }, raw, signal) {
-  const query = new URLSearchParams({ type: raw ? 'BINARY' : 'STRING', partition, from: offset, limit: 1 });
+async function readInFull({ topic, partition, offset }, signal) {
+  const query = new URLSearchParams({ type: 'STRING', partition, from: offset, limit: 1 });
   const [record] = exactOffsets(await (await request(`v1/topics/${encodeURIComponent(topic)}/records?${query}`, { signal })).text());
   if (record?.offset !== offset) throw new Failed({ detail: `The record at offset ${offset} of partition ${partition} has been deleted.`, hint: 'Nothing was saved. Search again.' });
-  return raw ? { ...record, key: asText(record.key), value: asText(record.value), headers: record.headers.map((header) => ({ ...header, value: asText(header.value) })) } : record;
+  return record;
 }
 
 function Coverage({ search, find, partition }) {
   const scope = partition === '' ? 'the topic' : `partition ${partition}`;
-  if (search?.more === null) return html`<p>The search is complete: it read all ${counted(search.searched)} of ${scope}.</p>`;
+  if (isComplete(search)) return html`<p>The search is complete: it read all ${counted(search.searched)} of ${scope}.</p>`;
+  if (search?.more === null) return html`<p>The search read all ${counted(search.searched)} of ${scope}.</p>`;
   if (search) return html`<p class="note">The search is not complete: it read the newest ${counted(search.searched)} of ${scope}. Older records may match too.</p>`;
   return html`<p class="note">${find ? 'The search is not complete: it covers only the records on the page.' : 'These are only the records on the page.'}</p>`;
 }
@@ -57,16 +50,16 @@ export function Download({ topic, records, search, find, partition, close }) {
     try {
       for (const record of records) {
         if (isCut(record)) setProgress(lines.length);
-        lines.push(line(isCut(record) ? await readInFull(record, search !== null, stop.current.signal) : record));
+        lines.push(line(isCut(record) ? await readInFull(record, stop.current.signal) : record));
       }
-      const name = `${topic}-${lines.length}-records${search?.more === null ? '' : '-partial'}.${format}`;
+      const name = `${topic}-${lines.length}-records${isComplete(search) ? '' : '-partial'}.${format}`;
       saveFile(new Blob([head, ...lines], { type }), name);
       setSaved(name);
     } catch (failed) { if (failed.name !== 'AbortError') setError(failed); }
     setProgress(null);
   };
   return html`<${Dialog} title=${`Download ${counted(records.length)}`} close=${close}><form class="download" onSubmit=${submit}>
-    <${Coverage} search=${search} find=${find} partition=${partition} />
+    <${Coverage} search=${search} find=${find} partition=${partition} /><${Undecoded} search=${search} />
     <${Problem} error=${size > BYTES_MAX ? { message: `These records have ${bytes(size)}, and the limit is ${bytes(BYTES_MAX)}.`, hint: 'Narrow the search, or use ottla consume.' } : error} />
     <label>Format<select value=${format} onChange=${(event) => setFormat(event.target.value)}>${Object.entries(FORMATS).map(([key, { name }]) => html`<option key=${key} value=${key}>${name}</option>`)}</select></label>
     <p class="soft">${format === 'csv' ? "Binary data is base64. Text that a spreadsheet would run as a formula gets a leading '." : 'Numbers keep their digits, and binary data is base64.'}</p>

@@ -2,8 +2,8 @@ import { Action, Command, Dialog, Problem, html, useEffect, useRef, useRefusal, 
 import { request, listen } from './api.js';
 import { Download, isCut, saveFile } from './download.js';
 import { RecordRows } from './record_rows.js';
-import { MANY, useSearch } from './search.js';
-import { bytes, exactOffsets as parse, pretty, shown, whole } from './text.js';
+import { MANY, Undecoded, useSearch } from './search.js';
+import { bytes, counted, exactOffsets as parse, pretty, shown, whole } from './text.js';
 
 const KEPT = 1000;
 const SHOW = { '': 'newest 50', 500: 'newest 500', 1000: 'newest 1,000', 10000: 'newest 10,000', from: 'from an offset or time' };
@@ -73,6 +73,15 @@ function Record({ record: begun, close, again, refusal }) {
     <menu><button type="button" onClick=${() => save(record).catch(setError)}>Download value</button>
       <button type="button" disabled=${isCut(record)} onClick=${() => navigator.clipboard?.writeText(value ?? '')}>Copy</button>
       <${Action} refusal=${refusal} type="button" disabled=${isCut(record)} onClick=${() => again(record)}>Edit and resend<//><button class="main" type="button" onClick=${close}>Close</button></menu><//>`;
+}
+
+// The page is filtered by plain text. Only the node evaluates terms.
+const FIELD_TERM = /(?:^|\s)(?:key|header:[^=\s"]+|\.[^=\s"]+)=/;
+
+function noMatch(find, search) {
+  if (!find) return 'No records yet.';
+  if (search) return search.busy ? 'Searching ...' : 'No match was found.';
+  return FIELD_TERM.test(find) ? 'Press Enter to search the whole topic: key=, .field= and header: do not filter the page.' : 'No record on this page shows this text. Press Enter to search the whole topic.';
 }
 
 export function Records({ topic, partitions, query, setQuery }) {
@@ -154,19 +163,21 @@ export function Records({ topic, partitions, query, setQuery }) {
       ${show === 'from' && html`<label title="An offset, start, a time such as 2026-12-24T08:00, or a time before now such as @-30m">From<input value=${from} onChange=${change('from')} size="12" /></label>`}
       <label>Partition<select value=${partition} onChange=${change('partition')}><option value="">all</option>
         ${Array.from({ length: partitions }, (_, number) => html`<option key=${number} value=${number}>${number}</option>`)}</select></label>
-      <label class="wide" title='Text, or key=1042, .state="paid", header:trace=00-4b in the whole topic'>Find<input id="filter" type="search" value=${find} onInput=${change('find')} /></label>
+      <label class="wide" title='Text, or key=1042, .state="paid", header:trace=00-4b in the whole topic'>Find<input id="filter" type="search" value=${find} onInput=${change('find')} placeholder="text, key=1042 or .state=paid"
+        onKeyDown=${(event) => event.key === 'Enter' && find && !ofReading && !search.state && search.run()} /></label>
       <${Action} refusal=${live ? '' : ofReading} aria-pressed=${live} class=${live ? 'main' : ''} onClick=${() => setLive(!live)}>${live ? 'Live' : 'Go live'}<//>
       <button onClick=${() => setRefreshes(refreshes + 1)}>Refresh</button>
       <${Action} refusal=${ofReading} disabled=${found.length === 0} onClick=${() => setDownload({ records: found, search: search.state, find, partition })}>Download<//>
       <${Action} refusal=${refusal} class="main" onClick=${() => setProducing({})}>Produce<//></div>
     <${Problem} error=${error || search.error} />
-    ${find && html`<div class="tools"><span class="soft" role="status">${search.state ? `${whole(search.state.found.length)} found in ${whole(search.state.searched)} records${search.state.backTo === null ? '' : `, back to ${new Date(search.state.backTo).toLocaleString()}`}` : `In the records below`}</span>
+    ${find && html`<div class="tools centered"><span class="soft" role="status">${search.state ? `${whole(search.state.found.length)} found in ${counted(search.state.searched)}${search.state.backTo === null ? '' : `, back to ${new Date(search.state.backTo).toLocaleString()}`}` : `In the records below`}</span>
       ${search.state?.busy ? html`<button onClick=${search.stop}>Stop</button>` : search.state?.more !== null && html`<${Action} refusal=${ofReading} onClick=${() => search.run()}>${search.state ? 'Search older records' : 'Search the whole topic'}<//>
         ${search.state && html`<${Action} refusal=${ofReading} onClick=${() => search.run(MANY)}>Search for ${whole(MANY)} more<//>`}`}</div>`}
+    <${Undecoded} search=${search.state} />
     ${records === null ? !error && html`<p class="empty">Loading ...</p>` : found.length === 0
-      ? html`<p class="empty">${find ? 'None of these records matches.' : 'No records yet.'} ${live && 'Waiting for new ones.'}</p>`
+      ? html`<p class="empty">${noMatch(find, search.state)} ${live && 'Waiting for new ones.'}</p>`
       : html`<${RecordRows} records=${found} selected=${selected} open=${setOpen} />
-        <p class="soft">${whole(found.length)} records. ${missed.current > 0 && `${whole(missed.current)} older ones were left out.`}</p>`}
+        <p class="soft">${counted(found.length)}. ${missed.current > 0 && `${whole(missed.current)} older ones were left out.`}</p>`}
     ${open && html`<${Record} record=${open} refusal=${refusal} close=${() => setOpen(null)} again=${(whole) => { setProducing(whole); setOpen(null); }} />`}
     ${download && html`<${Download} topic=${topic} ...${download} close=${() => setDownload(null)} />`}
     ${producing && html`<${Produce} topic=${topic} partitions=${partitions} from=${producing.topic && producing} close=${() => setProducing(null)} done=${() => !live && setRefreshes((last) => last + 1)} />`}`;

@@ -52,12 +52,17 @@ export function Subjects({ query, setQuery }) {
   }}<//>${poll.error?.status === 403 && html`<${OpenSubject} />`}`;
 }
 
+// A reset sends null. DELETE would also remove the subject's other settings, such as its rules.
 function ChangeLevel({ subject, current, close, done }) {
   const [level, setLevel] = useState(current);
+  const context = referenced(subject, '');
+  const inherited = usePoll(context ? `config/${inPath(context)}?defaultToGlobal=true` : 'config', 0).data?.compatibilityLevel;
+  const isReset = level === 'default';
+  const choices = { default: inherited ? `Default (${inherited})` : 'Default', ...Object.fromEntries(Object.keys(LEVELS).map((name) => [name, name])) };
   return html`<${Form} title=${`Compatibility of ${subject}`} action="Apply" close=${close} done=${done} command=${`ottla schema set ${shell(subject)} compatibility=${level}`}
-      run=${() => send('PUT', `config/${inPath(subject)}`, { compatibility: level })}>
-    <${Choice} name="Level" value=${level} set=${setLevel} of=${Object.fromEntries(Object.keys(LEVELS).map((name) => [name, name]))} />
-    <p class="soft">${LEVELS[level]} Existing versions are not checked again.</p><//>`;
+      run=${() => send('PUT', `config/${inPath(subject)}`, { compatibility: isReset ? null : level })}>
+    <${Choice} name="Level" value=${level} set=${setLevel} of=${choices} />
+    <p class="soft">${isReset && `The subject follows the level of ${context ? 'its context' : 'the registry'}, also when that changes. `}${LEVELS[isReset ? inherited : level]} Existing versions are not checked again.</p><//>`;
 }
 
 function Version({ version }) {

@@ -1,6 +1,7 @@
 """Searches a topic from its newest records back to older ones, a few seconds at a time.
 
 The caller continues with ``more``, so a node keeps no state of a search, and stops soon after its caller does.
+Keys and values with a schema are searched as JSON. Those that cannot be decoded are searched as stored, and counted.
 """
 
 import asyncio
@@ -8,18 +9,21 @@ import json
 import re
 import time
 from collections.abc import Callable, Iterable
-from contextlib import AsyncExitStack, aclosing
+from contextlib import AsyncExitStack, aclosing, suppress
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 from typing import Any
 
 import msgspec
 
+from ottla.client.cluster.metadata import Cluster
 from ottla.client.consumer import Consumer, ConsumerRecord
 
 from ..memory import DecodedBatches, request_memory
 from ..record_json import shorten, show_record
 from .context import RestContext
+from .search_decoding import SearchDecoder, Undecodable, has_schema_id, unquoted_key
 
 # --- Search terms -----------------------------------------------------------------------------------------------------
 # Parses terms such as `paid key=1042 .state="paid" header:trace=00-4b`. A record must match all of them.
@@ -31,11 +35,16 @@ FIND_MAX = 1_000
 
 
 class Terms:
-    """All terms of a search. ``texts`` are those that may be anywhere, in lower case."""
+    """All terms of a search. ``texts`` are those that may be anywhere, in lower case.
 
-    def __init__(self, tests: list[RecordPredicate], texts: list[bytes]) -> None:
+    ``names`` has what precedes the = of the other terms.
+    """
+
+    def __init__(self, tests: list[RecordPredicate], texts: list[bytes], names: list[str]) -> None:
         self._tests = tests
         self._texts = texts
+        self.reads_keys = bool(texts) or "key" in names
+        self.reads_values = bool(texts) or any(name.startswith(".") for name in names)
 
     def __call__(self, record: ConsumerRecord) -> bool:
         """Return whether a record matches all terms."""
@@ -52,6 +61,7 @@ class Terms:
 def read_terms(find: str) -> Terms:
     """Return the terms of a search. Raises ValueError."""
     text, at, tests, texts = find.strip(), 0, list[RecordPredicate](), list[bytes]()
+    names: list[str] = []
     if not text or len(text) > FIND_MAX:
         raise ValueError(f"find has {len(text)} characters, not 1 to {FIND_MAX}")
     while at < len(text):
@@ -62,8 +72,10 @@ def read_terms(find: str) -> Terms:
         tests.append(_test(term[1], wanted))
         if term[1] is None:
             texts.append(wanted.encode().lower())
+        else:
+            names.append(term[1])
         at = term.end() + len(text[term.end() :]) - len(text[term.end() :].lstrip())
-    return Terms(tests, texts)
+    return Terms(tests, texts, names)
 
 
 def _unquoted(text: str) -> str:
@@ -75,16 +87,16 @@ def _unquoted(text: str) -> str:
         raise ValueError(f"{text[:30]} is not a JSON string") from None
 
 
-def _test(field: str | None, wanted: str) -> RecordPredicate:
-    if field is None:
+def _test(name: str | None, wanted: str) -> RecordPredicate:
+    if name is None:
         return partial(_has_text, wanted.encode().lower())
-    if field == "key":
+    if name == "key":
         key = wanted.encode()
         return lambda record: record.key == key
-    if field.startswith("header:"):
-        header = (field.removeprefix("header:"), wanted.encode())
+    if name.startswith("header:"):
+        header = (name.removeprefix("header:"), wanted.encode())
         return lambda record: header in record.headers
-    return partial(_has_field, field[1:].split("."), wanted)
+    return partial(_has_field, name[1:].split("."), wanted)
 
 
 def _has_text(wanted: bytes, record: ConsumerRecord) -> bool:
@@ -99,7 +111,7 @@ def _has_text(wanted: bytes, record: ConsumerRecord) -> bool:
 def _has_field(path: list[str], wanted: str, record: ConsumerRecord) -> bool:
     """Return whether the value is JSON with this field. Numbers are compared as they were written."""
     value = record.value
-    if value is None or (path[0].encode() not in value and b"\\" not in value):
+    if value is None or (path[0].encode() not in value and b"\\" not in value and not path[0].isdecimal()):
         return False
     try:
         found: Any = json.loads(value, parse_int=str, parse_float=str)
@@ -125,6 +137,8 @@ CHUNK_BYTES = 1 << 18
 """Records of this total size are scanned in one step, which takes less than a millisecond."""
 WINDOW_BYTES = 8 << 20
 WINDOW_RECORDS = 64
+WINDOW_DECODING_S = 0.1
+"""The time for decoding that a window should need. One that needs three times as much is read again in smaller ones."""
 READING: dict[str, Any] = {
     "max_wait_ms": 20,
     "fetch_bytes": 1 << 20,
@@ -146,10 +160,19 @@ class SearchQuery(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
     skip_unreadable: bool = False
 
 
+class UndecodedRecord(msgspec.Struct):
+    """A record whose key or value begins with a schema id, and why it could not be decoded."""
+
+    partition: int
+    offset: int
+    reason: str
+
+
 class Found(msgspec.Struct):
     """Records as in a list of records. ``back_to`` is the time of the oldest record that was read.
 
     ``more`` continues the search. It is null at the beginning of the topic. ``unreadable`` counts skipped records.
+    ``undecoded`` counts records that were searched only as stored bytes, and ``undecoded_example`` is one of them.
     """
 
     records: list[dict[str, Any]]
@@ -157,6 +180,8 @@ class Found(msgspec.Struct):
     back_to: int | None
     more: str | None
     unreadable: int = 0
+    undecoded: int = 0
+    undecoded_example: UndecodedRecord | None = None
 
 
 async def search(context: RestContext, query: SearchQuery, *, topic: str) -> Found:
@@ -168,23 +193,26 @@ async def search(context: RestContext, query: SearchQuery, *, topic: str) -> Fou
     reading = READING | {"skip_unreadable": query.skip_unreadable}
     await request_memory().reserve(WINDOW_BYTES + min(query.limit * query.cut, WINDOW_BYTES))
     async with AsyncExitStack() as stack:
-        consumer = (await context.client()).consumer(topic, partitions=partitions, start="latest", **reading)
+        client = await context.client()
+        consumer = client.consumer(topic, partitions=partitions, start="latest", **reading)
         consumer.limit_memory(stack.enter_context(DecodedBatches()))
         await stack.enter_async_context(consumer)
         if len(consumer.partitions) > PARTITIONS_MAX:
             raise ValueError(f"{topic} has more than {PARTITIONS_MAX} partitions: search one with partition=0")
-        run = _Search(consumer, terms, query.cut)
+        run = _Search(consumer, client.cluster, terms, query.cut)
         run.begins, run.ends = await consumer.beginning_offsets(), await consumer.end_offsets()
         if query.more:
             run.ends |= _read_more(query.more, run.ends)
         clock = asyncio.get_running_loop().time
         until_s = clock() + TIME_S
-        while run.is_open and len(run.found) < query.limit and clock() < until_s:
+        while run.is_open and len(run.total.found) < query.limit and clock() < until_s:
             await run.scan_older()
         unreadable = consumer.metrics().unreadable_records
-    run.found.sort(key=lambda record: (-record.timestamp_ms, record.partition, -record.offset))
+    total = run.total
+    total.found.sort(key=lambda record: (-record.timestamp_ms, record.partition, -record.offset))
     more = ",".join(f"{number}:{end}" for number, end in run.ends.items()) if run.is_open else None
-    return Found([show_record(record, "STRING") for record in run.found], run.searched, run.back_to, more, unreadable)
+    records = [show_record(record, "STRING") for record in total.found]
+    return Found(records, total.searched, total.back_to, more, unreadable, total.undecoded, total.undecoded_example)
 
 
 def _read_more(text: str, ends: dict[int, int]) -> dict[int, int]:
@@ -197,20 +225,46 @@ def _read_more(text: str, ends: dict[int, int]) -> dict[int, int]:
     return found
 
 
+@dataclass(slots=True)
+class _Result:
+    """The result of one window, or of all windows so far."""
+
+    found: list[ConsumerRecord] = field(default_factory=list)
+    searched: int = 0
+    size: int = 0
+    back_to: int | None = None
+    undecoded: int = 0
+    undecoded_example: UndecodedRecord | None = None
+    decoding_s: float = 0.0
+
+    def reach(self, timestamp_ms: int | None) -> None:
+        """Note the time of a record that was read."""
+        if self.back_to is None or (timestamp_ms is not None and timestamp_ms < self.back_to):
+            self.back_to = timestamp_ms
+
+    def add(self, window: "_Result") -> None:
+        """Add the result of a complete window."""
+        self.found += window.found
+        self.searched += window.searched
+        self.reach(window.back_to)
+        self.undecoded += window.undecoded
+        self.undecoded_example = self.undecoded_example or window.undecoded_example
+
+
 class _Search:
     """A search in progress. The records before ``ends`` have not been read yet."""
 
-    def __init__(self, consumer: Consumer, terms: Terms, cut: int) -> None:
+    def __init__(self, consumer: Consumer, cluster: Cluster, terms: Terms, cut: int) -> None:
         self._consumer = consumer
+        self._keys, self._values = SearchDecoder(cluster), SearchDecoder(cluster)
         self._terms = terms
         self._cut = cut
         self._window = WINDOW_RECORDS
         self._at_once = 1
+        self._resumed_s = 0.0
         self.begins: dict[int, int] = {}
         self.ends: dict[int, int] = {}
-        self.found: list[ConsumerRecord] = []
-        self.searched = 0
-        self.back_to: int | None = None
+        self.total = _Result()
 
     @property
     def is_open(self) -> bool:
@@ -218,30 +272,79 @@ class _Search:
         return any(end > self.begins[number] for number, end in self.ends.items())
 
     async def scan_older(self) -> None:
-        """Read a window before the ends. Its size follows the size of the records."""
+        """Read a window before the ends. Its size follows the size of the records, and the time to decode them."""
         of_each = max(1, self._window // len(self.ends))
         starts = {number: max(self.begins[number], end - of_each) for number, end in self.ends.items()}
         for number, start in starts.items():
             await self._consumer.seek(self._consumer.topic, number, start)
-        total, began_s = 0, time.perf_counter()
+        window, self._resumed_s = _Result(), self._work_clock()
         async with aclosing(self._consumer.stretches_to_end(self.ends)) as stretches:
             async for stretch in stretches:
                 while together := list(islice(stretch, self._at_once)):
-                    size = self._scan(together)
-                    total += size
-                    self._at_once = max(1, min(self._at_once * 4, len(together) * CHUNK_BYTES // size))
-                    if (worked_s := time.perf_counter() - began_s) > STRETCH_S:
-                        await asyncio.sleep(worked_s * (SHARE - 1))
-                        began_s = time.perf_counter()
+                    if not await self._scan(together, window):
+                        self._window = max(WINDOW_RECORDS, min(self._window, window.searched) // 4)
+                        return
+                    await self._throttle()
         self.ends = starts
-        self._window = max(1, min(self._window * 8, self._window * WINDOW_BYTES // max(total, 1)))
+        self.total.add(window)
+        growth = min(8, WINDOW_BYTES / max(window.size, 1), WINDOW_DECODING_S / max(window.decoding_s, 1e-9))
+        self._window = max(1, int(self._window * growth))
 
-    def _scan(self, records: list[ConsumerRecord]) -> int:
-        """Keep the records that match. Returns their size."""
-        self.searched += len(records)
+    def _work_clock(self) -> float:
+        """Return a time that stands still while the search waits for the registry."""
+        return time.perf_counter() - self._keys.lookup_s - self._values.lookup_s
+
+    async def _throttle(self) -> None:
+        if (worked_s := self._work_clock() - self._resumed_s) > STRETCH_S:
+            await asyncio.sleep(worked_s * (SHARE - 1))
+            self._resumed_s = self._work_clock()
+
+    async def _scan(self, records: list[ConsumerRecord], window: _Result) -> bool:
+        """Add these records to the window's result. Returns False if the window is too large to decode in time."""
         _, _, _, timestamps, keys, values, headers = zip(*records, strict=True)
-        oldest = min(timestamps)
-        self.back_to = oldest if self.back_to is None else min(self.back_to, oldest)
-        if self._terms.may_fit(keys, values, headers):
-            self.found += [shorten(record, self._cut) for record in records if self._terms(record)]
-        return sum(map(len, filter(None, values))) + 50 * len(records)
+        size = sum(map(len, filter(None, values))) + 50 * len(records)
+        self._at_once = max(1, min(self._at_once * 4, len(records) * CHUNK_BYTES // size))
+        window.size += size
+        window.reach(min(timestamps))
+        if not has_schema_id(keys + values):
+            window.searched += len(records)
+            if self._terms.may_fit(keys, values, headers):
+                window.found += [shorten(record, self._cut) for record in records if self._terms(record)]
+            return True
+        for record in records:
+            began_s = self._work_clock()
+            if self._terms(await self._searched_form(record, window)):
+                window.found.append(shorten(await self._shown_form(record), self._cut))
+            window.searched += 1
+            window.decoding_s += self._work_clock() - began_s
+            if window.decoding_s > 3 * WINDOW_DECODING_S and self._window > WINDOW_RECORDS:
+                return False
+            await self._throttle()
+        return True
+
+    async def _searched_form(self, record: ConsumerRecord, window: _Result) -> ConsumerRecord:
+        """Decode the parts of a record that the terms read. If that fails, the record is counted."""
+        key, value, reason = record.key, record.value, None
+        try:
+            if self._terms.reads_keys and (decoded := await self._keys.decode(key)) and decoded is not key:
+                key = unquoted_key(decoded)
+        except Undecodable as error:
+            reason = f"its key {error}"
+        try:
+            if self._terms.reads_values:
+                value = await self._values.decode(value, with_defaults=True)
+        except Undecodable as error:
+            reason = f"its value {error}"
+        if reason is not None:
+            window.undecoded += 1
+            window.undecoded_example = UndecodedRecord(record.partition, record.offset, reason)
+        return record._replace(key=key, value=value)
+
+    async def _shown_form(self, record: ConsumerRecord) -> ConsumerRecord:
+        """Return a record as a list of records shows it: what cannot be decoded stays as it is stored."""
+        key, value = record.key, record.value
+        with suppress(Undecodable):
+            key = await self._keys.decode(key)
+        with suppress(Undecodable):
+            value = await self._values.decode(value)
+        return record._replace(key=key, value=value)

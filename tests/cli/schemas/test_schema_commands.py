@@ -38,6 +38,8 @@ def test_a_schema_is_checked_registered_shown_and_deleted(tmp_path: Path, capfd:
         assert ottla("add", "orders-value", other)[0] == 0
         [row] = json.loads(ottla("ls", "-o", "json")[1])
         assert (row["versions"], row["compatibility"]) == ([1, 2], "NONE")
+        assert "is the default now" in ottla("set", "orders-value", "compatibility=default")[1]
+        assert json.loads(ottla("ls", "-o", "json")[1])[0]["compatibility"] == "BACKWARD"
         assert ottla("rm", "orders-value", "--yes", "--for-good")[0] == 0
         code, output = ottla("show", "orders-value")
         assert (code, "there is no subject 'orders-value'" in output) == (3, True)

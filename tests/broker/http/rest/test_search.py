@@ -51,6 +51,10 @@ def test_a_record_must_have_all_terms(find: str, fits: bool) -> None:
     assert read_terms("text")(RECORD._replace(value=None, key=None)) is False
 
 
+def test_an_element_of_an_array_is_found_by_its_index() -> None:
+    assert read_terms(".0=tea")(RECORD._replace(value=b'["tea"]'))
+
+
 def record(number: int) -> dict[str, object]:
     value = {"number": number, "state": "paid" if number % 1_000 == 7 else "open"}
     return {"value": {"data": value}, "partition": number % 3, "timestamp": 1_700_000_000_000 + number}

@@ -1,0 +1,86 @@
+"""Decodes the keys or values with a schema for one request of a search.
+
+Schemas are fetched in the caller's name and are not shared between requests, so the registry's permissions apply.
+"""
+
+import asyncio
+import time
+from collections.abc import Iterable
+
+import msgspec
+
+from ottla.client.cluster.metadata import Cluster
+from ottla.client.errors import OttlaError
+from ottla.client.schemas.codec import KnownSchema, SchemaCache
+from ottla.client.schemas.readable import LEARN_S, shown
+from ottla.protocol.schemas import MAGIC, PREFIX_SIZE, id_in
+
+INLINE_BYTES = 8 << 10
+"""Larger data is decoded in a thread, as is the first record of a schema, for which a library may have to be loaded."""
+UNKNOWN_IDS_MAX = 100
+"""Binary data without a schema can look like a different id in each record. Lookups stop after so many misses."""
+
+
+def has_schema_id(contents: Iterable[bytes | None]) -> bool:
+    """Return whether any of these keys or values begins with a schema id. 0 is none: small integers begin like that."""
+    present = list(filter(None, contents))
+    return bool(present) and min(present)[0] == MAGIC and any(map(id_in, present))
+
+
+class Undecodable(Exception):
+    """A key or value begins with a schema id, but cannot be decoded. The message says why."""
+
+
+class SearchDecoder:
+    """Decodes keys, or values, to JSON. ``lookup_s`` is the total time that it has waited for the registry."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._registry = SchemaCache(cluster)
+        self._unknown: set[int] = set()
+        self._used: set[int] = set()
+        self._registry_error: str | None = None
+        self.lookup_s = 0.0
+
+    async def decode(self, data: bytes | None, *, with_defaults: bool = False) -> bytes | None:
+        """Return data with a schema as JSON, and other data as it is. Raises Undecodable.
+
+        ``with_defaults`` includes the fields that Protobuf omits because they have their default value.
+        """
+        if data is None or not (schema_id := id_in(data)):
+            return data
+        schema = self._registry.schema(schema_id) or await self._fetch(schema_id)
+        is_inline = len(data) <= INLINE_BYTES and schema_id in self._used
+        self._used.add(schema_id)
+        try:
+            if is_inline:
+                return shown(data[PREFIX_SIZE:], schema, with_defaults=with_defaults)
+            return await asyncio.to_thread(shown, data[PREFIX_SIZE:], schema, with_defaults=with_defaults)
+        except Exception as error:  # each format's library has its own errors
+            raise Undecodable(f"cannot be decoded with schema {schema_id}: {str(error)[:200]}") from error
+
+    async def _fetch(self, schema_id: int) -> KnownSchema:
+        if schema_id not in self._unknown:
+            if self._registry_error is None and len(self._unknown) < UNKNOWN_IDS_MAX:
+                await self._look_up(schema_id)
+            elif self._registry_error is None:
+                raise Undecodable(f"has schema id {schema_id}, which was not looked up after too many unknown ids")
+            if (schema := self._registry.schema(schema_id)) is not None:
+                return schema
+            if self._registry_error is not None:
+                raise Undecodable(f"has schema id {schema_id}, which could not be fetched: {self._registry_error}")
+            self._unknown.add(schema_id)
+        raise Undecodable(f"has schema id {schema_id}, which is not in the registry, or which you may not see")
+
+    async def _look_up(self, schema_id: int) -> None:
+        began_s = time.perf_counter()
+        try:
+            async with asyncio.timeout(LEARN_S):
+                await self._registry.learn([schema_id])
+        except (OttlaError, TimeoutError) as error:
+            self._registry_error = str(error) or "the registry did not respond"
+        self.lookup_s += time.perf_counter() - began_s
+
+
+def unquoted_key(decoded: bytes) -> bytes:
+    """Return a decoded key as ``key=`` compares it: a JSON string without its quotes."""
+    return msgspec.json.decode(decoded, type=str).encode() if decoded.startswith(b'"') else decoded
