@@ -192,7 +192,7 @@ def test_a_topic_is_made_changed_and_deleted(page: Page, servers: LocalCluster) 
 def test_a_group_seeks_after_it_was_shown_what_changes(page: Page, servers: LocalCluster) -> None:
     by_sdk(servers, lambda client: client.admin.set_offsets("late", {("orders", 1): 15}))
     page.goto(url(servers, "groups/late"))
-    page.get_by_role("button", name="Seek").click()
+    page.get_by_role("button", name="Reset offsets").click()
     page.get_by_role("dialog").get_by_label("Reset to").select_option("start")
     page.get_by_role("dialog").get_by_role("button", name="Preview").click()
     expect(page.get_by_role("dialog").get_by_role("row", name="1 15 0")).to_be_visible()
@@ -296,6 +296,23 @@ def test_every_screen_is_accessible(browser: Browser, messages: list[str], serve
         assert [(each["id"], [node["html"] for node in each["nodes"]][:3]) for each in found] == [], screen
         assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), f"{screen} is too wide"
     context.close()
+
+
+def test_long_names_fit_a_phone(page: Page, servers: LocalCluster) -> None:
+    topic, group = "warehouse.inventory.stock_level_changes.eu_central_1", "warehouse_replenishment_service_production"
+
+    def write(client: sync.Client) -> None:
+        client.admin.create_topic(topic, partitions=1)
+        with client.producer() as producer:
+            producer.send(topic, b"tea")
+        client.admin.set_offsets(group, {(topic, 0): 0})
+
+    by_sdk(servers, write)
+    page.set_viewport_size({"width": 390, "height": 800})
+    for screen, name in (("overview", group), ("topics", topic), ("groups", group), (f"groups/{group}", topic)):
+        page.goto(url(servers, screen))
+        expect(page.get_by_role("link", name=name)).to_be_visible(timeout=30_000)
+        assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), f"{screen} is too wide"
 
 
 def test_the_page_shows_that_its_node_does_not_respond(browser: Browser) -> None:

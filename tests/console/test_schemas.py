@@ -125,7 +125,7 @@ def test_the_level_is_reset_and_other_settings_stay(page, servers):  # noqa: F81
 
 
 def proto(fields):
-    return f'syntax = "proto3"; message Order {{ {fields} }}'
+    return f'syntax = "proto3"; message Order {{ {fields} }}'.replace("; ", ";\n")
 
 
 def closed(**types):

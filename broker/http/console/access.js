@@ -70,7 +70,7 @@ function Users({ query, setQuery, refusal }) {
 
 function Refused({ mode, changeMode }) {
   if (mode === 'on') return html`<p class="empty">Mode on refuses clients that lack a login or a permission. To see them: <code>ottla audit</code></p>`;
-  if (mode === 'open') return html`<p class="empty">Mode open does not record what mode on would refuse. In mode trial, all clients are still served, and those that are not ready are listed here.</p>
+  if (mode === 'open') return html`<p class="empty">Mode <code>open</code> records no refusals. Mode <code>trial</code> still serves all clients, and lists here what mode <code>on</code> would refuse.</p>
     <button class="main" onClick=${changeMode}>Change the mode</button>`;
   return html`<${NotReady} />`;
 }

@@ -24,7 +24,10 @@ function Part({ part, ...rest }) {
 
 const SCREENS = { overview: 'Overview', topics: 'Topics', groups: 'Groups', schemas: 'Schemas', connectors: 'Connectors', streams: 'Streams', nodes: 'Nodes', clients: 'Clients', access: 'Access' };
 const JUMPS = { o: 'overview', t: 'topics', g: 'groups', m: 'schemas', k: 'connectors', s: 'streams', n: 'nodes', c: 'clients', a: 'access' };
-const KEYS = [['/', 'filter'], ['Ctrl K', 'find a topic or group'], [Object.keys(JUMPS).map((key) => `g ${key}`).join(', '), Object.values(JUMPS).join(', ')], ['j, k, Enter', 'next record, previous, open'], ['←, →, Home, End', 'values of a chart'], ['l', 'live'], ['n', 'produce'], ['?', 'this list']];
+const KEYS = [
+  ['/', 'move to the filter'], ['Ctrl K', 'find a topic or group'], ['j, k, Enter', 'select the next or previous record, open it'], ['l', 'turn the live view on or off'], ['n', 'produce a record'],
+  ['←, →, Home, End', 'select a value of a chart'], ...Object.entries(JUMPS).map(([key, screen]) => [`g ${key}`, `go to ${SCREENS[screen]}`]), ['?', 'show this list'],
+];
 
 // The URL holds the whole view state, so that it can be shared: #/topics?match=log&sort=-lag
 function useAddress() {

@@ -6,6 +6,8 @@ const Tabs = ({ tab }) => html`<h1>Clients</h1><nav class="tabs" aria-label="Cli
   <a href=${link('clients', 'metrics')} aria-current=${tab ? 'page' : null}>Client metrics</a></nav>`;
 const Filter = ({ query, setQuery }) => html`<div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${query.match || ''} onInput=${(event) => setQuery({ ...query, match: event.target.value })} /></label></div>`;
 
+const shortened = (name) => (name.length > 60 ? `${name.slice(0, 59)}…` : name);
+
 // All names and values here are the client's own text.
 function Metrics({ instance, query, setQuery }) {
   const poll = usePoll(`v1/client-metrics/${encodeURIComponent(instance)}`, 10000);
@@ -45,11 +47,11 @@ function Connected({ query, setQuery }) {
       ${unanswered.map((each) => html`<p class="note" key=${each.node}>The clients of n${each.node} are missing: ${each.problem}</p>`)}
       ${total === 0 ? html`<p class="empty">${match ? 'No client matches.' : 'No client is connected.'}</p>`
         : html`<table class="words"><thead><tr><${Sort} by=${by} name="client">Client<//><${Sort} by=${by} name="user">User<//><th class="small">Node</th><th class="number small">Age</th>
-            <${Sort} by=${by} name="requests_per_s" number>Requests<//><${Sort} by=${by} name="bytes_in_per_s" number>Bytes in<//><${Sort} by=${by} name="bytes_out_per_s" number>Bytes out<//></tr></thead>
+            <${Sort} by=${by} name="requests_per_s" number small>Requests<//><${Sort} by=${by} name="bytes_in_per_s" number>Bytes in<//><${Sort} by=${by} name="bytes_out_per_s" number>Bytes out<//></tr></thead>
           <tbody>${clients.map((row) => html`<tr class="row" key=${`${row.node} ${row.address}`}>
-            <td title=${row.software}>${(row.client || row.software || row.port).slice(0, 60)} <span class="soft small">${row.client && row.software} ${row.address}</span>
+            <td title=${row.software}>${shortened(row.client || row.software || row.port)} <span class="soft small">${row.client && row.software} ${row.address}</span>
               ${row.throttled_ms > 0 && html` <span class="warn">throttled for ${whole(row.throttled_ms)} ms</span>`}</td>
             <td class=${row.user === 'ANONYMOUS' ? 'soft' : ''}>${row.user === 'ANONYMOUS' ? 'none' : row.user}</td><td class="small">n${row.node}</td><td class="number small">${duration(row.open_s)}</td>
-            <td class="number">${rate(row.requests_per_s)}</td><td class="number">${rate(row.bytes_in_per_s, bytes)}</td><td class="number">${rate(row.bytes_out_per_s, bytes)}</td></tr>`)}</tbody></table>
+            <td class="number small">${rate(row.requests_per_s)}</td><td class="number">${rate(row.bytes_in_per_s, bytes)}</td><td class="number">${rate(row.bytes_out_per_s, bytes)}</td></tr>`)}</tbody></table>
           <p class="soft">${total === 1 ? '1 connection' : `${whole(total)} connections`}. Those of HTTP clients are listed while a request is in flight.</p>`}`}<//>`;
 }

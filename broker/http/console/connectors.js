@@ -64,7 +64,7 @@ function Positions({ name, group }) {
 
 function Tasks({ tasks }) {
   return html`<h2>Tasks</h2>${tasks.length === 0 ? html`<p class="soft">No task is running.</p>` : html`<table class="words"><thead><tr><th>Task</th><th>State</th><th>Worker</th></tr></thead>
-    <tbody>${tasks.map((task) => html`<tr class="row" key=${task.task}><td class="mono">${task.task}</td><td><${State} state=${task.state} />${task.waiting && html`<div class="soft">waiting for ${task.waiting}</div>`}${task.trace && html`<details><summary>${task.error.slice(0, 300)}</summary><pre>${task.trace}</pre></details>`}</td>
+    <tbody>${tasks.map((task) => html`<tr class="row" key=${task.task}><td class="mono">${task.task}</td><td><${State} state=${task.state} />${task.waiting && html`<div class="soft">waiting for ${task.waiting}</div>`}${task.trace && html`<details><summary>${task.waiting?.includes(task.error) ? 'Traceback' : task.error.slice(0, 300)}</summary><pre>${task.trace}</pre></details>`}</td>
       <td class="mono">${task.worker || html`<span class="soft">unassigned</span>`}</td></tr>`)}</tbody></table>`}`;
 }
 

@@ -59,18 +59,18 @@ export function Group({ name }) {
   const ofSeek = useRefusal('read', `group:${name}`);
   const ofDelete = useRefusal('delete', `group:${name}`);
   const [dialog, setDialog] = useState(null);
-  return html`<div class="head"><h1>${name}</h1><${Action} refusal=${ofSeek} onClick=${() => setDialog('seek')}>Seek<//><${Action} refusal=${ofDelete} class="danger" onClick=${() => setDialog('delete')}>Delete<//></div>
+  return html`<div class="head"><h1>${name}</h1><${Action} refusal=${ofSeek} onClick=${() => setDialog('seek')}>Reset offsets<//><${Action} refusal=${ofDelete} class="danger" onClick=${() => setDialog('delete')}>Delete<//></div>
     <${Loaded} of=${poll}>${(group) => {
     const names = Object.fromEntries(group.members.map((each) => [each.member, each.instance || each.client || each.member]));
     const unowned = group.members.some((each) => each.partitions === null) ? 'unknown' : 'unassigned';
     return html`<dl class="facts"><div><dt>State</dt><dd>${group.state}</dd></div><div><dt>Members</dt><dd>${whole(group.members.length)}</dd></div>
         <${Stat} name="Lag" value=${whole(group.lag)} series=${history} /></dl>
       ${group.partitions.length === 0 ? html`<p class="empty">This group has committed nothing yet.</p>` : html`<table>
-        <thead><tr><th>Partition</th><th class="number">Committed</th><th class="number">End offset</th><th class="number">Lag</th><th>Consumer</th></tr></thead>
+        <thead><tr><th>Partition</th><th class="number">Committed</th><th class="number small">End offset</th><th class="number">Lag</th><th>Consumer</th></tr></thead>
         <tbody>${group.partitions.map((row) => html`<tr class="row" key=${`${row.topic}-${row.partition}`}><td><a href=${link('topics', row.topic)}>${row.topic}</a>-${row.partition}</td>
-          <td class="number">${row.committed ?? 'none'}</td><td class="number">${row.end ?? 'unknown'}</td><td class=${`number ${row.lag > 0 ? 'warn' : ''}`}>${whole(row.lag)}</td>
-          <td class="mono">${row.member ? html`<span title=${row.member}>${names[row.member] ?? row.member}</span>` : html`<span class="soft">${unowned}</span>`}</td></tr>`)}</tbody></table>`}
-      ${group.members.length > 0 && html`<h2>Members</h2><table id="members">
+          <td class="number">${row.committed ?? 'none'}</td><td class="number small">${row.end ?? 'unknown'}</td><td class=${`number ${row.lag > 0 ? 'warn' : ''}`}>${whole(row.lag)}</td>
+          <td class="mono wrap">${row.member ? html`<span title=${row.member}>${names[row.member] ?? row.member}</span>` : html`<span class="soft">${unowned}</span>`}</td></tr>`)}</tbody></table>`}
+      ${group.members.length > 0 && html`<h2>Members</h2><table id="members" class="words">
         <thead><tr><th>Client</th><th class="small">Member</th><th>Host</th><th>Partitions</th></tr></thead>
         <tbody>${group.members.map((each) => html`<tr key=${each.member}><td class="mono">${names[each.member]}</td><td class="mono soft small">${each.member}</td>
           <td>${each.host || 'unknown'}</td><td>${assignment(each.partitions)}</td></tr>`)}</tbody></table>`}

@@ -46,12 +46,12 @@ export function Nodes() {
   const refusal = useRefusal('alter', 'cluster');
   const [changing, setChanging] = useState(null);
   return html`<h1>Nodes</h1><${Loaded} of=${poll}>${({ nodes, unanswered, balance, problems }) => html`<table>
-    <thead><tr><th>Node</th><th>State</th><th>Quorum</th><th class="number">Leaders</th><th class="number small">Replicas</th><th class="number small">Log size</th><th class="number">Free disk</th><th class="number small">Uptime</th><td></td></tr></thead>
+    <thead><tr><th>Node</th><th>State</th><th>Quorum</th><th class="number small">Leaders</th><th class="number small">Replicas</th><th class="number small">Log size</th><th class="number">Free disk</th><th class="number small">Uptime</th><td></td></tr></thead>
     <tbody>${nodes.map((node) => html`<tr class="row" key=${node.node}>
       <td>n${node.node} <span class="soft mono small">${node.address}</span>${node.rack && html` <span class="soft small">${node.rack}</span>`}${nodes.some((other) => other !== node && node.machine && other.machine === node.machine) && html` <span class="soft small">on ${node.machine}</span>`}</td>
       <td class=${node.replaced_by ? 'soft' : node.state === 'ready' ? (node.drained ? 'warn' : 'good') : 'bad'}>${stateOf(node)}</td>
       <td>${node.leads_quorum ? 'leader' : node.voter ? 'voter' : 'observer'}${node.quorum_lag > 10 && html` <span class="warn">${whole(node.quorum_lag)} behind</span>`}</td>
-      <td class="number">${whole(node.leads)}</td><td class="number small">${whole(node.holds)}</td>
+      <td class="number small">${whole(node.leads)}</td><td class="number small">${whole(node.holds)}</td>
       <td class="number small">${bytes(node.log_bytes)}</td><td class="number">${bytes(node.free_bytes)}</td><td class="number small">${duration(node.uptime_s)}</td>
       <td class="number"><${Action} refusal=${refusal} onClick=${() => setChanging(node)} aria-label=${`${node.drained ? 'Undrain' : 'Drain'} n${node.node}`}>${node.drained ? 'Undrain' : 'Drain'}<//></td></tr>`)}</tbody></table>
     <p class="soft">To remove a node permanently: <code>ottla node decommission N</code></p>

@@ -1,5 +1,5 @@
 import { Stat, Loaded, html, link, useMetrics, usePoll } from './parts.js';
-import { byteRate, bytes, countRate, fraction, rate, whole } from './text.js';
+import { byteRate, bytes, countRate, counted, fraction, rate, whole } from './text.js';
 
 function Busiest() {
   const busy = usePoll('v1/topics?sort=-records_per_s&limit=5');
@@ -9,7 +9,7 @@ function Busiest() {
       ? html`<p class="empty">No topics yet. Create one: <code>curl -d '{"topic": "orders"}' -H 'content-type: application/json' ${location.origin}/v1/topics</code></p>`
       : html`<table><tbody>${topics.map((row) => html`<tr class="row" key=${row.topic}>
           <td><a href=${link('topics', row.topic)}>${row.topic}</a></td>
-          <td class="number">${rate(row.records_per_s)} records</td><td class="number small">${rate(row.bytes_per_s, bytes)}</td></tr>`)}</tbody></table>`}<//>
+          <td class="number">${rate(row.records_per_s, counted)}</td><td class="number small">${rate(row.bytes_per_s, bytes)}</td></tr>`)}</tbody></table>`}<//>
     <h2>Lagging groups</h2>
     <${Loaded} of=${behind}>${({ topics }) => {
       const rows = topics.flatMap((row) => row.groups.map((group) => ({ ...group, topic: row.topic }))).filter((row) => row.lag > 0);
@@ -17,8 +17,8 @@ function Busiest() {
       return rows.length === 0
         ? html`<p class="soft">No group has lag.</p>`
         : html`<table><tbody>${rows.slice(0, 5).map((row) => html`<tr class="row" key=${`${row.group} ${row.topic}`}>
-            <td><a href=${link('groups', row.group)}>${row.group}</a></td><td class="soft">in ${row.topic}</td>
-            <td class="number">${whole(row.lag)} records</td></tr>`)}</tbody></table>`;
+            <td><a href=${link('groups', row.group)}>${row.group}</a></td><td class="soft wrap">in ${row.topic}</td>
+            <td class="number">${counted(row.lag)}</td></tr>`)}</tbody></table>`;
     }}<//>`;
 }
 
@@ -38,9 +38,9 @@ export function Overview() {
     return html`${cluster.problems.slice(0, 5).map((each) => html`<p class="note" key=${each.about + each.code}>${each.text} <span class="soft">${each.hint}</span></p>`)}
       ${moving.map((each) => html`<p class="soft" key=${each.reason}><a href=${link('nodes')}>Moving ${whole(each.moving)} ${each.moving === 1 ? 'partition' : 'partitions'}</a>: ${each.text}.</p>`)}
       <dl class="facts">
-        <${Stat} name="Bytes in" value=${rate(cluster.bytes_in_per_s, bytes)} series=${before.bytes_in || []} show=${byteRate} />
-        <${Stat} name="Bytes out" value=${rate(cluster.bytes_out_per_s, bytes)} series=${before.bytes_out || []} show=${byteRate} />
-        <${Stat} name="Records in" value=${rate(cluster.records_per_s)} series=${before.records_in || []} show=${countRate} />
+        <${Stat} name="Bytes in" value=${rate(cluster.bytes_in_per_s ?? last(before.bytes_in), bytes)} series=${before.bytes_in || []} show=${byteRate} />
+        <${Stat} name="Bytes out" value=${rate(cluster.bytes_out_per_s ?? last(before.bytes_out), bytes)} series=${before.bytes_out || []} show=${byteRate} />
+        <${Stat} name="Records in" value=${rate(cluster.records_per_s ?? last(before.records_in))} series=${before.records_in || []} show=${countRate} />
         <${Stat} name="Consumer lag" value=${whole(cluster.lag)} series=${before.lag || []} />
         <${Stat} name="Requests" value=${rate(last(before.requests))} series=${before.requests || []} show=${countRate} />
         <${Stat} name="Produce p99" value=${slow === null ? '–' : milliseconds(slow)} series=${before.produce_p99_ms || []} show=${milliseconds} />

@@ -149,10 +149,10 @@ export const link = (...parts) => '#/' + parts.map(encodeURIComponent).join('/')
 export const go = (...parts) => { location.hash = link(...parts); };
 
 // A heading that sorts. The highest come first.
-export function Sort({ by, name, children, number }) {
+export function Sort({ by, name, children, number, small }) {
   const [sort, setSort] = by;
   const sign = sort === `-${name}` ? ' ↓' : sort === name ? ' ↑' : '';
   const order = sort === `-${name}` ? 'descending' : sort === name ? 'ascending' : 'none';
   const next = sort === `-${name}` ? name : `-${name}`;
-  return html`<th class=${number ? 'number' : ''} aria-sort=${order}><button onClick=${() => setSort(next)}>${children}${sign}</button></th>`;
+  return html`<th class=${`${number ? 'number' : ''} ${small ? 'small' : ''}`} aria-sort=${order}><button onClick=${() => setSort(next)}>${children}${sign}</button></th>`;
 }

@@ -10,6 +10,6 @@ export function Jobs({ topic, group }) {
       <div><dt>Oldest job</dt><dd>${queue.oldest_s === null ? '–' : duration(queue.oldest_s)}</dd></div></dl>
     ${queue.jobs.length > 0 && html`<table><thead><tr><th>Job</th><th class="number">Attempt</th><th class="number">Lock expires in</th><th>Worker</th></tr></thead>
       <tbody>${queue.jobs.slice(0, 100).map((job) => html`<tr class="row" key=${`${job.partition}-${job.offset}`}><td class="mono">${job.partition}-${job.offset}</td>
-        <td class="number">${job.attempt}</td><td class="number">${duration(job.lock_s)}</td><td class="mono">${job.worker ?? html`<span class="soft">by HTTP</span>`}</td></tr>`)}</tbody></table>`}
+        <td class="number">${job.attempt}</td><td class="number">${duration(job.lock_s)}</td><td class="mono wrap">${job.worker ?? html`<span class="soft">by HTTP</span>`}</td></tr>`)}</tbody></table>`}
     <p class="soft">To pause and resume delivery, and to list dead letters: <code>ottla queue pause ${topic} -g ${group}</code>, <code>ottla queue resume</code>, <code>ottla queue dead</code></p>`}<//>`;
 }

@@ -27,9 +27,9 @@ export function RecordRows({ records, selected, open }) {
   const begin = Math.min(first, Math.max(0, records.length - BEYOND));
   const end = Math.min(records.length, begin + Math.ceil(innerHeight / row.current) + 2 * BEYOND);
   const gap = (count) => count > 0 && html`<tr aria-hidden="true" key=${`gap ${count === begin}`}><td colspan="5" style=${{ height: `${count * row.current}px` }}></td></tr>`;
-  return html`<table class="records" ref=${table} aria-rowcount=${records.length + 1}><thead><tr><th>Time</th><th class="number">Partition</th><th class="number">Offset</th><th>Key</th><th>Value</th></tr></thead>
+  return html`<table class="records" ref=${table} aria-rowcount=${records.length + 1}><thead><tr><th>Time</th><th class="number small">Partition</th><th class="number small">Offset</th><th>Key</th><th>Value</th></tr></thead>
     <tbody>${gap(begin)}${records.slice(begin, end).map((record, at) => html`<tr class="row" key=${`${record.partition}-${record.offset}`} aria-rowindex=${begin + at + 2} aria-selected=${begin + at === selected}>
       <td class="mono"><button class="plain" onClick=${() => open(record)} title=${new Date(record.timestamp).toISOString()}>${time(record.timestamp)}</button></td>
-      <td class="number">${record.partition}</td><td class="number">${record.offset}</td>
+      <td class="number small">${record.partition}</td><td class="number small">${record.offset}</td>
       <td class="mono key">${(shown(record.key) ?? '–').slice(0, 40)}</td><td class="data">${(shown(record.value) ?? 'tombstone').slice(0, 300)}</td></tr>`)}${gap(records.length - end)}</tbody></table>`;
 }

@@ -68,7 +68,7 @@ function Record({ record: begun, close, again, refusal }) {
     <p>Key <code>${shown(record.key) ?? 'none'}</code></p>
     ${value === null ? html`<p class="soft">No value: a tombstone.</p>` : html`<pre tabindex="0">${record.value.size ? value : pretty(value)}</pre>`}
     ${record.value?.size && html`<p class="soft">The first ${bytes(CUT)} of ${bytes(record.value.size)}.</p>`}<${Problem} error=${error} />
-    ${record.headers.length > 0 && html`<table><tbody>${record.headers.map((header, at) => html`<tr key=${at}><td>${header.name}</td><td class="mono">${shown(header.value) ?? 'null'}</td></tr>`)}</tbody></table>`}
+    ${record.headers.length > 0 && html`<table class="words"><tbody>${record.headers.map((header, at) => html`<tr key=${at}><td>${header.name}</td><td class="mono">${shown(header.value) ?? 'null'}</td></tr>`)}</tbody></table>`}
     <${Command}>ottla consume ${record.topic} -p ${record.partition} --from ${record.offset} -n 1<//>
     <menu><button type="button" onClick=${() => save(record).catch(setError)}>Download value</button>
       <button type="button" disabled=${isCut(record)} onClick=${() => navigator.clipboard?.writeText(value ?? '')}>Copy</button>

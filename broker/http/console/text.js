@@ -3,7 +3,7 @@ const units = ['B', 'KB', 'MB', 'GB', 'TB', 'PB'];
 
 export const whole = (number) => (number === null || number === undefined ? 'unknown' : Math.round(number).toLocaleString('en'));
 
-export const counted = (count, noun = 'record') => `${whole(count)} ${noun}${count === 1 ? '' : 's'}`;
+export const counted = (count, noun = 'record') => `${whole(count)} ${noun}${Math.round(count) === 1 ? '' : 's'}`;
 
 export function bytes(number) {
   if (number === null || number === undefined) return 'unknown';

@@ -36,7 +36,7 @@ function Settings({ topic, settings, done }) {
   const [changing, setChanging] = useState(null);
   const shown = all ? settings : settings.filter((each) => each.source !== 'default' || ['retention.ms', 'min.insync.replicas', 'max.message.bytes', 'cleanup.policy'].includes(each.name));
   return html`<table><thead><tr><th>Setting</th><th>Value</th><th class="small">Source</th><td></td></tr></thead><tbody>${shown.map((each) => html`<tr class="row" key=${each.name}>
-      <td title=${each.doc}>${each.name}</td><td class="mono">${each.value || html`<span class="soft">empty</span>`}</td><td class="soft small">${each.source === 'default' ? 'default' : `this ${each.source}`}</td>
+      <td class="wrap setting" title=${each.doc}>${each.name}</td><td class="mono wrap">${each.value || html`<span class="soft">empty</span>`}</td><td class="soft small">${each.source === 'default' ? 'default' : `this ${each.source}`}</td>
       <td class="number"><${Action} refusal=${refusal} onClick=${() => setChanging(each)} aria-label=${`Change ${each.name}`}>Change<//></td></tr>`)}</tbody></table>
     <p><button onClick=${() => setAll(!all)}>${all ? 'Show fewer' : `Show all ${settings.length}`}</button></p>
     ${changing && html`<${Change} topic=${topic} setting=${changing} close=${() => setChanging(null)} done=${done} />`}`;
@@ -65,5 +65,5 @@ export function Topic({ name, tab = 'records', query, setQuery }) {
       : html`<${Records} topic=${name} partitions=${topic.partitions.length} key=${name} query=${query} setQuery=${setQuery} />`}<//>
     ${deleting && html`<${Confirm} title=${`Delete ${name}?`} name=${name} action="Delete the topic" command=${`ottla topic rm ${name}`} close=${() => setDeleting(false)}
       run=${async () => { await send('DELETE', `v1/topics/${encodeURIComponent(name)}`); go('topics'); }}>
-      <p>All its records are deleted permanently${poll.data ? `: ${whole(poll.data.partitions.reduce((sum, each) => sum + (each.end - each.start), 0))} of them` : ''}.</p><//>`}`;
+      <p>This permanently deletes the topic and its records${poll.data ? ` (about ${whole(poll.data.partitions.reduce((sum, each) => sum + (each.end - each.start), 0))})` : ''}.</p><//>`}`;
 }

@@ -1,6 +1,6 @@
 import { Action, Command, Dialog, Loaded, Problem, Sort, go, html, link, usePoll, useRefusal, useState } from './parts.js';
 import { send } from './api.js';
-import { bytes, rate, whole } from './text.js';
+import { bytes, counted, rate, whole } from './text.js';
 
 function NewTopic({ close, mayCreateAll }) {
   const [topic, setTopic] = useState('');
@@ -39,15 +39,15 @@ export function Topics({ query, setQuery }) {
       <label>Internal topics<select value=${internal} onChange=${(event) => change({ internal: event.target.value })}><option value="">hidden</option><option value="1">shown</option></select></label></div>
     <${Loaded} of=${poll}>${({ topics, total, next }) => total === 0
       ? html`<p class="empty">${match ? 'No topic matches.' : 'No topics yet.'}</p>`
-      : html`<table><thead><tr><${Sort} by=${by} name="topic">Name<//><${Sort} by=${by} name="partitions" number>Partitions<//><${Sort} by=${by} name="records" number>Records<//>
-          <${Sort} by=${by} name="records_per_s" number>Records in<//><${Sort} by=${by} name="bytes" number>Size<//><${Sort} by=${by} name="lag" number>Lag<//></tr></thead>
+      : html`<table><thead><tr><${Sort} by=${by} name="topic">Name<//><${Sort} by=${by} name="partitions" number small>Partitions<//><${Sort} by=${by} name="records" number small>Records<//>
+          <${Sort} by=${by} name="records_per_s" number>Records in<//><${Sort} by=${by} name="bytes" number small>Size<//><${Sort} by=${by} name="lag" number>Lag<//></tr></thead>
         <tbody>${topics.map((row) => html`<tr class="row" key=${row.topic}>
           <td><a href=${link('topics', row.topic)}>${row.topic}</a>
             ${row.leaderless > 0 && html` <span class="bad">${row.leaderless} offline</span>`}
             ${row.leaderless === 0 && row.under_replicated > 0 && html` <span class="warn">${row.under_replicated} under-replicated</span>`}</td>
-          <td class="number">${row.partitions}</td><td class="number">${whole(row.records)}</td><td class="number">${rate(row.records_per_s)}</td>
-          <td class="number">${bytes(row.bytes)}</td>
+          <td class="number small">${row.partitions}</td><td class="number small">${whole(row.records)}</td><td class="number">${rate(row.records_per_s)}</td>
+          <td class="number small">${bytes(row.bytes)}</td>
           <td class="number">${row.groups.length === 0 ? html`<span class="soft">no group</span>` : whole(row.groups.reduce((sum, each) => sum + each.lag, 0))}</td></tr>`)}</tbody></table>
-        <p class="soft">${whole(total)} topics ${after.length > 0 && html`<button onClick=${() => setAfter(after.slice(0, -1))}>Previous</button>`} ${next !== null && html`<button onClick=${() => setAfter([...after, next])}>Next</button>`}</p>`}<//>
+        <p class="soft">${counted(total, 'topic')} ${after.length > 0 && html`<button onClick=${() => setAfter(after.slice(0, -1))}>Previous</button>`} ${next !== null && html`<button onClick=${() => setAfter([...after, next])}>Next</button>`}</p>`}<//>
     ${creating && html`<${NewTopic} mayCreateAll=${ofCluster === ''} close=${() => setCreating(false)} />`}`;
 }
