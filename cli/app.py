@@ -4,6 +4,7 @@ The code behind a command is imported when the command runs, so that `--help` st
 """
 
 import re
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -47,8 +48,11 @@ from .streams.commands import streams_app
 _PLAIN = {"add_completion": False, "pretty_exceptions_enable": False, "rich_markup_mode": None}
 
 
-def make_app() -> typer.Typer:
-    """Build the whole command line."""
+def make_app(arguments: Sequence[str] = ()) -> typer.Typer:
+    """Build the whole command line, or only the command that ``arguments`` begin with.
+
+    Typer inspects the options of every registered command before it runs one, which takes longer than many commands.
+    """
     app = typer.Typer(
         help="Ottla is a replicated log, with one process per node and built-in consensus.",
         epilog=examples("ottla dev -n 3", "ottla topic ls"),
@@ -60,8 +64,21 @@ def make_app() -> typer.Typer:
     _add_topics(app)
     _add_security(app)
     _add_records(app)
+    if "completion" not in arguments[:2]:  # its script lists all commands
+        _keep_only(app, arguments)
     add_login_options(app)
     return app
+
+
+def _keep_only(app: typer.Typer, words: Sequence[str]) -> None:
+    """Remove all other commands if the first word names one. Otherwise the help or a suggestion needs them."""
+    commands = [command for command in app.registered_commands if command.name in words[:1]]
+    groups = [group for group in app.registered_groups if group.name in words[:1]]
+    if commands or groups:
+        app.registered_commands, app.registered_groups = commands, groups
+    for group in groups:
+        if group.typer_instance is not None:
+            _keep_only(group.typer_instance, words[1:])
 
 
 def _add_nodes(app: typer.Typer) -> None:

@@ -99,7 +99,7 @@ def _run_command(arguments: Sequence[str]) -> int:
         return start_node(*start)
     from .app import make_app
 
-    result = make_app()(list(arguments), standalone_mode=False, prog_name="ottla")
+    result = make_app(arguments)(list(arguments), standalone_mode=False, prog_name="ottla")
     return result if isinstance(result, int) else 0
 
 

@@ -114,6 +114,17 @@ def test_the_synonyms_of_other_tools_map_to_existing_commands() -> None:
     assert set(COMMAND_ALIASES) <= set(top).union(*below)
 
 
+@pytest.mark.parametrize("words", ["topic ls", "topic", "produce", "dev", "dev kill", "streams run", "cert ca"])
+def test_only_the_named_command_is_built_and_its_help_is_the_same(
+    words: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    arguments = [*words.split(), "--help"]
+    assert list(typer.main.get_command(make_app(arguments)).commands) == arguments[:1]
+    make_app()(arguments, standalone_mode=False, prog_name="ottla")
+    whole = capsys.readouterr().out
+    assert (run(arguments), capsys.readouterr().out) == (0, whole)
+
+
 def test_a_name_that_no_topic_can_have_is_refused_without_input(capsys: pytest.CaptureFixture[str]) -> None:
     for command in (["produce"], ["queue", "put"]):
         assert run([*command, "bad topic", "--servers", NOBODY]) == 1
