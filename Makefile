@@ -27,7 +27,7 @@ test: $(BIN)/tox
 	$(CHECKS_AND_TESTS)
 
 test-systems: $(BIN)/tox
-	$(BIN)/tox run -e tests -- -n 3 -m real_system
+	$(BIN)/tox run -e tests -- -n 3 -m "long or real_system"
 	$(CLIENTS) --ci
 
 # The client matrix runs even if an environment has failed.

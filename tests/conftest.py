@@ -62,6 +62,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     left = set()
     for item, tier in tiers_of(items):
         item.add_marker(tier)
+        if tier != "long":  # the first rule that fits decides, also for -m
+            item.own_markers[:] = [marker for marker in item.own_markers if marker.name != "long"]
+        if tier == "nightly" and config.getoption("cov_source", None):  # tracing doubles the time of further seeds
+            item.add_marker("no_cover")
         if tier == "nightly" and not NIGHTLY and COMPATIBILITY not in item.path.parents:
             left.add(item)
     items[:] = [item for item in items if item not in left]

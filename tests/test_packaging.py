@@ -74,6 +74,7 @@ def test_the_command_is_installed() -> None:
     assert [command.value for command in commands] == ["ottla.cli.main:main"]
 
 
+@pytest.mark.long
 def test_an_installation_leaves_nothing_in_the_clone_and_takes_no_deleted_module(tmp_path: Path) -> None:
     pytest.importorskip("setuptools")
     clone, installed = tmp_path / "clone", tmp_path / "installed"
@@ -92,6 +93,7 @@ def test_an_installation_leaves_nothing_in_the_clone_and_takes_no_deleted_module
     assert "ottla" in files, "without a file of its own, uninstalling leaves the directory"
 
 
+@pytest.mark.long
 def test_an_editable_installation_needs_no_import_hook_and_has_new_files(tmp_path: Path) -> None:
     """Type checkers and editors read the paths in .pth files, and run no code."""
     pytest.importorskip("setuptools")

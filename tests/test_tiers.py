@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from .compatibility.__main__ import CASES
 from .tiers import REAL_SYSTEM_DIRECTORIES, TESTS, TIERS, area_of
 
@@ -33,6 +35,7 @@ def path_of(test: str) -> Path:
     return TESTS.parent / test.partition("::")[0]
 
 
+@pytest.mark.long
 def test_every_test_is_in_one_tier_and_every_area_is_in_make_test(tmp_path: Path) -> None:
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("OTTLA_", "PYTEST_"))}
     command = [sys.executable, "-c", COLLECT, str(tmp_path / "tests.json")]

@@ -4,6 +4,7 @@ The first rule that fits decides:
 
 nightly       marked ``slow``, or a case beyond those that ``quick_cases`` or QUICK_SEEDS allow. Needs TESTS_NIGHTLY=1.
 real_system   needs a program that pip does not install: marked so, or in a directory of REAL_SYSTEM_DIRECTORIES.
+long          marked so, because it takes about two seconds of CPU or more, and ``make test`` has a shorter test of the area.
 unit          tests one package with fixed examples, and its module imports nothing that starts nodes or processes.
 integration   all others, including property tests and random histories.
 """
@@ -17,7 +18,7 @@ from types import ModuleType
 import pytest
 
 TESTS = Path(__file__).parent
-TIERS = ("unit", "integration", "real_system", "nightly")
+TIERS = ("unit", "integration", "long", "real_system", "nightly")
 REAL_SYSTEM_DIRECTORIES = (TESTS / "console", TESTS / "compatibility" / "differential", TESTS / "upgrade")
 QUICK_SEEDS = 5
 """The values of a parameter ``seed`` that run in ``make test``, unless the test is marked ``quick_cases`` or needs a
@@ -37,6 +38,8 @@ def tiers_of(items: Iterable[pytest.Item]) -> Iterator[tuple[pytest.Item, str]]:
             yield item, "nightly"
         elif _needs_real_system(item):
             yield item, "real_system"
+        elif item.get_closest_marker("long"):
+            yield item, "long"
         else:
             yield item, "unit" if _is_unit_test(item) else "integration"
 

@@ -61,6 +61,7 @@ def wait_for(path: Path, text: str) -> None:
     raise AssertionError(path.read_text() if path.exists() else "no file")
 
 
+@pytest.mark.long
 def test_files_are_copied_through_a_topic_though_the_process_dies(
     servers: LocalCluster, configuration: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -102,6 +103,7 @@ def offsets(name: str, servers: LocalCluster, *options: str) -> int:
     return run(["connect", "offsets", name, *options, "--servers", ",".join(servers)])
 
 
+@pytest.mark.long
 def test_a_source_that_was_reset_starts_from_scratch(
     servers: LocalCluster, configuration: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -212,6 +212,7 @@ async def test_the_plugin_loads_nothing_before_it_is_asked() -> None:
     assert eval(out) == ["ottla", "ottla.client", "ottla.client.pytest_plugin"]
 
 
+@pytest.mark.long
 def test_an_ended_cluster_leaves_nothing_behind() -> None:
     """A suite may make hundreds of them."""
     from ottla.broker.node import Node

@@ -60,6 +60,7 @@ async def test_an_incremental_resource_continues_where_it_was(directory: Path) -
     assert (await read("shop"))[2:] == [("people", b"2", rows[2])]
 
 
+@pytest.mark.long
 async def test_rows_are_merged_by_their_keys(directory: Path) -> None:
     duckdb = pytest.importorskip("duckdb", reason="duckdb is not installed")
     sink = configured(DltSink, {"destination": "duckdb", "dataset": "shop", "keys": "id"})
@@ -92,6 +93,7 @@ print(resolve_configuration(RuntimeConfiguration()).dlthub_telemetry)
 """
 
 
+@pytest.mark.long
 def test_dlt_reports_to_nobody(directory: Path) -> None:
     reported = subprocess.run([sys.executable, "-c", REPORTS], check=True, capture_output=True, text=True)
     assert reported.stdout.split() == ["False", "False"], "of the program that reads, and of the one that writes"

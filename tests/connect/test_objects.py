@@ -72,6 +72,7 @@ async def objects(client: Any) -> dict[str, bytes]:
     return found
 
 
+@pytest.mark.long
 @limited
 async def test_a_killed_sink_writes_each_record_once(store: Any, settings: dict[str, Any]) -> None:
     async def read() -> dict[str, list[bytes]]:

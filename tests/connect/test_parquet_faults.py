@@ -106,6 +106,7 @@ def pause_once(archive, monkeypatch, suffix):
     return paused, resume
 
 
+@pytest.mark.long
 @limited
 async def test_lost_responses_and_a_paused_writer_repeat_nothing(archive, monkeypatch):
     await lose_responses(archive, monkeypatch, 3)

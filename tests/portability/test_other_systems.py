@@ -43,6 +43,7 @@ def read_as_kafka_client(address: str, count: int) -> list[str]:
         consumer.close()
 
 
+@pytest.mark.long
 def test_a_development_cluster_serves_both_protocols_and_survives_a_kill(tmp_path: Path) -> None:
     data = ("--data", str(tmp_path))
     values = [os.urandom(50_000).hex() for _ in range(40)]  # more than a socket takes at once

@@ -34,6 +34,7 @@ async def until(condition) -> None:
         await asyncio.sleep(0.1)
 
 
+@pytest.mark.long
 async def test_a_crowd_of_slow_and_fast_clients_stays_within_the_budget(tmp_path) -> None:
     budget = 96 * MB
     certificate, _, ca = node_files(tmp_path)
@@ -88,6 +89,7 @@ async def test_a_node_rejoins_a_leader_whose_files_a_crowd_has_taken(tmp_path) -
         assert (node.running, await witness.lost(crowd), '"level": "error"' in node.log) == (True, 0, False)
 
 
+@pytest.mark.long
 async def test_clients_and_partitions_beyond_the_limit_of_files_are_refused(tmp_path) -> None:
     cluster = Cluster(tmp_path, 1, kafka=True)
     cluster.node(1).command = with_file_limit(256)

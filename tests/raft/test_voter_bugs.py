@@ -21,6 +21,7 @@ def test_all_bugs_are_caught_and_two_thirds_soon() -> None:
     assert 3 * sum(each.median <= QUICK_MEDIAN for each in caught.values()) >= 2 * len(BUGS)
 
 
+@pytest.mark.long
 @pytest.mark.quick_cases(name=20)
 @pytest.mark.parametrize("name", [pytest.param(n, marks=[pytest.mark.slow] * (n in COSTLY)) for n in BUGS])
 def test_a_recorded_seed_fails_with_its_bug_and_holds_without(name: str) -> None:

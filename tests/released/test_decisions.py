@@ -26,5 +26,6 @@ def test_the_transcripts_of_a_release_are_unchanged(release: str) -> None:
     assert {path.name: transcript_digest(path) for path in TRANSCRIPTS if path.name in recorded} == recorded
 
 
+@pytest.mark.long
 def test_random_commands_at_level_2_are_decided_as_its_release_decided_them() -> None:
     assert [digest_of_history(seed) for seed in range(SEEDS)] == RECORDED.read_text().split()

@@ -89,8 +89,10 @@ def raise_to_the_newest_level(server: str, directory: Path) -> None:
         assert (done.returncode, level()) == (0, step), done.stdout
 
 
-@pytest.mark.parametrize("stopped", ["clean", "killed"])
-@pytest.mark.parametrize("commit", COMMITS)
+@pytest.mark.parametrize("stopped", [pytest.param("clean", marks=pytest.mark.long), "killed"])
+@pytest.mark.parametrize(
+    "commit", [pytest.param(each, marks=() if each == "aedb104" else pytest.mark.long) for each in COMMITS]
+)
 def test_released_data_and_a_released_program_still_work(
     commit: str, stopped: str, tmp_path: Path, ports_of_the_data: None
 ) -> None:

@@ -235,6 +235,7 @@ async def send_one_of_each(servers, topic, *sent):
                 await producer.send(topic, value)
 
 
+@pytest.mark.long
 def test_people_see_json(servers, registry):
     """In HTTP's answers and in the output of `ottla consume`. Bytes that only look like a record with a schema stay."""
     order, log = Order(1, "tea"), LogDescriptor(name="log", labels=[{"key": "k"}])

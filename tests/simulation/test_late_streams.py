@@ -2,10 +2,13 @@
 
 import asyncio
 
+import pytest
+
 from .workload import Workload
 from .world import SimulatedCluster, simulate
 
 
+@pytest.mark.long
 def test_a_followers_old_stream_does_not_speak_for_it_once_it_has_a_new_one() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         workload = Workload(cluster)

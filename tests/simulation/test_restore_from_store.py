@@ -199,6 +199,7 @@ def test_a_restore_copies_no_part_and_never_deletes_those_of_the_old_cluster() -
     assert run_new(story, old.objects) == old.objects
 
 
+@pytest.mark.long
 def test_a_replica_without_the_store_does_not_copy_the_old_producers_and_a_recovery_keeps_the_old_parts() -> None:
     old = lost()
 

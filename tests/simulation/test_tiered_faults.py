@@ -266,6 +266,7 @@ def test_a_consumer_neither_jumps_nor_spins_while_records_are_missing(missing: s
     run_tiered(story, replication=1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["missing", "damaged"])
 def test_a_lost_footer_hides_no_other_part_and_stops_neither_uploads_nor_retention(fault: str) -> None:
     """Only the newest footer names the groups, and only that of part 31 names the parts before it."""

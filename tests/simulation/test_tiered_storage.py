@@ -372,6 +372,7 @@ def test_nothing_is_lost_with_a_faulty_store_and_dying_nodes(seed: int) -> None:
     run_tiered(story, seed)
 
 
+@pytest.mark.long
 @pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", range(20))
 def test_a_tiered_topic_and_a_local_one_give_the_same_results(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -213,6 +213,7 @@ def servers() -> Iterator[LocalCluster]:
         yield running
 
 
+@pytest.mark.long
 @limited
 async def test_a_new_worker_copies_stores_before_it_gets_their_tasks(
     servers: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

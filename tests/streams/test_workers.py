@@ -183,6 +183,7 @@ async def test_a_worker_that_starts_again_has_its_stores(
     assert missing == [0] * 12, "the files have everything up to the ends of the changelogs"
 
 
+@pytest.mark.long
 @limited
 async def test_a_standby_continues_without_reading_everything(
     servers: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

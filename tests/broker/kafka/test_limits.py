@@ -133,6 +133,7 @@ def code_of_large(connection: Raw, entity: Any) -> int:
     return int(read_response(key, version, split_header(key, version, response)[1]).error_code)
 
 
+@pytest.mark.long
 def test_a_client_that_reads_no_responses_is_dropped_and_blocks_no_other() -> None:
     with cluster(kafka=True, stream_send_timeout_ms=500) as running:
         host, port = running.kafka_servers[0].split(":")

@@ -313,6 +313,7 @@ def test_commands_log_in(secured: Secured, tmp_path: Path, capsys: pytest.Captur
         pass
 
 
+@pytest.mark.long
 def test_a_cluster_is_secured_step_by_step(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     with cluster() as open_one:
         assert run(["secure", "--generate", "--servers", *open_one]) == 1

@@ -72,6 +72,7 @@ def test_bad_files_are_refused_and_the_reason_is_named(tmp_path: Path) -> None:
         client_context(stored(tmp_path, key))
 
 
+@pytest.mark.long
 def test_a_node_makes_a_certificate_once_and_renews_it_after_60_days(tmp_path: Path) -> None:
     directory = tmp_path / "tls"
     begun_ms = int(datetime.now(UTC).timestamp() * 1000)

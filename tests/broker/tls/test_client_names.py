@@ -70,6 +70,7 @@ def topics_seen(address: str, context: ssl.SSLContext) -> Any:
         return [topic.name for topic in raw.ask(request_class(ApiKey.METADATA, 1)(topics=None)).topics]
 
 
+@pytest.mark.long
 def test_a_certificate_is_a_login(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "cluster.key").write_bytes(SECRET)
     ca = node_files(tmp_path).ca

@@ -68,6 +68,7 @@ async def test_no_group_has_read_more_than_the_backup_has(
     assert log.end == 2
 
 
+@pytest.mark.long
 @limited
 async def test_a_transaction_is_in_all_its_partitions_or_in_none(
     client: ottla.Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -141,6 +141,7 @@ class Stopped(Exception):
     """Somebody has pressed Ctrl-C."""
 
 
+@pytest.mark.long
 def test_an_interrupted_restore_continues(
     backup: tuple[Path, LocalCluster], shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -253,6 +254,7 @@ def replace_by_link(path: Path) -> None:
     path.symlink_to(path.with_suffix(".moved"))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("spoil", "said"),
     [
@@ -318,6 +320,7 @@ def test_old_nodes_and_clients_are_refused(backup: tuple[Path, LocalCluster], sh
         assert asyncio.run(ask()) is ErrorCode.UNKNOWN_TOPIC_ID
 
 
+@pytest.mark.long
 def test_a_restore_reports_what_differs_in_the_new_cluster(shell: Shell, tmp_path: Path) -> None:
     """It has fewer machines than replicas although it has two nodes, and it is open."""
     secret = tmp_path / "cluster.key"

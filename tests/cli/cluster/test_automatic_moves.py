@@ -170,6 +170,7 @@ def until(is_done: Callable[[], object]) -> None:
         time.sleep(0.1)
 
 
+@pytest.mark.long
 def test_pins_more_replicas_and_a_lost_disk(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     def ottla(words: str, code: int = 0) -> str:
         assert run([*words.split(), "--servers", running.servers[0]]) == code

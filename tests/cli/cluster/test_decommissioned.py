@@ -67,6 +67,7 @@ def test_a_cluster_at_level_1_lists_it_and_the_doctor_accepts_that(
         assert "n2" not in capfd.readouterr().out
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_cluster_at_level_2_forgets_it(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     with running_cluster(nodes=1) as running:

@@ -33,6 +33,7 @@ def planned(kind: str, directory: Path, capsys: pytest.CaptureFixture[str]) -> l
     return [*read(capsys.readouterr().out, directory, secret)]
 
 
+@pytest.mark.long
 @pytest.mark.quick_cases(kind=1)
 @pytest.mark.processes
 @pytest.mark.parametrize("kind", ["systemd", "compose", "k8s"])

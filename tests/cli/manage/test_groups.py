@@ -99,6 +99,7 @@ def shell_hint(output: str) -> str:
     return " Create it: ottla topic create nope, or list all topics: ottla topic ls\n" if "nope" in output else "\n"
 
 
+@pytest.mark.long
 def test_a_dry_run_shows_what_would_be_and_changes_nothing(shell: Shell) -> None:
     assert shell(f"group seek {GROUP} --to orders:0:2 -y")[0] == EXIT_DONE
     (row,) = shell.json(f"group seek {GROUP} --to end --dry-run")

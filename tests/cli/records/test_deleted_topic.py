@@ -11,6 +11,7 @@ from ottla.client.testing import LocalCluster
 COMMAND = [sys.executable, "-m", "ottla.cli.main", "consume", "-f", "--servers"]
 
 
+@pytest.mark.long
 @pytest.mark.ottla_cluster(num_partitions=1)
 @pytest.mark.parametrize("read", ["day-1 day-2", "day-1 day-2 -g g", "--pattern day-.*", "--pattern day-.* -g g"])
 def test_the_others_are_read_on(ottla_cluster: LocalCluster, read: str) -> None:

@@ -61,6 +61,7 @@ JSON_FORMS = FORMS | {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("form", JSON_FORMS)
 def test_json_in_any_form_is_the_same_records(servers: LocalCluster, tmp_path: Path, form: str) -> None:
     file = tmp_path / "records.jsonl"

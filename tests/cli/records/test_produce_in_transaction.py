@@ -33,6 +33,7 @@ def test_all_lines_are_committed_together(servers: str) -> None:
     assert values(servers, "whole") == [b"one", b"two", b"three"]
 
 
+@pytest.mark.long
 def test_a_bad_line_leaves_nothing(servers: str) -> None:
     text = io.BytesIO()
     text.writelines(b'{"value": "%d", "partition": 0}\n' % number for number in range(50_000))

@@ -88,6 +88,7 @@ def dying_after(count: int) -> Callable[..., Awaitable[Any]]:
     return ask
 
 
+@pytest.mark.long
 def test_another_registry_is_taken_over(
     tmp_path: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

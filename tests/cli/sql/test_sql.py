@@ -309,6 +309,7 @@ def test_a_limit_ends_the_reading_without_pandas_and_times_are_in_utc(servers: s
     assert all(line.startswith("import time:") and "pandas.core" not in line for line in done.stderr.splitlines())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143), (None, 0)])
 def test_a_signal_or_a_closed_pipe_ends_a_query(servers: str, tmp_path: Path, number: int | None, code: int) -> None:
     words = command(servers, "select n, r.range from long, range(1000000) r", "-o", "csv", "--skip-undecodable")

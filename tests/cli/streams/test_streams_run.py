@@ -158,6 +158,7 @@ def test_a_killed_worker_starts_again_and_none_survives_the_command(servers: Loc
         started.stderr.read()  # it ends when the last worker does
 
 
+@pytest.mark.long
 def test_a_worker_that_fails_ends_the_command(servers: LocalCluster, tmp_path: Path) -> None:
     path = tmp_path / "fails.py"
     path.write_text(PROGRAM.replace('"words"', '"fails"').replace("str.lower", "int").replace("lines", "bad-lines"))

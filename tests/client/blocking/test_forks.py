@@ -57,6 +57,7 @@ def servers() -> Iterator[LocalCluster]:
         yield running
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fork", [MULTIPROCESSING, PRELOADED])
 @pytest.mark.parametrize(("use", "printed"), [(USED, ["OTTLA-OTHER-LOOP"] * 6), (UNUSED, ["forked"])])
 def test_a_client_after_a_fork(servers: LocalCluster, fork: str, use: str, printed: list[str]) -> None:

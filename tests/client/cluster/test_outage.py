@@ -5,6 +5,8 @@ import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
+import pytest
+
 from ottla.client.testing import LocalCluster, cluster
 
 CONSUMER = """
@@ -50,6 +52,7 @@ def hears_of_the_return(process: "subprocess.Popen[str]") -> bool:
     return process.stderr.readline().startswith("The cluster answers again, after ")
 
 
+@pytest.mark.long
 def test_readers_get_an_error() -> None:
     """All readers share one outage, since each needs seconds to be sure of it."""
     with cluster(num_partitions=1) as servers, ExitStack() as programs:
@@ -67,6 +70,7 @@ def test_readers_get_an_error() -> None:
         assert [reader.stdout.readline() for reader in readers if reader.stdout] == ["two\n"] * 3
 
 
+@pytest.mark.long
 def test_a_writer_gets_an_error() -> None:
     with (
         cluster(num_partitions=1) as servers,

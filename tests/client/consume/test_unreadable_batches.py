@@ -86,6 +86,7 @@ def test_http(node):
         assert b"seek to offset 4" in response.read()
 
 
+@pytest.mark.long
 def test_a_queue_stops_before_it_until_the_group_is_moved(node):
     with sync.connect(node.servers) as client:
         for expected in b"before", b"after":

@@ -62,6 +62,7 @@ async def handle(consumer: GroupConsumer, seen: Counter[bytes]) -> None:
         seen[record.value] += 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("options", PROTOCOLS, ids=["consumer", "cooperative", "eager"])
 async def test_two_members_share_and_the_last_commit_survives_the_coordinator(options: dict[str, Any]) -> None:
     settings = {"group_min_session_timeout_ms": 1000, "broker_session_timeout_ms": 1000}

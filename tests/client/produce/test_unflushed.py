@@ -46,6 +46,7 @@ def test_lost_records_are_counted_once(servers: LocalCluster, program: str) -> N
     assert stderr_of(program, servers).count(LOST) == 1
 
 
+@pytest.mark.long
 def test_flushed_records_cause_no_warning(servers: LocalCluster) -> None:
     assert stderr_of(BLOCKING + "producer.flush()", servers) == ""
     assert stderr_of(BLOCKING + "producer.close()", servers) == ""

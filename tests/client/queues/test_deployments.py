@@ -71,6 +71,7 @@ async def left(client, topic) -> int:
     return found.waiting + found.held + found.delayed
 
 
+@pytest.mark.long
 @pytest.mark.quick_cases(seed=2)
 @pytest.mark.parametrize("seed", range(12))
 async def test_good_jobs_are_done_and_bad_ones_tried_as_often_as_allowed(client, servers, tmp_path, seed):
@@ -124,6 +125,7 @@ async def test_good_jobs_are_done_and_bad_ones_tried_as_often_as_allowed(client,
         assert set(done.values()) == {1}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["blocking", "processes"])
 async def test_a_second_signal_stops_at_once_and_gives_the_job_back(client, servers, tmp_path, kind):
     topic = f"signals-{kind}"
@@ -142,6 +144,7 @@ async def test_a_second_signal_stops_at_once_and_gives_the_job_back(client, serv
         assert (await queue.take()).attempt == 1
 
 
+@pytest.mark.long
 async def test_a_process_is_killed_at_the_timeout_and_replaced(client, servers, tmp_path):
     await put(client, "hard", b"endless-0", b"killed-0", b"quick-0", **{"share.delivery.count.limit": 1})
     async with workers_of(servers, "hard", tmp_path) as workers:
@@ -168,6 +171,7 @@ async def test_a_program_ends_its_job_after_sigterm_to_the_whole_group(client, s
     assert await left(client, "programs") == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("options", [(), ("--processes", "2")])
 async def test_a_function_that_cannot_be_loaded_takes_no_job(servers, tmp_path, options):
     async with workers_of(servers, "unloaded", tmp_path) as workers:

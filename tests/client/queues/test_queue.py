@@ -61,6 +61,7 @@ async def dead_letters(client, topic, count):
                 return found
 
 
+@pytest.mark.long
 async def test_each_job_goes_to_one_of_many_workers(client):
     await put(client, "many", *(b"%d" % number for number in range(500)))
     done, over = Counter(), asyncio.Event()
