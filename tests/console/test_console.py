@@ -6,13 +6,14 @@ import re
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
 import pytest
 
 from ottla.cli.cluster.dev_nodes import write_secret
-from ottla.client import sync
+from ottla.client import Avro, sync
 from ottla.client.testing import LocalCluster, cluster
 
 playwright = pytest.importorskip("playwright.sync_api", reason="playwright is not installed")
@@ -139,6 +140,50 @@ def test_a_record_sent_again_keeps_its_digits_and_appears_in_the_live_view(page:
 
     (sent,) = by_sdk(servers, read)
     assert json.loads(sent, parse_float=str) == {"id": 9007199254740993, "state": "sent", "total": "1.10"}
+
+
+@dataclass
+class Order:
+    item: str
+
+
+@pytest.mark.parametrize(
+    ("name", "key", "value", "read_only"),
+    [
+        ("tombstone", b"", None, 0),
+        ("binary", b"\xff\x01", b"\xfe\x00", 2),
+        ("spaces", None, b'{"a":  1}\r\n', 0),
+        ("schema", b"k", Order("tea"), 1),
+    ],
+)
+def test_a_record_that_is_sent_again_unedited_has_the_same_bytes(
+    page: Page, servers: LocalCluster, name: str, key: bytes | None, value: object, read_only: int
+) -> None:
+    topic, headers = f"again-{name}", [("trace", b"\xff"), ("trace", None)]
+
+    def write(client: sync.Client) -> None:
+        client.admin.create_topic(topic, partitions=1)
+        with client.producer(**({"value": Avro(Order)} if name == "schema" else {})) as producer:
+            producer.send(topic, value, key=key, headers=headers)
+
+    def read(client: sync.Client) -> list[tuple[object, ...]]:
+        with client.consumer(topic, start="earliest") as consumer:
+            records = [(record.key, record.value, record.headers) for record in consumer.read_to_end()]
+        client.admin.delete_topic(topic)
+        return records
+
+    by_sdk(servers, write)
+    page.goto(url(servers, f"topics/{topic}"))
+    page.get_by_role("row").nth(1).get_by_role("button").click()
+    page.get_by_role("button", name="Edit and resend").click()
+    dialog = page.get_by_role("dialog")
+    expect(dialog).to_contain_text("The headers are sent unchanged.")
+    expect(dialog.locator("[readonly]")).to_have_count(read_only)
+    page.get_by_role("button", name="Send", exact=True).click()
+    expect(dialog.get_by_role("status")).to_contain_text("Sent: partition")
+    page.goto(url(servers, "topics"))
+    original, copy = by_sdk(servers, read)
+    assert copy == original
 
 
 def test_markup_in_records_is_text(page: Page, servers: LocalCluster) -> None:

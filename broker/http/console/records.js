@@ -9,24 +9,47 @@ const KEPT = 1000;
 const SHOW = { '': 'newest 50', 500: 'newest 500', 1000: 'newest 1,000', 10000: 'newest 10,000', from: 'from an offset or time' };
 
 const CUT = 4096;
-const path = (topic, from, partition, more = `&cut=${CUT}`) =>
-  `v1/topics/${encodeURIComponent(topic)}/records?type=STRING&from=${encodeURIComponent(from)}${partition === '' ? '' : `&partition=${partition}`}${more}`;
+const path = (topic, from, partition, more = `&cut=${CUT}`, type = 'STRING') =>
+  `v1/topics/${encodeURIComponent(topic)}/records?type=${type}&from=${encodeURIComponent(from)}${partition === '' ? '' : `&partition=${partition}`}${more}`;
 
 // A JSON value is sent as it was typed, since a parser would round its numbers.
 function encode(text) {
   try { JSON.parse(text); return `{"type":"JSON","data":${text}}`; } catch { return `{"type":"STRING","data":${JSON.stringify(text)}}`; }
 }
 
+// Reads a listed record again, with its bytes as base64 (BINARY) or as the list shows them (STRING).
+async function readAgain({ topic, partition, offset }, type) {
+  const [record] = parse(await (await request(path(topic, offset, partition, '&limit=1', type))).text());
+  if (String(record?.offset) !== String(offset)) throw new Error(`The record at offset ${offset} has been deleted.`);
+  return record;
+}
+
+// The text of a key or value can be edited only if it is what is stored: not base64, and not decoded with a schema.
+function isStoredAsText(part, stored) {
+  if (!stored) return true;
+  const bytes = Uint8Array.from(atob(stored.data), (character) => character.charCodeAt(0));
+  return part.type === 'STRING' && part.data === new TextDecoder('utf-8', { ignoreBOM: true }).decode(bytes);
+}
+
+// With `from`, the headers and whatever is not edited are sent byte for byte as they are stored.
 export function Produce({ topic, partitions, from, close, done }) {
-  const [key, setKey] = useState(from ? shown(from.key) ?? '' : '');
-  const [value, setValue] = useState(from ? pretty(shown(from.value) ?? '') : '');
+  const first = { key: from ? shown(from.key) ?? '' : '', value: from ? pretty(shown(from.value) ?? '') : '' };
+  const [key, setKey] = useState(first.key);
+  const [value, setValue] = useState(first.value);
   const [partition, setPartition] = useState('');
   const [error, setError] = useState(null);
   const [sent, setSent] = useState(null);
+  const [stored, setStored] = useState(null);
+  useEffect(() => { if (from) readAgain(from, 'BINARY').then(setStored).catch(setError); }, [from]);
+  const readOnly = ['key', 'value'].filter((name) => stored && !isStoredAsText(from[name], stored[name]));
+  const isLoading = Boolean(from) && !stored;
   const submit = async (event) => {
     event.preventDefault();
-    const parts = [`"value":${encode(value)}`];
-    if (key !== '') parts.push(`"key":{"type":"STRING","data":${JSON.stringify(key)}}`);
+    if (isLoading) return;
+    const parts = [`"value":${stored && value === first.value ? JSON.stringify(stored.value) : encode(value)}`];
+    if (stored && key === first.key) parts.push(`"key":${JSON.stringify(stored.key)}`);
+    else if (key !== '') parts.push(`"key":{"type":"STRING","data":${JSON.stringify(key)}}`);
+    if (stored) parts.push(`"headers":${JSON.stringify(stored.headers)}`);
     if (partition !== '') parts.push(`"partition_id":${partition}`);
     try {
       const response = await (await request(`v1/topics/${encodeURIComponent(topic)}/records`, { method: 'POST', body: `{${parts.join(',')}}` })).text();
@@ -38,13 +61,16 @@ export function Produce({ topic, partitions, from, close, done }) {
   return html`<${Dialog} title=${`Produce to ${topic}`} close=${close}>
     <form onSubmit=${submit} onKeyDown=${(event) => event.key === 'Enter' && (event.ctrlKey || event.metaKey) && submit(event)}>
     <${Problem} error=${error} />
-    <label>Key (empty: none)<input value=${key} onInput=${(event) => setKey(event.target.value)} autocomplete="off" /></label>
-    <label>Value (${encode(value).startsWith('{"type":"JSON"') ? 'JSON' : 'text'})<textarea value=${value} onInput=${(event) => setValue(event.target.value)} spellcheck=${false} /></label>
+    <label>Key (empty: none)<input value=${key} readOnly=${isLoading || readOnly.includes('key')} onInput=${(event) => setKey(event.target.value)} autocomplete="off" /></label>
+    <label>Value (${encode(value).startsWith('{"type":"JSON"') ? 'JSON' : 'text'})<textarea value=${value} readOnly=${isLoading || readOnly.includes('value')} onInput=${(event) => setValue(event.target.value)} spellcheck=${false} /></label>
+    ${readOnly.map((name) => html`<p key=${name} class="soft">The ${name} is binary or has a schema, so it is sent unchanged.</p>`)}
+    ${stored && !stored.value && value === '' && html`<p class="soft">Without a value, a tombstone is sent again.</p>`}
+    ${stored?.headers.length > 0 && html`<p class="soft">The headers are sent unchanged.</p>`}
     <label>Partition<select value=${partition} onChange=${(event) => setPartition(event.target.value)}><option value="">by key</option>
       ${Array.from({ length: partitions }, (_, number) => html`<option key=${number} value=${number}>${number}</option>`)}</select></label>
     ${sent && html`<p class="good" role="status">Sent: partition ${sent[0]}, offset ${sent[1]}</p>`}
     <${Command}>echo '...' | ottla produce ${topic}<//>
-    <menu><button type="button" onClick=${close}>Close</button><button class="main">Send</button></menu></form><//>`;
+    <menu><button type="button" onClick=${close}>Close</button><button class="main" disabled=${isLoading}>Send</button></menu></form><//>`;
 }
 
 // Long values come when they are wanted: in the page up to 1 MB, else as a file.
@@ -60,7 +86,7 @@ function Record({ record: begun, close, again, refusal }) {
   const [error, setError] = useState(null);
   useEffect(() => {
     if (!isCut(begun) || begun.value?.size > WHOLE_MAX) return;
-    request(path(begun.topic, begun.offset, begun.partition, '&limit=1')).then((response) => response.text()).then(parse).then(([whole]) => setRecord(whole)).catch(setError);
+    readAgain(begun, 'STRING').then(setRecord).catch(setError);
   }, [begun]);
   const value = shown(record.value);
   return html`<${Dialog} title=${`${record.topic}-${record.partition} at ${record.offset}`} close=${close}>
