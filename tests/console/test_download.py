@@ -64,9 +64,8 @@ def test_json_lines_can_be_produced_again_byte_for_byte(page, servers):  # noqa:
     assert name == "mixed-17-records.jsonl"
     expect(dialog.get_by_role("status")).to_contain_text("Saved 17 records")
     assert f'"value":{{"type":"JSON","data":{EXACT}}}'.encode() in content
-    lines = sorted(content.splitlines(), key=lambda line: json.loads(line)["offset"])
     copy = f"http://{next(iter(servers))}/v1/topics/copy/records"
-    assert page.request.post(copy, data=b"\n".join(lines), headers={"content-type": "application/json"}).ok
+    assert page.request.post(copy, data=content, headers={"content-type": "application/json"}).ok
     copied = page.request.get(f"{copy}?type=BINARY").json()
     assert [each["value"] and b64decode(each["value"]["data"]) for each in copied] == VALUES
     assert {(b64decode(each["key"]["data"]), each["headers"][0]["value"]["data"]) for each in copied} == {

@@ -11,6 +11,9 @@ const partsOf = (record) => [record.key, record.value, ...record.headers.map((he
 export const isCut = (record) => partsOf(record).some((part) => part?.size);
 const sizeOf = (record) => partsOf(record).reduce((sum, part) => sum + (part?.size ?? part?.data.length ?? 0), 0);
 
+// By partition and offset, so that writing the file to a topic keeps the order of each key. Large offsets are strings.
+const inLogOrder = (records) => [...records].sort((a, b) => a.partition - b.partition || Number(BigInt(a.offset) - BigInt(b.offset)));
+
 export function saveFile(blob, name) {
   const link = Object.assign(document.createElement('a'), { href: URL.createObjectURL(blob), download: name });
   link.click();
@@ -48,7 +51,7 @@ export function Download({ topic, records, search, find, partition, close }) {
     setSaved(null);
     setError(null);
     try {
-      for (const record of records) {
+      for (const record of inLogOrder(records)) {
         if (isCut(record)) setProgress(lines.length);
         lines.push(line(isCut(record) ? await readInFull(record, stop.current.signal) : record));
       }

@@ -31,16 +31,40 @@ from .search_decoding import SearchDecoder, Undecodable, has_schema_id, unquoted
 RecordPredicate = Callable[[ConsumerRecord], bool]
 SearchedFields = Iterable[bytes | None]
 _TERM = re.compile(r'(?:(key|header:[^=\s"]+|\.[^=\s"]+)=)?("(?:[^"\\]|\\.)*"|[^\s"]+)(?=\s|$)')
+_PLAIN_TEXT = re.compile(r"[\w .,:@-]*", re.ASCII)
+"""The characters that JSON encoders do not escape."""
+_JSON_ESCAPES = re.compile(r'(?:\\u[0-9a-fA-F]{4}|\\["\\/bfnrt])+')
 FIND_MAX = 1_000
 
 
+class TextTerm:
+    """A text that may be anywhere, in any letter case, and also with the escapes of JSON."""
+
+    def __init__(self, text: str) -> None:
+        self._folded = text.casefold()
+        self._plain = text.lower().encode() if _PLAIN_TEXT.fullmatch(text) else None
+
+    def is_in(self, data: bytes) -> bool:
+        """Return whether the data has this text."""
+        if self._plain is not None:  # the fast path
+            return self._plain in data.lower()
+        text = data.decode(errors="surrogateescape")
+        if self._folded in text.casefold():
+            return True
+        return "\\" in text and self._folded in _JSON_ESCAPES.sub(_unescaped, text).casefold()
+
+
+def _unescaped(escapes: re.Match[str]) -> str:
+    return str(json.loads(f'"{escapes[0]}"'))
+
+
 class Terms:
-    """All terms of a search. ``texts`` are those that may be anywhere, in lower case.
+    """All terms of a search. ``texts`` are those that may be anywhere.
 
     ``names`` has what precedes the = of the other terms.
     """
 
-    def __init__(self, tests: list[RecordPredicate], texts: list[bytes], names: list[str]) -> None:
+    def __init__(self, tests: list[RecordPredicate], texts: list[TextTerm], names: list[str]) -> None:
         self._tests = tests
         self._texts = texts
         self.reads_keys = bool(texts) or "key" in names
@@ -54,13 +78,13 @@ class Terms:
         """Return False if none of these records can contain the texts. This is much faster than the full tests."""
         if not self._texts or any(headers):
             return True
-        together = b"\n".join(filter(None, (*keys, *values))).lower()
-        return all(text in together for text in self._texts)
+        together = b"\n".join(filter(None, (*keys, *values)))
+        return all(text.is_in(together) for text in self._texts)
 
 
 def read_terms(find: str) -> Terms:
     """Return the terms of a search. Raises ValueError."""
-    text, at, tests, texts = find.strip(), 0, list[RecordPredicate](), list[bytes]()
+    text, at, tests, texts = find.strip(), 0, list[RecordPredicate](), list[TextTerm]()
     names: list[str] = []
     if not text or len(text) > FIND_MAX:
         raise ValueError(f"find has {len(text)} characters, not 1 to {FIND_MAX}")
@@ -71,7 +95,7 @@ def read_terms(find: str) -> Terms:
         wanted = _unquoted(term[2])
         tests.append(_test(term[1], wanted))
         if term[1] is None:
-            texts.append(wanted.encode().lower())
+            texts.append(TextTerm(wanted))
         else:
             names.append(term[1])
         at = term.end() + len(text[term.end() :]) - len(text[term.end() :].lstrip())
@@ -89,7 +113,7 @@ def _unquoted(text: str) -> str:
 
 def _test(name: str | None, wanted: str) -> RecordPredicate:
     if name is None:
-        return partial(_has_text, wanted.encode().lower())
+        return partial(_has_text, TextTerm(wanted))
     if name == "key":
         key = wanted.encode()
         return lambda record: record.key == key
@@ -99,13 +123,13 @@ def _test(name: str | None, wanted: str) -> RecordPredicate:
     return partial(_has_field, name[1:].split("."), wanted)
 
 
-def _has_text(wanted: bytes, record: ConsumerRecord) -> bool:
-    """Return whether the key, the value or a header has this text. Letter case of ASCII does not matter."""
+def _has_text(wanted: TextTerm, record: ConsumerRecord) -> bool:
+    """Return whether the key, the value or a header has this text."""
     value, key = record.value, record.key
-    if (value is not None and wanted in value.lower()) or (key is not None and wanted in key.lower()):
+    if (value is not None and wanted.is_in(value)) or (key is not None and wanted.is_in(key)):
         return True
-    parts = (part for name, value in record.headers for part in (name.encode(), value))
-    return any(part is not None and wanted in part.lower() for part in parts)
+    parts = (part for name, value in record.headers for part in (name.encode(errors="surrogateescape"), value))
+    return any(part is not None and wanted.is_in(part) for part in parts)
 
 
 def _has_field(path: list[str], wanted: str, record: ConsumerRecord) -> bool:

@@ -51,6 +51,25 @@ def test_a_record_must_have_all_terms(find: str, fits: bool) -> None:
     assert read_terms("text")(RECORD._replace(value=None, key=None)) is False
 
 
+@pytest.mark.parametrize(
+    ("find", "value", "fits"),
+    [
+        ("müller", "MÜLLER".encode(), True),
+        ("Müller", rb'{"name": "M\u00DCLLER"}', True),
+        ("\U0001f600", rb'"\ud83d\ude00"', True),
+        ("http://x/y", rb'"http:\/\/x\/y"', True),
+        ("a<b", rb'"a\u003cb"', True),
+        (r"\u00fc", rb'"\u00fc"', True),
+        ("ü", b"\xff\xc3\xbc\\", True),
+        ("ü", rb'"\\u00fc"', False),
+        ("ü", rb'"\ud83d u"', False),
+    ],
+)
+def test_text_is_found_in_any_letter_case_and_behind_the_escapes_of_json(find: str, value: bytes, fits: bool) -> None:
+    terms = read_terms(find)
+    assert (terms(RECORD._replace(value=value)), terms.may_fit([b"\\"], [value], [()])) == (fits, fits)
+
+
 def test_an_element_of_an_array_is_found_by_its_index() -> None:
     assert read_terms(".0=tea")(RECORD._replace(value=b'["tea"]'))
 
