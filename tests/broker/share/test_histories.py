@@ -124,6 +124,7 @@ def merges_unlike(patch):
 
 def limit_only_at_release(patch):
     patch.setattr(in_flight_state.InFlightRecords, "_is_spent", lambda self, job: False)
+    patch.setattr(in_flight_state, "_together_after_expiries", lambda job, attempts_max: 0)  # it relies on the limit
     patch.setattr(
         in_flight_state.InFlightRecords,
         "_fail",
@@ -144,7 +145,7 @@ def state_compacted(patch):
             self.coordinator.replay(self.log[offset], 0)
             self.coordinator.note_offset(self.log[offset], offset)
 
-    patch.setattr(histories.History, "restore_keeper", restore)
+    patch.setattr(histories.History, "restore_coordinator", restore)
 
 
 BUGS = [

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from ottla.broker.replication.replica import Replica, read_checked
+from ottla.broker.replication.replica import Replica, read_data
 from ottla.broker.replication.replica_manager import ReplicaManager
 from ottla.broker.replication.replica_roles import InSyncReplicas, PartitionFollower, PartitionLeader
 from ottla.broker.replication.replica_session import ReplicaSession
@@ -30,10 +30,8 @@ def _any_acks(leader: PartitionLeader) -> bool:
     return True
 
 
-def _to_log_end(
-    replica: Replica, asked: Any, leader: PartitionLeader, max_bytes: int, limit: Offset, *more: Any
-) -> Any:
-    return read_checked(replica, asked, leader, max_bytes, leader.log_end, *more)
+def _to_log_end(replica: Replica, asked: Any, max_bytes: int, limit: Offset, *more: Any) -> Any:
+    return read_data(replica, asked, max_bytes, replica.log.log_end_offset, *more)
 
 
 def _to_high_watermark(replica: Replica, state: Any, *, follow: Any = Replica.follow) -> None:
@@ -103,7 +101,7 @@ REPLICATION = {
         "KIP-966",
     ),
     "read_past_high_watermark": Bug(
-        put_at("ottla.broker.replication.replica.read_checked", _to_log_end),
+        put_at("ottla.broker.replication.replica.read_data", _to_log_end),
         "A consumer sees only records below the high watermark",
         "Kafka design, replication",
     ),
