@@ -223,8 +223,9 @@ class Queue(Generic[K, V]):
             try:
                 result = decoded(self._decoding, record)
             except UndecodableRecord as error:
-                log.warning("A job is rejected: %s", error)
-                self._acknowledge(job, REJECT, None, str(error))
+                reason = error.args[0]  # without the hint, which is for consumers
+                log.warning("A job is rejected: %s", reason)
+                self._acknowledge(job, REJECT, None, reason)
                 continue
             if result is None:  # the user wants to skip such records
                 self._acknowledge(job, ACK)

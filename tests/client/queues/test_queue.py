@@ -218,6 +218,9 @@ async def test_what_does_not_decode_is_a_dead_letter(client):
         await over.wait()
         working.cancel()
     assert dead_letter.value == b"no JSON"
+    [reason] = (text for name, text in dead_letter.headers if name.endswith(".message"))
+    assert b"cannot be decoded" in reason
+    assert b"Seek" not in reason
     assert sorted(seen) == [1, 2]
 
 
