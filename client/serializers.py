@@ -16,6 +16,7 @@ Any object with ``encode`` and ``decode`` is also a codec. None, for a missing k
 """
 
 import dataclasses
+import logging
 import struct
 import uuid
 from abc import ABC, abstractmethod
@@ -24,7 +25,11 @@ from typing import Any, Generic, Protocol, TypeVar, cast
 
 import msgspec
 
+from ottla.protocol.non_finite import has_non_finite
+
 from .errors import ConfigError, OttlaError
+
+log = logging.getLogger("ottla.client")
 
 T = TypeVar("T")
 
@@ -167,16 +172,44 @@ def _checked(what: Any, write: Callable[[Any], bytes], read: Callable[[bytes], A
     if not isinstance(kind, type):
         kind = object  # for example a union
     is_any = what in (dict, list)
+    write_reporting = reporting_non_finite(write)
 
     def encode(value: Any) -> bytes:
         if not isinstance(value, kind):
             raise TypeError(f"{value!r:.100} is not of type {getattr(what, '__name__', what)}")
-        data = write(value)
+        data = write_reporting(value)
         if not is_any:
             read(data)
         return data
 
     return JsonCodec(encode, read, what, write)
+
+
+def reporting_non_finite(write: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
+    """Wrap a function that writes JSON, so that it logs the first value in which NaN or an infinity becomes null.
+
+    They cannot be strings here, because a consumer with a field of type float would refuse the record.
+    """
+    is_reported = False
+
+    def encode(value: Any) -> bytes:
+        nonlocal is_reported
+        data = write(value)
+        if not is_reported and b"null" in data and has_non_finite(value, _model_fields):
+            is_reported = True
+            log.warning(
+                "NaN or an infinity in a value of type %s is written as null, because JSON has no such numbers. "
+                "Avro and Protobuf keep them. Further cases are not logged.",
+                type(value).__name__,
+            )
+        return data
+
+    return encode
+
+
+def _model_fields(value: Any) -> Any:
+    """Return the fields of a pydantic model, and None for the other types that only pydantic can write."""
+    return value.model_dump() if hasattr(value, "model_dump_json") else None
 
 
 def _packed(layout: str, kind: type) -> Codec[Any]:
@@ -217,7 +250,11 @@ _SIMPLE: dict[type, Codec[Any]] = {
 }
 
 
-_EXACT: dict[type, Callable[[Any], bytes]] = {str: str.encode, dict: msgspec.json.encode, list: msgspec.json.encode}
+_EXACT: dict[type, Callable[[Any], bytes]] = {
+    str: str.encode,
+    dict: reporting_non_finite(msgspec.json.encode),
+    list: reporting_non_finite(msgspec.json.encode),
+}
 
 
 def encoder_for(kind: type) -> "Callable[[Any], bytes] | None":

@@ -13,6 +13,8 @@ from uuid import UUID
 import fastavro
 import msgspec
 
+from ottla.protocol.non_finite import NON_FINITE
+
 # --- scalars ----------------------------------------------------------------------------------------------------------
 # Converts single JSON values to those that fastavro writes.
 
@@ -147,6 +149,8 @@ def _integer(bits: int, expected: str) -> Convert:
 
 def _floating(layout: str) -> Convert:
     def convert(given: Any, exact: bool) -> float:
+        if type(given) is str and given in NON_FINITE:
+            return NON_FINITE[given]
         if type(given) not in (Decimal, float, int) or (exact and type(given) is int):
             raise wrong(given, "a number")
         try:
@@ -254,9 +258,13 @@ class _Types:
         return convert
 
     def _union(self, schema: list[Any]) -> Convert:
-        """Choose the first type that would be shown as just this JSON, and otherwise the first that takes it."""
+        """Choose the first type that would be shown as just this JSON, and otherwise the first that takes it.
+
+        A string such as "NaN" is a number only if no other type takes it.
+        """
         types = [(_name_of(each), self.of(each)) for each in schema]
         others = [each for each in types if each[0] != "null"]
+        for_strings = others if self._of_defaults else sorted(others, key=lambda each: each[0] in ("float", "double"))
         attempts = (False,) if self._of_defaults else (True, False)
 
         def convert(given: Any, exact: bool) -> Any:
@@ -265,7 +273,7 @@ class _Types:
             if len(others) == 1:  # its own error is more specific
                 return others[0][0], others[0][1](given, exact)
             for is_exact in (True,) if exact else attempts:
-                for name, of_type in others:
+                for name, of_type in for_strings if type(given) is str else others:
                     try:
                         return name, of_type(given, is_exact)
                     except SchemaMismatch:

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import msgspec
 
+from ottla.protocol.non_finite import encode_json
 from ottla.protocol.schemas import prefix_of
 
 from ..administration.schemas import SchemaNotFound
@@ -26,7 +27,7 @@ class JsonWriter:
         """Write JSON as bytes or text, or an object that JSON can have. Raises UnencodableRecord."""
         data = given.encode() if isinstance(given, str) else given
         try:
-            return self._prefix + self._write(data if isinstance(data, bytes) else msgspec.json.encode(data))
+            return self._prefix + self._write(data if isinstance(data, bytes) else encode_json(data))
         except (TypeError, ValueError, RecursionError) as error:
             reason = f"it is not JSON: {error}" if isinstance(error, msgspec.DecodeError) else error
             raise UnencodableRecord(

@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from ..serializers import codec_for
+from ..serializers import codec_for, reporting_non_finite
 from .avro_types import is_pydantic
 from .codec import KnownSchema, RecordFormatCodec
 
@@ -19,7 +19,7 @@ class JsonFormat(RecordFormatCodec[Any]):
         codec = codec_for(dict if record is None else record)
         assert codec is not None
         self.record, self.plain = record, codec
-        self._encode = msgspec.json.encode if record is None else codec.encode
+        self._encode = reporting_non_finite(msgspec.json.encode) if record is None else codec.encode
         self._decode = msgspec.json.decode if record is None else codec.decode
         self.name = "" if record is None else name or getattr(record, "__name__", "")
         self.schema = None if record is None else json.dumps(_schema(record, self.name), separators=(",", ":"))

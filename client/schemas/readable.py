@@ -1,12 +1,12 @@
 """Shows records as people read them: those with a schema as JSON, and all others as they are."""
 
 import asyncio
-import math
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
 
+from ottla.protocol.non_finite import encode_json
 from ottla.protocol.schemas import MAGIC, PREFIX_SIZE, id_in
 
 from ..cluster.metadata import Cluster
@@ -69,7 +69,7 @@ class ReadableCodec(ClusterCodec[bytes]):
             return data
 
     def row(self, data: bytes | None) -> JsonRow:
-        """Like ``decode``, but with the fields that Protobuf omits, and with NaN and infinities as texts."""
+        """Like ``decode``, but with the fields that Protobuf omits, and the names of those with bytes."""
         schema_id = None if data is None else id_in(data)
         written = None if schema_id is None else self._registry.schema(schema_id)
         if data is None or written is None:
@@ -91,15 +91,8 @@ def _row(content: bytes, written: KnownSchema) -> JsonRow:
 
     found = AvroFormat(None, "").decode(content, written)
     if not isinstance(found, dict):
-        return JsonRow(msgspec.json.encode(found))
-    data = msgspec.json.encode({name: _with_non_finite_as_text(value) for name, value in found.items()})
-    return JsonRow(data, [name for name, value in found.items() if isinstance(value, bytes)])
-
-
-def _with_non_finite_as_text(value: Any) -> Any:
-    if isinstance(value, float) and not math.isfinite(value):
-        return "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"
-    return list(map(_with_non_finite_as_text, value)) if isinstance(value, list) else value
+        return JsonRow(encode_json(found))
+    return JsonRow(encode_json(found), [name for name, value in found.items() if isinstance(value, bytes)])
 
 
 def shown(content: bytes, written: KnownSchema, *, with_defaults: bool = False) -> bytes:
@@ -110,7 +103,7 @@ def shown(content: bytes, written: KnownSchema, *, with_defaults: bool = False) 
     if written.kind == "AVRO":
         from .avro import AvroFormat
 
-        return msgspec.json.encode(AvroFormat(None, "").decode(content, written))
+        return encode_json(AvroFormat(None, "").decode(content, written))
     if written.kind == "PROTOBUF":
         from .protobuf_json import shown as shown_message
 

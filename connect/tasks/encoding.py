@@ -11,6 +11,7 @@ import msgspec
 from ottla.client import Client, ConfigError, OttlaError, UnencodableRecord
 from ottla.client.produce.encoding import header_list, header_size
 from ottla.client.schemas.from_json import JsonWriter, newest_writer
+from ottla.protocol.non_finite import encode_json
 
 from ..model import Bad, Headers, Position, Record, Records
 
@@ -28,7 +29,7 @@ def encoded(given: Any) -> bytes | None:
         return given.encode()
     if isinstance(given, bytes | bytearray | memoryview):
         return bytes(given)
-    return _JSON.encode(given)
+    return encode_json(given, _JSON)
 
 
 def exact_number(text: str) -> float | Decimal:

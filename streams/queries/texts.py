@@ -8,6 +8,7 @@ import msgspec
 
 from ottla.client import Codec
 from ottla.client.serializers import codec_for
+from ottla.protocol.non_finite import encode_json
 
 from ..state.store import StoreSpec
 from .service import Span
@@ -72,7 +73,7 @@ def shown(value: Any) -> Any:
 
 def to_json(document: Any) -> bytes:
     """Return any object as JSON."""
-    return msgspec.json.encode(document, enc_hook=_plain)
+    return encode_json(document, msgspec.json.Encoder(enc_hook=_plain))
 
 
 def _plain(given: Any) -> Any:

@@ -1,6 +1,7 @@
 """JSON that is written by a schema is shown again as the same JSON."""
 
 import json
+import math
 from base64 import b64encode
 from datetime import UTC, datetime, time
 from decimal import Decimal
@@ -14,13 +15,14 @@ import fastavro
 import pytest
 from confluent_kafka.schema_registry import Schema, SchemaReference, SchemaRegistryClient
 from google.api.log_pb2 import LogDescriptor
+from google.type.latlng_pb2 import LatLng
 from hypothesis import given, settings, strategies as st
 
 import ottla.client as ottla
 from ottla.client.schemas.codec import KnownSchema
 from ottla.client.schemas.from_json import JsonWriter, newest_writer
 from ottla.client.schemas.protobuf import ProtobufFormat
-from ottla.client.schemas.readable import shown
+from ottla.client.schemas.readable import _row, shown
 from ottla.client.testing import LocalCluster
 from ottla.protocol.schemas import PREFIX_SIZE
 
@@ -50,8 +52,8 @@ SINGLE: list[Kind] = [
     ("boolean", st.booleans()),
     ("int", st.integers(-(2**31), 2**31 - 1)),
     ("long", st.integers(-(2**63), 2**63 - 1)),
-    ("float", st.floats(width=32, allow_nan=False, allow_infinity=False)),
-    ("double", st.floats(allow_nan=False, allow_infinity=False)),
+    ("float", st.floats(width=32, allow_nan=False) | st.just(math.nan)),
+    ("double", st.floats(allow_nan=False) | st.just(math.nan)),
     ("string", TEXT),
     ("bytes", st.binary()),
     ({"type": "int", "logicalType": "date"}, st.dates()),
@@ -120,6 +122,40 @@ def test_a_union_shows_the_same_again(kinds: list[Kind], data: st.DataObject) ->
     chosen, values = data.draw(st.sampled_from(kinds))
     text = shown(avro(chosen, data.draw(values)), KnownSchema("AVRO", json.dumps(chosen)))
     assert through(writer_of(schema), text) == text
+
+
+NON_FINITE = [(math.nan, "NaN"), (math.inf, "Infinity"), (-math.inf, "-Infinity")]
+
+
+@pytest.mark.parametrize("kind", ["float", "double"])
+@pytest.mark.parametrize(("number", "text"), NON_FINITE)
+def test_nan_and_infinities_are_strings_at_any_depth(kind: str, number: float, text: str) -> None:
+    lists = {"type": "map", "values": {"type": "array", "items": ["null", "long", kind]}}
+    schema = {"type": "record", "name": "R", "fields": [{"name": "x", "type": kind}, {"name": "y", "type": lists}]}
+    value = {"x": number, "y": {"a": [None, number, 1]}}
+    content, writer = avro(schema, value), writer_of(schema)
+    for found in (shown(content, writer.schema), _row(content, writer.schema).data):
+        assert json.loads(found) == {"x": text, "y": {"a": [None, text, 1]}}
+        assert writer.encode(found)[PREFIX_SIZE:] == content
+    assert writer.encode(value)[PREFIX_SIZE:] == content
+
+
+@pytest.mark.parametrize("schema", [["double", "string"], ["null", "string", "float"]])
+@pytest.mark.parametrize("text", ["NaN", "Infinity", "-Infinity"])
+def test_in_a_union_with_string_nan_is_a_string(schema: list[str], text: str) -> None:
+    assert writer_of(schema).encode(json.dumps(text))[PREFIX_SIZE:] == avro(schema, text)
+
+
+@pytest.mark.parametrize("text", ['"nan"', '"inf"', '"1.5"', "1e999"])
+def test_other_spellings_are_no_doubles(text: str) -> None:
+    with pytest.raises(ottla.UnencodableRecord, match="number"):
+        writer_of("double").encode(text)
+
+
+@pytest.mark.parametrize("text", ["NaN", "Infinity", "-Infinity"])
+def test_protobuf_has_the_same_strings(text: str) -> None:
+    writer = writer_of(ProtobufFormat(LatLng).schema, "PROTOBUF")
+    assert json.loads(through(writer, {"latitude": float(text)})) == {"latitude": text}
 
 
 ORDER = {
