@@ -262,6 +262,7 @@ def retry_dead(servers: str, topic: str, group: str, *, yes: bool) -> None:
         talk(f"{counted(others, 'job')} had been given back before.")
     if gone := results[ErrorCode.OFFSET_OUT_OF_RANGE]:
         message = f"{counted(gone, 'record')} of {topic} had been deleted, and cannot be taken again."
-        raise incomplete(message, "Their dead letters still have the values.")
+        hint = "Their dead letters still have the values. With retention.groups, dead jobs are deleted as finished."
+        raise incomplete(message, hint)
     if failed := sorted(code.name for code in results.keys() - {ErrorCode.NONE, ErrorCode.INVALID_RECORD_STATE}):
         raise incomplete(f"some jobs were not given back: {', '.join(failed)}.")

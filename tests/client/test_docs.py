@@ -6,9 +6,8 @@ import re
 import subprocess
 import sys
 import textwrap
-from collections.abc import Iterator
-from contextlib import ExitStack
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -18,53 +17,58 @@ from ottla.client.testing import LocalCluster, cluster
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 FENCE = re.compile(r"^```(python[^\n]*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
-EXAMPLES = [
-    pytest.param(page.relative_to(ROOT).as_posix(), *example, id=f"{page.stem}-{number}")
-    for page in PAGES
-    for number, example in enumerate(FENCE.findall(page.read_text()), 1)
+EXAMPLES = {page.relative_to(ROOT).as_posix(): FENCE.findall(page.read_text()) for page in PAGES}
+TESTS = [
+    pytest.param(code, id=f"{Path(page).stem}-{number}")
+    for page, examples in EXAMPLES.items()
+    for number, (_, code) in enumerate(examples, 1)
+    if "def test_" in code
 ]
+PROGRAMS = {
+    page: programs
+    for page, examples in EXAMPLES.items()
+    if (programs := [(kind, code) for kind, code in examples if "def test_" not in code])
+}
+FOLLOWED = re.compile(r"ottla streams run .*\n?.*ottla consume (\S+) -f")
 ENDLESS_S = 0.5
 """The time for which an endless example is watched."""
 STARTED_S = 3
 SECONDS_MAX = 60
 
 
-@pytest.fixture(scope="module")
-def clusters() -> Iterator[dict[str, LocalCluster]]:
-    """Return the cluster of each page. An example may use the topics and records of those above it."""
-    with ExitStack() as stack:
-
-        class Clusters(dict[str, LocalCluster]):
-            def __missing__(self, page: str) -> LocalCluster:
-                running = self[page] = stack.enter_context(cluster(kafka=True))
-                asyncio.run(_prepare(running))
-                return running
-
-        yield Clusters()
-
-
-async def _prepare(servers: LocalCluster) -> None:
-    async with ottla.connect(servers) as client, client.producer() as producer:
-        for topic in ("refunds", "orders"):
-            if topic != "orders":  # the first example makes it
-                await client.admin.create_topic(topic)
-                await producer.send(topic, b"last", partition=0)
-
-
 def test_no_example_is_passed_over() -> None:
-    assert {example.values[0] for example in EXAMPLES} >= {"README.md", "docs/guides/python.md"}
+    assert set(PROGRAMS) >= {"README.md", "docs/guides/python.md"}
     for page in PAGES:
         fences = re.findall(r"^ *`{3,}(.*)", page.read_text(), re.MULTILINE)
         marked = [fence for fence in fences if fence.strip().lower().startswith(("py", "ipython"))]
         assert len(marked) == len(FENCE.findall(page.read_text())), page
 
 
-@pytest.mark.parametrize(("page", "kind", "code"), EXAMPLES)
-def test_the_example_runs(page: str, kind: str, code: str, clusters: dict[str, LocalCluster], tmp_path: Path) -> None:
-    if "def test_" in code:
-        _run_tests(code, tmp_path)
-        return
-    servers = clusters[page]
+@pytest.mark.parametrize("code", TESTS)
+def test_the_example_passes(code: str, tmp_path: Path) -> None:
+    _run_tests(code, tmp_path)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("page", [page for page in PROGRAMS if page != "README.md"])
+def test_the_page_runs_after_the_readme(page: str, tmp_path: Path) -> None:
+    """The cluster has only the topics, records and offsets that the examples before have made."""
+    with cluster(kafka=True) as servers:
+        for name in ("README.md", page):
+            for kind, code in PROGRAMS[name]:
+                _run_example(name, kind, code, servers, tmp_path)
+
+
+def test_followed_outputs_of_applications_are_created_first() -> None:
+    """``ottla consume`` fails for a topic that does not exist, and an application creates it only with a result."""
+    texts = [page.read_text() for page in (*PAGES, ROOT / "examples/README.md")]
+    followed = [found for text in texts for found in FOLLOWED.finditer(text)]
+    assert len(followed) >= 3
+    for found in followed:
+        assert f"ottla topic create {found[1]}" in found.string[: found.start()]
+
+
+def _run_example(page: str, kind: str, code: str, servers: LocalCluster, directory: Path) -> None:
     code = code.replace("partitions=6, replication=3)", "partitions=6)")  # there is one node
     kafka = re.search(r"^(from|import) (confluent_kafka|aiokafka|kafka)\b", code, re.MULTILINE)
     addresses = servers.kafka_servers if kafka else servers
@@ -72,7 +76,7 @@ def test_the_example_runs(page: str, kind: str, code: str, clusters: dict[str, L
     code = re.sub(r'"http://127\.0\.0\.1:\d+"', repr(f"http://{next(iter(servers))}"), code)
     names: dict[str, object] = {"ottla": ottla}
     if "asyncio.run(" in code and "# until cancelled" in code:
-        _start(code, tmp_path)
+        _start(code, directory)
         return
     if "asyncio.run(" in code or "sync" in kind or kafka:
         exec(compile(code, page, "exec"), names)
@@ -81,8 +85,7 @@ def test_the_example_runs(page: str, kind: str, code: str, clusters: dict[str, L
     assert compile(code, page, "exec", flags)
     body = f"async def example(client):\n{textwrap.indent(code, '    ')}"
     exec(compile(body, page, "exec"), names)
-    makes = 'create_topic("orders"' in code
-    asyncio.run(_run(names["example"], servers, endless="# runs until cancelled" in code, fill=not makes))
+    asyncio.run(_run(code, names, servers))
 
 
 def _start(code: str, directory: Path) -> None:
@@ -106,17 +109,25 @@ def _run_tests(code: str, directory: Path) -> None:
     assert ended.returncode == 0, ended.stdout + ended.stderr
 
 
-async def _run(example: object, servers: LocalCluster, *, endless: bool, fill: bool) -> None:
-    async with ottla.connect(servers) as client:
-        if fill:
-            async with client.producer() as producer:
-                await producer.send("orders", b"last", partition=0)
-            await client.admin.set_offsets("audit", {("orders", 0): 0})  # as an example above this one does
-        task = asyncio.create_task(example(client))  # type: ignore[operator]
-        done, _ = await asyncio.wait([task], timeout=ENDLESS_S if endless else SECONDS_MAX)
-        if endless and not done:
-            task.cancel()
-            await asyncio.wait([task])
+async def _run(code: str, names: dict[str, Any], servers: LocalCluster) -> None:
+    """Run an example to its end. An endless one runs until it has printed and committed, if it does so."""
+    printed: list[object] = []
+    names["print"] = lambda *values: printed.append(values)
+    async with ottla.connect(servers) as client, asyncio.timeout(SECONDS_MAX):
+        task = asyncio.create_task(names["example"](client))
+        if "# runs until cancelled" not in code:
+            await task
             return
-        assert done
+        while not (await asyncio.wait([task], timeout=ENDLESS_S))[0]:
+            if (printed or "print(" not in code) and await _has_committed(code, client):
+                task.cancel()
+                await asyncio.wait([task])
+                return
         task.result()
+
+
+async def _has_committed(code: str, client: ottla.Client) -> bool:
+    found = re.search(r'group="(\w+)".*consumer\.commit\(', code, re.DOTALL)
+    if found is None:
+        return True
+    return any(each.committed is not None for each in (await client.admin.describe_group(found[1])).partitions)
