@@ -25,9 +25,8 @@ from typing import Any, Generic, Protocol, TypeVar, cast
 
 import msgspec
 
-from ottla.protocol.non_finite import has_non_finite
-
 from .errors import ConfigError, OttlaError
+from .non_finite import has_non_finite
 
 log = logging.getLogger("ottla.client")
 

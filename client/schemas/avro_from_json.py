@@ -13,7 +13,7 @@ from uuid import UUID
 import fastavro
 import msgspec
 
-from ottla.protocol.non_finite import NON_FINITE
+from ..non_finite import NON_FINITE
 
 # --- scalars ----------------------------------------------------------------------------------------------------------
 # Converts single JSON values to those that fastavro writes.
