@@ -625,6 +625,11 @@ def finished_offsets(consumer: GroupConsumer[Any, Any], keys: Iterable[tuple[str
     return {key: position.offset for key, position in consumer._assigned.finished(map(pair, keys)).items()}
 
 
+def uncommitted_offsets(consumer: GroupConsumer[Any, Any]) -> dict[tuple[str, int], int]:
+    """Return the ``finished_offsets`` of the partitions in which the consumer has read something, if only a marker."""
+    return finished_offsets(consumer, [key for key, found in consumer._fetcher.partitions.items() if found.has_read])
+
+
 def has_backlog(consumer: GroupConsumer[Any, Any]) -> bool:
     """Return whether the partitions of a group consumer have records that it has not returned, or that is unknown."""
     return any(

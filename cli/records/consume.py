@@ -67,11 +67,13 @@ async def read_as_member(
     else:
         joined = client.consumer(wanted, group=group, start=start, auto_commit=False, **options)
     async with joined as consumer:
-        reading = asyncio.ensure_future(_read_as_member(consumer, printer))
+        committing: list[asyncio.Task[None]] = []
+        reading = asyncio.ensure_future(_read_as_member(consumer, printer, committing))
+        advancing = asyncio.ensure_future(_commit_positions(consumer, printer, committing))
         drained = asyncio.ensure_future(_until_drained(consumer)) if not follow else asyncio.ensure_future(_for_ever())
         explaining = asyncio.ensure_future(_explain_wait(consumer, group))
         try:
-            done, _ = await asyncio.wait([reading, drained], return_when=asyncio.FIRST_COMPLETED)
+            done, _ = await asyncio.wait([reading, advancing, drained], return_when=asyncio.FIRST_COMPLETED)
             for task in done:
                 task.result()
         except RequestFailed as error:
@@ -79,9 +81,9 @@ async def read_as_member(
                 error.hint = f"Stop all members, and set the group's offsets: ottla group seek {group} --to start|end"
             raise
         finally:
-            for task in (reading, drained, explaining):
+            for task in (reading, advancing, drained, explaining):
                 task.cancel()
-            await asyncio.gather(reading, drained, explaining, return_exceptions=True)
+            await asyncio.gather(reading, advancing, drained, explaining, return_exceptions=True)
 
 
 async def _explain_wait(consumer: "GroupConsumer", group: str) -> None:
@@ -95,8 +97,7 @@ async def _explain_wait(consumer: "GroupConsumer", group: str) -> None:
         )
 
 
-async def _read_as_member(consumer: "GroupConsumer", printer: Printer) -> None:
-    committing: list[asyncio.Task[None]] = []
+async def _read_as_member(consumer: "GroupConsumer", printer: Printer, committing: list[asyncio.Task[None]]) -> None:
     try:
         await _print_and_commit(consumer, printer, committing)
     except OttlaError:  # its reason, such as a deleted topic, may also have made the last commit fail
@@ -116,6 +117,21 @@ async def _print_and_commit(consumer: "GroupConsumer", printer: Printer, committ
         committing[:] = [*(task for task in committing if not task.done()), consumer.commit_nowait(ends)]
         if printer.full.is_set():
             return
+
+
+async def _commit_positions(consumer: "GroupConsumer", printer: Printer, committing: list[asyncio.Task[None]]) -> None:
+    """Commit the positions that have moved without a record to print.
+
+    Those are past transaction markers, aborted records and compacted ones, or the first position in a partition.
+    """
+    from ottla.client.group_consumer import finished_offsets
+
+    while True:
+        await asyncio.sleep(POLL_S)
+        if printer.full.is_set() or not all(task.done() for task in committing):
+            continue  # a batch that the limit has ended is unfinished, although a part of it is committed
+        if offsets := finished_offsets(consumer, consumer.assignment):
+            committing[:] = [consumer.commit_nowait(offsets)]
 
 
 async def _all_settled(committing: Sequence[asyncio.Task[None]]) -> None:

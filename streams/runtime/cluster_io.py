@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from contextlib import asynccontextmanager
 from functools import partial
 
-from ottla.client import BufferFull, Client, ConsumerRecord, GroupConsumer, Producer, Transaction
-from ottla.client.group_consumer import is_at_end
+from ottla.client import BufferFull, Client, ConsumerRecord, GroupConsumer, Producer, Transaction, TransactionAborted
+from ottla.client.group_consumer import is_at_end, uncommitted_offsets
 from ottla.client.records import TopicPartitionKey
 
 from ..dsl.topic_codecs import TopicCodec, learn
@@ -29,14 +29,23 @@ class GroupInputs:
         self._columns = consumer.columns(RECORDS_AT_ONCE)
 
     async def read(self) -> Sequence[InputBatch]:
-        if self._read is None:
-            self._read = InputBatch._make(await anext(self._columns))
-        await learn(self._codecs, (self._read,))
-        batch, self._read = self._read, None
-        return (batch,)
+        while True:
+            if self._read is None:
+                self._read = InputBatch._make(await anext(self._columns))
+            await learn(self._codecs, (self._read,))
+            batch, self._read = self._read, None
+            if batch is not None:  # otherwise a transaction was aborted meanwhile, and the batch comes again
+                return (batch,)
+
+    def _held(self) -> Mapping[TopicPartitionKey, int]:
+        """Return the first offset of the batch that the consumer has returned, and ``read`` has not."""
+        return {} if self._read is None else {self._read.topic_partition: self._read.offsets[0]}
 
     def is_at_end(self, topic_partition: TopicPartitionKey) -> bool:
         return is_at_end(self._consumer, *topic_partition)
+
+    def uncommitted(self) -> Mapping[TopicPartitionKey, int]:
+        return uncommitted_offsets(self._consumer)
 
     def pause(self, topic_partition: TopicPartitionKey) -> None:
         if topic_partition in self._consumer.assignment:
@@ -91,9 +100,15 @@ class ProducerOutputs:
 class ClusterTransactionOutputs(ProducerOutputs):
     """Sends records in a transaction, which also commits the input offsets."""
 
-    def __init__(self, transaction: Transaction[bytes, bytes]) -> None:
+    def __init__(
+        self, transaction: Transaction[bytes, bytes], held: Callable[[], Mapping[TopicPartitionKey, int]]
+    ) -> None:
         super().__init__(transaction)
-        self.consumed_up_to = transaction.consumed_up_to
+        self._transaction = transaction
+        self._held = held
+
+    def consumed_up_to(self, positions: Mapping[TopicPartitionKey, int]) -> None:
+        self._transaction.consumed_up_to({**self._held(), **positions})
 
 
 class ClusterTransactionalIO(GroupInputs):
@@ -116,8 +131,12 @@ class ClusterTransactionalIO(GroupInputs):
     @asynccontextmanager
     async def begin(self) -> AsyncIterator[ClusterTransactionOutputs]:
         transaction = self._client.transaction(self._transactional_id, consumer=self._consumer, timeout_s=TRANSACTION_S)
-        async with transaction as opened:
-            yield ClusterTransactionOutputs(opened)
+        try:
+            async with transaction as opened:
+                yield ClusterTransactionOutputs(opened, self._held)
+        except TransactionAborted:
+            self._read = None
+            raise
 
     async def partitions(self) -> Mapping[str, int]:
         return await self._partitions()

@@ -36,6 +36,12 @@ class Inputs(Protocol):
     async def read(self) -> Sequence[InputBatch]:
         """Return the next records, with one batch for each partition. Waits for at least one."""
 
+    def uncommitted(self) -> Mapping[TopicPartitionKey, int]:
+        """Return the uncommitted positions, without the result of the last ``read`` until the next one begins.
+
+        They also pass transaction markers and aborted records.
+        """
+
     def pause(self, topic_partition: TopicPartitionKey) -> None:
         """Return no more records of a partition until ``resume``."""
 
@@ -69,6 +75,7 @@ class Engine:
         self.tasks: dict[TopicPartitionKey, Task] = {}
         self.counts: dict[str, Counts] = {}
         self._paused: set[TopicPartitionKey] = set()
+        self._fed: set[TopicPartitionKey] = set()  # partitions that have ever had a task
         self._batch_sizer = BatchSizer(asyncio.get_running_loop().time)
         self._committing = asyncio.Lock()
         self._failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -113,6 +120,7 @@ class Engine:
         task = self.tasks.get(topic_partition)
         if task is None:
             task = self.tasks[topic_partition] = self._begin(topic_partition)
+            self._fed.add(topic_partition)
         while batch.offsets and self.tasks.get(topic_partition) is task:
             some, batch = batch.split(self._batch_sizer.records)
             self._batch_sizer.begin()
@@ -147,28 +155,34 @@ class Engine:
     async def _commit_forever(self) -> None:
         while True:
             await asyncio.sleep(COMMIT_S)
-            await self.commit(list(self.tasks))
+            await self.commit({*self.tasks, *self._inputs.uncommitted()})
+
+    def _changed_positions(self, topic_partitions: Collection[TopicPartitionKey]) -> dict[TopicPartitionKey, int]:
+        """Return the offsets before which everything is handled, unless they are committed."""
+        read, changed = self._inputs.uncommitted(), {}
+        for topic_partition in topic_partitions:
+            offset = read.get(topic_partition)
+            if (task := self.tasks.get(topic_partition)) is not None:
+                if offset is not None:
+                    task.skip_to(offset)
+                if (position := task.position) is not None and position != task.committed:
+                    changed[topic_partition] = position
+            elif offset is not None and topic_partition not in self._fed:
+                changed[topic_partition] = offset
+        return changed
 
     async def commit(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         """Commit the offsets of these tasks, once everything sent before is acknowledged. Raises OttlaError."""
         async with self._committing:
-            positions = {
-                topic_partition: task.position
-                for topic_partition in topic_partitions
-                if (task := self.tasks.get(topic_partition)) is not None
-            }
-            changed = {
-                topic_partition: position
-                for topic_partition, position in positions.items()
-                if position is not None and position != self.tasks[topic_partition].committed
-            }
+            changed = self._changed_positions(topic_partitions)
             if not changed:
                 return
             await self._outputs.stored()
+            read = self._inputs.uncommitted()
             changed = {
                 topic_partition: position
                 for topic_partition, position in changed.items()
-                if topic_partition in self.tasks
+                if topic_partition in self.tasks or read.get(topic_partition) == position
             }  # not lost since
             try:
                 await self._inputs.commit(changed)

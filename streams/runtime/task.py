@@ -52,6 +52,10 @@ class Task:
             if self.failures.stopped is not None:
                 return
 
+    def skip_to(self, offset: int) -> None:
+        """Note that all records before ``offset`` were fed. Transaction markers or aborted records follow the last."""
+        self._next = max(offset, self._next or 0)
+
     # --- event time --------------------------------------------------------------------------------------------------
 
     def has_own_times(self, topic: str) -> bool:

@@ -53,6 +53,8 @@ from .watermarks import InputProgress, TimeContext
 log = logging.getLogger("ottla.streams")
 
 COMMIT_S = 1.0
+IDLE_COMMIT_S = 1.0
+"""An idle worker commits positions that have moved without a record at most this often."""
 QUIET_COMMIT_S = 0.1
 """The commit interval, and the shorter one while no record can be processed."""
 TICK_S = 0.5
@@ -87,6 +89,9 @@ class TransactionalIO(Protocol):
 
     def is_at_end(self, topic_partition: TopicPartitionKey) -> bool:
         """Whether all records of a partition were read, as far as is known."""
+
+    def uncommitted(self) -> Mapping[TopicPartitionKey, int]:
+        """Return the positions that are not committed. They also pass transaction markers and aborted records."""
 
     def pause(self, topic_partition: TopicPartitionKey) -> None:
         """Return no more records of a partition until ``resume``."""
@@ -179,6 +184,7 @@ class TransactionalEngine:
         self._reading: asyncio.Task[Sequence[InputBatch]] | None = None
         self._wakeup = asyncio.Event()
         self._read: list[InputBatch] = []  # what was read before ``lose``, and is not in an inbox yet
+        self._transacted_s = -inf  # when the last transaction began
         self._revocations = 0  # calls of ``give_up`` that wait
         self._must_commit = False
         self._is_slow = False  # whether the last transaction was aborted, perhaps for taking too long
@@ -314,7 +320,7 @@ class TransactionalEngine:
                 self._tick()
                 if self._waits_for_marks():
                     self._progress.request_marks()
-                if not self._has_work():
+                if not self._has_work() and not self._has_skipped():
                     await self._wait(END_POLL_S if self._awaits_end() else self._until_due_s())
                     continue
                 try:
@@ -373,6 +379,15 @@ class TransactionalEngine:
         has_changes = self._are_marks_wanted or any(task.has_changes or task.steps.is_busy for task in self._loaded())
         return has_changes or bool(self._current.waiting) or self._has_records()
 
+    def _has_skipped(self) -> bool:
+        """Whether a position has passed markers or aborted records, and no transaction has begun for a while."""
+        if asyncio.get_running_loop().time() - self._transacted_s < IDLE_COMMIT_S:
+            return False
+        return any(
+            not self._inbox((self._graph.subtopology_of(topic), number)).counts[topic]
+            for topic, number in self._owned.intersection(self._transactional_io.uncommitted())
+        )
+
     def _has_records(self) -> bool:
         """Whether a task could handle a record now."""
         return any(task.merge.has_next for task in self._loaded())
@@ -419,7 +434,7 @@ class TransactionalEngine:
     def _until_due_s(self) -> float | None:
         """Return how long the engine may wait for records, or None for ever."""
         if self._time is None:
-            return None
+            return None if self._is_test else IDLE_COMMIT_S
         if not self._is_test:
             return TICK_S
         ready = (task.steps for task in self.tasks.values() if task.loading is not None and task.loading.done())
@@ -456,6 +471,7 @@ class TransactionalEngine:
         The cluster aborts a transaction that lasts long. So if functions may be slow, it begins only after them.
         """
         self._current.is_over.clear()
+        self._transacted_s = asyncio.get_running_loop().time()
         is_early = self._is_slow or any(task.steps.has_calls for task in self.tasks.values())
         is_early |= any(counts.is_slow for counts in self.counts.values())
         try:

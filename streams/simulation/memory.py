@@ -166,6 +166,9 @@ class MemoryInputs:
     def is_at_end(self, topic_partition: TopicPartitionKey) -> bool:
         return self._positions.get(topic_partition) == len(self._topics.logs[topic_partition])
 
+    def uncommitted(self) -> Mapping[TopicPartitionKey, int]:
+        return {}
+
     def pause(self, topic_partition: TopicPartitionKey) -> None:
         self._paused.add(topic_partition)
 

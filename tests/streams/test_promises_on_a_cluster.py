@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,7 @@ import ottla.client as ottla
 from ottla.client.group_consumer import is_at_end
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App
-from ottla.streams.runtime import worker
+from ottla.streams.runtime import cluster_io, engine, transactional_engine, worker
 from ottla.streams.state.changelog import ClusterChangelogs
 from tests.client.time_limit import limited
 
@@ -106,3 +107,84 @@ async def test_a_partition_with_an_open_transaction_is_not_at_its_end(servers: L
                 while is_at_end(consumer, "hidden", 0):
                     await asyncio.sleep(0.05)
                 assert list(consumer.lag().values()) == [0]
+
+
+async def write_aborted(client: ottla.Client, topic: str, partition: int) -> None:
+    with suppress(KeyError):
+        async with client.transaction(topic) as transaction:
+            await transaction.send(topic, b"0", key=b"a", partition=partition)
+            await transaction.flush()
+            raise KeyError
+
+
+async def until_no_lag(client: ottla.Client, group: str, offsets: int, reader: asyncio.Task[None]) -> None:
+    """Wait until the group has committed the ends of its partitions, which have at least so many offsets together."""
+    while not reader.done():
+        with suppress(ottla.OttlaError):  # the group does not exist yet
+            found = (await client.admin.describe_group(group)).partitions
+            if all(each.committed == each.end for each in found) and sum(each.end or 0 for each in found) >= offsets:
+                return
+        await asyncio.sleep(0.05)
+    pytest.fail(f"the reader has ended: {reader.exception()!r}")
+
+
+@pytest.mark.parametrize("kind", ["sdk", "stateless", "stateful"])
+@limited
+async def test_an_idle_reader_commits_past_markers_and_aborted_records(
+    servers: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    monkeypatch.setattr(engine, "COMMIT_S", 0.05)
+    monkeypatch.setattr(transactional_engine, "IDLE_COMMIT_S", 0.05)
+    app, topic = App(kind), f"{kind}-in"
+    stream = app.stream(topic, key=str, value=str)
+    (stream.count("counts") if kind == "stateful" else stream).to(f"{kind}-out")
+
+    async def read() -> None:
+        async with client.consumer(topic, group=kind, start="earliest", commit_interval_s=0.05) as consumer:
+            async for _ in consumer:
+                pass
+
+    async with ottla.connect(servers) as client:
+        await client.admin.create_topic(topic, partitions=2)
+        await client.admin.create_topic(f"{kind}-out")
+        async with client.transaction(topic) as transaction:
+            await transaction.send(topic, b"1", key=b"a", partition=0)
+        await write_aborted(client, topic, 1)
+        running = asyncio.create_task(read() if kind == "sdk" else app.serve(",".join(servers), data=str(tmp_path)))
+        try:
+            await until_no_lag(client, kind, 4, running)
+            await write_aborted(client, topic, 0)
+            await until_no_lag(client, kind, 6, running)
+        finally:
+            running.cancel()
+            await asyncio.gather(running, return_exceptions=True)
+
+
+@pytest.mark.parametrize("is_aborted", [False, True])
+@limited
+async def test_a_batch_that_waits_for_its_schemas_is_neither_committed_nor_repeated(
+    servers: LocalCluster, monkeypatch: pytest.MonkeyPatch, is_aborted: bool
+) -> None:
+    name, is_learning, has_learnt = f"held-{is_aborted}", asyncio.Event(), asyncio.Event()
+
+    async def learn(*_: object) -> None:
+        is_learning.set()
+        await has_learnt.wait()
+
+    monkeypatch.setattr(cluster_io, "learn", learn)
+    async with ottla.connect(servers) as client, client.producer() as producer:
+        await producer.send(name, b"first")
+        async with client.consumer(name, group=name, start="earliest", auto_commit=False) as consumer:
+            io = cluster_io.ClusterTransactionalIO(client, consumer, name, dict)
+            reading = asyncio.create_task(io.read())
+            await is_learning.wait()
+            with suppress(ottla.TransactionAborted):
+                async with io.begin() as outputs:
+                    if is_aborted:
+                        raise ottla.TransactionAborted("a task was lost.")
+                    outputs.consumed_up_to({})
+            assert not (await consumer.committed())[name, 0]
+            has_learnt.set()
+            assert list((await reading)[0].offsets) == [0]
+            await producer.send(name, b"second")
+            assert list((await io.read())[0].offsets) == [1]

@@ -48,3 +48,32 @@ def test_a_member_without_partitions_reports_why_it_waits(ottla_cluster: LocalCl
             assert second.stderr.readline().startswith(b"Waiting for partitions of g. ")
         finally:
             second.terminate()
+
+
+def write_transactions(client: sync.Client) -> None:
+    """Let partition 0 end with a commit marker, and 1 with aborted records. 2 has only those, and 3 is empty."""
+    client.admin.create_topic("events", partitions=4)
+    with client.transaction("writer") as transaction:
+        transaction.send("events", b"a", partition=0)
+        transaction.send("events", b"b", partition=1)
+    with pytest.raises(KeyError), client.transaction("writer") as transaction:  # noqa: PT012
+        transaction.send("events", b"aborted", partition=1)
+        transaction.send("events", b"aborted", partition=2)
+        transaction.flush()
+        raise KeyError
+    with client.transaction("writer") as transaction:  # it begins only after the markers of the last one are written
+        transaction.send("other", b"")
+
+
+@pytest.mark.parametrize(("start", "printed"), [("start", [b"a", b"b"]), ("end", [])])
+def test_the_command_ends_and_commits_past_markers_and_aborted_records(
+    ottla_cluster: LocalCluster, capfdbinary: pytest.CaptureFixture[bytes], start: str, printed: list[bytes]
+) -> None:
+    servers = ["--servers", ",".join(ottla_cluster)]
+    with sync.connect(ottla_cluster) as client:
+        write_transactions(client)
+    assert run(["consume", "events", "-g", "g", "--from", start, *servers]) == 0
+    assert sorted(capfdbinary.readouterr().out.split()) == printed
+    assert run(["group", "show", "g", "-o", "json", *servers]) == 0
+    partitions = json.loads(capfdbinary.readouterr().out)["partitions"]
+    assert [each["committed"] - each["end"] for each in partitions] == [0, 0, 0, 0]
