@@ -37,6 +37,7 @@ from .security.commands import (
     audit_command,
     cert_app,
     login_command,
+    logout_command,
     quota_app,
     secure_app,
     token_app,
@@ -139,6 +140,11 @@ def _add_security(app: typer.Typer) -> None:
         help="Log in once, for all further commands and Python programs of yours on this machine.",
         epilog=examples("ottla login a:7080", "ottla login a:7080 --user ci --password-file ci.password -y"),
     )(login_command)
+    app.command(
+        "logout",
+        help="Remove a saved login from this machine.",
+        epilog=examples("ottla logout", "ottla logout a:7080"),
+    )(logout_command)
     app.command(
         "audit",
         help="Show refused requests, failed logins, and changes of users, permissions, quotas, topics and settings.",

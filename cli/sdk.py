@@ -154,6 +154,8 @@ def advise(error: OttlaError, servers: str, is_removal: bool = False) -> str | N
             "The node runs, but is not ready yet. Its log names the reason. "
             f"See when it is ready: ottla health --servers {servers}"
         )
+    if isinstance(error, ConnectFailed) and (hint := _saved_login_hint(error)):
+        return hint
     for address, problem in error.attempts if isinstance(error, ConnectFailed) else ():
         if found := KAFKA_PORT.search(problem):
             return f"Use --servers {address.rpartition(':')[0]}:{found[1]}"
@@ -185,6 +187,21 @@ def advise(error: OttlaError, servers: str, is_removal: bool = False) -> str | N
         if is_removal:
             return "List all topics: ottla topic ls"
         return f"Create it: ottla topic create {missing[1]}, or list all topics: ottla topic ls"
+    return None
+
+
+def _saved_login_hint(error: ConnectFailed) -> str | None:
+    """Return a hint if the TLS settings of a saved login do not fit the node, which may be of another cluster."""
+    from ottla.client.cluster.login import logins_file, read_logins
+
+    for address, problem in () if os.environ.get("OTTLA_CA") else error.attempts:
+        is_plain, path = "answers no TLS" in problem, logins_file()
+        if not is_plain and "another CA than" not in problem:
+            continue
+        if any(login.ca is not None and address in login.servers for login in read_logins(path)):
+            cause = "requires TLS" if is_plain else "has another CA"
+            remedy = f"remove it: ottla logout {address}" if is_plain else f"replace it: ottla login {address}"
+            return f"Your saved login for {address} in {path} {cause}. If this is a new cluster, {remedy}"
     return None
 
 

@@ -121,7 +121,10 @@ _HINTS = {
     "Kafka port": "Give the HTTP port of a node.",
     "only TLS": "Give ca: the file with the certificate of the cluster's CA.",
     "another CA": "Give ca: the file with the certificate of the cluster's CA.",
-    "answers no TLS": "Leave ca out, or let the cluster answer TLS: ottla secure",
+    "answers no TLS": (
+        "Leave ca out, or let the cluster answer TLS: ottla secure. "
+        "A saved login for this address also requires TLS. To remove it: ottla logout HOST:PORT"
+    ),
     "other names": "Use a name that the certificate has, or add this one to the node's tls.names.",
 }
 """Hints by a substring of the connection error."""

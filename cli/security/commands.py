@@ -1,4 +1,4 @@
-"""The options of `ottla acl`, `audit`, `user`, `cert`, `login`, `quota`, `secure` and `token`."""
+"""The options of `ottla acl`, `audit`, `user`, `cert`, `login`, `logout`, `quota`, `secure` and `token`."""
 
 from enum import StrEnum
 from pathlib import Path
@@ -305,6 +305,17 @@ def login_command(
     from .login import log_in
 
     log_in(server, user, password_file, expires, fingerprint, yes=yes)
+
+
+def logout_command(
+    server: Annotated[
+        str, typer.Argument(metavar="[HOST:PORT]", envvar="OTTLA_SERVERS", help="HTTP address of a node.")
+    ] = DEFAULT_SERVERS,
+) -> None:
+    """Remove a saved login."""
+    from .login import log_out
+
+    log_out(server)
 
 
 # --- ottla quota ------------------------------------------------------------------------------------------------------

@@ -1,10 +1,10 @@
-"""`ottla login`: keeps a login for all further commands and programs of this user of the machine."""
+"""`ottla login` and `logout`: keep or remove a login for all commands and programs of this user of the machine."""
 
 from pathlib import Path
 from shlex import quote
 
 from ottla.client.cluster.connect_options import parse_servers
-from ottla.client.cluster.login import SavedLogin, save_login
+from ottla.client.cluster.login import SavedLogin, logins_file, read_logins, remove_logins, save_login
 from ottla.client.cluster.tls import MACHINE
 from ottla.client.errors import AuthenticationFailed, OttlaError, RequestFailed
 from ottla.protocol.addresses import Address
@@ -12,6 +12,7 @@ from ottla.protocol.error_codes import ErrorCode
 
 from ..options import confirm
 from ..output import talk
+from ..problems import NotFound
 from ..sdk import advised, run_async
 from .certificates import fingerprints, shown_by
 from .users import read_password
@@ -59,6 +60,20 @@ def log_in(
     path = save_login(saved)
     talk(f"Logged in as {name}. Commands and programs of yours use this login, which is in {path}.")
     talk(f"Try: ottla topic ls --servers {address}")
+
+
+def log_out(servers: str) -> None:
+    """Remove the saved logins for these servers. No node is contacted. Raises NotFound, ConfigError."""
+    from ottla.client.administration.security_admin import id_of_token
+
+    path, removed = logins_file(), remove_logins(parse_servers(servers))
+    if not removed:
+        saved = ", ".join(login.servers[0] for login in read_logins(path))
+        hint = f"There are logins for {saved}. Name one: ottla logout HOST:PORT" if saved else "It has no logins."
+        raise NotFound(f"{path} has no login for {servers}.", hint=hint)
+    for login in removed:
+        talk(f"Removed the login for {', '.join(login.servers)} from {path}.")
+        talk(f"Its token is valid until it expires or is removed: ottla token rm {id_of_token(login.token)}")
 
 
 def _trusted(shown: dict[str, str], expected: str | None, *, yes: bool) -> str:

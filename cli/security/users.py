@@ -1,6 +1,7 @@
 """`ottla user`: adds, changes, lists and removes users."""
 
 import sys
+import time
 from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Any
@@ -45,14 +46,20 @@ def change_password(
         raise UsageProblem("--secret-file and --old-password-file exclude each other")
     password = new_password(name, password_file, generate)
 
+    async def change_user(admin: "Admin") -> list[str] | None:
+        tokens = await _tokens_of(admin, name)  # first, because the change may end this login
+        await admin.change_user(name, password=password, check_length=True)
+        return tokens
+
+    def report(tokens: list[str] | None) -> None:
+        report_change(f"Changed the password of {name}.", password if generate else None)
+        if tokens is None:
+            talk(f"Tokens of {name} stay valid, also those of ottla login. A super user can list them: ottla token ls")
+        elif tokens:
+            talk(f"Tokens of {name} stay valid: {', '.join(tokens)}. To remove one: ottla token rm ID")
+
     def change(old: str | None) -> None:
-        with_admin(
-            servers,
-            lambda admin: admin.change_user(name, password=password, check_length=True),
-            lambda _: report_change(f"Changed the password of {name}.", password if generate else None),
-            secret_file,
-            login=None if old is None else (name, old),
-        )
+        with_admin(servers, change_user, report, secret_file, login=None if old is None else (name, old))
 
     try:
         change(None if old_password_file is None else read_password(old_password_file))
@@ -65,6 +72,15 @@ def change_password(
         import typer
 
         change(typer.prompt(f"Old password of {name}", hide_input=True, err=True))
+
+
+async def _tokens_of(admin: "Admin", name: str) -> list[str] | None:
+    """Return the ids of a user's tokens that have not expired, or None without the permission to list them."""
+    try:
+        tokens = await admin.list_tokens()
+    except NotAuthorized:
+        return None
+    return [token.token_id for token in tokens if token.user == name and token.expires_at_ms > time.time() * 1000]
 
 
 def report_change(message: str, generated: str | None) -> None:

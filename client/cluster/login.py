@@ -272,10 +272,23 @@ def save_login(login: SavedLogin) -> Path:
     """Keep a login, which replaces those for the same servers. Returns the file, which only this user can read."""
     path = logins_file()
     others = [each for each in read_logins(path) if not set(each.servers) & set(login.servers)]
+    _write_logins(path, [login, *others])
+    return path
+
+
+def remove_logins(servers: Iterable[Address]) -> list[SavedLogin]:
+    """Remove the logins for these servers, and return them. Raises ConfigError."""
+    path, named = logins_file(), {str(server) for server in servers}
+    logins = read_logins(path)
+    if removed := [login for login in logins if named & set(login.servers)]:
+        _write_logins(path, [login for login in logins if login not in removed])
+    return removed
+
+
+def _write_logins(path: Path, logins: list[SavedLogin]) -> None:
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     temporary = path.with_name(path.name + ".tmp")
     temporary.unlink(missing_ok=True)
     with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-        file.write(msgspec.json.format(msgspec.json.encode([login, *others])) + b"\n")
+        file.write(msgspec.json.format(msgspec.json.encode(logins)) + b"\n")
     temporary.replace(path)
-    return path

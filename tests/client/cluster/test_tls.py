@@ -16,6 +16,7 @@ from ottla.cli.main import run
 from ottla.cli.security.certificates import fingerprints
 from ottla.cli.security.login import _trusted
 from ottla.client import ConfigError, ConnectFailed, NotAuthorized, OttlaError, connect, sync
+from ottla.client.administration.security_admin import id_of_token
 from ottla.client.cluster.connection import program
 from ottla.client.cluster.login import SavedLogin, read_logins, save_login
 from ottla.client.testing import LocalCluster, cluster
@@ -259,3 +260,42 @@ def test_secure_on_names_clients_that_would_be_cut_off(
         )
         with pytest.raises(ConnectFailed, match="only TLS"), sync.connect(servers, user="admin", password="password"):
             pass
+
+
+def test_a_saved_login_that_does_not_fit_is_named_and_can_be_removed(
+    servers: LocalCluster, logins: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    other_ca, token = authority_of(SECRET * 2).pem.decode(), "A" * 43
+    save_login(SavedLogin(tuple(servers), other_ca, token))
+    assert run(["topic", "ls", "--servers", *servers]) == 1
+    assert f"in {logins} has another CA" in capsys.readouterr().err
+    with cluster() as (server,):
+        save_login(SavedLogin((server, "b:1"), other_ca, token))
+        assert run(["topic", "ls", "--servers", server]) == 1
+        reported = capsys.readouterr().err
+        assert f"in {logins} requires TLS. If this is a new cluster, remove it: ottla logout {server}" in reported
+        assert "--ca" not in reported
+        with pytest.raises(ConnectFailed, match="ottla logout"), sync.connect(server) as client:
+            client.admin.list_topics()
+        monkeypatch.setenv("OTTLA_SERVERS", server)
+        assert run(["logout"]) == 0
+        assert "ottla token rm " in capsys.readouterr().err
+        assert run(["topic", "ls"]) == 0
+    assert run(["logout", "b:1"]) == 3
+    assert f"There are logins for {next(iter(servers))}." in capsys.readouterr().err
+    assert logins.stat().st_mode & 0o777 == 0o600
+
+
+def test_a_new_password_names_the_tokens_that_stay_valid(
+    servers: LocalCluster, directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with sync.connect(servers, user="admin", password="password") as client:
+        client.admin.add_user("leaked", "password")
+        own, other = (id_of_token(client.admin.add_token(name, expires_s=600)) for name in ("leaked", "shop"))
+    passwd = ["user", "passwd", "leaked", "--password-file", str(directory / "password"), "--servers", *servers]
+    assert run([*passwd, "--secret-file", str(directory / "cluster.key")]) == 0
+    reported = capsys.readouterr().err
+    assert f"Tokens of leaked stay valid: {own}." in reported
+    assert other not in reported
+    assert run([*passwd, "--old-password-file", str(directory / "password")]) == 0
+    assert "A super user can list them: ottla token ls" in capsys.readouterr().err
