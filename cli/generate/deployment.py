@@ -50,6 +50,7 @@ SETTINGS_FILE, UNIT_FILE = "ottla.toml", "ottla.service"
 SETTINGS = """\
 advertise = "{name}"    # the name by which the other machines and all clients reach this one
 {join}data = "/var/lib/ottla"
+secret.file = "/etc/ottla/cluster.key"    # ottla.service overrides this with a copy that the node may read
 # rack = "room-1"    # if the machines are in several rooms or zones: each then gets copies of all records
 # processes = 4    # to use four cores of this machine
 """

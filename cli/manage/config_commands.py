@@ -101,7 +101,11 @@ def _show(
 
 def _lint(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="TOML file of settings.")] = Path("ottla.toml"),
+    secret_file: Annotated[
+        Path | None, typer.Option(metavar="FILE", help="The node is started with this option. The file is not read.")
+    ] = None,
+    insecure: Annotated[bool, typer.Option("--insecure", help="The node is started with this option.")] = False,
 ) -> None:
     from .configs import lint
 
-    lint(file)
+    lint(file, secret_file, insecure=insecure)

@@ -82,11 +82,13 @@ def show_settings(config: Path | None, origin: bool, output: Output) -> None:
     show_rows(rows, ("name", "value", "origin") if origin else ("name", "value"), output)
 
 
-def lint(file: Path) -> None:
-    """Check a file of settings. Raises ConfigError with the first mistake."""
+def lint(file: Path, secret_file: Path | None = None, *, insecure: bool = False) -> None:
+    """Check a file of settings, for a node that is started with these options. Raises ConfigError."""
     from ottla.broker.config import load_settings
 
-    load_settings({}, file=read_config(file, optional=False), file_name=str(file))
+    options: dict[str, Any] = {} if secret_file is None else {"secret_file": str(secret_file)}
+    options |= {"insecure": True} if insecure else {}
+    load_settings(options, file=read_config(file, optional=False), file_name=str(file))
     talk(f"{file} has no errors.")
 
 

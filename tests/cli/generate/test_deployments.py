@@ -135,3 +135,14 @@ def test_names_that_yaml_could_take_for_something_else_stay_names(
     assert run(["generate", "compose", "--nodes", f"{name},b"]) == 0
     first, _ = of_compose(capsys.readouterr().out, tmp_path, tmp_path / "key")
     assert (first.name, first.environment["OTTLA_ADVERTISE"]) == (name, name)
+
+
+def test_the_settings_for_systemd_pass_lint(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["generate", "systemd", "--nodes", "a,b,c", "--to", str(tmp_path)]) == 0
+    file = tmp_path / "a" / "ottla.toml"
+    lint = ["config", "lint", str(file)]
+    assert run(lint) == 0
+    file.write_text(re.sub(r"secret\.file.*\n", "", file.read_text()))  # as 0.1.0 wrote it
+    assert run(lint) == 1
+    assert "OTTLA-INSECURE" in capsys.readouterr().err
+    assert run([*lint, "--secret-file", "cluster.key"]) == run([*lint, "--insecure"]) == 0
