@@ -4,11 +4,13 @@ import logging
 import os
 import re
 from pathlib import Path
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote, unquote, urlsplit
 
 from ottla.client import ConfigError
 
-REFERENCE = re.compile(r"\$\{(env|file|dir):([^}]*)\}")
+REFERENCE = re.compile(r"\$\{(?:urlencode:)?(env|file|dir):([^}]*)\}")
+ENCODED = "${urlencode:"
+"""Begins a reference whose value is percent-encoded when it is inserted."""
 PASSWORD = re.compile(r"\bpass(word)?\s*=", re.IGNORECASE)
 
 HIDDEN_MIN = 4
@@ -56,7 +58,9 @@ def resolve(setting: str, text: str) -> str:
         text = value(found)
         if len(text) >= HIDDEN_MIN:
             _known.update((text, quote(text, safe=""), repr(text)[1:-1]))
-        return text
+        if len(decoded := unquote(text)) >= HIDDEN_MIN:
+            _known.add(decoded)
+        return quote(text, safe="") if found[0].startswith(ENCODED) else text
 
     return REFERENCE.sub(known, text)
 
@@ -93,3 +97,56 @@ def check_reference(setting: str, text: str) -> None:
         has_password = True
     if has_password or PASSWORD.search(text) or "://" not in text:
         raise ConfigError(f"{setting} contains a secret.", hint="Write a reference to it, such as ${env:PASSWORD}.")
+
+
+# --- logins in URLs ---------------------------------------------------------------------------------------------------
+# A driver that splits a URL inside its password quotes the parts in its errors, where ``hide`` does not find them.
+# Only what the driver cannot read is refused: libpq accepts ? and # in a password, and the others accept @.
+
+LIBPQ_SCHEMES = ("postgresql", "postgres")
+_BREAKS_LIBPQ = re.compile(r"[@/]|%(?![0-9a-fA-F]{2})")
+_BREAKS_OTHERS = re.compile(r"[/?#]")
+_HOST_AND_PORT = re.compile(r"(\[.*\]|[^:]*)(:\d*)?")
+
+
+def check_url_login(setting: str, text: str) -> None:
+    """Check that the values of references leave the login of a URL intact. Raises ConfigError, which shows no value."""
+    url = resolve(setting, text)
+    scheme, is_url, rest = url.partition("://")
+    if not is_url or not scheme.isalpha() or not REFERENCE.search(text):
+        return
+    is_libpq = scheme in LIBPQ_SCHEMES
+    for reference in _login_references(text):
+        value = resolve(setting, reference)
+        if _BREAKS_LIBPQ.search(value) if is_libpq else _BREAKS_OTHERS.search(value) or not _splits(f"//{value}@h"):
+            raise ConfigError(
+                f"{setting}: the value of {reference} has a character that must be percent-encoded in a URL.",
+                hint=f"To have it encoded, write {ENCODED}{reference[2:]}.",
+            )
+    if "@" in rest and not (_has_libpq_hosts(rest) if is_libpq else _splits(url)):
+        raise ConfigError(
+            f"{setting} has no valid host and port. Its user or password may have a character such as @ or /.",
+            hint="Percent-encode them, or write the password as a reference of its own: ${urlencode:env:PASSWORD}",
+        )
+
+
+def _login_references(text: str) -> list[str]:
+    """Return the references between :// and the @ before the host."""
+    masked = REFERENCE.sub(lambda found: "x" * len(found[0]), text)
+    login = re.match(r"\w+://[^/?#]*@", masked)
+    return [] if login is None else [found[0] for found in REFERENCE.finditer(text, 0, login.end())]
+
+
+def _splits(url: str) -> bool:
+    try:
+        _ = urlsplit(url).port
+    except ValueError:
+        return False
+    return True
+
+
+def _has_libpq_hosts(rest: str) -> bool:
+    """Whether hosts follow the login, which ends at the first @. Only the name of an abstract socket begins with @."""
+    authority = rest.partition("/")[0]
+    hosts = authority.split("@", 1)[-1].partition("?")[0].split(",")
+    return all("@" not in host[1:] and _HOST_AND_PORT.fullmatch(host) for host in hosts)

@@ -14,7 +14,10 @@ import msgspec
 from ottla.client import ConfigError
 
 from .connector import Connector, Sink, Source
-from .secrets import Secret, check_reference, resolve
+from .secrets import Secret, check_reference, check_url_login, resolve
+
+BUILT_IN = "ottla.connect.connectors."
+"""The package of the connectors whose drivers are known."""
 
 
 class ConnectorSetting(NamedTuple):
@@ -55,6 +58,8 @@ def configured(kind: type[Connector], given: Mapping[str, Any], *, resolves: boo
         near = difflib.get_close_matches(name, every, 1)
         hint = f"Did you mean {near[0]}?" if near else f"It has {', '.join(sorted(every))}."
         raise ConfigError(f"{kind.__name__} has no setting {name}.", hint=hint)
+    if resolves and kind.__module__.startswith(BUILT_IN) and isinstance(url := values.get("url"), str):
+        check_url_login("url", url)
     connector = kind()
     for name, setting in known.items():
         if name in values:

@@ -472,3 +472,12 @@ async def test_a_400_of_nginx_for_a_setting_holds_the_sink(server: Server, title
     async with opened(HttpSink, url=f"{server.origin}/in") as sink:
         with pytest.raises(kind, match=rf"\A.*{title}.*\Z"):
             await sink.write(one())
+
+
+@limited
+async def test_paging_without_items_warns_that_a_page_is_one_record(
+    server: Server, caplog: pytest.LogCaptureFixture
+) -> None:
+    server.responses = {"/a": {"data": {"orders": [1, 2]}, "next": None}}
+    assert len(await poll(f"{server.origin}/a", MemoryOffsetStore(), next_url="next")) == 1
+    assert "set items = 'data.orders'" in caplog.text

@@ -202,6 +202,9 @@ class HttpPollSource(Source):
             if (other := _first_list_path(document)) is not None:
                 raise RuntimeError(f"items is {self.items!r}, which the response lacks. It has a list at {other!r}.")
             self._warn(f"the response lacks {self.items!r}, the setting items, and counts as empty")
+        is_paged = self.cursor or self.next_url or self.link_header
+        if is_paged and not self.items and (path := _first_list_path(document)):
+            self._warn(f"each page is one record. For a record of each item in its list, set items = {path!r}")
         return found if isinstance(found, list) else [] if found is None else [found]
 
     def _following(self, response: ClientResponse, document: Any) -> str | None:

@@ -42,7 +42,7 @@ class MqttSource(Source):
     """
 
     url: Secret
-    """Such as ``mqtt://localhost`` or ``mqtts://meter:${env:PASSWORD}@broker``."""
+    """Such as ``mqtt://localhost`` or ``mqtts://meter:${urlencode:env:PASSWORD}@broker``."""
     filters: list[str]
     """Topics of MQTT, such as ``sensors/+/temperature`` or ``sensors/#``."""
     topic: str

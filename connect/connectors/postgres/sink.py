@@ -31,7 +31,7 @@ class PostgresSink(TableSink):
     """
 
     url: Secret
-    """Such as ``postgresql://writer:${env:PASSWORD}@db/reports``."""
+    """Such as ``postgresql://writer:${urlencode:env:PASSWORD}@db/reports``."""
     table: str
     """Such as ``orders`` or ``shop.orders``. ``{topic}``, ``{schema}`` and ``{table}`` are replaced."""
     timeout_s: float = 300.0

@@ -55,7 +55,7 @@ class PostgresSource(Source):
     """
 
     url: Secret
-    """Such as ``postgresql://reader:${env:PASSWORD}@db/shop``."""
+    """Such as ``postgresql://reader:${urlencode:env:PASSWORD}@db/shop``."""
     tables: list[str]
     """Names or patterns, such as ``orders``, ``shop.orders`` or ``shop.*``. Each table needs a primary key."""
     topic: str = "{schema}.{table}"

@@ -46,7 +46,7 @@ class RedisSource(Source):
     """Reads and follows Redis streams. Each entry becomes a JSON object with text values."""
 
     url: Secret
-    """Such as ``redis://localhost:6379/0`` or ``rediss://:${env:PASSWORD}@db``."""
+    """Such as ``redis://localhost:6379/0`` or ``rediss://:${urlencode:env:PASSWORD}@db``."""
     streams: list[str]
     """The keys of the streams."""
     topic: str = "{stream}"
@@ -180,7 +180,7 @@ class RedisSink(Sink):
     """
 
     url: Secret
-    """Such as ``redis://localhost:6379/0`` or ``rediss://:${env:PASSWORD}@db``."""
+    """Such as ``redis://localhost:6379/0`` or ``rediss://:${urlencode:env:PASSWORD}@db``."""
     stream: str = "{topic}-{partition}"
     """The key of the stream of a partition. No other program may write to it."""
     length: int = 0

@@ -41,6 +41,7 @@ def test_these_are_allowed(settings: dict[str, str], tmp_path: Path) -> None:
         ({"url": "postgresql://db/shop?passfile=/etc/passwd"}, "/etc/passwd"),
         ({"url": "host=db passfile=/etc/passwd"}, "/etc/passwd"),
         ({"url": "${env:OTHER}"}, "env:OTHER"),
+        ({"url": "${urlencode:env:OTHER}"}, "env:OTHER"),
         ({"url": "${dir:/run/secrets:name}"}, "/run/secrets"),
         ({"transforms": "os:system"}, "os:system"),
         ({"python": "bin/python"}, "bin/python"),
