@@ -8,6 +8,7 @@ import argparse
 import json
 import time
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple, TypeVar
@@ -147,6 +148,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--searches", type=int, default=1, choices=(1, 2, 3), help="from so many first seeds, for a median"
     )
     parser.add_argument("--recorded", action="store_true", help="run the recorded catches again, and the clean build")
+    parser.add_argument("--twice", action="store_true", help="with --recorded: check that each catch repeats exactly")
     parser.add_argument("--list", action="store_true", help="print the rule that each bug breaks, and nothing else")
     parser.add_argument("--jobs", type=int, default=1)
     parser.add_argument("--results", type=Path, help="append each bug's catches to this file, as JSON")
@@ -162,13 +164,13 @@ def main(arguments: argparse.Namespace) -> int:
         print(list_of(names))
         return 0
     if arguments.recorded:
-        return _rerun([name for name in names if SEARCHES[name].is_caught], arguments.jobs)
+        return _rerun([name for name in names if SEARCHES[name].is_caught], arguments.jobs, twice=arguments.twice)
     return _search_all(names, arguments)
 
 
-def _rerun(names: list[str], jobs: int) -> int:
+def _rerun(names: list[str], jobs: int, *, twice: bool) -> int:
     failed = 0
-    for name, (seed, found_by, wrong) in zip(names, _over(again, names, jobs), strict=True):
+    for name, (seed, found_by, wrong) in zip(names, _over(partial(again, twice=twice), names, jobs), strict=True):
         failed += bool(wrong)
         moved = "" if seed in (None, SEARCHES[name].seed) else f"(now seed {seed}) "
         print(f"{'FAIL' if wrong else 'ok  '} {name:30} {moved}{found_by} {'; '.join(wrong)}", flush=True)

@@ -49,7 +49,7 @@ SUITES: dict[str, list[list[str]]] = {
     ],
     "release": [
         ["selftest"],
-        ["bugs", "--recorded", "--jobs", "2"],
+        ["bugs", "--recorded", "--twice", "--jobs", "2"],
         ["run", "--workload", "queue", "--seeds", "0:300", "--time", "60", "--nodes", "5", "--jobs", "2"],
         *(["run", "--workload", name, "--seeds", "0:50", "--time", "60", "--jobs", "2"] for name in WORKLOADS[1:]),
         ["run", "--workload", "flush", "--seeds", "0:50", "--time", "60", "--jobs", "2"],
