@@ -138,6 +138,11 @@ class RecordFormatCodec(ABC, Generic[T]):
     def encode(self, value: T, schema: str) -> bytes:
         """Encode a value with a schema. Raises TypeError or ValueError."""
 
+    def encoder(self, schema: KnownSchema) -> Callable[[T], bytes]:
+        """Return the function that encodes values with a schema. It raises TypeError or ValueError."""
+        encode, text = self.encode, schema.text
+        return lambda value: encode(value, text)
+
     @abstractmethod
     def decode(self, data: bytes, written: KnownSchema) -> T:
         """Decode what was written with a schema of this kind. Raises ValueError."""
@@ -230,11 +235,14 @@ class SchemaTopicCodec(Generic[T]):
         self._subject = subject
         self._register = register
         self._schema = form.schema
+        self._by_newest: Callable[[T], bytes] | None = None  # for a form without a schema, once the id is known
         self._prefix = b""
         self._id_lookup: asyncio.Future[None] | None = None
 
     def encode(self, value: T, /) -> bytes:
         """Encode a key or value. Without an id, the result is an Unframed. Raises TypeError or ValueError."""
+        if self._by_newest is not None:
+            return self._prefix + self._by_newest(value)
         if self._schema is None:
             return _unframed(b"", lambda: self._encoded_later(value))
         content = self._form.encode(value, self._schema)
@@ -254,9 +262,9 @@ class SchemaTopicCodec(Generic[T]):
     async def _encoded_later(self, value: T) -> bytes:
         """Encode a value by the subject's newest schema, now that the caller can await it."""
         await self._know_id()
-        assert self._schema is not None
+        assert self._by_newest is not None
         try:
-            return self._prefix + self._form.encode(value, self._schema)
+            return self._prefix + self._by_newest(value)
         except (TypeError, ValueError) as error:
             raise UnencodableRecord(f"it does not fit the schema of {self._subject}: {error}.") from error
 
@@ -279,7 +287,7 @@ class SchemaTopicCodec(Generic[T]):
                 raise ConfigError(
                     f"the newest schema of {self._subject} is of the type {newest.kind}, not {form.kind}."
                 )
-            self._schema = newest.text
+            self._by_newest, self._schema = form.encoder(newest), newest.text
         else:
             references = await form.references(self._registry)
             schema_id = await self._registry.id_of(

@@ -31,7 +31,7 @@ class JsonWriter:
         except (TypeError, ValueError, RecursionError) as error:
             reason = f"it is not JSON: {error}" if isinstance(error, msgspec.DecodeError) else error
             raise UnencodableRecord(
-                f"the value does not fit the newest schema of {self._subject}: {reason}."
+                f"the value does not fit the newest schema of {self._subject}: {str(reason).rstrip('.')}."
             ) from error
 
 
@@ -55,19 +55,6 @@ def _writer(schema: KnownSchema) -> Callable[[bytes], bytes]:
         from .protobuf_json import protobuf_writer
 
         return protobuf_writer(schema)
-    return _json_writer(schema)
+    from .json_schema import validator
 
-
-def _json_writer(schema: KnownSchema) -> Callable[[bytes], bytes]:
-    """Return the function that checks a value, and leaves it as it is."""
-    from ottla.schemas.json_schema.values import value_checker
-    from ottla.schemas.model import ReferencedSchema, SchemaText
-
-    check = value_checker(SchemaText(schema.text, tuple(ReferencedSchema(*each) for each in schema.others)))
-
-    def write(data: bytes) -> bytes:
-        if reason := check(msgspec.json.decode(data)):
-            raise ValueError(reason)
-        return data
-
-    return write
+    return validator(schema)

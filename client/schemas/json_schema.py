@@ -1,10 +1,12 @@
 """Records in JSON whose shape is in the registry."""
 
 import json
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
 
+from ..non_finite import has_non_finite
 from ..serializers import codec_for, reporting_non_finite
 from .avro_types import is_pydantic
 from .codec import KnownSchema, RecordFormatCodec
@@ -27,8 +29,42 @@ class JsonFormat(RecordFormatCodec[Any]):
     def encode(self, value: Any, schema: str) -> bytes:
         return self._encode(value)
 
+    def encoder(self, schema: KnownSchema) -> Callable[[Any], bytes]:
+        """See RecordFormatCodec. What is validated is the JSON that readers get."""
+        validate = validator(schema)
+
+        def encode(value: Any) -> bytes:
+            data = msgspec.json.encode(value)
+            try:
+                return validate(data)
+            except ValueError as error:
+                if has_non_finite(value):
+                    raise ValueError(f"{error} (NaN and the infinities become null in JSON)") from None
+                raise
+
+        return reporting_non_finite(encode)
+
     def decode(self, data: bytes, written: KnownSchema) -> Any:
         return self._decode(data)
+
+
+def validator(schema: KnownSchema) -> Callable[[bytes], bytes]:
+    """Return the function that validates JSON, and returns it as it is. It raises ValueError."""
+    from ottla.schemas.json_schema.values import value_checker
+    from ottla.schemas.model import ReferencedSchema, SchemaText
+
+    check = value_checker(SchemaText(schema.text, tuple(ReferencedSchema(*each) for each in schema.others)))
+
+    def validate(data: bytes) -> bytes:
+        try:
+            reason = check(msgspec.json.decode(data))
+        except RecursionError:
+            reason = "it is nested too deeply"
+        if reason:
+            raise ValueError(reason)
+        return data
+
+    return validate
 
 
 def _schema(record: Any, name: str) -> dict[str, Any]:

@@ -16,6 +16,7 @@ from google.protobuf.message_factory import GetMessageClass
 from ottla.log.batch.batch_builder import decode_varint
 
 from .codec import KnownSchema
+from .protobuf_floats import with_floats_in_range
 
 
 def shown(content: bytes, written: KnownSchema, *, with_defaults: bool = False) -> bytes:
@@ -68,7 +69,7 @@ def protobuf_writer(schema: KnownSchema) -> Callable[[bytes], bytes]:
 
     def write(data: bytes) -> bytes:
         try:
-            return b"\0" + bytes(Parse(data, kind()).SerializeToString())
+            return b"\0" + bytes(Parse(with_floats_in_range(data, kind.DESCRIPTOR), kind()).SerializeToString())
         except (ParseError, EncodeError) as error:
             raise ValueError(str(error)) from error
 

@@ -6,9 +6,11 @@ the topics of tests, which have no cluster.
 """
 
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Any, TypeVar
 
-from ottla.client import Client, Codec
+from ottla.client import Client, Codec, OttlaError
+from ottla.client.schemas.codec import BoundCodec
 from ottla.client.serializers import ClusterCodec, NeedsCluster, codec_for
 
 from ..rows import InputBatch
@@ -37,6 +39,15 @@ class TopicCodec:
         """Fetch the schemas of these keys or values. Raises OttlaError."""
         if self._bound is not None:
             await self._bound.learn(contents)
+
+    async def learn_newest(self) -> None:
+        """Fetch the schema by which dictionaries are written, so that one that does not fit is an error of its step.
+
+        If that fails, the producer tries again for the first record, and reports the error.
+        """
+        if isinstance(self._bound, BoundCodec):
+            with suppress(OttlaError):
+                await self._bound.for_topic(self.topic).schema()
 
     def encode(self, given: Any, /) -> bytes:
         """See Codec.encode. If the schema has no id yet, the producer waits for it."""

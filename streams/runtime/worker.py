@@ -257,6 +257,7 @@ class ApplicationWorker:
     ) -> Engine | TransactionalEngine:
         app = self._app
         codecs = opened_codecs(app.graph.codecs, client)
+        await asyncio.gather(*(codec.learn_newest() for codec in codecs if codec.topic in app.graph.outputs))
         if not app.is_transactional:
             producer = await opened.enter_async_context(client.producer())
             return Engine(app, GroupInputs(consumer, codecs), ProducerOutputs(producer))

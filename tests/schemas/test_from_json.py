@@ -15,6 +15,7 @@ import fastavro
 import pytest
 from confluent_kafka.schema_registry import Schema, SchemaReference, SchemaRegistryClient
 from google.api.log_pb2 import LogDescriptor
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.type.latlng_pb2 import LatLng
 from hypothesis import given, settings, strategies as st
 
@@ -25,6 +26,8 @@ from ottla.client.schemas.protobuf import ProtobufFormat
 from ottla.client.schemas.readable import _row, shown
 from ottla.client.testing import LocalCluster
 from ottla.protocol.schemas import PREFIX_SIZE
+from ottla.schemas.model import SchemaText
+from ottla.schemas.protobuf.protoc import compiled
 
 
 def writer_of(schema: object, kind: str = "AVRO", *others: tuple[str, str]) -> JsonWriter:
@@ -296,3 +299,55 @@ async def test_references_are_learnt_from_the_registry(servers: LocalCluster, re
     assert customers.encode([{"name": "Ada"}])[PREFIX_SIZE:] == b'[{"name":"Ada"}]'
     with pytest.raises(ottla.UnencodableRecord, match="0: 'name' is a required property"):
         customers.encode([{}])
+
+
+# --- the range of Protobuf's float ------------------------------------------------------------------------------------
+
+FLOATS = """syntax = "proto3"; import "google/protobuf/wrappers.proto";
+message F { float one_f = 1; repeated float r = 2; F n = 3; map<string, float> m = 4; map<string, F> o = 5;
+            google.protobuf.FloatValue w = 6; double d = 7; string s = 8; }"""
+PLACES = ['{"one_f": %s}', '{"r": [1.0, %s]}', '{"n": {"one_f": %s}}', '{"m": {"a": %s}}', '{"o": {"a": {"w": %s}}}']
+
+
+@pytest.fixture(scope="module")
+def floats() -> JsonWriter:
+    file: FileDescriptorProto = compiled(SchemaText(FLOATS)).file[-1]
+    return writer_of(b64encode(file.SerializeToString()).decode(), "PROTOBUF")
+
+
+@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize("sign", ["", "-"])
+def test_the_largest_float_is_accepted_as_it_is_shown(floats: JsonWriter, place: str, sign: str) -> None:
+    largest = floats.encode(place % f"{sign}3.4028234663852886e+38")
+    assert floats.encode(place % f"{sign}3.4028235e+38") == largest
+    assert floats.encode(shown(largest[PREFIX_SIZE:], floats.schema)) == largest
+    for larger in (f"{sign}3.4028236e+38", f'"{sign}1e39"', f"{sign}{10**39}", f"{sign}1e999"):
+        with pytest.raises(ottla.UnencodableRecord, match="beyond the range"):
+            floats.encode(place % larger)
+
+
+def test_only_floats_are_rounded_to_the_largest(floats: JsonWriter) -> None:
+    others = {"d": 3.4028235e38, "s": "3.4028235e+38", "r": ["-Infinity"]}
+    assert json.loads(through(floats, others | {"oneF": 3.4028235e38})) == others | {"one_f": 3.4028235e38}
+    with pytest.raises(ottla.UnencodableRecord, match="duplicate key"):
+        floats.encode('{"d": 1e1, "d": 2}')
+    with pytest.raises(ottla.UnencodableRecord) as refused:
+        floats.encode('{"d": "text"}')
+    assert ".." not in str(refused.value)
+
+
+# --- ottla.Json() -----------------------------------------------------------------------------------------------------
+
+
+async def test_dictionaries_are_validated(servers: LocalCluster, registry: SchemaRegistryClient) -> None:
+    registry.register_schema("measure", Schema('{"type": "number"}', "JSON"))
+    schema = json.dumps({"type": "object", "properties": {"d": {"$ref": "measure.json"}}})
+    registry.register_schema("measured-value", Schema(schema, "JSON", [SchemaReference("measure.json", "measure", 1)]))
+    async with ottla.connect(servers) as client:
+        async with client.producer(value=ottla.Json()) as producer:
+            for value, reason in (("text", "d: 'text' is not of type"), (math.nan, "NaN"), ("again", "d: 'again'")):
+                with pytest.raises(ottla.UnencodableRecord, match=reason):  # the first one waits for the schema
+                    await producer.send("measured", {"d": value})
+            await producer.send("measured", {"d": 1.0})
+        async with client.consumer("measured", value=ottla.Json()) as consumer:
+            assert [record.value async for record in consumer.read_to_end()] == [{"d": 1.0}]

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 import pytest
 
 import ottla.client as ottla
+from ottla.client.schemas.codec import SchemaCache
 from ottla.client.testing import cluster
 from ottla.streams import App
 from ottla.streams.runtime.worker import ApplicationWorker
@@ -65,3 +66,23 @@ async def test_on_a_cluster(tmp_path):
             await asyncio.wait([worker])
     assert found == [Bill("Ann", 5), Bill("Ann", 7)]
     assert totals[-1] == Order("a", 12)
+
+
+@limited
+async def test_on_error_applies_to_a_first_result_that_breaks_the_newest_schema(tmp_path):
+    app = App("copy", on_error="skip")
+    app.stream("in", value=dict).to("out", value=ottla.Json())
+    with cluster(num_partitions=1) as servers:
+        async with ottla.connect(servers) as client, client.producer(value=dict) as producer:
+            schema = '{"type": "object", "properties": {"d": {"type": "number"}}}'
+            await SchemaCache(client.cluster).id_of("out-value", "JSON", schema, register=True)
+            await client.admin.create_topic("out")
+            for each in ("text", 2):
+                await producer.send("in", {"d": each})
+            worker = asyncio.create_task(app.serve(",".join(servers), data=str(tmp_path)))
+            try:
+                async with client.consumer("out", value=ottla.Json()) as consumer:
+                    assert (await anext(consumer)).value == {"d": 2}
+            finally:
+                worker.cancel()
+                await asyncio.wait([worker])
