@@ -5,7 +5,7 @@ from base64 import b64encode
 from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import asynccontextmanager
 from typing import Any, NamedTuple
-from urllib.parse import quote
+from urllib.parse import quote, unquote_to_bytes
 
 import aiohttp
 from yarl import URL
@@ -43,7 +43,7 @@ async def read(url: str) -> RegistryContent:
     address = URL(url.rstrip("/"))
     headers = {}
     if address.user is not None:
-        login = b64encode(f"{address.user}:{address.password or ''}".encode()).decode()
+        login = b64encode(unquote_to_bytes(f"{address.raw_user}:{address.raw_password or ''}")).decode()
         headers["Authorization"] = f"Basic {login}"
     url = str(address.with_user(None))
     timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)

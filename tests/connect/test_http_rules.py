@@ -6,6 +6,7 @@ import hmac
 import io
 import time
 import zlib
+from base64 import b64encode
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
@@ -19,6 +20,7 @@ from ottla.client import ConfigError
 from ottla.connect import Bad, DestinationError, Record, Waiting
 from ottla.connect.connectors.http import HttpPollSource, HttpSink, HttpSource
 from ottla.connect.connectors.http.session import PAUSES, retry_after_s
+from ottla.connect.connectors.search.sink import SearchSink
 from ottla.connect.model import Batch
 from ottla.connect.settings import configured
 from ottla.connect.tasks.source_task import SourceTask
@@ -481,3 +483,25 @@ async def test_paging_without_items_warns_that_a_page_is_one_record(
     server.responses = {"/a": {"data": {"orders": [1, 2]}, "next": None}}
     assert len(await poll(f"{server.origin}/a", MemoryOffsetStore(), next_url="next")) == 1
     assert "set items = 'data.orders'" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("login", "sent"),
+    [("u:Sx9%C3%A9", "u:Sx9é".encode()), ("é:%E2%82%AC%2F%25", "é:€/%".encode()), ("u:%E9", b"u:\xe9"), (":p", b":p")],
+)
+@limited
+async def test_the_login_of_a_url_is_sent_as_the_bytes_that_it_encodes(server: Server, login: str, sent: bytes) -> None:
+    url, batch = server.origin.replace("//", f"//{login}@"), Batch([Record("t", value=b"{}", partition=0, offset=0)])
+    server.responses = {
+        "/a": (307, {"Location": f"{server.origin}/b"}),
+        "/away": (302, {"Location": f"{server.other}/b"}),
+        "/_bulk": {"items": [{"index": {"status": 201}}]},
+    }
+    async with opened(HttpSink, url=f"{url}/a") as sink:
+        await sink.write(batch)
+    async with opened(SearchSink, url=url) as sink:
+        await sink.write(batch)
+    async with opened(HttpPollSource, url=f"{url}/away", topic="t") as source:
+        await source._fetch(source._url_of(""))
+    expected = f"Basic {b64encode(sent).decode()}"
+    assert [headers.get("Authorization") for headers in server.headers] == [*[expected] * 4, None]

@@ -3,12 +3,13 @@
 import asyncio
 import re
 import time
+from base64 import b64encode
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from datetime import UTC
 from email.utils import parsedate_to_datetime
-from urllib.parse import quote, urlsplit, urlunsplit
+from urllib.parse import quote, unquote_to_bytes, urlsplit, urlunsplit
 
 from aiohttp import ClientResponse, ClientSession, ClientTimeout
 from yarl import URL
@@ -54,9 +55,17 @@ def check_url(url: str) -> None:
         raise ConfigError("url lets data choose the server.", hint="Use {key} and {cursor} in the path or the query.")
 
 
-def session(authorization: Secret) -> ClientSession:
-    """Return a client that sends this header."""
-    return ClientSession(headers={"Authorization": authorization.reveal()} if authorization.reveal() else None)
+def session(authorization: Secret, url: URL) -> ClientSession:
+    """Return a client that sends this header, or else the login of the URL. Its requests must have no login."""
+    return ClientSession(headers={"authorization": authorization.reveal()} if authorization.reveal() else _login(url))
+
+
+def _login(url: URL) -> dict[str, str]:
+    """Return the header for the user and password of a URL, with the bytes that it encodes. aiohttp sends Latin-1."""
+    if url.raw_user is None and url.raw_password is None:
+        return {}
+    login = unquote_to_bytes(f"{url.raw_user or ''}:{url.raw_password or ''}")
+    return {"authorization": f"Basic {b64encode(login).decode()}"}
 
 
 def plain_session() -> ClientSession:
@@ -137,11 +146,9 @@ async def request(
     A GET follows all redirects. Other methods follow those that keep the method and body, within the origin.
     """
     for left in range(REDIRECTS_MAX, -1, -1):
-        sent = headers if is_same_origin(url, origin) else None
-        if sent is not None and origin.user is not None:
-            url = url.with_user(origin.user).with_password(origin.password)
+        sent = _login(url) | ({**_login(origin), **headers} if is_same_origin(url, origin) else {})
         async with client.request(
-            method, url, data=body, headers=sent, allow_redirects=False, timeout=ClientTimeout(60)
+            method, url.with_user(None), data=body, headers=sent, allow_redirects=False, timeout=ClientTimeout(60)
         ) as response:
             location = response.headers.get("Location") if left and response.status in REDIRECTS else None
             target = resolved(response.url, location) if location else None

@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 import msgspec
 from aiohttp import ClientSession, ClientTimeout
+from yarl import URL
 
 from ottla.client import Client
 
@@ -64,7 +65,8 @@ class SearchSink(Sink):
 
     async def open(self) -> None:
         check_url(self.url)
-        self._session: ClientSession = session(self.authorization)
+        self._base = str(URL(self.url).with_user(None)).rstrip("/")
+        self._session: ClientSession = session(self.authorization, URL(self.url))
         self._write_indexes: dict[str, str] = {}  # by alias, as last seen
 
     async def close(self) -> None:
@@ -88,7 +90,7 @@ class SearchSink(Sink):
     async def _bulk(self, records: Sequence[Versioned]) -> list[Versioned]:
         """Write records with versions. Returns those whose documents have higher ones, with these."""
         lines = [line for record, version in records for line in self._lines(record, version)]
-        url, kind = f"{self.url.rstrip('/')}/_bulk", {"Content-Type": "application/x-ndjson"}
+        url, kind = f"{self._base}/_bulk", {"Content-Type": "application/x-ndjson"}
         body, timeout = b"\n".join([*lines, b""]), ClientTimeout(60)
         async with self._session.post(url, data=body, headers=kind, timeout=timeout, allow_redirects=False) as response:
             if response.status != 200:
@@ -116,7 +118,7 @@ class SearchSink(Sink):
 
     async def _check_alias(self, alias: str, index: str) -> None:
         """Warn unless an alias is known to have one index: a request reaches only the write index."""
-        url = f"{self.url.rstrip('/')}/{quote(alias, safe='')}/_alias"
+        url = f"{self._base}/{quote(alias, safe='')}/_alias"
         async with self._session.get(url, timeout=ClientTimeout(60), allow_redirects=False) as response:
             if response.status != 200 or len(msgspec.json.decode(await response.read())) > 1:
                 log.warning(ROLLED, self.connector_name, index, alias)
