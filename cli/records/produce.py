@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import stat
 import sys
 from collections import deque
@@ -10,7 +11,7 @@ from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from ottla.client.errors import BufferFull, OttlaError, RecordTooLarge, RequestFailed
+from ottla.client.errors import BufferFull, NotAuthorized, OttlaError, RecordTooLarge, RequestFailed
 from ottla.protocol.error_codes import ErrorCode
 
 from ..output import talk
@@ -235,7 +236,9 @@ class TransactionalInputSender(_Sender):
 
 # --- The command ------------------------------------------------------------------------------------------------------
 
-LONGEST_TRANSACTION = "transaction.max.timeout.ms"
+TRANSACTION_S_MAX = 86_400.0
+"""The highest value of ``transaction.max.timeout.ms``."""
+TIMEOUT_LIMIT = re.compile(r"not 1 to (\d+)")
 
 
 class ProduceOptions(NamedTuple):
@@ -279,7 +282,12 @@ def produce(servers: str, options: ProduceOptions) -> None:
             if sending.oldest_ms is not None:
                 await _warn(client, options.topic, sending.oldest_ms)
 
-        with_client(servers, work)
+        try:
+            with_client(servers, work)
+        except NotAuthorized as error:
+            if error.hint and error.hint.endswith(" produce TOPIC"):  # the refusal of a producer id names no topic
+                error.hint = error.hint.removesuffix("TOPIC") + options.topic
+            raise
 
 
 def _newest_writer(servers: str, topic: str) -> "JsonWriter":
@@ -300,20 +308,26 @@ async def _send(
             sending = InputSender(producer, options, fixed, client.cluster.clock, bar)
             await sending.send_all(inputs)
             return sending
-    timeout_s = await _longest_transaction_s(client)  # it is open until the input ends
+    timeout_s = await _longest_transaction_s(client, options.transaction)  # it is open until the input ends
     transaction = client.transaction(options.transaction, timeout_s=timeout_s, compression=options.compression)
     together = TransactionalInputSender(transaction, options, fixed, client.cluster.clock, bar)
     await together.send_all(inputs)
     return together
 
 
-async def _longest_transaction_s(client: "Client") -> float:
-    """Return how long the nodes let a transaction be open."""
-    node = (await client.admin.describe_cluster()).answered_by
-    configs = {entry.name: entry.value for entry in await client.admin.broker_config(node)}
-    if LONGEST_TRANSACTION not in configs:
-        raise OttlaError("this cluster's release has no transactions.", hint="Leave --transaction out, or upgrade it.")
-    return int(configs[LONGEST_TRANSACTION]) / 1000
+async def _longest_transaction_s(client: "Client", transactional_id: str) -> float:
+    """Return how long the coordinator lets a transaction be open.
+
+    Its refusal of a longer timeout names the limit. Reading the setting would need a permission on the cluster.
+    """
+    try:
+        async with client.transaction(transactional_id, timeout_s=TRANSACTION_S_MAX):
+            return TRANSACTION_S_MAX
+    except RequestFailed as error:
+        limit = TIMEOUT_LIMIT.search(str(error))
+        if error.error is not ErrorCode.INVALID_TRANSACTION_TIMEOUT or limit is None:
+            raise
+        return int(limit[1]) / 1000
 
 
 async def _warn(client: "Client", topic: str, oldest_ms: int) -> None:

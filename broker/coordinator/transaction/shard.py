@@ -408,7 +408,7 @@ class TransactionShard:
 
     def _init(self, known: TransactionMetadata | None, request: InitTransactionsRequest, now_ms: int) -> Transition:
         if not 0 < request.timeout_ms <= self._limits.timeout_max_ms:
-            raise ApiError(
+            raise ApiError(  # `ottla produce --transaction` reads the limit from this message
                 ErrorCode.INVALID_TRANSACTION_TIMEOUT,
                 f"the timeout is {request.timeout_ms} ms, not 1 to {self._limits.timeout_max_ms}; the setting is "
                 "transaction.max.timeout.ms",

@@ -3,9 +3,11 @@
 import io
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
+from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import cluster
 
@@ -56,3 +58,23 @@ def test_a_shorter_limit_of_the_nodes_is_respected() -> None:
         done = produce(",".join(running), "short", text=b"one\n")
         assert done.returncode == 0, done.stderr
         assert values(",".join(running), "short") == [b"one"]
+
+
+def test_the_permissions_of_the_topic_and_the_id_are_enough(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    (tmp_path / "key").touch(0o600)
+    (tmp_path / "key").write_text("k" * 32)
+    (tmp_path / "value").write_text("one")
+    with cluster(secret_file=str(tmp_path / "key"), transaction_state_log_num_partitions=1) as running:
+        with sync.connect(running) as client:
+            client.admin.create_topic("orders", partitions=1)
+            for name in ("admin", "billing", "reader"):
+                client.admin.add_user(name, "a-long-password", is_super=name == "admin")
+                (tmp_path / name).write_text(client.admin.add_token(name, expires_s=3600))
+            client.admin.grant("billing", "write", ["topic:orders", "transactional-id:billing-1"])
+            client.admin.grant("reader", "read", "topic:orders")
+            client.admin.set_security_mode("on")
+        command = ["produce", "orders", "--file", str(tmp_path / "value"), "--servers", ",".join(running)]
+        assert run([*command, "--transaction", "billing-1", "--token-file", str(tmp_path / "billing")]) == 0
+        assert "1 record in" in capfd.readouterr().err
+        assert run([*command, "--token-file", str(tmp_path / "reader")]) != 0
+        assert "ottla acl grant reader produce orders" in capfd.readouterr().err
