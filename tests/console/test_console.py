@@ -186,6 +186,41 @@ def test_a_record_that_is_sent_again_unedited_has_the_same_bytes(
     assert copy == original
 
 
+@pytest.mark.parametrize(
+    ("name", "text", "edited"), [("crlf", b"a\r\nb", b"a\r\nb\r\nc"), ("mixed", b"a\r\nb\rb", b"a\nb\nb\nc")]
+)
+@pytest.mark.long
+def test_an_edit_keeps_crlf_or_says_that_it_does_not(
+    page: Page, servers: LocalCluster, name: str, text: bytes, edited: bytes
+) -> None:
+    topic = f"breaks-{name}"
+
+    def write(client: sync.Client) -> None:
+        client.admin.create_topic(topic, partitions=1)
+        with client.producer() as producer:
+            producer.send(topic, text, key=text)
+
+    def read(client: sync.Client) -> list[tuple[object, object]]:
+        with client.consumer(topic, start="earliest") as consumer:
+            records = [(record.key, record.value) for record in consumer.read_to_end()]
+        client.admin.delete_topic(topic)
+        return records
+
+    by_sdk(servers, write)
+    page.goto(url(servers, f"topics/{topic}"))
+    page.get_by_role("row").nth(1).get_by_role("button").click()
+    page.get_by_role("button", name="Edit and resend").click()
+    dialog = page.get_by_role("dialog")
+    expect(dialog.locator("textarea:not([readonly])")).to_have_count(2)
+    expect(dialog.get_by_text("line breaks become LF")).to_have_count(2 if name == "mixed" else 0)
+    for field in dialog.locator("textarea").all():
+        field.fill(f"{field.input_value()}\nc")
+    page.get_by_role("button", name="Send", exact=True).click()
+    expect(dialog.get_by_role("status")).to_contain_text("Sent: partition")
+    page.goto(url(servers, "topics"))
+    assert by_sdk(servers, read)[1] == (edited, edited)
+
+
 def test_markup_in_records_is_text(page: Page, servers: LocalCluster) -> None:
     page.goto(url(servers, "topics/logs"))
     page.get_by_role("row").nth(1).get_by_role("button").click()

@@ -31,9 +31,15 @@ function isStoredAsText(part, stored) {
   return part.type === 'STRING' && part.data === new TextDecoder('utf-8', { ignoreBOM: true }).decode(bytes);
 }
 
+// A textarea reports every line break as LF. These tell which ones a text had before.
+const hasOnlyCrlf = (text) => text.includes('\r\n') && !/[\r\n]/.test(text.replaceAll('\r\n', ''));
+const losesLineBreaks = (text) => text.includes('\r') && !hasOnlyCrlf(text);
+const withLineBreaksOf = (original, edited) => (hasOnlyCrlf(original) ? edited.replace(/\r?\n/g, '\r\n') : edited);
+
 // With `from`, the headers and whatever is not edited are sent byte for byte as they are stored.
 export function Produce({ topic, partitions, from, close, done }) {
-  const first = { key: from ? shown(from.key) ?? '' : '', value: from ? pretty(shown(from.value) ?? '') : '' };
+  const original = { key: from ? shown(from.key) ?? '' : '', value: from ? shown(from.value) ?? '' : '' };
+  const first = { key: original.key, value: pretty(original.value) };
   const [key, setKey] = useState(first.key);
   const [value, setValue] = useState(first.value);
   const [partition, setPartition] = useState('');
@@ -46,9 +52,9 @@ export function Produce({ topic, partitions, from, close, done }) {
   const submit = async (event) => {
     event.preventDefault();
     if (isLoading) return;
-    const parts = [`"value":${stored && value === first.value ? JSON.stringify(stored.value) : encode(value)}`];
+    const parts = [`"value":${stored && value === first.value ? JSON.stringify(stored.value) : encode(withLineBreaksOf(original.value, value))}`];
     if (stored && key === first.key) parts.push(`"key":${JSON.stringify(stored.key)}`);
-    else if (key !== '') parts.push(`"key":{"type":"STRING","data":${JSON.stringify(key)}}`);
+    else if (key !== '') parts.push(`"key":{"type":"STRING","data":${JSON.stringify(withLineBreaksOf(original.key, key))}}`);
     if (stored) parts.push(`"headers":${JSON.stringify(stored.headers)}`);
     if (partition !== '') parts.push(`"partition_id":${partition}`);
     try {
@@ -61,9 +67,11 @@ export function Produce({ topic, partitions, from, close, done }) {
   return html`<${Dialog} title=${`Produce to ${topic}`} close=${close}>
     <form onSubmit=${submit} onKeyDown=${(event) => event.key === 'Enter' && (event.ctrlKey || event.metaKey) && submit(event)}>
     <${Problem} error=${error} />
-    <label>Key (empty: none)<input value=${key} readOnly=${isLoading || readOnly.includes('key')} onInput=${(event) => setKey(event.target.value)} autocomplete="off" /></label>
+    <label>Key (empty: none)<${/[\r\n]/.test(original.key) ? 'textarea' : 'input'} value=${key} readOnly=${isLoading || readOnly.includes('key')} onInput=${(event) => setKey(event.target.value)} autocomplete="off" /></label>
     <label>Value (${encode(value).startsWith('{"type":"JSON"') ? 'JSON' : 'text'})<textarea value=${value} readOnly=${isLoading || readOnly.includes('value')} onInput=${(event) => setValue(event.target.value)} spellcheck=${false} /></label>
     ${readOnly.map((name) => html`<p key=${name} class="soft">The ${name} is binary or has a schema, so it is sent unchanged.</p>`)}
+    ${['key', 'value'].filter((name) => stored && !readOnly.includes(name) && losesLineBreaks(original[name])).map((name) => html`
+      <p key=${name} class="soft">If you edit the ${name}, all its line breaks become LF, including CR and CRLF.</p>`)}
     ${stored && !stored.value && value === '' && html`<p class="soft">Without a value, a tombstone is sent again.</p>`}
     ${stored?.headers.length > 0 && html`<p class="soft">The headers are sent unchanged.</p>`}
     <label>Partition<select value=${partition} onChange=${(event) => setPartition(event.target.value)}><option value="">by key</option>
