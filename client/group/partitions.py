@@ -87,11 +87,13 @@ class Consumed:
     def put_back(self) -> None:
         """Rewind to return all records again, because the transaction was aborted."""
         parts = self._assigned
+        parts.rewound_from = {}
         if parts.unfinished.has_lost_records():
             parts.unfinished.mark()
         for key, partition in parts.fetcher.partitions.items():
             offset = partition.restart_at
-            if offset is not None and self._position(partition) != offset:
+            if offset is not None and (position := self._position(partition)) != offset:
+                parts.rewound_from[key] = position
                 parts.take_back([partition])
                 parts.unfinished.forget((key,))
                 parts.fetcher.seek(partition, offset)
@@ -169,6 +171,7 @@ class GroupPartitions:
         )
         self.auto_commit = group_options.auto_commit
         self.consumed: Consumed | None = None  # in the open transaction
+        self.rewound_from: dict[TopicPartition, int | None] = {}  # the positions before the last abort
         self.last_commit_error: OttlaError | None = None
         self.failure: CallbackFailed | None = None
         self._slow = False  # whether the handler exceeds max_poll_interval_s, so that all partitions are held back
@@ -247,7 +250,7 @@ class GroupPartitions:
             raise consumer_closed()
         if self.consumed is not None:
             raise OttlaError("the consumer is part of another open transaction.", code="OTTLA-TXN-BUSY")
-        if self.unfinished.is_at_mark():
+        if self.unfinished.is_at_mark() and not self._has_caught_up():
             raise OttlaError(
                 "the last transaction was aborted, so the consumer will return its records again.",
                 code="OTTLA-READ-AGAIN",
@@ -262,6 +265,17 @@ class GroupPartitions:
         if self.unfinished.has_lost_records():  # their offsets cannot be committed, so the new owner reads them again
             fail(CommitFailed("the group has given partitions to others before the transaction began."))
         return self.consumed
+
+    def _has_caught_up(self) -> bool:
+        """Whether the positions are back where the last abort found them.
+
+        If no record was returned on the way, they had passed only markers and aborted records: nothing comes again.
+        """
+        for key, before in self.rewound_from.items():
+            partition = self.fetcher.partitions.get(key)
+            if partition is None or partition.position is None or before is None or partition.position < before:
+                return False
+        return not self.unfinished.has_lost_records()
 
     # --- calls of the membership -------------------------------------------------------------------------------------
 

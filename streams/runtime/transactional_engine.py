@@ -335,7 +335,7 @@ class TransactionalEngine:
                     if error.code != "OTTLA-READ-AGAIN":
                         raise
                     self._undo()
-                    await self._wait(None)  # the records of the aborted transaction come first
+                    await self._wait(TICK_S)  # the records of the aborted transaction come first, if it had any
                 finally:
                     self._current.is_over.set()
         finally:

@@ -188,3 +188,33 @@ async def test_a_batch_that_waits_for_its_schemas_is_neither_committed_nor_repea
             assert list((await reading)[0].offsets) == [0]
             await producer.send(name, b"second")
             assert list((await io.read())[0].offsets) == [1]
+
+
+@limited
+async def test_transactions_continue_after_an_abort_that_puts_back_only_markers(
+    servers: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    finish, aborts = transactional_engine.TransactionalEngine._finish, []
+
+    async def finish_or_abort(self, outputs) -> None:
+        if aborts and self._transactional_io.uncommitted():
+            raise aborts.pop()
+        await finish(self, outputs)
+
+    monkeypatch.setattr(transactional_engine.TransactionalEngine, "_finish", finish_or_abort)
+    monkeypatch.setattr(transactional_engine, "IDLE_COMMIT_S", 0.05)
+    app = App("rewound")
+    app.stream("rewound-in", key=str, value=str).count("counts")
+    async with ottla.connect(servers) as client, client.producer() as producer:
+        await producer.send("rewound-in", b"1", key=b"a")
+        running = asyncio.create_task(app.serve(",".join(servers), data=str(tmp_path)))
+        try:
+            await until_no_lag(client, "rewound", 1, running)
+            aborts.append(ottla.TransactionAborted("the coordinator has moved."))
+            await write_aborted(client, "rewound-in", 0)
+            async with asyncio.timeout(15):
+                await until_no_lag(client, "rewound", 3, running)
+        finally:
+            running.cancel()
+            await asyncio.gather(running, return_exceptions=True)
+    assert not aborts
