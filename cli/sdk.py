@@ -33,7 +33,10 @@ T = TypeVar("T")
 TLS_HINTS = {
     "another CA than": "Log in, which gets the cluster's CA: ottla login {server}. Or name the file: --ca FILE",
     "for other names than": "Use a name that `ottla cert show` lists, or add this one to the node's tls.names.",
-    "may refuse the client certificate": "Create another one: ottla cert client USER --secret-file FILE",
+    "may refuse the client certificate": (
+        "If the nodes have your own CA (--tls-ca), the certificate must come from that CA. "
+        "Otherwise create another one: ottla cert client USER --secret-file FILE"
+    ),
     "accepts only TLS": "Log in once: ottla login {server}. Or name the file of the cluster's CA: --ca FILE",
     "answers no TLS": "Leave --ca out, or enable TLS: ottla secure",
 }
