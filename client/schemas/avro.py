@@ -13,6 +13,7 @@ import msgspec
 
 from ..errors import ConfigError
 from ..serializers import codec_for
+from .avro_checks import check_of
 from .avro_types import has_fields, is_flat, is_pydantic, record_schema
 from .codec import KnownSchema, RecordFormatCodec
 
@@ -52,6 +53,7 @@ class AvroFormat(RecordFormatCodec[Any]):
             value = self._document(value)
         out = BytesIO()
         try:
+            check_of(self.schema or schema)(value)
             fastavro.schemaless_writer(out, self._wanted if self._wanted is not None else _parsed(schema), value)
         except (KeyError, AttributeError, OverflowError) as error:
             raise ValueError(f"it does not fit the schema: {error!r}") from error
