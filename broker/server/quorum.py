@@ -103,6 +103,7 @@ class QuorumComponents(ABC):
         self._environment = environment
         self.budgets = environment.budgets
         self._logged_leader: tuple[int, int] | None = None  # with its term
+        self._failed_dials = 0  # since that leader was elected
         self.node_id = BrokerId(formed.node_id)
         self.generation = formed.generation
         self._raft = Path(settings.data) / formed.generation.directory
@@ -315,22 +316,29 @@ class QuorumComponents(ABC):
 
     async def _dial_controller(self, leader: int) -> ControllerLink:
         if self._logged_leader != (leader, self.quorum.term):
-            self._logged_leader = leader, self.quorum.term
+            self._logged_leader, self._failed_dials = (leader, self.quorum.term), 0
             log.info("quorum.leader", leader=leader, term=self.quorum.term)
         if leader == self.node_id:
             return LocalLink(self.controller, self.node_id)
-        voter = self._address_of(leader)
-        return ControlLink(await self._dialer.dial(voter.host, voter.port, leader, "control"))
+        addresses = self._addresses_of(leader)
+        host, port = addresses[self._failed_dials % len(addresses)]
+        self._failed_dials += 1  # also if the caller's timeout cancels it
+        stream = await self._dialer.dial(host, port, leader, "control")
+        self._failed_dials -= 1
+        return ControlLink(stream)
 
-    def _address_of(self, leader: int) -> VoterEndpoint:
-        """Return a leader's address. A voter that lags may not have the record with its vote yet."""
+    def _addresses_of(self, leader: int) -> list[tuple[str, int]]:
+        """Return a leader's address as a voter, and the one that it has registered as a broker.
+
+        A voter that lags may not have the record with its vote yet. If the leader has moved, that record keeps its old
+        address until another voter leads.
+        """
         known = self.quorum.address_of(leader) or self.voters.get(leader)
-        if known is not None:
-            return known
         broker = self.machine.image.brokers.get(BrokerId(leader))
-        if broker is None:
+        addresses = [(each.host, each.port) for each in (known, broker) if each is not None]
+        if not addresses:
             raise LinkLost(f"node {leader} leads the quorum, but its address is not known yet")
-        return VoterEndpoint(broker.host, broker.port)
+        return addresses
 
     def _heard_of_commits(self) -> int:
         response = self.channel.last_response

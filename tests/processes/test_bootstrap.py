@@ -162,7 +162,7 @@ async def test_a_voter_with_another_list_is_refused(cluster):
 @pytest.mark.slow
 async def test_a_cluster_is_found_again_after_all_its_addresses_have_changed(cluster, tmp_path):
     """The new addresses are in --join. A fourth node, an observer, finds the voters there, too."""
-    ports = free_ports(5)
+    ports = free_ports(6)
     fourth = NodeProcess(4, ports[4], tmp_path / "n4", ["--join", cluster.servers[0]])
     async with started(fourth):
         await fourth.until_ready()
@@ -177,6 +177,9 @@ async def test_a_cluster_is_found_again_after_all_its_addresses_have_changed(clu
         for node in moved:
             await node.until_ready()
         await writes_and_reads([moved[3].address], "after")
+        # The log now has the new addresses of all voters but the leader.
+        async with started(NodeProcess(5, ports[5], tmp_path / "n5", join)) as fifth:
+            await fifth.until_ready()
 
 
 async def test_nodes_that_do_not_belong_are_refused_and_harm_nobody(cluster, tmp_path):
