@@ -69,6 +69,7 @@ INVARIANTS = {
     "a drained broker leads": "a drained broker leads nothing",
     "an ELR beside an ISR": "no ELR beside a full ISR",
     "differs from another node's": "equal images",
+    "roles of an older image": "roles follow the image",
     "offsets disorderly": "offsets in order",
     "counts in another": "a fetch counts in its epoch",
     "high watermark fell": "the high watermark never falls",

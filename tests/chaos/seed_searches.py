@@ -44,7 +44,10 @@ TIERING_TESTS = {
 
 SEARCHES: dict[str, SeedSearch] = {
     "deletion_told_before_written": SeedSearch(
-        "kill-all,comeback", workload="deletion", seconds=40.0, seed=88, found_by="came-back", median=1.0
+        "kill-all,comeback",
+        workload="deletion",
+        seconds=40.0,
+        test="tests/broker/replication/test_replica_fetcher.py::test_a_deletion_is_reported_once_it_is_on_disk",
     ),
     "segment_young_after_restart": SeedSearch(
         "kill-all,rolling", workload="deletion", seconds=40.0, seed=0, found_by="outlived"
@@ -76,7 +79,7 @@ SEARCHES: dict[str, SeedSearch] = {
     "deposed_leads_on": SeedSearch("pause,frozen-view", seed=0, found_by="whole again in time", median=1.0),
     "lease_not_rechecked": SeedSearch("pause,frozen-view,partition"),
     "high_watermark_unbounded": SeedSearch(
-        "kill,partition", settings=SMALL_FETCHES, seed=3, found_by="offsets in order", median=4.0
+        "kill,partition", settings=SMALL_FETCHES, seed=10, found_by="offsets in order", median=4.0
     ),
     "latest_before_epoch_start": SeedSearch("kill,pause,partition", seed=0, found_by="latest offset", median=1.0),
     "isr_no_cas": SeedSearch("lagging-leader,kill-while-cut,stale-join"),
@@ -86,7 +89,11 @@ SEARCHES: dict[str, SeedSearch] = {
     "isr_takes_fenced": SeedSearch("kill,pause,stale-join,delay", seed=18, found_by="ISR completeness", median=4.0),
     "no_unclean_shutdown_check": SeedSearch("power,last-one", seed=0, found_by="ISR completeness", median=4.0),
     "boot_id_ignored": SeedSearch("power,last-one", seed=0, found_by="leader completeness"),
-    "elr_not_kept": SeedSearch("fall", nodes=5, seed=2, found_by="leader completeness"),
+    "elr_not_kept": SeedSearch(
+        "fall",
+        nodes=5,
+        test="tests/raft/metadata/test_election.py::test_election_order",
+    ),
     "unclean_election": SeedSearch("fall", nodes=5, seed=0, found_by="leader completeness"),
     "leader_epoch_kept": SeedSearch("kill,pause", seed=0, found_by="whole again in time"),
     "incarnation_resumes": SeedSearch("failpoint,kill,rolling", seed=0, found_by="no fenced member of the ISR"),
@@ -104,19 +111,26 @@ SEARCHES: dict[str, SeedSearch] = {
     "raft_votes_twice": SeedSearch("slow-election", workload="meta", nodes=5, seed=0, found_by="one leader in a term"),
     "vote_not_persisted": SeedSearch("slow-election", workload="meta", nodes=5),
     "term_not_persisted": SeedSearch("kill-all,kill,swap", workload="meta"),
-    "barrier_without_majority": SeedSearch("depose", workload="meta", rate=60.0, seed=17, found_by="not-linearizable"),
+    "barrier_without_majority": SeedSearch(
+        "depose",
+        workload="meta",
+        rate=60.0,
+        test="tests/raft/membership/test_quorum.py::test_concurrent_readers_share_one_round_and_write_nothing",
+    ),
     "request_executed_twice": SeedSearch(
         "kill,partition,delay,transfer",
         workload="meta",
-        seed=59,
-        found_by="one result for a request",
+        test="tests/raft/metadata/test_stories.py::test_a_repeated_sequence_gets_its_result_and_is_not_executed",
     ),
     "result_of_another_request": SeedSearch(
-        "kill,partition,delay,transfer", workload="meta", seed=2, found_by="not-linearizable"
+        "kill,partition,delay,transfer",
+        workload="meta",
+        test="tests/raft/metadata/test_stories.py::"
+        "test_below_the_window_a_request_is_stale_and_inside_it_may_still_come",
     ),
     "snapshot_keeps_old_image": SeedSearch("partition,pause,kill", settings=SNAPSHOTS, seed=0, found_by="equal images"),
     "roles_missed_in_snapshot": SeedSearch(
-        "partition,pause,frozen-view", settings=SNAPSHOTS, seed=44, found_by="whole again in time"
+        "partition,pause,frozen-view", settings=SNAPSHOTS, seed=2, found_by="roles follow the image"
     ),
     "observer_serves_uncommitted": SeedSearch(
         "partition,pause,swap", workload="meta", observers=1, seed=1, found_by="equal images"

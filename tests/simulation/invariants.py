@@ -121,6 +121,8 @@ class Invariants:
                 self._hold(again == result, f"b{broker_id}'s request {sequence} has two results: {result}, {again}")
 
     def _check_replicas(self, process: str, parts: Components) -> None:
+        follows = parts.manager.image.index == parts.machine.image.index
+        self._hold(follows, f"{process}'s replicas have the roles of an older image")
         for replica in parts.manager.replicas.values():
             leader = replica.leader
             partition = (replica.topic_id, replica.partition)
