@@ -14,11 +14,14 @@ import msgspec
 from ..errors import ConfigError
 from ..serializers import codec_for
 from .avro_checks import check_of
+from .avro_defaults import writer_schema
 from .avro_types import has_fields, is_flat, is_pydantic, record_schema
 from .codec import KnownSchema, RecordFormatCodec
 
 _KEPT = (bytes, date, datetime, Decimal, UUID)
 """Types that fastavro writes and returns itself."""
+_WRITTEN = (*_KEPT, bytearray, memoryview)
+"""msgspec would convert these to Base64."""
 
 
 @lru_cache(maxsize=1_000)
@@ -43,6 +46,7 @@ class AvroFormat(RecordFormatCodec[Any]):
         schema = None if record is None else record_schema(record, self.name)
         self.schema = None if schema is None else json.dumps(schema, separators=(",", ":"))
         self._wanted = None if self.schema is None else _parsed(self.schema)
+        self._check = None if self.schema is None else check_of(self.schema, of_class=True)
         self._is_pydantic = is_pydantic(record)
         self._is_flat = record is not None and is_flat(record)
 
@@ -53,8 +57,8 @@ class AvroFormat(RecordFormatCodec[Any]):
             value = self._document(value)
         out = BytesIO()
         try:
-            check_of(self.schema or schema)(value)
-            fastavro.schemaless_writer(out, self._wanted if self._wanted is not None else _parsed(schema), value)
+            (self._check or check_of(schema))(value)
+            fastavro.schemaless_writer(out, self._wanted or writer_schema(schema).parsed, value)
         except (KeyError, AttributeError, OverflowError) as error:
             raise ValueError(f"it does not fit the schema: {error!r}") from error
         return out.getvalue()
@@ -62,7 +66,7 @@ class AvroFormat(RecordFormatCodec[Any]):
     def _document(self, value: Any) -> Any:
         if self._is_flat:
             return value.__dict__
-        return value.model_dump() if self._is_pydantic else msgspec.to_builtins(value, builtin_types=_KEPT)
+        return value.model_dump() if self._is_pydantic else msgspec.to_builtins(value, builtin_types=_WRITTEN)
 
     def decode(self, data: bytes, written: KnownSchema) -> Any:
         """See RecordFormatCodec. Fields that the writer did not know yet have their defaults."""

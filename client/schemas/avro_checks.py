@@ -1,19 +1,25 @@
 """Refuses the values that fastavro's writer would change: it writes 1.7 as the int 1, and "no" as the boolean true.
 
 A check is built once for each schema, because fastavro's own validation takes three times as long as writing.
-Conversions that lose nothing, such as 2.0 to 2, are allowed. The writer validates the values of a union itself.
+Conversions that lose nothing, such as 2.0 to 2, are allowed.
 """
 
-import json
 import logging
+import math
 import struct
 from collections.abc import Callable, Mapping
+from datetime import date, datetime, time
 from decimal import Decimal
 from functools import lru_cache, partial
-from numbers import Real
+from io import BytesIO
+from numbers import Integral, Real
 from typing import Any
+from uuid import UUID
 
 import fastavro
+from fastavro.write import LOGICAL_WRITERS
+
+from .avro_defaults import writer_schema
 
 log = logging.getLogger("ottla.client")
 
@@ -21,39 +27,119 @@ Check = Callable[[Any], None]
 """Raises ValueError."""
 REPORTED_FIELDS_MAX = 100
 _FLOAT = struct.Struct("<f")
+_DAY_MS = 86_400_000
+_FIRST_DAY = date.min.toordinal() - date(1970, 1, 1).toordinal()
+_END_DAY = _FIRST_DAY + date.max.toordinal()
+_TIMES = {
+    "int-date": range(_FIRST_DAY, _END_DAY),
+    "int-time-millis": range(_DAY_MS),
+    "long-time-micros": range(_DAY_MS * 1000),
+    **{
+        f"long-{kind}-{unit}": range(_FIRST_DAY * day, _END_DAY * day)
+        for kind in ("timestamp", "local-timestamp")
+        for unit, day in (("millis", _DAY_MS), ("micros", _DAY_MS * 1000))
+    },
+}
+"""The numbers that can be read as each logical type: Python has the years 1 to 9999."""
 
 
 @lru_cache(maxsize=1_000)
-def check_of(schema: str) -> Check:
-    """Return the check for the values of a schema."""
-    return _build(fastavro.parse_schema(json.loads(schema)), "the value", {}) or _accept
+def check_of(schema: str, *, of_class: bool = False) -> Check:
+    """Return the check for the values of a schema. Only a dictionary may have the encoded bytes of a decimal."""
+    parsed, named = writer_schema(schema)
+    return _Checks(named, of_class).build(parsed, "the value") or _accept
 
 
-def _build(schema: Any, where: str, records: dict[str, Check]) -> Check | None:
-    """Return None for a type that the writer checks itself. ``records`` has the checks of the records so far."""
+class _Checks:
+    """Builds the checks for the types of a schema."""
+
+    def __init__(self, named: dict[str, Any], of_class: bool) -> None:
+        self.named = named
+        self.records: dict[str, Check] = {}  # the checks of the records so far
+        self._of_class = of_class
+
+    def build(self, schema: Any, where: str) -> Check | None:
+        """Return None for a type that the writer checks itself."""
+        if isinstance(schema, list):
+            branches = [None if branch == "null" else self.build(branch, where) for branch in schema]
+            return _UnionCheck(schema, branches, self.named).check if any(branches) else None
+        if isinstance(schema, str):
+            if schema in self.records:
+                return self.records[schema]
+            schema = self.named.get(schema, {"type": schema})
+        kind = schema["type"]
+        if kind in ("record", "error"):
+            return _RecordCheck(schema, self).check
+        if kind == "array":
+            return partial(_check_array, where, self.build(schema["items"], where))
+        if kind == "map":
+            values = self.build(schema["values"], where)
+            return None if values is None else partial(_check_map, values)
+        return self._scalar(schema, where)
+
+    def _scalar(self, schema: dict[str, Any], where: str) -> Check | None:
+        kind, logical = schema["type"], f"{schema['type']}-{schema.get('logicalType')}"
+        if logical in _TIMES:
+            return partial(_check_time, logical, where)
+        if logical == "string-uuid":
+            return partial(_check_uuid, where)
+        if logical in ("bytes-decimal", "fixed-decimal") and "precision" in schema:
+            return partial(_check_decimal, None if self._of_class else schema["precision"], where)
+        return partial(_PRIMITIVES[kind], where) if kind in _PRIMITIVES else None
+
+
+class _UnionCheck:
+    """Checks a value by the branch that the writer chooses for it. ``branches`` has a check or None for each."""
+
+    def __init__(self, schema: list[Any], branches: list[Check | None], named: dict[str, Any]) -> None:
+        self._branches = branches
+        self._only = next(filter(None, branches)) if len(schema) - schema.count("null") == 1 else None
+        # The fast path: the types of values that no branch changes.
+        has_logical = any(isinstance(branch, dict) and "logicalType" in branch for branch in schema)
+        self._safe = {bool} if has_logical else {bool, str, float} if "double" in schema else {bool, str}
+        holder = {"type": "record", "name": "_OttlaUnion", "fields": [{"name": "value", "type": _by_name(schema)}]}
+        self._holder = fastavro.parse_schema(holder, dict(named))
+
+    def check(self, value: Any) -> None:
+        if value is None:
+            return
+        is_named = isinstance(value, tuple)  # the name of the branch, and the value
+        if self._only is not None and not is_named:
+            self._only(value)
+        elif type(value) not in self._safe and (check := self._branches[self._chosen(value)]) is not None:
+            check(value[1] if is_named else value)
+
+    def _chosen(self, value: Any) -> int:
+        """Return the index of the branch, with which the encoding of a union begins."""
+        out = BytesIO()
+        fastavro.schemaless_writer(out, self._holder, {"value": value})
+        data = out.getvalue()
+        if data[0] < 0x80:
+            return data[0] >> 1
+        index: Any = fastavro.schemaless_reader(BytesIO(data), "long")
+        return int(index)
+
+
+def _by_name(schema: Any) -> Any:
+    """Return a type with references in place of the definitions of named types."""
     if isinstance(schema, list):
-        branches = [_build(branch, where, records) for branch in schema if branch != "null"]
-        return partial(_check_optional, branches[0]) if len(branches) == 1 and branches[0] else None
-    kind = schema if isinstance(schema, str) else schema["type"]
-    if kind in ("record", "error"):
-        return _RecordCheck(schema, records).check
-    if kind == "array":
-        return partial(_check_array, where, _build(schema["items"], where, records))
-    if kind == "map":
-        values = _build(schema["values"], where, records)
-        return None if values is None else partial(_check_map, values)
-    return partial(_PRIMITIVES[kind], where) if kind in _PRIMITIVES else records.get(kind)
+        return [_by_name(branch) for branch in schema]
+    if isinstance(schema, str):
+        return schema
+    if schema["type"] in ("record", "error", "enum", "fixed"):
+        return schema["name"]
+    return schema | {part: _by_name(schema[part]) for part in ("items", "values") if part in schema}
 
 
 class _RecordCheck:
     """Checks the fields of a record, and logs once each key of a dictionary that is not written."""
 
-    def __init__(self, schema: dict[str, Any], records: dict[str, Check]) -> None:
+    def __init__(self, schema: dict[str, Any], checks: _Checks) -> None:
         self._name = schema["name"]
         self._known = {field["name"] for field in schema["fields"]} | {"-type"}  # fastavro's choice of a branch
         self._reports_left = REPORTED_FIELDS_MAX
-        records[self._name] = self.check  # its fields may refer to it
-        built = [(field["name"], _build(field["type"], field["name"], records)) for field in schema["fields"]]
+        checks.records[self._name] = self.check  # its fields may refer to it
+        built = [(field["name"], checks.build(field["type"], field["name"])) for field in schema["fields"]]
         self._fields = [(name, check) for name, check in built if check is not None]
 
     def check(self, value: Any) -> None:
@@ -79,11 +165,6 @@ def _refusal(where: str, value: Any, wanted: str) -> ValueError:
     return ValueError(f"{where} has {value!r:.100}, which is not {wanted}")
 
 
-def _check_optional(check: Check, value: Any) -> None:
-    if value is not None and type(value) is not tuple:  # a tuple may name the branch
-        check(value)
-
-
 def _check_array(where: str, check: Check | None, value: Any) -> None:
     if isinstance(value, str | dict):
         raise _refusal(where, value, "an array")
@@ -98,7 +179,7 @@ def _check_map(check: Check, value: Any) -> None:
 
 
 def _check_integer(limit: int, wanted: str, where: str, value: Any) -> None:
-    """Other types than numbers are dates and times of logical types, or the writer refuses them."""
+    """The writer refuses other types than numbers."""
     is_number = type(value) is int or isinstance(value, Real | Decimal)
     if is_number and (value != value or not -limit <= value < limit or value % 1):
         raise _refusal(where, value, wanted)
@@ -116,9 +197,68 @@ def _check_null(where: str, value: Any) -> None:
 
 def _check_float(where: str, value: Any) -> None:
     try:
-        _FLOAT.pack(float(value))
+        _FLOAT.pack(value if type(value) is float else _to_float(value))
     except OverflowError:
         raise _refusal(where, value, "in the range of a float") from None
+
+
+def _check_double(where: str, value: Any) -> None:
+    """A fraction is rounded to the nearest double, but an integer must stay the same."""
+    if type(value) is float:
+        return
+    if (type(value) is int or isinstance(value, Integral)) and float(value) != int(value):
+        raise _refusal(where, value, "an integer that a double holds exactly")
+    try:
+        _to_float(value)
+    except OverflowError:
+        raise _refusal(where, value, "in the range of a double") from None
+
+
+def _to_float(value: Any) -> float:
+    """Raises OverflowError also for a Decimal or a text, of which ``float`` makes an infinity."""
+    number = float(value)
+    if math.isinf(number) and isinstance(value, Decimal | str) and Decimal(value).is_finite():
+        raise OverflowError
+    return number
+
+
+def _check_time(logical: str, where: str, value: Any) -> None:
+    """Check a date, a time or a timestamp, which may be given as its number."""
+    if type(value) is date:
+        return
+    number = value
+    if isinstance(value, datetime | time):
+        if value.tzinfo is not None and not logical.startswith("long-timestamp"):
+            raise _refusal(where, value, f"a {logical.partition('-')[2]}: that has no time zone")
+        if isinstance(value, time):
+            return
+        if logical == "int-date" and value.time() != time.min:
+            raise _refusal(where, value, "a date: that has no time")
+        if date.min.year < value.year < date.max.year:
+            return
+        number = LOGICAL_WRITERS[logical](value, {})  # in UTC, it may be in another year
+    numbers = _TIMES[logical]
+    is_number = type(number) is int or isinstance(number, Real | Decimal)
+    if is_number and (number != number or not numbers.start <= number < numbers.stop or number % 1):
+        raise _refusal(where, value, f"in the range of a {logical.partition('-')[2]}")
+
+
+def _check_uuid(where: str, value: Any) -> None:
+    if isinstance(value, str):
+        try:
+            UUID(value)
+        except ValueError:
+            raise _refusal(where, value, "a UUID") from None
+
+
+def _check_decimal(precision: int | None, where: str, value: Any) -> None:
+    """The writer checks a Decimal. Readers round bytes beyond ``precision``; with None, all bytes are refused."""
+    if isinstance(value, Decimal):
+        return
+    if precision is None or not isinstance(value, bytes | bytearray):
+        raise _refusal(where, value, "a Decimal")
+    if abs(int.from_bytes(value, "big", signed=True)) >= 10**precision:
+        raise _refusal(where, value, f"the encoding of a decimal with {precision} digits at most")
 
 
 _PRIMITIVES: dict[str, Callable[[str, Any], None]] = {
@@ -127,4 +267,5 @@ _PRIMITIVES: dict[str, Callable[[str, Any], None]] = {
     "boolean": _check_boolean,
     "null": _check_null,
     "float": _check_float,
+    "double": _check_double,
 }

@@ -110,7 +110,7 @@ class Digits(NamedTuple):
 
 
 def record_schema(kind: Any, name: str) -> dict[str, Any]:
-    """Return the schema of a class. Raises ConfigError if a field has a type that Avro does not know."""
+    """Return the schema of a class. Raises ConfigError if a field has a type that is not in HINT."""
     return _Schemas().record(kind, name)
 
 
@@ -159,7 +159,8 @@ class _Schemas:
         if has_fields(kind):
             return self.record(kind, kind.__name__)
         raise ConfigError(
-            f"{where} is of the type {getattr(kind, '__name__', kind)}, for which Avro has none.", hint=HINT
+            f"{where} is of the type {getattr(kind, '__name__', kind)}, for which ottla.Avro cannot derive a schema.",
+            hint=f"{HINT} For other types, register a schema and send dictionaries with ottla.Avro().",
         )
 
     def _enum(self, kind: type[Enum], where: str) -> dict[str, Any]:

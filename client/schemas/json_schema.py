@@ -10,6 +10,7 @@ from ..non_finite import has_non_finite
 from ..serializers import codec_for, reporting_non_finite
 from .avro_types import is_pydantic
 from .codec import KnownSchema, RecordFormatCodec
+from .json_checks import check_of
 
 
 class JsonFormat(RecordFormatCodec[Any]):
@@ -25,9 +26,13 @@ class JsonFormat(RecordFormatCodec[Any]):
         self._decode = msgspec.json.decode if record is None else codec.decode
         self.name = "" if record is None else name or getattr(record, "__name__", "")
         self.schema = None if record is None else json.dumps(_schema(record, self.name), separators=(",", ":"))
+        self._check = None if record is None or is_pydantic(record) else check_of(record)
 
     def encode(self, value: Any, schema: str) -> bytes:
-        return self._encode(value)
+        data = self._encode(value)
+        if self._check is not None:
+            self._check(value)
+        return data
 
     def encoder(self, schema: KnownSchema) -> Callable[[Any], bytes]:
         """See RecordFormatCodec. What is validated is the JSON that readers get."""

@@ -2,20 +2,38 @@
 
 import io
 import json
-from dataclasses import dataclass
-from datetime import date
+from dataclasses import dataclass, make_dataclass
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
+from typing import Annotated, Any, Literal
+from uuid import UUID
 
 import fastavro
 import pytest
 
+from ottla.client.errors import ConfigError
 from ottla.client.schemas.avro import AvroFormat
+from ottla.client.schemas.avro_types import Digits
+from ottla.client.schemas.json_schema import JsonFormat
 
 NODE = {
     "type": "record",
     "name": "n",
     "fields": [{"name": "x", "type": "float"}, {"name": "next", "type": ["null", "n"]}],
 }
+DATE = {"type": "int", "logicalType": "date"}
+TIME = {"type": "int", "logicalType": "time-millis"}
+STAMP = {"type": "long", "logicalType": "timestamp-millis"}
+LOCAL = {"type": "long", "logicalType": "local-timestamp-micros"}
+ID = {"type": "string", "logicalType": "uuid"}
+PRICE = {"type": "bytes", "logicalType": "decimal", "precision": 3, "scale": 2}
+FIXED = PRICE | {"type": "fixed", "name": "f", "size": 2}
+NOON = datetime(2026, 1, 1, 12)
+ODD = 2**53 + 1
+
+
+def record(name, **fields):
+    return {"type": "record", "name": name, "fields": [{"name": key, "type": kind} for key, kind in fields.items()]}
 
 
 def written(kind, value, **more):
@@ -41,6 +59,27 @@ def written(kind, value, **more):
         ({"type": "array", "items": "long"}, [1, 2.5]),
         ({"type": "map", "values": "int"}, {"k": 0.5}),
         (NODE, {"x": 1, "next": {"x": 1e39, "next": None}}),
+        ("double", ODD),
+        ("double", Decimal("1e400")),
+        ("float", "1e400"),
+        (ID, "zz"),
+        (DATE, NOON),
+        (DATE, 3_000_000),
+        (TIME, time(1, tzinfo=UTC)),
+        (TIME, 86_400_000),
+        (STAMP, 1 << 60),
+        (STAMP, datetime.max.replace(tzinfo=timezone(-timedelta(hours=1)))),
+        (LOCAL, NOON.replace(tzinfo=UTC)),
+        (PRICE, b"ab"),
+        (record("p", first=FIXED, x="f"), {"first": Decimal(1), "x": b"ab"}),
+        (["null", "int"], ("int", 1.5)),
+        (["null", "long", ID], "zz"),
+        (["string", "double"], ODD),
+        (["string", "float"], 1e39),
+        ([DATE, STAMP], NOON),
+        (["string", {"type": "array", "items": NODE}], [{"x": 1e39, "next": None}]),
+        ([record("p", y="int"), record("q", x=ID)], {"x": "zz"}),
+        ([*(record(f"p{n}", y="int") for n in range(70)), ID], "zz"),
     ],
 )
 def test_a_value_that_would_be_changed_is_refused(kind, value):
@@ -59,6 +98,13 @@ def test_a_value_that_would_be_changed_is_refused(kind, value):
         (["int", "double"], 1.5),
         ({"type": "int", "logicalType": "date"}, date(2026, 12, 24)),
         (NODE, {"x": 1, "next": {"x": 2, "next": None}}),
+        ("double", 2**60),
+        (STAMP, datetime.min.replace(tzinfo=UTC)),
+        (LOCAL, datetime.max),
+        (["long", "double"], ODD),
+        (["int", "long", FIXED], 1 << 40),
+        (["int", FIXED], Decimal("1.25")),
+        ([record("p", x=ID), record("q", x="string", y="int")], {"x": "zz", "y": 1}),
     ],
 )
 def test_other_values_are_kept(kind, value):
@@ -77,4 +123,93 @@ def test_the_fields_of_a_dataclass_are_checked():
 
 def test_a_key_without_a_field_is_logged_once(caplog):
     assert [written("string", "x", typo=1) for _ in range(2)] == ["x", "x"]
-    assert ["typo" in record.getMessage() for record in caplog.records] == [True]
+    assert ["typo" in line.getMessage() for line in caplog.records] == [True]
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "read"),
+    [
+        (ID, str(UUID(int=1)), UUID(int=1)),
+        (DATE, datetime(2026, 1, 1), date(2026, 1, 1)),
+        (DATE, "2026-01-01", date(2026, 1, 1)),
+        (DATE, 2_932_896, date.max),
+        (STAMP, NOON.replace(microsecond=999), NOON.astimezone()),
+        (PRICE, b"\xff", Decimal("-0.01")),
+        ("double", Decimal("0.1"), 0.1),
+        ("double", "0.1", 0.1),
+        ("float", 2**24 + 1, 2**24),
+        (["double", "long"], ("long", ODD), ODD),
+    ],
+)
+def test_the_documented_conversions(kind, value, read):
+    assert written(kind, value) == read
+
+
+@pytest.mark.parametrize(
+    ("kind", "default", "read"),
+    [
+        ("bytes", "\xff", b"\xff"),
+        ("bytes", "", b""),
+        (PRICE, "\x01", Decimal("0.01")),
+        (FIXED, "\x00\x01", Decimal("0.01")),
+        ([PRICE, "null"], "\x01", Decimal("0.01")),
+        (["bytes", "string"], "a", b"a"),
+        (["string", "bytes"], "a", "a"),
+        ({"type": "map", "values": {"type": "array", "items": "bytes"}}, {"k": ["a"]}, {"k": [b"a"]}),
+        (record("p", x="bytes", y="string"), {"x": "a", "y": "a"}, {"x": b"a", "y": "a"}),
+    ],
+)
+def test_an_omitted_field_gets_its_default(kind, default, read):
+    inner = {"type": "record", "name": "inner", "fields": [{"name": "d", "type": kind, "default": default}]}
+    outer = record("outer", defined=inner, optional=["null", "inner"], either=["int", "inner"])
+    names = ("defined", "optional", "either")
+    assert written(outer, {name: {} for name in names}) == {name: {"d": read} for name in names}
+    data = AvroFormat(None, "").encode({}, json.dumps(inner))
+    assert fastavro.schemaless_reader(io.BytesIO(data), inner) == {"d": read}
+
+
+@dataclass
+class Tree:
+    x: float
+    children: "list[Tree]"
+
+
+def encoded(form, kind, value):
+    cls = make_dataclass("R", [("x", kind), ("more", list[int])])
+    codec = form(cls, "")
+    return codec.encode(cls(value, []), codec.schema)
+
+
+@pytest.mark.parametrize("form", [AvroFormat, JsonFormat])
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (UUID, "zz"),
+        (date, NOON),
+        (float, ODD),
+        (Annotated[Decimal, Digits(10, 2)], b"ab"),
+        (str, b"a"),
+        (str | None, bytearray(b"a")),
+        (bytes, "abcd"),
+        (dict[str, list[str]], {"k": [b"a"]}),
+        (Tree, Tree(1, [Tree(ODD, [])])),
+    ],
+)
+def test_a_class_is_refused_if_it_would_be_read_as_another_value(form, kind, value):
+    with pytest.raises((TypeError, ValueError)):
+        encoded(form, kind, value)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "text"),
+    [(float, 2, 2), (int | float, ODD, ODD), (bytes | None, b"a", "YQ=="), (Any, b"a", "YQ==")],
+)
+def test_json_keeps_the_values_that_fit(kind, value, text):
+    assert json.loads(encoded(JsonFormat, kind, value))["x"] == text
+
+
+@pytest.mark.parametrize("kind", [time, Literal["a"], int | str, tuple[int, ...], set[int]])
+def test_a_type_without_a_derived_schema_is_refused_with_the_alternative(kind):
+    with pytest.raises(ConfigError, match="cannot derive a schema") as raised:
+        encoded(AvroFormat, kind, None)
+    assert "send dictionaries" in raised.value.hint

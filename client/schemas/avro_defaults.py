@@ -1,0 +1,55 @@
+"""Prepares a schema for fastavro's writer, which takes the default of a field as it is in the schema's JSON.
+
+There, the default of bytes, of a fixed and of a decimal is a string with a character for each byte.
+"""
+
+import json
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+import fastavro
+
+_KINDS_OF_DEFAULT: dict[type, tuple[str, ...]] = {
+    str: ("string", "bytes", "fixed", "enum"),
+    list: ("array",),
+    dict: ("map", "record", "error"),
+}
+
+
+class WriterSchema(NamedTuple):
+    """A parsed schema, and its named types by their full names."""
+
+    parsed: Any
+    named: dict[str, Any]
+
+
+@lru_cache(maxsize=1_000)
+def writer_schema(text: str) -> WriterSchema:
+    """Parse a schema, and convert its defaults to values that can be written."""
+    named: dict[str, Any] = {}
+    parsed = fastavro.parse_schema(json.loads(text), named)
+    for schema in named.values():
+        for field in schema.get("fields", ()):
+            if "default" in field:
+                field["default"] = _converted(field["default"], field["type"], named)
+    return WriterSchema(parsed, named)
+
+
+def _converted(default: Any, schema: Any, named: dict[str, Any]) -> Any:
+    """Convert a default. That of a union has the first type that can have such JSON."""
+    for branch in schema if isinstance(schema, list) else [schema]:
+        found = named.get(branch, {"type": branch}) if isinstance(branch, str) else branch
+        if found["type"] not in _KINDS_OF_DEFAULT.get(type(default), ()):
+            continue
+        match found["type"]:
+            case "bytes" | "fixed" if max(default, default="") <= "\xff":
+                return default.encode("latin-1")
+            case "array":
+                return [_converted(item, found["items"], named) for item in default]
+            case "map":
+                return {key: _converted(item, found["values"], named) for key, item in default.items()}
+            case "record" | "error":
+                types = {field["name"]: field["type"] for field in found["fields"]}
+                return {key: _converted(item, types.get(key, "null"), named) for key, item in default.items()}
+        break
+    return default
