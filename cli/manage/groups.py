@@ -203,5 +203,8 @@ def _with_cli_hints(name: str, hint: str) -> Iterator[None]:
         if error.error is ErrorCode.GROUP_ID_NOT_FOUND:
             raise NotFound(str(error.args[0]), hint=hint or "List all groups: ottla group ls") from error
         if error.error in (ErrorCode.NON_EMPTY_GROUP, ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC):
-            error.hint = f"Stop its members first. To list them: ottla group show {name}"
+            error.hint = (
+                "Stop its members first. A static member stays until its session times out. "
+                f"To list them: ottla group show {name}"
+            )
         raise

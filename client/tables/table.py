@@ -10,7 +10,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Mapping
-from contextlib import aclosing, suppress
+from contextlib import aclosing, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Self
 
 import pyarrow as pa
@@ -346,15 +346,29 @@ def _selected(columns: Any) -> list[str] | None:
     return names
 
 
+@contextmanager
+def _advising(package: str) -> Generator[None, None, None]:
+    """Add advice to the error of an import, if ``package`` itself is missing."""
+    try:
+        yield
+    except ModuleNotFoundError as error:
+        if error.name != package:
+            raise
+        advice = f"to_{package}() needs {package}, which the extra `tables` does not include: pip install {package}"
+        raise ModuleNotFoundError(advice, name=package) from None
+
+
 def polars_converter() -> "Callable[[pa.Table], polars.DataFrame]":
     """Return the function that makes a data frame of Polars. Raises ImportError before anything is read."""
-    import polars
+    with _advising("polars"):
+        import polars
 
     return polars.DataFrame
 
 
 def pandas_converter() -> "Callable[[pa.Table], pandas.DataFrame]":
     """Return the same for pandas. NumPy's dtypes would round the large integers of a column with nulls."""
-    import pandas
+    with _advising("pandas"):
+        import pandas
 
     return lambda table: table.to_pandas(types_mapper=pandas.ArrowDtype)

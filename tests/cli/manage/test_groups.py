@@ -84,7 +84,10 @@ def test_a_dry_run_of_seek_reports_what_the_real_one_would(shell: Shell, act: st
     with sync.connect(shell.servers) as client, client.consumer("orders", group=GROUP) as member:
         next(member)
         code, _, err = shell(f"group seek {GROUP} --to end {act}")
-        stop = f"Stop its members first. To list them: ottla group show {GROUP}\n"
+        stop = (
+            "Stop its members first. A static member stays until its session times out. "
+            f"To list them: ottla group show {GROUP}\n"
+        )
         assert (code, err) == (EXIT_FAILED, f"OTTLA-NON-EMPTY-GROUP: {GROUP} has members. {stop}")
         code, _, err = shell(f"group rm {GROUP} {act}")
         assert (code, err) == (EXIT_FAILED, f"OTTLA-NON-EMPTY-GROUP: {GROUP} has members. {stop}")

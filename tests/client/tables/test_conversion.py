@@ -2,6 +2,7 @@
 
 import json
 import math
+import sys
 import uuid
 from base64 import b64encode
 from datetime import UTC, date, datetime, time
@@ -21,7 +22,7 @@ from ottla.client.tables.conversion import RowConverter
 from ottla.client.tables.given_types import given_types
 from ottla.client.tables.latest import NewestRecords
 from ottla.client.tables.layout import RECORD_COLUMNS, LayoutInference, TableLayout
-from ottla.client.tables.table import pandas_converter
+from ottla.client.tables.table import pandas_converter, polars_converter
 from ottla.protocol.schemas import prefix_of
 from ottla.schemas.model import SchemaText
 from ottla.schemas.protobuf.protoc import compiled
@@ -470,3 +471,10 @@ def test_between_partitions_the_timestamp_decides_and_records_without_a_key_stay
     first = chunk([{"n": 1}, {"n": 2}, {"n": 3}, {"n": 4}], [b"a", b"b", None, None], times=[9, 1, 1, 1])
     second = chunk([{"n": 5}, None], [b"a", b"b"], partition=1, times=[5, 5])
     assert newest(first, second) == [{"n": 1}, {"n": 3}, {"n": 4}]
+
+
+@pytest.mark.parametrize(("package", "converter"), [("polars", polars_converter), ("pandas", pandas_converter)])
+def test_a_missing_library_of_data_frames_is_reported_with_advice(monkeypatch, package, converter):
+    monkeypatch.setitem(sys.modules, package, None)
+    with pytest.raises(ModuleNotFoundError, match=f"pip install {package}"):
+        converter()
