@@ -16,7 +16,7 @@ _KINDS_OF_DEFAULT: dict[type, tuple[str, ...]] = {
 }
 
 
-class WriterSchema(NamedTuple):
+class ParsedAvroSchema(NamedTuple):
     """A parsed schema, and its named types by their full names."""
 
     parsed: Any
@@ -24,7 +24,7 @@ class WriterSchema(NamedTuple):
 
 
 @lru_cache(maxsize=1_000)
-def writer_schema(text: str) -> WriterSchema:
+def writer_schema(text: str) -> ParsedAvroSchema:
     """Parse a schema, and convert its defaults to values that can be written."""
     named: dict[str, Any] = {}
     parsed = fastavro.parse_schema(json.loads(text), named)
@@ -32,7 +32,7 @@ def writer_schema(text: str) -> WriterSchema:
         for field in schema.get("fields", ()):
             if "default" in field:
                 field["default"] = _converted(field["default"], field["type"], named)
-    return WriterSchema(parsed, named)
+    return ParsedAvroSchema(parsed, named)
 
 
 def _converted(default: Any, schema: Any, named: dict[str, Any]) -> Any:
