@@ -211,7 +211,7 @@ class _Reader:
             kind = self.read(each["type"], named.namespace)
             doc, default = each.get("doc"), each.get("default")
             if self._strict and "default" in each and not (_is_number_as_text(default, kind) or _fits(default, kind)):
-                raise InvalidSchema(f"the default of {location} is {_short(default)}, which is no {kind.full_name}")
+                raise InvalidSchema(f"the default of {location} is {_short(default)}, {_mismatch(default, kind)}")
             more = {key: value for key, value in each.items() if key not in _OF_FIELDS}
             doc = doc if isinstance(doc, str) else None
             aliases = _texts(each, "aliases")
@@ -222,6 +222,16 @@ class _Reader:
             raise InvalidSchema(
                 f"{what} is called {name[:100]!r}: names have letters, digits and _, and begin with no digit"
             )
+
+
+def _mismatch(default: Any, kind: Type) -> str:
+    """Explain why a default does not fit the type of its field."""
+    is_union = kind.kind == "union"
+    types = kind.inner if is_union else [kind]
+    names = ", ".join(each.full_name for each in types)
+    problem = f"which fits no type of its union ({names})" if is_union else f"which does not fit its type, {names}"
+    is_quoted_null = default == "null" and any(each.kind == "null" for each in types)
+    return f"{problem}. Write null without quotes" if is_quoted_null else problem
 
 
 def _is_number_as_text(value: Any, kind: Type) -> bool:
