@@ -2,7 +2,7 @@
 
 import asyncio
 from base64 import b64encode
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from contextlib import asynccontextmanager
 from typing import Any, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
@@ -28,11 +28,15 @@ TIMEOUT_S = 30.0
 
 
 class RegistryContent(NamedTuple):
-    """A registry's content: documents of all versions, and settings by subject. The empty subject stands for all."""
+    """A registry's content: documents of all versions, and settings by subject or context.
+
+    The empty subject stands for all. ``modes`` is None if the registry refuses to show them.
+    """
 
     versions: list[dict[str, Any]]
     deleted: set[tuple[str, int]]
     settings: dict[str, dict[str, Any]]
+    modes: Mapping[str, str] | None = {}
 
 
 async def read(url: str) -> RegistryContent:
@@ -64,11 +68,21 @@ class _Other:
     async def read(self) -> RegistryContent:
         subjects = await self._get("subjects", deleted=True) or []
         found = [each for subject in await self._all(map(self._subject, subjects)) for each in subject]
-        settings = await self._all(self._get("config", subject) for subject in subjects)
-        own = {subject: each for subject, each in zip(subjects, settings, strict=True) if each is not None}
+        contexts = sorted({in_context(context_of(subject), "") for subject in subjects} - {""})
+        scopes = [*contexts, *subjects]
+        settings = await self._all(self._get("config", scope) for scope in scopes)
+        own = {scope: each for scope, each in zip(scopes, settings, strict=True) if each is not None}
         own[""] = await self._get("config") or {}
         deleted = {(each["subject"], each["version"]) for each, is_deleted in found if is_deleted}
-        return RegistryContent([each for each, _ in found], deleted, own)
+        return RegistryContent([each for each, _ in found], deleted, own, await self._modes(["", *scopes]))
+
+    async def _modes(self, scopes: list[str]) -> dict[str, str] | None:
+        """Return the modes that are set, or None if the registry refuses to show them."""
+        try:
+            found = [await self._get("mode"), *await self._all(self._get("mode", scope) for scope in scopes[1:])]
+        except SchemaRefused:
+            return None
+        return {scope: each["mode"] for scope, each in zip(scopes, found, strict=True) if each and "mode" in each}
 
     async def _subject(self, subject: str) -> list[tuple[dict[str, Any], bool]]:
         """Return all versions of a subject, and whether each is deleted."""
@@ -110,9 +124,23 @@ def copy(servers: str, url: str, *, dry_run: bool) -> None:
 
     async def run(client: Client) -> str:
         theirs = await read(url)
-        return await _take_over(client.cluster, theirs, dry_run=dry_run)
+        return await _take_over(client.cluster, theirs, dry_run=dry_run) + _omitted_modes(theirs.modes)
 
     talk(with_client(servers, run))
+
+
+def _omitted_modes(modes: Mapping[str, str] | None) -> str:
+    """Name the modes of the other registry. They are not copied, because they would refuse the next copy."""
+    if modes is None:
+        return "\nModes are not copied, and the other registry refused to show them."
+
+    def inherited(scope: str) -> str:
+        parents = (each for each in (in_context(context_of(scope), ""), "") if each != scope and each in modes)
+        return next((modes[each] for each in parents), "READWRITE")
+
+    lines = [f"  {scope or '(the registry)'}: {mode}" for scope, mode in modes.items() if mode != inherited(scope)]
+    title = "Modes are not copied. Set these after the last copy, with `ottla schema set [SUBJECT] mode=MODE`:"
+    return "\n".join(["", title, *lines]) if lines else ""
 
 
 async def _take_over(cluster: Cluster, theirs: RegistryContent, *, dry_run: bool) -> str:
