@@ -60,8 +60,8 @@ class ClusterCodec(ABC, Generic[T]):
         """Return the codec that encodes the records of one topic."""
 
     @abstractmethod
-    async def learn(self, contents: Iterable[bytes | None]) -> bool:
-        """Fetch what ``decode`` needs for these keys or values. Returns whether it must be called for them.
+    async def learn(self, contents: Iterable[bytes | None], topic: str = "") -> bool:
+        """Fetch what ``decode`` needs for these keys or values of a topic. Returns whether it must be called for them.
 
         Raises OttlaError.
         """

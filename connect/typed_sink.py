@@ -56,10 +56,11 @@ class TypedSink(Sink):
 
     async def learn_schemas(self, batch: Batch) -> None:
         """Fetch the schemas of records. Raises DestinationError, since no record is at fault if the registry fails."""
-        ids = sorted(self.schema_ids(batch))
         try:
-            for start in range(0, len(ids), LOOKUPS_MAX):
-                await self.registry.learn(ids[start : start + LOOKUPS_MAX])
+            for topic in dict.fromkeys(each.topic for each in batch.columns):
+                ids = sorted(self.schema_ids(Batch.of([each for each in batch.columns if each.topic == topic])))
+                for start in range(0, len(ids), LOOKUPS_MAX):
+                    await self.registry.learn(ids[start : start + LOOKUPS_MAX], topic)
         except OttlaError as error:
             raise DestinationError(f"the schemas of the records cannot be fetched: {error.args[0]}") from error
 

@@ -139,12 +139,12 @@ class Decoding(NamedTuple):
         """Whether ``learn`` must be called before records are decoded."""
         return isinstance(self.key, ClusterCodec) or isinstance(self.value, ClusterCodec)
 
-    async def learn(self, keys: Iterable[bytes | None], values: Iterable[bytes | None]) -> bool:
+    async def learn(self, keys: Iterable[bytes | None], values: Iterable[bytes | None], topic: str = "") -> bool:
         """Fetch the schemas of records. Returns whether they must be decoded. Raises OttlaError."""
         needed = bool(self.interceptors)
         for codec, contents in ((self.key, keys), (self.value, values)):
             if codec is not None:
-                needed |= await codec.learn(contents) if isinstance(codec, ClusterCodec) else True
+                needed |= await codec.learn(contents, topic) if isinstance(codec, ClusterCodec) else True
         return needed
 
     def check(self) -> None:
@@ -295,7 +295,8 @@ class RecordReader:
     async def learn(self) -> None:
         """Fetch the schemas of the current batch, if they are not known yet. Raises OttlaError."""
         if self._unlearnt and self._opened is not None:
-            self._is_bare = not await self._decoding.learn(*self._opened.contents) or self._plain
+            topic = self._opened.partition.topic
+            self._is_bare = not await self._decoding.learn(*self._opened.contents, topic) or self._plain
         self._unlearnt = False
 
     async def fill(self, batch: list[ConsumerRecord[Any, Any]], max_records: int, max_wait: float | None) -> None:

@@ -209,7 +209,9 @@ class Queue(Generic[K, V]):
     async def _learn_and_accept(self, found: Sequence[AcquiredJob]) -> None:
         """Accept jobs once their schemas are known. If that fails, others may have them."""
         try:
-            await self._decoding.learn([job.record.key for job in found], [job.record.value for job in found])
+            for topic in dict.fromkeys(job.record.topic for job in found):
+                records = [job.record for job in found if job.record.topic == topic]
+                await self._decoding.learn([each.key for each in records], [each.value for each in records], topic)
         except OttlaError as error:
             log.warning("Jobs are given back, because their schemas are not known: %s", error)
             for rank, lock, record, attempt, is_last, until_s, _ in found:

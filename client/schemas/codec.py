@@ -6,16 +6,19 @@ decodes it.
 """
 
 import asyncio
+import logging
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from typing import Any, Generic, Literal, NamedTuple, TypeVar
 
-from ottla.protocol.schemas import PREFIX_SIZE, id_in, prefix_of
+from ottla.protocol.schemas import PREFIX_SIZE, context_of, id_in, in_context, prefix_of
 
 from ..administration.schemas import SchemaNotFound, ask_registry
 from ..cluster.metadata import Cluster
 from ..errors import ConfigError
 from ..serializers import ClusterCodec, Codec, NeedsCluster, UnencodableRecord, Unframed
+
+log = logging.getLogger("ottla.client")
 
 # --- schema cache -----------------------------------------------------------------------------------------------------
 # The schemas that a producer or consumer has learnt from the cluster's registry.
@@ -44,39 +47,89 @@ class Reference(NamedTuple):
 
 
 class SchemaCache:
-    """A cache of the registry's schemas. An id is immutable, so each is fetched once. "Not found" is never cached."""
+    """A cache of the registry's schemas. An id is immutable, so each is fetched once. "Not found" is never cached.
+
+    Only an id that collides, with different schemas in several contexts, is fetched for each topic. If two topics
+    disagree about it, it has no schema here, since records are decoded by their id alone.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._known: dict[int, KnownSchema] = {}
+        self._colliding: dict[int, set[str]] = {}  # the topics for which such an id was fetched
+        self._conflicts: dict[int, str] = {}
 
     def schema(self, schema_id: int) -> KnownSchema | None:
         """Return a schema that was learnt, or None."""
         return self._known.get(schema_id)
 
-    async def learn(self, ids: Iterable[int]) -> None:
-        """Fetch the schemas that are not known yet. Those that do not exist stay unknown. Raises OttlaError."""
-        await asyncio.gather(*(self._learn(schema_id) for schema_id in ids if schema_id not in self._known))
+    def why_unknown(self, schema_id: int) -> str:
+        """Return why an id has no schema here, as the predicate of a sentence."""
+        return self._conflicts.get(schema_id, "is not in the registry")
 
-    async def _learn(self, schema_id: int) -> None:
+    async def learn(self, ids: Iterable[int], topic: str = "") -> None:
+        """Fetch the schemas that are not known yet. Those that do not exist stay unknown. Raises OttlaError.
+
+        The subjects of ``topic``, whose records have these ids, select the context.
+        """
+        await asyncio.gather(*(self._learn(schema_id, topic) for schema_id in ids if self._lacks(schema_id, topic)))
+
+    def _lacks(self, schema_id: int, topic: str) -> bool:
+        if schema_id in self._colliding:
+            return topic not in self._colliding[schema_id]
+        return schema_id not in self._known
+
+    async def _learn(self, schema_id: int, topic: str) -> None:
         try:
-            found = await ask_registry(self._cluster, "GET", "schemas", "ids", str(schema_id))
-            kind = found.get("schemaType", TYPE_DEFAULT)
-            others: tuple[tuple[str, str], ...] = ()
-            if kind == "PROTOBUF" or found.get("references"):
-                shape = {"format": "serialized" if kind == "PROTOBUF" else "resolved"}
-                found = await ask_registry(self._cluster, "GET", "schemas", "ids", str(schema_id), query=shape)
-            if kind != "AVRO":
-                others = tuple(dict.fromkeys([file async for file in self._imported(found.get("references", ()))]))
+            schema, found = await self._fetch(schema_id, {"topic": topic} if topic else {})
         except SchemaNotFound:
+            if schema_id in self._colliding:
+                self._conflict(schema_id, topic)
             return
-        self._known[schema_id] = KnownSchema(kind, found["schema"], others)
+        if found.get("collides"):
+            self._colliding.setdefault(schema_id, set()).add(topic)
+        if found.get("ambiguous"):
+            log.warning(
+                "Schema id %d has different schemas in several contexts, and the subjects of %s do not select one. "
+                "The default context applies: records that were written in another one are decoded wrongly.",
+                schema_id,
+                topic,
+            )
+        if schema_id not in self._conflicts:
+            if schema_id in self._colliding and self._known.get(schema_id, schema) != schema:
+                self._conflict(schema_id, topic)
+            else:
+                self._known[schema_id] = schema
 
-    async def _imported(self, references: Iterable[dict[str, Any]]) -> AsyncIterator[tuple[str, str]]:
+    def _conflict(self, schema_id: int, topic: str) -> None:
+        """Stop decoding an id whose schema in this topic is not the one of an earlier topic."""
+        self._known.pop(schema_id, None)
+        self._colliding[schema_id].add(topic)
+        topics = ", ".join(sorted(self._colliding[schema_id]))
+        self._conflicts[schema_id] = f"differs between the contexts of {topics}; read these topics separately"
+        log.warning("Records are not decoded: schema %d %s.", schema_id, self._conflicts[schema_id])
+
+    async def _fetch(self, schema_id: int, query: dict[str, str]) -> tuple[KnownSchema, dict[str, Any]]:
+        """Return a schema, and the registry's document about it. Raises SchemaNotFound or another OttlaError."""
+        path = ("schemas", "ids", str(schema_id))
+        found = await ask_registry(self._cluster, "GET", *path, query=query)
+        kind = found.get("schemaType", TYPE_DEFAULT)
+        others: tuple[tuple[str, str], ...] = ()
+        if kind == "PROTOBUF" or found.get("references"):
+            shape = {"format": "serialized" if kind == "PROTOBUF" else "resolved"}
+            found = await ask_registry(self._cluster, "GET", *path, query=query | shape)
+        if kind != "AVRO":
+            context = found.get("context") or context_of(query.get("subject", ""))
+            files = [file async for file in self._imported(context, found.get("references", ()))]
+            others = tuple(dict.fromkeys(files))
+        return KnownSchema(kind, found["schema"], others), found
+
+    async def _imported(self, context: str, references: Iterable[dict[str, Any]]) -> AsyncIterator[tuple[str, str]]:
         for each in references:
-            path = ("subjects", each["subject"], "versions", str(each["version"]))
+            subject = in_context(context, each["subject"])
+            path = ("subjects", subject, "versions", str(each["version"]))
             found = await ask_registry(self._cluster, "GET", *path, query={"format": "serialized", "deleted": "true"})
-            async for file in self._imported(found.get("references", ())):
+            async for file in self._imported(context_of(subject), found.get("references", ())):
                 yield file
             yield each["name"], found["schema"]
 
@@ -104,10 +157,11 @@ class SchemaCache:
         """Return the newest version's id and schema. Raises SchemaNotFound or another OttlaError."""
         found = await ask_registry(self._cluster, "GET", "subjects", subject, "versions", "latest")
         schema_id = int(found["id"])
-        await self.learn([schema_id])
-        known = self._known.get(schema_id)
-        if known is None:
-            raise SchemaNotFound(f"schema {schema_id} of {subject} was deleted.", "Try again.", 404, NOT_FOUND)
+        try:
+            known, _ = await self._fetch(schema_id, {"subject": in_context(context_of(subject), "")})
+        except SchemaNotFound:
+            message = f"schema {schema_id} of {subject} was deleted."
+            raise SchemaNotFound(message, "Try again.", 404, NOT_FOUND) from None
         return schema_id, known
 
 
@@ -207,9 +261,9 @@ class BoundCodec(ClusterCodec[T]):
             )
         return found
 
-    async def learn(self, contents: Iterable[bytes | None]) -> bool:
+    async def learn(self, contents: Iterable[bytes | None], topic: str = "") -> bool:
         ids = {data[1:PREFIX_SIZE] for data in contents if data}
-        await self._registry.learn(int.from_bytes(each, "big") for each in ids if len(each) == PREFIX_SIZE - 1)
+        await self._registry.learn((int.from_bytes(each, "big") for each in ids if len(each) == PREFIX_SIZE - 1), topic)
         return True
 
     def decode(self, data: bytes, /) -> T:
@@ -220,7 +274,7 @@ class BoundCodec(ClusterCodec[T]):
             raise ValueError(f"it has no schema id{guess}")
         written = self._registry.schema(schema_id)
         if written is None:
-            raise ValueError(f"its schema {schema_id} is not in the registry")
+            raise ValueError(f"its schema {schema_id} {self._registry.why_unknown(schema_id)}")
         if written.kind != self.form.kind:
             raise ValueError(f"its schema {schema_id} is of the type {written.kind}, not {self.form.kind}")
         return self.form.decode(data[PREFIX_SIZE:], written)

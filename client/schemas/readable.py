@@ -46,13 +46,13 @@ class ReadableCodec(ClusterCodec[bytes]):
     def for_topic(self, topic: str) -> Any:
         raise NotImplementedError("this codec only reads")
 
-    async def learn(self, contents: Iterable[bytes | None]) -> bool:
+    async def learn(self, contents: Iterable[bytes | None], topic: str = "") -> bool:
         """See ClusterCodec. This raises nothing, since the records can be shown without their schemas."""
         found = {data[1:PREFIX_SIZE] for data in contents if data and data[0] == MAGIC and len(data) >= PREFIX_SIZE}
         ids = [int.from_bytes(each, "big") for each in found]
         try:
             async with asyncio.timeout(LEARN_S):
-                await self._registry.learn(ids)
+                await self._registry.learn(ids, topic)
         except (OttlaError, TimeoutError):
             pass
         return any(self._registry.schema(each) is not None for each in ids)

@@ -201,7 +201,7 @@ class Table:
         ids |= schema_ids(chunk.keys) if keys in (None, "schema") else set()
         missing = sorted(ids - self._requested)
         for start in range(0, len(missing), LOOKUPS_MAX):
-            await self._registry.learn(missing[start : start + LOOKUPS_MAX])
+            await self._registry.learn(missing[start : start + LOOKUPS_MAX], self.topic)
         self._requested.update(missing)
 
     # --- inference ----------------------------------------------------------------------------------------------------

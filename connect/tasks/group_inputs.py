@@ -76,7 +76,7 @@ class BatchReader:
 
     async def _plain(self, columns: Columns) -> Columns:
         codec = self._readable
-        if codec is None or not await codec.learn((*columns.keys, *columns.values)):
+        if codec is None or not await codec.learn((*columns.keys, *columns.values), columns.topic):
             return columns
         if self._writes_rows:
             key_rows, rows = list(map(codec.row, columns.keys)), list(map(codec.row, columns.values))

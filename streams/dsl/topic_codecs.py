@@ -38,7 +38,7 @@ class TopicCodec:
     async def learn(self, contents: Iterable[bytes | None]) -> None:
         """Fetch the schemas of these keys or values. Raises OttlaError."""
         if self._bound is not None:
-            await self._bound.learn(contents)
+            await self._bound.learn(contents, self.topic)
 
     async def learn_newest(self) -> None:
         """Fetch the schema by which dictionaries are written, so that one that does not fit is an error of its step.

@@ -28,7 +28,7 @@ class Schema:
     def __init__(self, kind, text):
         self.kind, self.text, self.others = kind, text, ()
 
-    async def learn(self, ids):
+    async def learn(self, ids, topic):
         pass
 
     def schema(self, schema_id):

@@ -19,22 +19,49 @@ def record(name: str = "R", **fields: object) -> dict[str, Any]:
     return {"type": "record", "name": name, "fields": [{"name": each, "type": kind} for each, kind in fields.items()]}
 
 
-def test_contexts_have_subjects_and_ids_of_their_own(registry: MemoryRegistry) -> None:
+def test_contexts_have_subjects_of_their_own(registry: MemoryRegistry) -> None:
     assert [registry.add("a", record()), registry.add("a", record("B"))] == [1, 409]
-    assert registry.add(":.staging:a", record("B")) == 1
+    assert registry.add(":.staging:a", record("B")) == 2
     assert (
-        registry.ask("POST", "/contexts/.staging/subjects/b/versions", {"schema": json.dumps(record("C"))})["id"] == 2
+        registry.ask("POST", "/contexts/.staging/subjects/b/versions", {"schema": json.dumps(record("C"))})["id"] == 3
     )
     assert registry.ask("GET", "/contexts") == [".", ".staging"]
     assert registry.ask("GET", "/contexts/.staging/subjects") == [":.staging:a", ":.staging:b"]
     assert registry.ask("GET", "/subjects") == [":.staging:a", ":.staging:b", "a"]
     assert registry.ask("GET", "/subjects?subjectPrefix=") == registry.ask("GET", "/contexts/:.:/subjects") == ["a"]
     assert registry.ask("GET", "/subjects?subjectPrefix=:*:a") == [":.staging:a", "a"]
-    for path in ("/schemas/ids/1?subject=:.staging:none", "/contexts/.staging/schemas/ids/1"):
+    for path in (
+        "/schemas/ids/2?subject=:.staging:none",
+        "/contexts/.staging/schemas/ids/2",
+        "/schemas/ids/2?subject=a",
+    ):
         assert '"B"' in registry.ask("GET", path)["schema"]
     assert '"R"' in registry.ask("GET", "/schemas/ids/1")["schema"]
     assert registry.ask("GET", "/subjects/:.:a/versions/latest")["subject"] == "a"
-    assert registry.ask("GET", "/schemas/ids/2") == 40403
+    assert registry.ask("GET", "/schemas/ids/2") == registry.ask("GET", "/schemas/ids/2?topic=other") == 40403
+    assert registry.add("later", record("D")) == 4
+
+
+def test_an_id_of_several_contexts_is_resolved_by_the_subject(registry: MemoryRegistry) -> None:
+    registry.ask("PUT", "/mode", {"mode": "IMPORT"})
+    for name, subjects in {"R": "a both", "X": ":.x:b :.x:both :.x:c", "Y": ":.y:c"}.items():
+        for subject in subjects.split():
+            assert registry.add(f"{subject}-value", record(name), id=1) == 1
+    for topic, name, ambiguous in (("a", "R", False), ("b", "X", False), ("both", "R", True), ("none", "R", True)):
+        found = registry.ask("GET", f"/schemas/ids/1?topic={topic}")
+        assert (json.loads(found["schema"])["name"], found["ambiguous"]) == (name, ambiguous)
+        assert registry.ask("GET", f"/schemas/ids/1/schema?subject={topic}-value") == found["schema"]
+    assert {owner.subject for owner in registry.ask("GET", "/owners/schemas/ids/1?topic=b")} == {
+        f":.x:{topic}-value" for topic in ("b", "both", "c")
+    }
+    assert registry.ask("GET", "/schemas/ids/1?topic=c") == 40403
+    assert "several contexts" in registry.message
+
+
+def test_a_default_of_the_wrong_type_is_explained(registry: MemoryRegistry) -> None:
+    field = {"name": "f", "type": ["int", "null"], "default": "null"}
+    assert registry.add("a", record() | {"fields": [field]}) == 42201
+    assert "fits no type of its union (int, null). Write null without quotes" in registry.message
 
 
 def test_only_an_empty_context_can_go(registry: MemoryRegistry) -> None:
@@ -56,7 +83,7 @@ def test_a_guid_is_the_same_everywhere(registry: MemoryRegistry) -> None:
     registry.add(":.x:a", record())
     guid = registry.ask("GET", "/subjects/a/versions/1")["guid"]
     assert registry.ask("GET", f"/schemas/guids/{guid}")["schemaType"] == "AVRO"
-    assert registry.ask("GET", f"/schemas/guids/{guid}/ids") == [{"context": ".", "id": 2}, {"context": ".x", "id": 1}]
+    assert registry.ask("GET", f"/schemas/guids/{guid}/ids") == [{"context": ".", "id": 2}, {"context": ".x", "id": 3}]
     assert registry.ask("GET", "/schemas/guids/none") == 40403
 
 
@@ -67,7 +94,7 @@ def test_the_highest_id_is_not_used_again(registry: MemoryRegistry) -> None:
         registry.ask("DELETE", f"/subjects/{name}")
         registry.ask("DELETE", f"/subjects/{name}?permanent=true")
     registry.restart(compacted=True)
-    assert (registry.add("d", record("d")), registry.add(":.x:d", record("d"))) == (3, 2)
+    assert (registry.add("d", record("d")), registry.add(":.x:d", record("d"))) == (4, 5)
     registry.restart(compacted=False)
     assert registry.ask("GET", "/subjects") == [":.x:d", "a", "d"]
 

@@ -52,7 +52,7 @@ def test_a_reference_without_a_context_stays_in_that_of_its_schema(registry: Mem
     assert "euros" in found["schema"]
     assert registry.ask("DELETE", "/subjects/:.staging:money") == 42206
     to_default = [TO_MONEY | {"subject": ":.:money"}]
-    assert registry.add(":.staging:b-value", ORDER, references=to_default) == 3
+    assert registry.add(":.staging:b-value", ORDER, references=to_default) == 5
     assert "cents" in registry.ask("GET", "/subjects/:.staging:b-value/versions/1/schema?format=resolved")
 
 

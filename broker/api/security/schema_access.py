@@ -63,6 +63,13 @@ def is_version_read(request: SchemasRequest) -> bool:
     return request.method == "GET" and is_version and path[4:] in ((), ("schema",))
 
 
+def _within_context(request: SchemasRequest) -> SchemasRequest:
+    """Return a request for an id that searches no other context, so that it fits the owners in its own."""
+    context = context_of(in_context(split_path(request.path)[0], request.query.get("subject", "")))
+    query = {name: value for name, value in request.query.items() if name != "topic"}
+    return replace(request, query=query | {"subject": in_context(context, "")})
+
+
 class SchemaAccess:
     """Authorizes one client's requests to the schema registry. ``send`` sends a request without any check."""
 
@@ -99,9 +106,13 @@ class SchemaAccess:
         if self._describes(SCHEMA_TOPIC) or (lists_subjects and not self._caller.is_checked):
             with self._caller.while_authorized(lambda: self._require(SCHEMA_TOPIC)):
                 return await self._send(request)
+        if not lists_subjects and level_to_use(self._image()) < SCHEMA_OWNERS_LEVEL:
+            request = _within_context(request)
         query = {name: value for name, value in request.query.items() if name not in ("offset", "limit")}
         response = await self._send(replace(request, query=query))
         schema = replace(request, path=request.path[: len(request.path) - len(path) + 3])
+        if lists_subjects:
+            schema = _within_context(schema)
         owners, is_visible = await self._find(schema, self._may_use)
         if owners and not is_visible:  # for the audit log, and in mode trial for the list of refusals
             is_visible = self._caller.is_permitted(
@@ -166,7 +177,7 @@ class SchemaAccess:
         if level_to_use(self._image()) < SCHEMA_OWNERS_LEVEL:
             owners = await self._direct_owners(schema)
             return owners, any(map(fits, owners))
-        query = {name: value for name, value in schema.query.items() if name in ("subject", "deleted")}
+        query = {name: value for name, value in schema.query.items() if name in ("subject", "topic", "deleted")}
         for requested in (query, {**query, "current": "true"}):
             found = await self._list(SchemasRequest("GET", (OWNERS, *schema.path), requested, b""))
             owners = msgspec.convert(found, list[SchemaOwner])

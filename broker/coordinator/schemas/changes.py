@@ -29,6 +29,8 @@ from .records import (
 from .requests import RegistryRequest, body_of, check_subject, version_number
 from .table import CompressedVersion, SchemaTable
 
+ID_MAX = (1 << 31) - 1
+
 
 class CheckedSchema(NamedTuple):
     """A valid schema that a request has, in its stored form."""
@@ -110,7 +112,7 @@ def register(
     if wanted.version not in (None, number):
         raise RegistryError(42201, f"the next version of {subject[:200]} is {number}, not {wanted.version}")
     known = table.ids_of(identity(schema.md5, schema.metadata, schema.rule_set)).get(context_of(subject))
-    schema_id = table.highest_ids.get(context_of(subject), 0) + 1 if known is None else known
+    schema_id = _new_id(table, context_of(subject)) if known is None else known
     version = _version(table, subject, schema, number, schema_id)
     replaced = [
         RegistryRecord("SCHEMA", subject, old.version)
@@ -118,6 +120,15 @@ def register(
         if old.deleted and old.identity == version.identity and not table.is_referenced(subject, old.version)
     ]
     return RegistryResult(shown(version), [RegistryRecord("SCHEMA", subject, version.version, version), *replaced])
+
+
+def _new_id(table: SchemaTable, context: str) -> int:
+    """Return an id that no context has had, because records do not name their context.
+
+    A context in which an import has used the highest possible id does not count for the others.
+    """
+    highest = table.highest_ids
+    return max([highest.get(context, 0), *(each for each in highest.values() if each < ID_MAX)]) + 1
 
 
 def _import(

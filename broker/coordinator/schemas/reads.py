@@ -74,7 +74,7 @@ def _owners(table: SchemaTable, request: RegistryRequest) -> RegistryResult | No
             deleted = request.flag("deleted") or version_number(number) is not None
             versions = [version_at(table, subject, number, deleted=deleted)]
         case "schemas", "ids", number:
-            versions = _with_id(table, number, request)
+            versions = _resolve(table, number, request).versions
         case "schemas", "guids", guid:
             versions = _with_guid(table, guid)[1]
         case _:
@@ -165,18 +165,76 @@ def _with_properties(table: SchemaTable, subject: str, request: RegistryRequest)
     raise RegistryError(40403, f"no version of {subject[:200]} has these properties in its metadata")
 
 
+def _id_number(text: str) -> int:
+    return int(text) if text.isascii() and text.isdecimal() and len(text) < 11 else 0
+
+
 def _with_id(table: SchemaTable, text: str, request: RegistryRequest) -> list[CompressedVersion]:
-    number = int(text) if text.isascii() and text.isdecimal() and len(text) < 11 else 0
-    found = table.with_id(request.context, number)
+    found = table.with_id(request.context, _id_number(text))
     if not found:
         raise RegistryError(40403, f"no schema has the id {text[:20]}")
     return found
 
 
+class _ResolvedId(NamedTuple):
+    """The versions that have an id in one context."""
+
+    versions: list[CompressedVersion]
+    collides: bool = False  # the id has another schema in another context
+    is_ambiguous: bool = False  # and the request does not tell which one it means
+
+
+def _resolve(table: SchemaTable, text: str, request: RegistryRequest) -> _ResolvedId:
+    """Find the context of an id by the parameter ``subject`` or ``topic``. Raises RegistryError.
+
+    As in Confluent's registry, a subject without a context is searched in the default context, then in the others. If
+    none has the id in that subject, the default context applies. ``topic`` stands for all subjects of a topic.
+    """
+    subject, topic = request.query.get("subject", ""), request.query.get("topic")
+    if request.context != DEFAULT_CONTEXT or not (subject or topic):
+        return _ResolvedId(_with_id(table, text, request))
+
+    def is_named(version: CompressedVersion) -> bool:
+        name = without_context(version.subject)
+        return name == subject if subject else name.rpartition("-")[0] == topic
+
+    everywhere = table.with_id_by_context(_id_number(text))
+    named = {context: found for context, found in sorted(everywhere.items()) if any(map(is_named, found))}
+    collides = _differ(everywhere)
+    if not named or DEFAULT_CONTEXT in named:
+        return _ResolvedId(_with_id(table, text, request), collides, _differ(named) if named else collides)
+    if _differ(named):
+        raise RegistryError(
+            40403, f"the id {text} has different schemas in several contexts", "Name one: ?subject=:.CONTEXT:"
+        )
+    return _ResolvedId(next(iter(named.values())), collides)
+
+
+def _differ(by_context: dict[str, list[CompressedVersion]]) -> bool:
+    """Return whether contexts may decode an id differently. Equal references may name different schemas."""
+    versions = [found[0] for found in by_context.values()]
+    return any(each.md5 != versions[0].md5 or each.references for each in versions[1:])
+
+
+def _schema_by_id(table: SchemaTable, text: str, request: RegistryRequest) -> RegistryResult:
+    """Return the schema of an id. With ``topic``, the document also tells how the id was resolved."""
+    found = _resolve(table, text, request)
+    version = found.versions[0]
+    document = _content(version)
+    if "topic" in request.query:
+        document |= {
+            "context": context_of(version.subject),
+            "collides": found.collides,
+            "ambiguous": found.is_ambiguous,
+        }
+    return RegistryResult(document, shown=version)
+
+
 def _by_id(table: SchemaTable, text: str, rest: list[str], request: RegistryRequest) -> RegistryResult:
-    found = _with_id(table, text, request)
     if rest in ([], ["schema"]):
-        return RegistryResult(found[0].schema if rest else _content(found[0]), shown=found[0])
+        result = _schema_by_id(table, text, request)
+        return result._replace(document=result.document["schema"]) if rest else result
+    found = _with_id(table, text, request)
     only = request.query["subject"] if without_context(request.query.get("subject", "")) else None
     seen = [each for each in found if (request.flag("deleted") or not each.deleted) and only in (None, each.subject)]
     if rest == ["subjects"]:

@@ -255,6 +255,10 @@ class SchemaTable:
         """Return all versions with this id, also deleted ones."""
         return self._all_at(self._ids[context].subject_versions.get(schema_id, ())) if context in self._ids else []
 
+    def with_id_by_context(self, schema_id: int) -> dict[str, list[CompressedVersion]]:
+        """Return the versions with this id of each context that has some."""
+        return {context: found for context in self._ids if (found := self.with_id(context, schema_id))}
+
     def ids_of(self, identity: str) -> dict[str, int]:
         """Return the ids that a schema has, or had, by context."""
         return {name: ids.by_identity[identity] for name, ids in self._ids.items() if identity in ids.by_identity}

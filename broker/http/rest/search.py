@@ -223,7 +223,7 @@ async def search(context: RestContext, query: SearchQuery, *, topic: str) -> Fou
         await stack.enter_async_context(consumer)
         if len(consumer.partitions) > PARTITIONS_MAX:
             raise ValueError(f"{topic} has more than {PARTITIONS_MAX} partitions: search one with partition=0")
-        run = _Search(consumer, client.cluster, terms, query.cut)
+        run = _Search(consumer, client.cluster, topic, terms, query.cut)
         run.begins, run.ends = await consumer.beginning_offsets(), await consumer.end_offsets()
         if query.more:
             run.ends |= _read_more(query.more, run.ends)
@@ -278,9 +278,9 @@ class _Result:
 class _Search:
     """A search in progress. The records before ``ends`` have not been read yet."""
 
-    def __init__(self, consumer: Consumer, cluster: Cluster, terms: Terms, cut: int) -> None:
+    def __init__(self, consumer: Consumer, cluster: Cluster, topic: str, terms: Terms, cut: int) -> None:
         self._consumer = consumer
-        self._keys, self._values = SearchDecoder(cluster), SearchDecoder(cluster)
+        self._keys, self._values = SearchDecoder(cluster, topic), SearchDecoder(cluster, topic)
         self._terms = terms
         self._cut = cut
         self._window = WINDOW_RECORDS

@@ -34,7 +34,8 @@ class Undecodable(Exception):
 class SearchDecoder:
     """Decodes keys, or values, to JSON. ``lookup_s`` is the total time that it has waited for the registry."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, topic: str) -> None:
+        self._topic = topic
         self._registry = SchemaCache(cluster)
         self._unknown: set[int] = set()
         self._used: set[int] = set()
@@ -75,7 +76,7 @@ class SearchDecoder:
         began_s = time.perf_counter()
         try:
             async with asyncio.timeout(LEARN_S):
-                await self._registry.learn([schema_id])
+                await self._registry.learn([schema_id], self._topic)
         except (OttlaError, TimeoutError) as error:
             self._registry_error = str(error) or "the registry did not respond"
         self.lookup_s += time.perf_counter() - began_s

@@ -150,7 +150,10 @@ def test_a_new_subject_and_a_deleted_one_make_a_schema_visible(registry: Registr
     number = registry.ask("admin", subject.format("layoffs") + "/versions", body)[1]["id"]
     path = f"/contexts/.later/schemas/ids/{number}"
     assert registry.ask("reader", path)[0] == 404
+    for query in ("topic=layoffs", "subject=layoffs-value"):
+        assert [registry.ask(user, f"/schemas/ids/{number}?{query}")[0] for user in ("admin", "reader")] == [200, 404]
     registry.ask("admin", subject.format("orders") + "/versions", body)
+    assert registry.ask("reader", f"/schemas/ids/{number}?topic=orders")[0] == 200
     assert registry.ask("reader", path)[0] == 200
     assert registry.ask("admin", subject.format("orders"), method="DELETE")[0] == 200
     assert registry.ask("reader", path)[0] == 200, "old records still have this id"
