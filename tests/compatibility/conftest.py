@@ -20,6 +20,7 @@ ALWAYS = "confluent-kafka"
 """``make test`` runs the cases of this client. For other clients it runs only those marked ``every_client``."""
 KAFKA = Path(os.environ["OTTLA_COMPATIBILITY_KAFKA"]) if "OTTLA_COMPATIBILITY_KAFKA" in os.environ else None
 """The directory with Apache Kafka's jars. If it is set, Kafka is the target."""
+_NAMES_OF_CASES: set[str] = set()
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -76,6 +77,18 @@ def client(
     worker = start(request.param, target, tmp_path_factory.mktemp(request.param))
     yield worker
     worker.close()
+    target.delete_topics(_NAMES_OF_CASES)
+    _NAMES_OF_CASES.clear()
+
+
+@pytest.fixture(autouse=True)
+def _names_of_the_case(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Note the topics of a case, but not those of wider fixtures. They are deleted when its client has ended."""
+    target = request.getfixturevalue("target") if "client" in request.fixturenames else None
+    names = [] if target is None else target.names
+    before = len(names)
+    yield
+    _NAMES_OF_CASES.update(names[before:])
 
 
 def start(name: str, target: Target, directory: Path) -> Worker:

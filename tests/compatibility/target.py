@@ -6,7 +6,7 @@ import itertools
 import os
 import threading
 import time
-from collections.abc import Coroutine, Iterator, Mapping
+from collections.abc import Collection, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
@@ -38,6 +38,7 @@ class Target:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
+        self.names: list[str] = []  # all that ``name`` has returned
 
     @property
     def librdkafka(self) -> dict[str, str]:
@@ -65,7 +66,11 @@ class Target:
 
     def name(self, what: str = "t") -> str:
         """Return a name that nothing else uses."""
-        return f"{what}-{os.getpid()}-{next(_numbers)}"
+        self.names.append(f"{what}-{os.getpid()}-{next(_numbers)}")
+        return self.names[-1]
+
+    def delete_topics(self, names: Collection[str]) -> None:
+        """Delete those of these topics that exist, so that later restarts of nodes have less to do."""
 
     def topic(self, partitions: int = 2, replicas: int = 3, name: str | None = None, **configs: Any) -> str:
         """Create a new topic without any of the tested clients, and return its name."""
@@ -132,6 +137,12 @@ class OurTarget(Target):
         self.run(node.start())
         self.run(node.until_ready())
         self._send_leaders_home()
+
+    def delete_topics(self, names: Collection[str]) -> None:
+        with sync.connect(self.cluster.servers) as client:
+            for topic in client.admin.list_topics(current=True):
+                if topic.name in names:
+                    client.admin.delete_topic(topic.name)
 
     def _send_leaders_home(self) -> None:
         """Move leaders to their preferred nodes now, and not some seconds later in the middle of the next case.
