@@ -85,6 +85,10 @@ class RpcServerStream(ABC, Generic[RequestT]):
             code, reason = (CloseCode.PROTOCOL_ERROR, BAD_FRAME) if self._refused else (CloseCode.OK, b"")
             await self._stream.close(code, reason)
 
+    def close(self) -> None:
+        """End the stream, and handle none of the requests that still arrive."""
+        self._over.set()
+
     def _take(self, message: Payload) -> None:
         if self._over.is_set():
             return
@@ -243,6 +247,7 @@ class InternalStreams:
         self._handle_coordinator_request = handle_coordinator_request
         self._open: dict[WebSocketStream, None] = {}  # in the order of their arrival, which a set would not keep
         self._sessions: dict[BrokerId, ReplicaSession] = {}  # the newest of each follower
+        self._coordinator_streams: dict[BrokerId, CoordinatorStream] = {}  # the newest of each broker
 
     async def _accept(
         self, request: web.Request, purpose: StreamPurpose, message_bytes_max: int = CONTROL_FRAME_MAX
@@ -323,10 +328,25 @@ class InternalStreams:
         response, stream, peer = await self._accept(request, "transaction")
         if peer is not None:
             try:
-                await CoordinatorStream(stream, self._handle_coordinator_request, BrokerId(peer.node_id)).run()
+                await self._serve_coordinator(stream, BrokerId(peer.node_id))
             finally:
                 self._open.pop(stream, None)
         return response
+
+    async def _serve_coordinator(self, stream: WebSocketStream, broker: BrokerId) -> None:
+        """Serve this stream instead of the broker's older one, whose requests it has given up or sends again.
+
+        Without KIP-890, a marker that arrived after its retry would end the producer's next transaction.
+        """
+        served = CoordinatorStream(stream, self._handle_coordinator_request, broker)
+        before, self._coordinator_streams[broker] = self._coordinator_streams.get(broker), served
+        if before is not None:
+            before.close()
+        try:
+            await served.run()
+        finally:
+            if self._coordinator_streams.get(broker) is served:
+                del self._coordinator_streams[broker]
 
     # --- requests of clients -----------------------------------------------------------------------------------------
 

@@ -182,7 +182,11 @@ SEARCHES: dict[str, SeedSearch] = {
     "commits_what_is_fetched": SeedSearch("coordinator", workload="group", seed=0, found_by="commit-past-handled"),
     "commits_what_was_lost": SeedSearch("coordinator", workload="group", seed=1, found_by="commit-unowned"),
     "revokes_under_the_handler": SeedSearch("coordinator", workload="group", seed=2, found_by="two-owners"),
-    "fenced_member_keeps_all": SeedSearch("coordinator", workload="group", seed=4, found_by="two-owners"),
+    "fenced_member_keeps_all": SeedSearch(
+        "coordinator",
+        workload="group",
+        test="tests/client/group/test_consumer_member.py::test_a_fenced_member_loses_all_before_it_joins_again",
+    ),
     **{
         bug: SeedSearch("member,kill", nodes=5, test=f"tests/simulation/test_balancing.py::{test}")
         for bug, test in BALANCING_TESTS.items()
