@@ -55,25 +55,25 @@ SEARCHES: dict[str, SeedSearch] = {
     "deleted_topic_stays_on_disk": SeedSearch(
         "kill", workload="deletion", seed=0, found_by="files of removed replicas"
     ),
-    "ack_before_sync": SeedSearch("power-all,slowdisk", workload="flush", seed=10, found_by="leader completeness"),
+    "ack_before_sync": SeedSearch("power-all,slowdisk", workload="flush", seed=1, found_by="leader completeness"),
     "ack_early": SeedSearch("kill,partition", seed=0, found_by="ISR completeness", median=1.0),
     "below_min_insync": SeedSearch("fall,last-one", nodes=5, seed=0, found_by="ISR completeness", median=1.0),
     "read_past_high_watermark": SeedSearch(
-        "kill,partition,frozen-view", seed=2, found_by="duplicate, inconsistent-offsets", median=2.0
+        "kill,partition,frozen-view", seed=3, found_by="duplicate, inconsistent-offsets", median=2.0
     ),
-    "no_maximal_isr": SeedSearch("stale-join", seconds=30.0, seed=2, found_by="ISR completeness", median=1.0),
+    "no_maximal_isr": SeedSearch("stale-join", seconds=30.0, seed=4, found_by="ISR completeness", median=1.0),
     "isr_counted_before_committed": SeedSearch("lagging-leader", seed=1, found_by="leader completeness", median=3.0),
-    "isr_joins_behind": SeedSearch("kill-while-cut,kill,slowdisk", seed=6, found_by="ISR completeness", median=1.0),
+    "isr_joins_behind": SeedSearch("kill-while-cut,kill,slowdisk", seed=1, found_by="ISR completeness", median=1.0),
     "truncate_to_high_watermark": SeedSearch(
         "kill,kill-all,kill-while-cut", seed=0, found_by="leader completeness", median=1.0
     ),
     "no_divergence_check": SeedSearch(
         "partition,pause,frozen-view", seed=0, found_by="duplicate, inconsistent-offsets, equal logs", median=1.0
     ),
-    "sent_is_held": SeedSearch("kill,delay,partition", seed=1, found_by="ISR completeness", median=2.0),
+    "sent_is_held": SeedSearch("kill,delay,partition", seed=2, found_by="ISR completeness", median=2.0),
     "truncate_to_zero_epoch": SeedSearch("partition,pause,frozen-view", seed=0, found_by="whole again in time"),
     "acks_survive_epochs": SeedSearch(
-        "comeback", seconds=30.0, seed=4, found_by="inconsistent-offsets, lost-write", median=3.0
+        "comeback", seconds=30.0, seed=2, found_by="inconsistent-offsets, lost-write", median=3.0
     ),
     "no_epoch_fencing": SeedSearch("comeback", seconds=30.0, nodes=5, seed=6, found_by="a fetch counts in its epoch"),
     "deposed_leads_on": SeedSearch("pause,frozen-view", seed=0, found_by="whole again in time", median=1.0),
@@ -106,7 +106,7 @@ SEARCHES: dict[str, SeedSearch] = {
     "drain_ignored": SeedSearch("member,kill", nodes=5, seed=0, found_by="a drained broker leads nothing", median=1.0),
     "epoch_kept_when_a_replica_goes": SeedSearch("member,delay,partition", nodes=5, seconds=30.0),
     "raft_counts_unsynced": SeedSearch("swap", workload="meta", seed=1, found_by="equal images"),
-    "raft_answers_before_sync": SeedSearch("swap", workload="meta", seed=0, found_by="not-linearizable"),
+    "raft_answers_before_sync": SeedSearch("swap", workload="meta", seed=3, found_by="not-linearizable"),
     "raft_sync_skipped": SeedSearch("swap", workload="meta", seed=2, found_by="not-linearizable, equal images"),
     "raft_votes_twice": SeedSearch("slow-election", workload="meta", nodes=5, seed=0, found_by="one leader in a term"),
     "vote_not_persisted": SeedSearch("slow-election", workload="meta", nodes=5),
@@ -154,7 +154,7 @@ SEARCHES: dict[str, SeedSearch] = {
     ),
     "cleaner_drops_newest": SeedSearch("kill", workload="compact", seed=0, found_by="lost-key, views-differ"),
     "cleans_above_high_watermark": SeedSearch("kill,partition,comeback,pause", workload="compact", rate=60.0),
-    "tombstone_goes_at_once": SeedSearch("kill", workload="compact", rate=40.0, seed=15, found_by="lost-key"),
+    "tombstone_goes_at_once": SeedSearch("kill", workload="compact", rate=40.0, seed=2, found_by="lost-key"),
     "swap_undone_half": SeedSearch("power,failpoint", workload="compact", rate=40.0, seed=3, found_by="lost-key"),
     "cut_and_swapped_back": SeedSearch("kill,partition,comeback,pause", workload="compact", rate=60.0),
     "retention_above_high_watermark": SeedSearch(
@@ -168,7 +168,7 @@ SEARCHES: dict[str, SeedSearch] = {
         "coordinator", workload="group", seed=0, found_by="lost-commit, old-commit-accepted"
     ),
     "commit_acked_early": SeedSearch("coordinator", workload="group", seed=0, found_by="lost-commit, two-owners"),
-    "deposed_coordinator_acks": SeedSearch("coordinator", workload="group", seed=3, found_by="lost-commit"),
+    "deposed_coordinator_acks": SeedSearch("coordinator", workload="group", seed=0, found_by="lost-commit"),
     "deposed_coordinator_tells": SeedSearch("lone-coordinator", workload="group", seed=1, found_by="lost-commit"),
     "coordinator_loads_too_little": SeedSearch("coordinator", workload="group", seed=0, found_by="lost-commit"),
     "coordinator_answers_unloaded": SeedSearch("slow-load", workload="group", seed=0, found_by="two-owners"),

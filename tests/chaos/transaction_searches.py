@@ -7,9 +7,9 @@ SHORT_SESSIONS = {"group_consumer_session_timeout_ms": 3000}
 
 TXN_SEARCHES: dict[str, SeedSearch] = {
     "txn_answered_early": SeedSearch(
-        "coordinator", workload="txn", seed=3, found_by="int-poll-skip, lost-write, poll-skip"
+        "coordinator", workload="txn", seed=2, found_by="int-poll-skip, lost-write, poll-skip"
     ),
-    "deposed_txn_coordinator_acks": SeedSearch("coordinator", workload="txn", seed=2, found_by="G1a"),
+    "deposed_txn_coordinator_acks": SeedSearch("coordinator", workload="txn", seed=0, found_by="G1a"),
     "prepare_forgotten": SeedSearch(
         "failpoint@transaction.decided.before", workload="txn", seed=0, found_by="every transaction ends"
     ),
@@ -32,7 +32,7 @@ TXN_SEARCHES: dict[str, SeedSearch] = {
     "filter_hides_a_producer": SeedSearch(
         "kill,delay", workload="txn", seed=0, found_by="int-poll-skip, lost-write, poll-skip"
     ),
-    "aborted_offsets_count": SeedSearch("kill,coordinator", workload="copy", seed=2, found_by="lost-copy", median=3.0),
+    "aborted_offsets_count": SeedSearch("kill,coordinator", workload="copy", seed=0, found_by="lost-copy", median=3.0),
     "committed_offsets_dropped": SeedSearch("kill,coordinator", workload="copy", seed=0, found_by="second-copy"),
     "unstable_offsets_returned": SeedSearch("kill,coordinator", workload="copy"),
     "sdk_commits_after_failed_send": SeedSearch(
@@ -53,7 +53,7 @@ TXN_SEARCHES: dict[str, SeedSearch] = {
         rate=60.0,
         test="tests/broker/transaction/test_table.py::test_end",
     ),
-    "late_end_accepted": SeedSearch("held-request@end_transaction", workload="txn", rate=60.0, seed=2, found_by="G1a"),
+    "late_end_accepted": SeedSearch("held-request@end_transaction", workload="txn", rate=60.0, seed=4, found_by="G1a"),
     "next_id_not_written": SeedSearch("coordinator,last-epochs", workload="txn"),
     "no_verification": SeedSearch("delay", workload="txn", seed=0, found_by="every transaction ends"),
     "deposed_coordinator_verifies": SeedSearch("coordinator", workload="txn"),
@@ -64,10 +64,19 @@ TXN_SEARCHES: dict[str, SeedSearch] = {
     ),
     "marker_repeat_answered_early": SeedSearch("lagging-leader,held-request@markers", workload="txn", nodes=5),
     "marker_epoch_equal_ok": SeedSearch(
-        "held-request@markers", workload="txn", rate=150.0, seed=4, found_by="G1a, precommitted-read"
+        "held-request@markers",
+        workload="txn",
+        rate=150.0,
+        test="tests/log/partition/test_transactions.py::test_a_late_marker_does_not_end_the_next_transaction",
     ),
     "marker_skipped_if_empty": SeedSearch("held-request@joined", workload="txn", rate=60.0, seed=1, found_by="G1a"),
-    "ticket_survives_marker": SeedSearch("held-request@joined", workload="txn", rate=60.0, seed=1, found_by="G1a"),
+    "ticket_survives_marker": SeedSearch(
+        "held-request@joined",
+        workload="txn",
+        rate=60.0,
+        test="tests/broker/api/test_transaction_verifier.py::"
+        "test_a_partition_that_was_added_but_not_used_must_be_added_again_after_a_marker",
+    ),
     "aborted_list_one_segment": SeedSearch("kill,delay", workload="txn", seed=0, found_by="G1a"),
     "truncation_forgets_markers": SeedSearch("kill,delay", workload="txn", rate=40.0),
     "open_producer_expires": SeedSearch(
@@ -91,7 +100,7 @@ TXN_SEARCHES: dict[str, SeedSearch] = {
         workload="compact-txn",
         test="tests/log/cleaning/test_cleaned_transactions.py::test_an_open_transaction_replaces_no_record",
     ),
-    "pending_offsets_visible": SeedSearch("kill,coordinator", workload="copy", seed=2, found_by="lost-copy"),
+    "pending_offsets_visible": SeedSearch("kill,coordinator", workload="copy", seed=0, found_by="lost-copy"),
     "marker_order_wins": SeedSearch("kill,coordinator", workload="copy"),
     "sweep_takes_pending": SeedSearch("kill,coordinator", workload="copy"),
     "txn_commit_no_generation": SeedSearch(
