@@ -10,7 +10,7 @@ from ottla.broker.remote import leader_jobs, manager
 from ottla.broker.remote.leader_jobs import LeaderJobs
 from ottla.broker.remote.store_client import StoreClient
 from ottla.log.batch.records import RecordBatch
-from ottla.log.errors import OffsetOutOfRange, RemoteUnavailable
+from ottla.log.errors import OffsetOutOfRange, RemotePartLost
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.remote.builder import build_part, next_source
 from ottla.log.remote.lifecycle import Retention
@@ -85,10 +85,8 @@ def _only_own_markers(storage: Any, source: Any, *arguments: Any, **how: Any) ->
 def _missing_is_deleted(log: PartitionLog, offset: Any, *limits: Any) -> bytes:
     try:
         return _READ(log, offset, *limits)
-    except RemoteUnavailable as error:
-        if "does not exist" in str(error):
-            raise OffsetOutOfRange(offset, log.local_start_offset, log.log_end_offset) from error
-        raise
+    except RemotePartLost as error:
+        raise OffsetOutOfRange(offset, log.local_start_offset, log.log_end_offset) from error
 
 
 def _unchecked(*arguments: Any, **how: Any) -> Any:
