@@ -82,13 +82,21 @@ def client(
 
 
 @pytest.fixture(autouse=True)
-def _names_of_the_case(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Note the topics of a case, but not those of wider fixtures. They are deleted when its client has ended."""
-    target = request.getfixturevalue("target") if "client" in request.fixturenames else None
-    names = [] if target is None else target.names
-    before = len(names)
+def _after_the_case(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Keep a client's case from affecting later ones.
+
+    Its topics, but not those of wider fixtures, are deleted when the client has ended. A client is restarted after a
+    node was killed, because some calls of older ones fail once on a connection that has broken meanwhile.
+    """
+    if "client" not in request.fixturenames:
+        yield
+        return
+    target, worker = request.getfixturevalue("target"), request.getfixturevalue("client")
+    names, kills = len(target.names), target.kills
     yield
-    _NAMES_OF_CASES.update(names[before:])
+    _NAMES_OF_CASES.update(target.names[names:])
+    if target.kills != kills:
+        worker.restart()
 
 
 def start(name: str, target: Target, directory: Path) -> Worker:

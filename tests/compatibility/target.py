@@ -38,6 +38,7 @@ class Target:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
+        self.kills = 0
         self.names: list[str] = []  # all that ``name`` has returned
 
     @property
@@ -130,6 +131,7 @@ class OurTarget(Target):
             return int(found.partitions[0].leader or 0)
 
     def kill(self, number: int) -> None:
+        self.kills += 1
         self.run(self.cluster.node(number).kill())
 
     def bring_back(self, number: int) -> None:
@@ -182,6 +184,7 @@ class KafkaTarget(Target):
         return int(self._admin.list_topics(topic, timeout=30).topics[topic].partitions[0].leader)
 
     def kill(self, number: int) -> None:
+        self.kills += 1
         self.run(self.cluster.node(number).kill())
 
     def bring_back(self, number: int) -> None:

@@ -122,6 +122,11 @@ class Worker:
         assert line, f"{self.name} ended in {what}; see {self._log.name}"
         return json.loads(line)
 
+    def restart(self) -> None:
+        """Replace the process by one without connections and cached metadata."""
+        self._end()
+        self._start()
+
     def close(self) -> None:
         self._end()
         self._log.close()

@@ -297,8 +297,6 @@ class Client:
         return self.run(self.kafka.delete_records({where: below}))[where]
 
     def admin_groups(self) -> Any:
-        # It asks each broker, but reaches only those in its cached metadata, which may lack a restarted one.
-        self.run(self.kafka._client.force_metadata_update())
         return [name for name, _ in self.run(self.kafka.list_consumer_groups())]
 
     def admin_describe_group(self, group: str) -> Any:
