@@ -4,7 +4,7 @@ The first rule that fits decides:
 
 nightly       marked ``slow``, or a case beyond those that ``quick_cases`` or QUICK_SEEDS allow. Needs TESTS_NIGHTLY=1.
 real_system   needs a program that pip does not install: marked so, or in a directory of REAL_SYSTEM_DIRECTORIES.
-long          marked so, because it takes about two seconds of CPU or more.
+long          marked so, because it takes more than a second of CPU.
 unit          tests one package with fixed examples, and its module imports nothing that starts nodes or processes.
 integration   all others, including property tests and random histories.
 """

@@ -252,6 +252,7 @@ def body_of(data: bytes) -> StreamReader:
     return reader
 
 
+@pytest.mark.long
 async def test_a_bootstrap_request_without_a_proof_learns_and_changes_nothing(
     nothing_is_made: Path, tmp_path: Path
 ) -> None:

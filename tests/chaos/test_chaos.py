@@ -61,6 +61,7 @@ def test_a_seed_is_the_same_run_whatever_the_order_of_sets(tmp_path: Path) -> No
     assert traces("2") == found
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "kinds", [("kill", "pause", "partition", "coordinator"), ("member-cut", "lone-coordinator", "client-cut")]
 )

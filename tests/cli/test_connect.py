@@ -82,6 +82,7 @@ def test_files_are_copied_through_a_topic_though_the_process_dies(
             process.communicate(timeout=30)
 
 
+@pytest.mark.long
 def test_a_record_that_is_too_large_becomes_a_dead_letter(servers: LocalCluster, configuration: Path) -> None:
     configuration.write_text(CONFIGURATION.format(directory=configuration.parent).replace("lines", "large"))
     (configuration.parent / "in" / "a.log").write_text("one\n" + "x" * 2_000_000 + "\ntwo\n")

@@ -87,6 +87,7 @@ def round_trip(servers):
 """
 
 
+@pytest.mark.long
 def test_the_fixture_starts_a_cluster(tmp_path: Path) -> None:
     (tmp_path / "test_user.py").write_text(f"{ROUND_TRIP}\ndef test_it(ottla_cluster): round_trip(ottla_cluster)\n")
     pytest_alone = ("-m", "pytest", "-q", "-p", "ottla.client.pytest_plugin")

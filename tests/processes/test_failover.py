@@ -24,6 +24,7 @@ async def test_kill_nine_of_each_node_in_turn(cluster):
     assert not report.errors
 
 
+@pytest.mark.long
 async def test_a_rolling_restart_shows_no_client_error(cluster):
     report = await roll(cluster, "rolls", 1)
     await verify(cluster.servers, "rolls", report)

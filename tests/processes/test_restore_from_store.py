@@ -32,6 +32,7 @@ async def until_logged(node: NodeProcess, event: str, count: int = 1) -> None:
             await asyncio.sleep(0.05)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["directory", pytest.param("bucket", marks=pytest.mark.slow)])
 async def test_a_new_cluster_is_restored_from_the_periodic_backup(
     kind: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]

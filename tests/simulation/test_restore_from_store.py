@@ -230,6 +230,7 @@ def test_a_replica_without_the_store_does_not_copy_the_old_producers_and_a_recov
     run_new(story, old.objects)
 
 
+@pytest.mark.long
 def test_a_take_over_passes_from_cluster_to_cluster_and_only_once() -> None:
     old, second = lost(), {}
 
@@ -261,6 +262,7 @@ def test_a_take_over_passes_from_cluster_to_cluster_and_only_once() -> None:
     assert not [name for name in left if name.startswith((old.folder, second["folder"]))]
 
 
+@pytest.mark.long
 def test_a_cluster_whose_topic_was_taken_over_deletes_nothing_and_keeps_its_new_records_on_disk() -> None:
     async def story(t: Tiered) -> None:
         await t.write(40)

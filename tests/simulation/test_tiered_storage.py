@@ -21,6 +21,7 @@ class Abort(Exception):
     pass
 
 
+@pytest.mark.long
 def test_records_leave_the_disks_and_are_read_from_the_store() -> None:
     async def story(t: Tiered) -> None:
         await t.write(160)
@@ -348,6 +349,7 @@ def test_a_reader_waits_for_the_store_and_writes_go_on(outage: str) -> None:
     run_tiered(story)
 
 
+@pytest.mark.long
 @pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", range(30))
 def test_nothing_is_lost_with_a_faulty_store_and_dying_nodes(seed: int) -> None:

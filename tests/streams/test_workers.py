@@ -55,6 +55,7 @@ async def stopped(*workers: "asyncio.Task[None]") -> None:
             await worker
 
 
+@pytest.mark.long
 @limited
 async def test_workers_share_the_partitions_and_lose_nothing(servers: LocalCluster) -> None:
     app = App("shared")
@@ -123,6 +124,7 @@ async def test_a_missing_topic_is_named(servers: LocalCluster) -> None:
         await app.serve(",".join(servers))
 
 
+@pytest.mark.long
 @limited
 async def test_counts_are_exact_though_nodes_and_workers_die(servers: LocalCluster, tmp_path: Path) -> None:
     app = App("exact")

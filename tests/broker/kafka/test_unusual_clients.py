@@ -78,6 +78,7 @@ def test_the_response_names_invalid_records(broker, topic, version):
     assert (result["error_code"], result["record_errors"]) == (87, [{"batch_index": 1}, {"batch_index": 3}])
 
 
+@pytest.mark.long
 def test_a_batch_that_no_reader_would_decompress_is_refused(broker, topic):
     name = topic()
     assert produce(broker, name, Batch([Record(NOW_MS, value=bytes(MAX_DECOMPRESSED_BYTES))], ZSTD))["error_code"] == 10

@@ -148,6 +148,7 @@ def test_a_node_reports_its_certificate_and_its_syncs(tmp_path: Path) -> None:
     assert 0 < found["ottla_disk_free_ratio"] <= 1
 
 
+@pytest.mark.long
 def test_metrics_and_commands_agree_while_voters_fail(capfd: pytest.CaptureFixture[str]) -> None:
     def output(*words: str, code: int = 0) -> Any:
         assert run([*words, "--servers", address]) == code

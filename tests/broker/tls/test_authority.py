@@ -48,6 +48,7 @@ def test_a_certificate_has_the_names_of_its_node(tmp_path: Path) -> None:
     assert loaded.expires_ms == int((now + timedelta(days=90)).timestamp()) * 1000
 
 
+@pytest.mark.long
 def test_bad_files_are_refused_and_the_reason_is_named(tmp_path: Path) -> None:
     authority, now = authority_of(SECRET), datetime.now(UTC)
     good = node_certificate(authority, "node 1", ["localhost"], URI, now)

@@ -85,6 +85,7 @@ def served_by(port: int, ca: Path) -> bytes:
         return private.getpeercert(binary_form=True) or b""
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_sighup_reads_the_certificate_again(tmp_path: Path) -> None:
     files = node_files(tmp_path)

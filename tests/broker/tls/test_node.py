@@ -52,6 +52,7 @@ def get(server: str, path: str, ca: Path | None = None, user: str = "") -> int:
             return response.status
 
 
+@pytest.mark.long
 def test_a_node_serves_tls_from_mode_trial_on(secret_file: str, tmp_path: Path) -> None:
     ca = node_files(tmp_path).ca
     assert ca is not None

@@ -114,6 +114,7 @@ def test_records_offsets_and_groups_are_as_before(backup: tuple[Path, LocalClust
         assert (code, "OTTLA-TOPIC-ALREADY-EXISTS: there is a topic bills already" in err) == (1, True)
 
 
+@pytest.mark.long
 def test_beside_the_topics_that_there_are(backup: tuple[Path, LocalCluster], shell: Shell) -> None:
     directory, old = backup
     assert shell(old, "backup restore DIR --topic orders|empty --as old. -c retention.ms=7d", DIR=directory)[0] == 0
@@ -187,6 +188,7 @@ def test_an_interrupted_restore_continues(
             assert client.admin.describe_topic("bills").configs == {}
 
 
+@pytest.mark.long
 def test_a_finished_restore_is_finished_once(
     backup: tuple[Path, LocalCluster], shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -211,6 +213,7 @@ def test_a_finished_restore_is_finished_once(
             assert all("restore.backup" not in topic.configs for topic in client.admin.list_topics())
 
 
+@pytest.mark.long
 @limited
 async def test_a_topic_takes_no_records_before_all_its_replicas_are_whole(
     backup: tuple[Path, LocalCluster], shell: Shell, monkeypatch: pytest.MonkeyPatch

@@ -92,6 +92,7 @@ def test_a_cluster_at_level_2_forgets_it(tmp_path: Path, capfd: pytest.CaptureFi
             assert '"node": 3' in capfd.readouterr().out
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_another_node_takes_over_all_replicas(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     def replace(*words: str) -> tuple[int, str]:

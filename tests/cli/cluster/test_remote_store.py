@@ -55,6 +55,7 @@ def until(condition: Callable[[], object]) -> None:
         time.sleep(0.05)
 
 
+@pytest.mark.long
 def test_uploads_and_an_outage_are_shown(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     def command(*arguments: str) -> tuple[int, str]:
         return run([*arguments, "--servers", nodes.servers[0]]), capsys.readouterr().out

@@ -112,6 +112,7 @@ def test_snapshots_of_a_cluster(ottla_cluster: LocalCluster, capsys: pytest.Capt
     assert document["groups"][0]["lag"] == 0
 
 
+@pytest.mark.long
 def test_ctrl_c_leaves_the_terminal_as_it_was(ottla_cluster: LocalCluster) -> None:
     command = [sys.executable, "-m", "ottla.cli.main", "top", "-i", "0.1", "--servers", ",".join(ottla_cluster)]
     ours, theirs = pty.openpty()

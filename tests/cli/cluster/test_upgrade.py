@@ -103,6 +103,7 @@ def test_settings_that_one_release_does_not_know_are_named() -> None:
     assert "old release does not know rack. Add" in upgrade_check._settings({1: entries("data")}, {"rack"}).detail
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_an_upgrade_is_finished_and_what_it_brings_works(capfd: pytest.CaptureFixture[str]) -> None:
     with founding_at_the_first_level(), running_cluster(nodes=3) as nodes:

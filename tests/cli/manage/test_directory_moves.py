@@ -76,6 +76,7 @@ def filled(client: sync.Client, topic: str, disks: tuple[str, str]) -> tuple[str
     return disks if Path(disks[0], f"{topic}-0").exists() else (disks[1], disks[0])
 
 
+@pytest.mark.long
 def test_a_replica_moves_and_shows_its_progress(
     client: sync.Client, ottla: Ottla, disks: tuple[str, str], may_copy: threading.Event
 ) -> None:

@@ -72,6 +72,7 @@ def test_positions_are_parsed_or_named_in_an_error() -> None:
         assert output in str(refused.value)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("act", ["--dry-run", "-y"])
 def test_a_dry_run_of_seek_reports_what_the_real_one_would(shell: Shell, act: str) -> None:
     assert shell(f"group seek {GROUP} --to orders:0:2 -y")[0] == EXIT_DONE

@@ -51,6 +51,7 @@ def test_nodes_of_an_older_quorum_are_shown_and_not_chosen() -> None:
     ]
 
 
+@pytest.mark.long
 def test_the_command_begins_a_quorum_only_for_the_right_cluster(capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(nodes=3) as running, sync.connect(running) as client:
         cluster_id = client.admin.describe_cluster().cluster_id

@@ -120,6 +120,7 @@ def test_json_keeps_its_text(servers: LocalCluster) -> None:
     assert [value for _, value in stored(servers, "forms")] == [value.encode() for value in values]
 
 
+@pytest.mark.long
 def test_a_long_pipe_reports_what_was_sent(servers: LocalCluster) -> None:
     lines = [b'{"value": "%d"}' % number for number in range(20_000)]
     done = ottla(servers, "produce", "forms", "--json", given=b"\n".join([*lines, b"no", *lines]))

@@ -28,6 +28,7 @@ def values(servers: str, topic: str) -> list[bytes | None]:
         return [record.value for record in consumer.read_to_end()]
 
 
+@pytest.mark.long
 def test_all_lines_are_committed_together(servers: str) -> None:
     done = produce(servers, "whole", "--key", "k", text=b"one\ntwo\nthree\n")
     assert done.returncode == 0, done.stderr

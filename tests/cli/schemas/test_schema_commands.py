@@ -17,6 +17,7 @@ from tests.schemas.test_registry import ask
 ORDER = {"type": "record", "name": "Order", "fields": [{"name": "number", "type": "long"}]}
 
 
+@pytest.mark.long
 def test_a_schema_is_checked_registered_shown_and_deleted(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     file, other, none = tmp_path / "order.avsc", tmp_path / "new.avsc", tmp_path / "none.avsc"
     file.write_bytes(json.dumps(ORDER, indent=2).replace("\n", "\r\n").encode("utf-16"))

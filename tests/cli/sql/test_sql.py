@@ -300,6 +300,7 @@ def test_output_that_fails_midway_cannot_be_parsed(sql: Sql, shape: str) -> None
 # --- the process ------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_a_limit_ends_the_reading_without_pandas_and_times_are_in_utc(servers: str) -> None:
     """A longer read would fail at the topic's undecodable record."""
     words = command(servers, "select _timestamp from long limit 1", "-o", "csv")
@@ -325,6 +326,7 @@ def test_a_signal_or_a_closed_pipe_ends_a_query(servers: str, tmp_path: Path, nu
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long
 def test_a_terminal_gets_a_progress_bar_and_no_control_sequence_of_a_record(servers: str) -> None:
     ours, theirs = pty.openpty()
     words, shown = command(servers, "select #1, repeat('y', 99) as y from texts"), b""

@@ -41,6 +41,7 @@ def program(tmp_path: Path) -> Path:
     return path
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("workers", [1, 2])
 def test_workers_process_the_topic_until_a_signal(servers: LocalCluster, program: Path, workers: int) -> None:
     command = [sys.executable, "-m", "ottla.cli.main", "streams", "run", str(program), "--workers", str(workers)]
@@ -137,6 +138,7 @@ def children_of(process: int) -> list[int]:
     return [int(child) for child in Path(f"/proc/{process}/task/{process}/children").read_text().split()]
 
 
+@pytest.mark.long
 def test_a_killed_worker_starts_again_and_none_survives_the_command(servers: LocalCluster, program: Path) -> None:
     command = [sys.executable, "-m", "ottla.cli.main", "streams", "run", str(program), "--workers", "2"]
     started = subprocess.Popen([*command, "--servers", ",".join(servers)], stderr=subprocess.PIPE, text=True)

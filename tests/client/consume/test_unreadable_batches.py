@@ -68,6 +68,7 @@ def test_a_search_by_time_does_not_pass_it(node):
         assert [consumer.offsets_for_times({0: NOW_MS + ms})[0] for ms in (1, 2)] == [1, 4]
 
 
+@pytest.mark.long
 def test_the_command_line(node):
     stopped, skipped = ottla(node, "consume", "t"), ottla(node, "consume", "t", "--skip-unreadable")
     assert (stopped.returncode, stopped.stdout, "--skip-unreadable" in stopped.stderr) == (1, "before\n", True)

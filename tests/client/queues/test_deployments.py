@@ -191,6 +191,7 @@ async def test_a_program_is_done_although_its_child_runs_on(client, servers, tmp
     assert workers.errors.read_text().splitlines() == ["begun", "1 job done, 0 failed."]
 
 
+@pytest.mark.long
 async def test_a_program_that_cannot_be_started_stops_the_worker_and_costs_no_attempt(client, servers, tmp_path):
     await put(client, "unstartable", b"1", b"2", **{"share.delivery.count.limit": 1})
     script = tmp_path / "once.sh"

@@ -365,6 +365,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.long
 @settings(
     max_examples=examples(400, quick=100),
     deadline=None,
