@@ -10,6 +10,7 @@ bugs                                                                  search see
 """
 
 import argparse
+import multiprocessing
 import sys
 from pathlib import Path
 
@@ -30,6 +31,7 @@ def main() -> int:
     if sys.argv[1:2] == ["selftest"]:
         del sys.argv[1]
         return prove_checkers()
+    multiprocessing.set_forkserver_preload(["tests.chaos.preload"])
     arguments = _parser().parse_args()
     return int(arguments.act(arguments))
 

@@ -93,10 +93,8 @@ class Invariants:
                     continue
                 for member in (*state.isr, *state.elr):
                     replica = _replica_of(image, nodes, member, key)
-                    self._hold(
-                        replica is None or replica.log.log_end_offset >= leader.high_watermark,
-                        f"{topic.name}-{number}: b{member} may lead and lacks what is committed: {state}",
-                    )
+                    if replica is not None and replica.log.log_end_offset < leader.high_watermark:
+                        self._fail(f"{topic.name}-{number}: b{member} may lead and lacks what is committed: {state}")
 
     def _check_unfenced(self, image: MetadataImage, nodes: Mapping[BrokerId, Components]) -> None:
         """Check that an unfenced broker has applied its fencing, and so has dropped the leaderships that it lost."""
@@ -173,7 +171,10 @@ class Invariants:
 
     def _hold(self, condition: bool, text: str) -> None:
         if not condition:
-            raise Violation(f"at {self._cluster.loop.now:.3f} s: {text}")
+            self._fail(text)
+
+    def _fail(self, text: str) -> None:
+        raise Violation(f"at {self._cluster.loop.now:.3f} s: {text}")
 
 
 def _replica_of(
