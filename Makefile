@@ -33,7 +33,7 @@ test-systems: $(BIN)/tox
 # The client matrix runs even if an environment has failed.
 test-all: $(BIN)/tox $(SEAWEEDFS)/bin/weed
 	$(BIN)/tox run -e tests --notest
-	PATH="$$PATH:$(abspath $(SEAWEEDFS))/bin" $(BIN)/tox run -e checks,docs,nightly,lowest,chaos-nightly; code=$$?; $(CLIENTS) --no-page && exit $$code
+	PATH="$$PATH:$(abspath $(SEAWEEDFS))/bin" $(BIN)/tox run -e checks,docs,lowest,nightly,chaos-nightly; code=$$?; $(CLIENTS) --no-page && exit $$code
 
 # A real S3 server. Without micromamba, its tests use a `weed` in the PATH, or are skipped with its name.
 $(SEAWEEDFS)/bin/weed:

@@ -42,6 +42,27 @@ COMPATIBILITY = Path(__file__).parent / "compatibility"
 """The conftest.py of this directory selects its cases itself."""
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--failures-at-once", action="store_true", help="also print each failure as soon as it happens")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if config.getoption("failures_at_once") and not hasattr(config, "workerinput"):
+        config.pluginmanager.register(FailurePrinter(config))
+
+
+class FailurePrinter:
+    """Prints failures before the summary, which may be an hour away, and which a run that is killed never reaches."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        self._config = config
+
+    @pytest.hookimpl(trylast=True)
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        if report.failed:
+            self._config.get_terminal_writer().write(f"\nFAILED {report.nodeid}\n{report.longreprtext}\n", flush=True)
+
+
 def pytest_sessionstart() -> None:
     """Send the nodes' logs to pytest. Otherwise the first test decides where those of all later ones appear."""
     hush_logs()
@@ -64,8 +85,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         item.add_marker(tier)
         if tier != "long":  # the first rule that fits decides, also for -m
             item.own_markers[:] = [marker for marker in item.own_markers if marker.name != "long"]
-        if tier == "nightly" and config.getoption("cov_source", None):  # tracing doubles the time of further seeds
-            item.add_marker("no_cover")
         if tier == "nightly" and not NIGHTLY and COMPATIBILITY not in item.path.parents:
             left.add(item)
     items[:] = [item for item in items if item not in left]

@@ -82,7 +82,7 @@ def run(clients: Path, results: Path, kafka: bool, processes: int, arguments: li
         if shutil.which("java") is None or not (clients / "kafka" / "jars").is_dir():
             raise SystemExit("Apache Kafka needs java and its jars, which are not there")
         environment["OTTLA_COMPATIBILITY_KAFKA"] = str(clients / "kafka" / "jars")
-    ways = ("-n", str(processes), "--dist", "loadgroup", "-p", "no:cacheprovider", "-q")
+    ways = ("-n", str(processes), "--dist", "loadgroup", "-p", "no:cacheprovider", "-q", "--failures-at-once")
     return subprocess.run((sys.executable, "-m", "pytest", *ways, *arguments), cwd=ROOT, env=environment).returncode
 
 
