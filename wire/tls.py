@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from ottla.log.environment.file_region import FileRegion
 from ottla.log.environment.page_cache import ReadPending
-from ottla.log.environment.system import CORK
+from ottla.log.environment.system import CORK, UNSENT_LIMIT
 
 log = logging.getLogger(__name__)
 
@@ -160,8 +160,8 @@ class TlsTransport(asyncio.Transport):
         extra |= {"peername": sock.getpeername(), "sockname": sock.getsockname(), "peercert": sock.getpeercert()}
         super().__init__(extra)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if hasattr(socket, "TCP_NOTSENT_LOWAT"):
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, KERNEL_UNSENT_BYTES)
+        if UNSENT_LIMIT is not None:
+            sock.setsockopt(socket.IPPROTO_TCP, UNSENT_LIMIT, KERNEL_UNSENT_BYTES)
         self._sock = sock
         self._descriptor = sock.fileno()
         self._on_closed = on_closed

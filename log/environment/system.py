@@ -159,8 +159,8 @@ def is_open_for_writing(path: str) -> bool:
 
 @contextmanager
 def secret_file(text: str) -> Iterator[str]:
-    """Yield the path of a temporary file with this text that only this user can read. On Linux, no disk gets it."""
-    if IS_LINUX:
+    """Yield the path of a temporary file with this text that only this user can read, if possible in memory."""
+    if IS_LINUX and hasattr(os, "memfd_create"):  # a Python that was built for an old glibc lacks it, as conda's does
         with open(os.memfd_create("secret"), "w") as file:
             file.write(text)
             file.flush()
@@ -181,6 +181,8 @@ MORE_FOLLOWS = int(getattr(socket, "MSG_MORE", 0))
 """The flag of ``send`` that holds back an incomplete TCP segment, or 0."""
 CORK: int | None = getattr(socket, "TCP_CORK", None)
 """The TCP option that does so until it is cleared."""
+UNSENT_LIMIT: int | None = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if IS_LINUX else None)
+"""The TCP option that limits the unsent bytes in the kernel. Some builds of Python lack its name."""
 COPY_BYTES_MAX = 256 << 10
 _ACKED_AND_RECEIVED = struct.Struct("=QQ")
 _ACKED_AT = 120

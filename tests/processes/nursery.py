@@ -6,6 +6,7 @@ directory and environment of a node, and two files: its log and a pipe, which ge
 
 import asyncio
 import atexit
+import ctypes
 import gc
 import json
 import os
@@ -22,6 +23,7 @@ from pathlib import Path
 from typing import IO
 
 REQUEST_BYTES_MAX = 1 << 17
+SYS_PIDFD_OPEN = 434
 
 
 class Fork:
@@ -62,6 +64,14 @@ def _is_readable(file: int) -> bool:
     poll = select.poll()
     poll.register(file, select.POLLIN)
     return bool(poll.poll(0))
+
+
+def pidfd_open(pid: int) -> int:
+    """Return a descriptor that is readable once the process has ended. Conda's Python lacks ``os.pidfd_open``."""
+    descriptor = ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, (SYS_PIDFD_OPEN, pid, 0)))
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return int(descriptor)
 
 
 def fork(arguments: Sequence[str], directory: Path, environment: Mapping[str, str], log: IO[bytes]) -> Fork:
@@ -109,7 +119,7 @@ def _next_node(requests: socket.socket) -> list[str] | None:
                     return _become(request, log)
                 os.close(log)
                 os.write(pipe, b"%d" % pid)
-                waiting.register(os.pidfd_open(pid), selectors.EVENT_READ, (pid, pipe))
+                waiting.register(pidfd_open(pid), selectors.EVENT_READ, (pid, pipe))
 
 
 def _become(request: bytes, log: int) -> list[str]:

@@ -15,6 +15,7 @@ from ottla.client.errors import OttlaError
 
 from .harness import NodeProcess, ottla
 from .machine import Machine
+from .nursery import pidfd_open
 from .test_bootstrap import started
 
 pytestmark = pytest.mark.processes
@@ -85,14 +86,15 @@ async def test_the_processes_end_together(tmp_path: Path) -> None:
 
     async with started(machine):
         await machine.until_ready()
-        left = [os.pidfd_open(pid) for pid in machine.pids()]
+        left = {pidfd_open(pid): pid for pid in machine.pids()}
         await NodeProcess.kill(machine)  # only the parent, which cannot inform its nodes
         try:
             for process in left:
                 assert (await asyncio.to_thread(select.select, [process], [], [], 30))[0]
         finally:
-            for process in left:
-                with contextlib.suppress(ProcessLookupError):
-                    signal.pidfd_send_signal(process, signal.SIGKILL)
+            for process, pid in left.items():
+                if not select.select([process], [], [], 0)[0]:
+                    with contextlib.suppress(ProcessLookupError):
+                        os.kill(pid, signal.SIGKILL)
                 os.close(process)
     assert machine.log.count('"clean": true') == 3

@@ -37,7 +37,7 @@ async def until_idle(loader):
 async def test_cached_bytes_need_no_load(file, loader):
     with counted_calls() as calls:
         assert loader.attempt(file.read, 5, 1000) == DATA[5:1005]
-    assert (calls["read_resident"], calls["is_resident"]) == (1, 0)
+    assert (calls["read_resident"], calls["is_resident"]) == (1, 0 if hasattr(os, "RWF_NOWAIT") else 1)
     assert loader.attempt(file.read, len(DATA) - 3, 1000) == DATA[-3:]
     assert loader.attempt(file.read, len(DATA), 1000) == b""
     assert loader.attempt(file.piece, 7, CHUNK_BYTES).read() == DATA[7 : CHUNK_BYTES + 7]

@@ -3,6 +3,7 @@
 import errno
 import os
 import re
+import runpy
 import select
 import shutil
 import socket
@@ -18,7 +19,7 @@ from ottla.log.environment import system
 ROOT = Path(__file__).parents[3]
 NOT_PORTABLE = re.compile(
     r"\bos\.(f(data)?sync|posix_f\w+|pidfd_open|memfd_create|sendfile|sched_\w+|eventfd|splice)\b|[\"']/proc\b|"
-    r"\b(prctl|mallopt|malloc_trim|MSG_MORE|TCP_INFO|TCP_CORK|SIOCGIFADDR|CDLL|PyDLL)\b"
+    r"\b(prctl|mallopt|malloc_trim|MSG_MORE|TCP_INFO|TCP_CORK|TCP_NOTSENT_LOWAT|SIOCGIFADDR|CDLL|PyDLL)\b"
 )
 
 
@@ -62,15 +63,38 @@ def test_a_sync_reaches_the_medium_and_a_failed_one_is_not_repeated(monkeypatch,
 
 @needs("ps")
 def test_a_child_is_seen_until_it_ends() -> None:
-    with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as child:
-        assert system.process_start(child.pid)
-        assert system.private_bytes(child.pid) > 0
+    with subprocess.Popen([sys.executable, "-c", "input('>')"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
         ended = system.exit_descriptor(child)
+        assert child.stdout.read(1) == b">"
+        assert system.process_start(child.pid)
+        assert system.private_bytes(child.pid) > 1 << 20
         assert select.select([ended], [], [], 0)[0] == []
         child.kill()
         assert os.read(ended, 1) == b""
         os.close(ended)
         assert (system.process_start(child.pid), system.private_bytes(child.pid)) == (None, 0)
+
+
+@needs("ps")
+def test_a_zombie_does_not_count_as_running() -> None:
+    with subprocess.Popen(["true"]) as child:
+        os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
+        assert system.process_start(child.pid) is None
+
+
+def test_a_range_of_a_file_is_sent_without_sendfile_to_a_socket_that_takes_parts(tmp_path: Path) -> None:
+    data, received = os.urandom(3 * system.COPY_BYTES_MAX), b""
+    (tmp_path / "file").write_bytes(data)
+    sender, receiver = socket.socketpair()
+    with sender, receiver, (tmp_path / "file").open("rb") as file:
+        sender.setblocking(False)
+        sender.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 16 << 10)
+        position, end = 5, len(data) - 7
+        while position < end:
+            position += system._send_copy(sender.fileno(), file.fileno(), position, end - position)
+            received += receiver.recv(len(data))
+        assert system._send_copy(sender.fileno(), file.fileno(), len(data), 10) == 0
+    assert received == data[5:-7]
 
 
 @needs("lsof")
@@ -81,6 +105,8 @@ def test_the_owner_of_a_port_and_the_writer_of_a_file_are_found(tmp_path: Path) 
         assert system.port_owner(port).pid == os.getpid()
         assert system.listens(os.getpid(), port)
         assert not system.listens(os.getppid(), port)
+        assert system.is_open_for_writing(str(path))
+    with path.open("r+"):
         assert system.is_open_for_writing(str(path))
     with path.open():
         assert not system.is_open_for_writing(str(path))
@@ -95,7 +121,20 @@ def test_addresses_are_read_from_ifconfig(monkeypatch: pytest.MonkeyPatch) -> No
     assert system.interface_addresses() == {"192.0.2.7", "2001:db8::7"}
 
 
-def test_a_secret_file_is_private_and_temporary() -> None:
+@pytest.mark.parametrize("is_linux", [False, True])
+def test_a_secret_file_is_private_and_temporary_without_memfd(monkeypatch, is_linux) -> None:
+    monkeypatch.setattr(system, "IS_LINUX", is_linux)
+    monkeypatch.delattr(os, "memfd_create", raising=False)
     with system.secret_file("key") as path:
         assert (Path(path).read_text(), os.stat(path).st_mode & 0o777) == ("key", 0o600)
     assert not os.path.exists(path)
+
+
+def test_unsent_bytes_are_limited_although_python_lacks_the_name_of_the_option(monkeypatch) -> None:
+    expected = system.UNSENT_LIMIT
+    monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT", raising=False)
+    option = runpy.run_path(system.__file__)["UNSENT_LIMIT"]
+    assert option == expected
+    with socket.socket() as sock:
+        sock.setsockopt(socket.IPPROTO_TCP, option, 4096)
+        assert sock.getsockopt(socket.IPPROTO_TCP, option) == 4096
