@@ -1,6 +1,7 @@
 """Records whose classes are their schemas, with the SDK and with confluent-kafka's serializers, against three nodes."""
 
 import asyncio
+import base64
 import json
 import subprocess
 import sys
@@ -253,7 +254,9 @@ def test_people_see_json(servers, registry):
     document = {"number": 1, "item": "tea", "note": None}
     message = {"name": "log", "labels": [{"key": "k"}]}
     shown = [each["value"] for each in json.loads(urllib.request.urlopen(url).read())]
-    assert [each["data"] for each in shown] == [document, document, message, odd.decode(), "text"]
+    kept = shown.pop(3)  # whether it is valid UTF-8 depends on the id, and so on the earlier tests
+    assert (base64.b64decode(kept["data"]) if kept["type"] == "BINARY" else kept["data"].encode()) == odd
+    assert [each["data"] for each in shown] == [document, document, message, "text"]
     raw = json.loads(urllib.request.urlopen(f"{url}?type=BINARY").read())
     assert {each["value"]["type"] for each in raw} == {"BINARY"}
     command = [sys.executable, "-m", "ottla.cli.main", "consume", "shown", "--servers", ",".join(servers), "-n", "3"]
