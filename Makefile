@@ -7,7 +7,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 SEAWEEDFS := .tox/seaweedfs
 
-.PHONY: demo docs quick test test-systems test-all upgrade-tools clean
+.PHONY: demo docs quick test test-systems test-all client-matrix fault-suite upgrade-tools clean
 
 demo: $(VENV)/installed
 	$(BIN)/python -m ottla.cli.demo
@@ -30,10 +30,18 @@ test-systems: $(BIN)/tox
 	$(BIN)/tox run -e tests -- -n 3 -m "long or real_system"
 	$(CLIENTS) --ci
 
-# The client matrix runs even if an environment has failed.
+# Each part runs even if another has failed. The client matrix often waits, so the fault tests use the CPU that it leaves.
 test-all: $(BIN)/tox $(SEAWEEDFS)/bin/weed
 	$(BIN)/tox run -e tests --notest
-	PATH="$$PATH:$(abspath $(SEAWEEDFS))/bin" $(BIN)/tox run -e checks,docs,lowest,nightly,chaos-nightly; code=$$?; $(CLIENTS) --no-page && exit $$code
+	$(MAKE) --keep-going --jobs 2 client-matrix fault-suite; code=$$?; \
+	PATH="$$PATH:$(abspath $(SEAWEEDFS))/bin" $(BIN)/tox run -e checks,docs,lowest,nightly && exit $$code
+
+# Parts of test-all, which first installs the environment of the clients.
+client-matrix:
+	$(CLIENTS) --no-page
+
+fault-suite:
+	nice -n 15 $(BIN)/tox run -e chaos-nightly
 
 # A real S3 server. Without micromamba, its tests use a `weed` in the PATH, or are skipped with its name.
 $(SEAWEEDFS)/bin/weed:
