@@ -1,5 +1,8 @@
 """The intended differences from Apache Kafka. Each has a sentence in docs/reference/kafka.md."""
 
+from .pair import errors_in
+
+ILLEGAL_GENERATION, UNKNOWN_MEMBER_ID, GROUP_ID_NOT_FOUND = 22, 25, 69
 UNKNOWN_SERVER_ERROR, INVALID_CONFIG, UNSUPPORTED_COMPRESSION_TYPE, INVALID_RECORD = -1, 40, 76, 87
 MALFORMED = {
     "a key length of -2",
@@ -69,7 +72,16 @@ def _small_segments(kind, request, ottla, kafka):
     return is_accepted and int(request[1]) < 1 << 20
 
 
+def _group_without_offsets(kind, request, ottla, kafka):
+    if kind != "commit to a group without offsets":
+        return False
+    no_group = GROUP_ID_NOT_FOUND if request[1] >= 9 else ILLEGAL_GENERATION
+    errors = zip(errors_in(ottla), errors_in(kafka), strict=True)
+    return {(ours, theirs) for ours, theirs in errors if ours != theirs} == {(no_group, UNKNOWN_MEMBER_ID)}
+
+
 KNOWN = {
+    "A group that never had members exists only while it has offsets.": _group_without_offsets,
     "`segment.bytes` may be below 1 MiB.": _small_segments,
     "`unclean.leader.election.enable` can only be `false`, and so can `remote.storage.enable`": _missing_feature,
     "A batch with wrong offset deltas or lengths, or with a producer id but no epoch, is refused": _malformed,

@@ -438,7 +438,8 @@ def commits(pair):
             "member_id": member,
             "topics": [{"name": topic, "topic_id": topic, "partitions": partitions}],
         }
-        pair.both("commit", ApiKey.OFFSET_COMMIT, pair.version(ApiKey.OFFSET_COMMIT), request, _sorted)
+        kind = "commit" if _has_offsets(pair.kafka, group) else "commit to a group without offsets"
+        pair.both(kind, ApiKey.OFFSET_COMMIT, pair.version(ApiKey.OFFSET_COMMIT), request, _sorted)
         version = pair.version(ApiKey.OFFSET_FETCH)
         topic = rng.choice(topics * 5 + ["missing"])
         named = [{"name": topic, "topic_id": topic, "partition_indexes": rng.sample((0, 1, 2, 3, -1), 3)}]
@@ -448,6 +449,11 @@ def commits(pair):
         if rng.random() < 0.1:
             named = [{"name": topic, "partitions": [{"partition_index": index} for index in indexes]}]
             pair.both("delete offsets", ApiKey.OFFSET_DELETE, 0, {"group_id": group, "topics": named}, _sorted)
+
+
+def _has_offsets(broker, group):
+    response = broker.ask_when_ready(ApiKey.OFFSET_FETCH, 2, {"group_id": group, "topics": None})
+    return any(topic["partitions"] for topic in response["topics"])
 
 
 def _sorted(broker, value):
