@@ -49,12 +49,14 @@ def test_producing_continues_when_the_leader_dies(
     leader = target.leader(topic)
     killer = threading.Thread(target=target.kill, args=(leader,))
     acknowledged: list[bytes] = [b"first"]
+    # A new producer of aiokafka fails if a broker dies while it asks for the versions, so one producer sends all.
+    options = {"keep": topic} if client.name.startswith("aiokafka") else {}
     try:
         for number in range(12):
             if number == 3:
                 killer.start()
             batch = [b"%d-%d" % (number, each) for each in range(100)]
-            other.produce(topic, [Sent(value, partition=0) for value in batch], idempotent=True)
+            other.produce(topic, [Sent(value, partition=0) for value in batch], idempotent=True, **options)
             acknowledged += batch
         killer.join()
         assert target.leader(topic) != leader
