@@ -94,7 +94,8 @@ These consumer options shorten the gap to about ten seconds:
     retry: { retries: 5, maxRetryTime: 1000, restartOnFailure: async () => true }, maxWaitTimeInMs: 500
 
 Meanwhile `connect` of an idempotent producer may fail, and `commitOffsets` may fail, or return without an error and
-without a commit. Your program must retry and check.
+without a commit. Your program must retry and check. That `connect` reads the metadata of all topics, so it fails
+as long as any partition has no leader.
 
 If a consumer disconnects while the number of brokers changes, kafkajs may enter an endless loop, whatever the
 brokers respond. That blocks the program's event loop, so it must be killed from outside.

@@ -49,8 +49,9 @@ def test_producing_continues_when_the_leader_dies(
     leader = target.leader(topic)
     killer = threading.Thread(target=target.kill, args=(leader,))
     acknowledged: list[bytes] = [b"first"]
-    # A new producer of aiokafka fails if a broker dies while it asks for the versions, so one producer sends all.
-    options = {"keep": topic} if client.name.startswith("aiokafka") else {}
+    # These clients keep one producer. A new one of aiokafka fails if a broker dies while it asks for the versions.
+    # One of kafkajs asks for all topics, and fails while any has no leader, such as another case's with one replica.
+    options = {"keep": topic} if client.name.startswith(("aiokafka", "kafkajs")) else {}
     try:
         for number in range(12):
             if number == 3:

@@ -1,5 +1,7 @@
 """Each client uses a topic of a thousand partitions."""
 
+from collections.abc import Iterator
+
 import pytest
 
 from .target import Target
@@ -19,8 +21,10 @@ class Wide:
 
 
 @pytest.fixture(scope="module")
-def wide(target: Target) -> Wide:
-    return Wide(target.topic(partitions=PARTITIONS, replicas=1))
+def wide(target: Target) -> Iterator[Wide]:
+    topic = target.topic(partitions=PARTITIONS, replicas=1)
+    yield Wide(topic)
+    target.delete_topics([topic])  # this fixture is set up again for each client
 
 
 @not_offered_is_a_skip
