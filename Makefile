@@ -7,7 +7,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 SEAWEEDFS := .tox/seaweedfs
 
-.PHONY: demo docs quick test test-systems test-all client-matrix fault-suite upgrade-tools clean
+.PHONY: demo docs quick test test-systems test-all all-tiers-and-clients fault-suite upgrade-tools clean
 
 demo: $(VENV)/installed
 	$(BIN)/python -m ottla.cli.demo
@@ -30,18 +30,17 @@ test-systems: $(BIN)/tox
 	$(BIN)/tox run -e tests -- -n 3 -m "long or real_system"
 	$(CLIENTS) --ci
 
-# Each part runs even if another has failed. The client matrix often waits, so the fault tests use the CPU that it leaves.
+# Each part runs even if another has failed. Most fault tests use virtual time, so they take the CPU that the others leave.
 test-all: $(BIN)/tox $(SEAWEEDFS)/bin/weed
-	$(BIN)/tox run -e tests --notest
-	$(MAKE) --keep-going --jobs 2 client-matrix fault-suite; code=$$?; \
-	PATH="$$PATH:$(abspath $(SEAWEEDFS))/bin" $(BIN)/tox run -e checks,docs,lowest,nightly && exit $$code
+	$(BIN)/tox run -e tests,chaos-nightly --notest
+	$(MAKE) --keep-going --jobs 2 all-tiers-and-clients fault-suite
 
-# Parts of test-all, which first installs the environment of the clients.
-client-matrix:
-	$(CLIENTS) --no-page
+# The two halves of test-all, which installs their environments first.
+all-tiers-and-clients:
+	PATH="$$PATH:$(abspath $(SEAWEEDFS))/bin" $(BIN)/tox run -e checks,docs,lowest,nightly; code=$$?; $(CLIENTS) --no-page && exit $$code
 
 fault-suite:
-	nice -n 15 $(BIN)/tox run -e chaos-nightly
+	nice -n 15 $(BIN)/tox run -e chaos-nightly --skip-pkg-install
 
 # A real S3 server. Without micromamba, its tests use a `weed` in the PATH, or are skipped with its name.
 $(SEAWEEDFS)/bin/weed:
