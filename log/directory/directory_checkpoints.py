@@ -51,6 +51,7 @@ class DirectoryCheckpoints:
         self._log_start_file = OffsetCheckpoint(storage, path / LOG_START_FILE)
         self._cleaned_file = OffsetCheckpoint(storage, path / CLEANED_FILE)
         self._starts_lock = threading.Lock()  # keeps log_starts and first_dirty equal to their files
+        self._capture_lock = threading.Lock()  # keeps a capture from restoring a recovery point that ``forget`` drops
         self.log_starts = self._log_start_file.read()
         self.first_dirty = self._cleaned_file.read()
         self.high_watermarks = self._high_watermark_file.read()
@@ -93,8 +94,9 @@ class DirectoryCheckpoints:
         After an OSError the files may still have them. Every further call then writes these files, until it succeeds.
         """
         _drop(self.unreported, names)
-        if _drop(self.recovery_points, names):
-            self._stale.add(self._recovery_point_file)
+        with self._capture_lock:
+            if _drop(self.recovery_points, names):
+                self._stale.add(self._recovery_point_file)
         if _drop(self.high_watermarks, names):
             self._stale.add(self._high_watermark_file)
         if not self._stale and not any(name in self.log_starts or name in self.first_dirty for name in names):
@@ -157,8 +159,9 @@ class DirectoryCheckpoints:
             self._write_moved(self._cleaned_file, self.first_dirty, _first_dirty)
 
     def _capture_recovery_points(self) -> CheckpointOffsets:
-        for log in self._logs():
-            self.recovery_points[log.topic_partition] = log.recovery_point_to_checkpoint
+        with self._capture_lock:
+            for log in self._logs():
+                self.recovery_points[log.topic_partition] = log.recovery_point_to_checkpoint
         return {**self.recovery_points, **self.unreported}
 
     def _write_moved(

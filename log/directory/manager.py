@@ -398,11 +398,20 @@ class LogManager:
         self._storage.remove_tree(stray.path)
         self._strays.pop(stray.path, None)
 
-    @failpoint("log.set_aside")
-    def _rename_to_stray(self, topic_partition: TopicPartition, topic_id: TopicId | None) -> Path:
+    def _close_log(self, topic_partition: TopicPartition) -> PartitionLog | None:
+        """Close and return a log, if it is open, so that its directory can be renamed.
+
+        A running sync opens files by their paths. After the rename it would fail, or write into a new log of this name.
+        """
         log = self._logs.pop(topic_partition, None)
         if log is not None:
             log.close()
+            log.wait_for_syncs()
+        return log
+
+    @failpoint("log.set_aside")
+    def _rename_to_stray(self, topic_partition: TopicPartition, topic_id: TopicId | None) -> Path:
+        log = self._close_log(topic_partition)
         target = self._free_path(topic_partition, str(topic_id or "unknown"), STRAY_SUFFIX)
         self._storage.replace(self.path / str(topic_partition), target)
         if topic_id is None and set(self._storage.listdir(target)) <= {f"{METADATA_FILE}.tmp"}:
@@ -419,9 +428,7 @@ class LogManager:
 
     def quarantine_log(self, topic_partition: TopicPartition, topic_id: TopicId, error: LogError) -> None:
         """Quarantine a damaged log while the node runs. Its next ``get_or_create`` creates an empty one. Blocks."""
-        log = self._logs.pop(topic_partition, None)
-        if log is not None:
-            log.close()
+        self._close_log(topic_partition)
         if self._storage.exists(self.path / str(topic_partition)):
             self._quarantine(topic_partition, topic_id, error)
             self._checkpoints.recovery_points.pop(topic_partition, None)  # the file has it until the loss is reported

@@ -72,14 +72,14 @@ class EpochFile:
         if self._synced:
             return
         self._synced = True  # set first, so that a change during the sync clears it again
+        must_exist = bool(self.cache.entries) and self.is_saved  # the event loop may write the first epoch meanwhile
         try:
             with closing(self._storage.open(self._directory / EPOCHS_FILE)) as file:
                 file.sync()
-        except FileNotFoundError:
-            assert not self.cache.entries or not self.is_saved
-        except OSError:
-            self._synced = False
-            raise
+        except OSError as error:
+            if must_exist or not isinstance(error, FileNotFoundError):
+                self._synced = False
+                raise
 
     @property
     def is_synced(self) -> bool:

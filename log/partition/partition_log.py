@@ -947,7 +947,8 @@ class PartitionLog:
 
     def save_epochs(self) -> None:
         """Write the epochs that are only in memory, if the disk allows it. Until then, ``sync`` does nothing."""
-        self._epochs.try_to_save()
+        if not self._durability.closed:
+            self._epochs.try_to_save()
 
     @failpoint("log.sync")
     def sync(self) -> Offset:

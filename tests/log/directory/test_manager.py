@@ -324,29 +324,6 @@ async def test_a_log_retired_before_its_turn_to_be_synced_is_no_failure(storage:
     assert manager.unsynced_bytes == 0
 
 
-async def test_a_log_retired_while_it_is_synced_is_no_failure(
-    storage: CrashingStorage, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The topic is deleted on the loop while an executor syncs its directory, which gets another name."""
-    manager = manager_of(storage)
-    log = manager.get_or_create(PARTITION, TOPIC_ID)
-    log.append_as_leader(batch(3), E0)
-    sync_directory = storage.sync_directory
-
-    def overtaken(path: Path) -> None:
-        if path == log.directory:
-            monkeypatch.undo()
-            manager.remove(PARTITION)
-        sync_directory(path)
-
-    monkeypatch.setattr(storage, "sync_directory", overtaken)
-    await manager.flush(inline)
-    assert not storage.exists(log.directory)
-    assert manager.failed is None
-    other = manager.get_or_create(PARTITION, OTHER_TOPIC_ID)
-    assert other.append_as_leader(batch(1), E0).base_offset == 0
-
-
 async def test_produces_wait_for_capacity(storage: CrashingStorage) -> None:
     manager = manager_of(storage, unsynced_bytes_max=1000)
     log = manager.get_or_create(PARTITION, TOPIC_ID)
