@@ -166,8 +166,8 @@ async def list_offsets_when_open(
 ) -> ListOffsetsResponse:
     """Handle each query as soon as its own log is open.
 
-    While a query waited for the logs of the others, its partition could take its first records. A consumer that begins
-    at the latest offset would miss them.
+    The latest offset of a log that was not open yet is the one at which this broker began to lead it. A later produce
+    request may be handled before the query resumes, and a consumer that begins at that offset must get its records.
     """
     opening = {
         index: query
@@ -179,7 +179,7 @@ async def list_offsets_when_open(
 
     async def when_open(query: OffsetQuery) -> OffsetResult:
         await new_partitions.wait_for_logs([query])
-        return await _handle(manager, query, request.committed)
+        return await _handle(manager, query, request.committed, has_waited=True)
 
     others = tuple(query for index, query in enumerate(request.partitions) if index not in opening)
     async with asyncio.TaskGroup() as tasks:
@@ -189,12 +189,16 @@ async def list_offsets_when_open(
     return ListOffsetsResponse(tuple(late[index].result() if index in late else next(early) for index in indexes))
 
 
-async def _handle(manager: ReplicaManager, query: OffsetQuery, committed: bool) -> OffsetResult:
+async def _handle(
+    manager: ReplicaManager, query: OffsetQuery, committed: bool, *, has_waited: bool = False
+) -> OffsetResult:
     try:
         replica = manager.require(query.topic_id, query.partition)
         leader = check_epoch(replica, query.current_leader_epoch)
         end = leader.high_watermark
         end = replica.log.last_stable_offset(end) if committed else end
+        if has_waited and query.position == LATEST:
+            end = min(end, max(leader.epoch_start, replica.log.log_start_offset))
         found = await _find(manager, replica, leader, query, end)
         if replica.leader is not leader:  # as a follower, it may have truncated its log meanwhile
             raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has a new leader epoch")

@@ -12,6 +12,7 @@ from ottla.broker.api import new_partitions
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.replication.replica_manager import ReplicaManager
 from ottla.client.testing import LocalCluster, cluster
+from ottla.protocol.offsets import OffsetQuery
 
 from ...compatibility.differential.pair import Broker
 from ...compatibility.differential.scenarios import offsets_request
@@ -33,6 +34,19 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(new_partitions, "READ_WAIT_S", 60.0)
 
 
+@pytest.fixture
+def waiting(monkeypatch: pytest.MonkeyPatch) -> threading.Event:
+    """An event that is set once a ListOffsets request waits for its topic."""
+    event, wait = threading.Event(), new_partitions.NewPartitionWaiter.wait_for_metadata
+
+    async def observed(self, partitions):
+        event.set()
+        await wait(self, partitions)
+
+    monkeypatch.setattr(new_partitions.NewPartitionWaiter, "wait_for_metadata", observed)
+    return event
+
+
 def make(three: LocalCluster, name: str) -> None:
     """Create a topic that node 1 leads, through another node."""
     with Raw(three.kafka_servers[1]) as other:
@@ -47,18 +61,32 @@ def test_no_first_record_fails(three: LocalCluster) -> None:
             assert error_of(leader.ask(produce(f"fresh-{number}", batch()))) == 0
 
 
-def test_the_end_of_a_topic_that_is_not_known_yet_is_before_its_first_record(three: LocalCluster) -> None:
+def test_the_end_of_a_topic_that_is_not_known_yet_is_before_its_first_record(
+    three: LocalCluster, waiting: threading.Event, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    produced, wait = threading.Event(), new_partitions.NewPartitionWaiter.wait_for_logs
+
+    async def resumes_after_the_producer(self, partitions):
+        if isinstance(partitions, list) and partitions and isinstance(partitions[0], OffsetQuery):
+            await asyncio.to_thread(produced.wait, 60)
+        return await wait(self, partitions)
+
+    monkeypatch.setattr(new_partitions.NewPartitionWaiter, "wait_for_logs", resumes_after_the_producer)
     with closing(Broker(three.kafka_servers[0])) as consumer:
         consumer.send(ApiKey.LIST_OFFSETS, 1, offsets_request("awaited", -1))
+        assert waiting.wait(60)
         make(three, "awaited")
         with Raw(three.kafka_servers[0]) as producer:
             assert error_of(producer.ask(produce("awaited", batch()))) == 0
+        produced.set()
         [end] = consumer.receive(ApiKey.LIST_OFFSETS, 1)["topics"][0]["partitions"]
         assert (end["error_code"], end["offset"]) == (0, 0)
+        consumer.send(ApiKey.LIST_OFFSETS, 1, offsets_request("awaited", -1))
+        assert consumer.receive(ApiKey.LIST_OFFSETS, 1)["topics"][0]["partitions"][0]["offset"] == 1
 
 
 def test_the_end_of_a_new_partition_is_found_before_the_other_logs_are_open(
-    three: LocalCluster, monkeypatch: pytest.MonkeyPatch
+    three: LocalCluster, waiting: threading.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     produced, open_log = threading.Event(), ReplicaManager._open_log
 
@@ -77,6 +105,7 @@ def test_the_end_of_a_new_partition_is_found_before_the_other_logs_are_open(
     both = (*topic.assignments, replace(topic.assignments[0], partition_index=1))
     with closing(Broker(three.kafka_servers[0])) as consumer, Raw(three.kafka_servers[0]) as producer:
         consumer.send(ApiKey.LIST_OFFSETS, 1, asked)
+        assert waiting.wait(60)
         with Raw(three.kafka_servers[1]) as other:
             assert other.ask(replace(creation, topics=(replace(topic, assignments=both),))).topics[0].error_code == 0
         assert error_of(producer.ask(produce("pair", batch()))) == 0
