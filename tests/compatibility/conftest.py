@@ -12,7 +12,7 @@ from .login import logged_out
 from .registry import EVERYTHING, Known, installed
 from .table import failed_with_kafka, name_of
 from .target import Target, running
-from .worker import Worker
+from .worker import ClientFailed, NoResponse, Worker
 
 RESULTS = Path(os.environ["OTTLA_COMPATIBILITY_RESULTS"]) if "OTTLA_COMPATIBILITY_RESULTS" in os.environ else None
 """A file to which every case adds its outcome, for the table."""
@@ -32,7 +32,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if name and here in item.path.parents:
             item.add_marker(pytest.mark.xdist_group(name))
             if KAFKA is None and name_of(_case_of(item)) in also_with_kafka:
-                item.add_marker(pytest.mark.xfail(reason="the client fails with Apache Kafka too", strict=False))
+                reason = "the client fails with Apache Kafka too"
+                item.add_marker(pytest.mark.xfail(reason=reason, raises=(ClientFailed, NoResponse), strict=False))
     if EVERYTHING:
         return
     left = [item for item in items if here in item.path.parents and _is_left_out(item)]
@@ -97,6 +98,7 @@ def _after_the_case(request: pytest.FixtureRequest) -> Iterator[None]:
     _NAMES_OF_CASES.update(target.names[names:])
     if target.kills != kills:
         worker.restart()
+    target.check_nodes()
 
 
 def start(name: str, target: Target, directory: Path) -> Worker:

@@ -73,6 +73,9 @@ class Target:
     def delete_topics(self, names: Collection[str]) -> None:
         """Delete those of these topics that exist, so that later restarts of nodes have less to do."""
 
+    def check_nodes(self) -> None:
+        """Fail with the errors in a node's log if it has ended. It is started again, so that later cases can pass."""
+
     def topic(self, partitions: int = 2, replicas: int = 3, name: str | None = None, **configs: Any) -> str:
         """Create a new topic without any of the tested clients, and return its name."""
         name = name or self.name()
@@ -145,6 +148,13 @@ class OurTarget(Target):
             for topic in client.admin.list_topics(current=True):
                 if topic.name in names:
                     client.admin.delete_topic(topic.name)
+
+    def check_nodes(self) -> None:
+        for node in self.cluster:
+            if not node.running:
+                lines = [line for line in node.log.splitlines() if '"level": "info"' not in line]
+                self.bring_back(node.number)
+                raise AssertionError("\n".join([f"node {node.number} has ended:", *lines[-20:]]))
 
     def _send_leaders_home(self) -> None:
         """Move leaders to their preferred nodes now, and not some seconds later in the middle of the next case.

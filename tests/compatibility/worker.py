@@ -48,6 +48,10 @@ class ClientFailed(Exception):
         self.name = str(error.get("name"))
 
 
+class NoResponse(AssertionError):
+    """The client hangs."""
+
+
 class NotOffered(Exception):
     """The client cannot do this."""
 
@@ -118,7 +122,7 @@ class Worker:
         try:
             line = self._responses.get(timeout=RESPONSE_TIMEOUT_S)
         except Empty:
-            raise AssertionError(f"{self.name} did not answer {what} within {RESPONSE_TIMEOUT_S:g} s") from None
+            raise NoResponse(f"{self.name} did not answer {what} within {RESPONSE_TIMEOUT_S:g} s") from None
         assert line, f"{self.name} ended in {what}; see {self._log.name}"
         return json.loads(line)
 
