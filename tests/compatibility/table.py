@@ -84,6 +84,13 @@ NOTES = """## Faults of clients that also show with Apache Kafka
 - franz-go 1.15.4 and sarama 1.42.1 do not repeat InitProducerId after `CONCURRENT_TRANSACTIONS`. The admin clients of
   sarama 1.42.1 and kafka-python 2.0.2 fail on a connection that the broker has closed. The test programs retry the
   former, and use a new admin client for each call.
+- When a leader dies, an idempotent producer of sarama 1.42.1 may reorder records without an error, or fail with
+  `OUT_OF_ORDER_SEQUENCE_NUMBER`. Upgrade it, or wait for each record's acknowledgement, as the test does.
+
+## franz-go after a transaction coordinator dies
+
+A record of a transaction may fail with `unknown broker`, if the client's cached coordinator has just left the metadata.
+Repeat the transaction with a new client, as the test program does.
 
 ## kafkajs after a broker dies
 

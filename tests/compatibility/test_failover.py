@@ -52,11 +52,12 @@ def test_producing_continues_when_the_leader_dies(
     # These clients keep one producer. A new one of aiokafka fails if a broker dies while it asks for the versions.
     # One of kafkajs asks for all topics, and fails while any has no leader, such as another case's with one replica.
     options = {"keep": topic} if client.name.startswith(("aiokafka", "kafkajs")) else {}
+    size = 1 if client.name == "sarama 1.42.1" else 100  # it reorders the records that it retries, also with Kafka
     try:
         for number in range(12):
             if number == 3:
                 killer.start()
-            batch = [b"%d-%d" % (number, each) for each in range(100)]
+            batch = [b"%d-%d" % (number, each) for each in range(size)]
             other.produce(topic, [Sent(value, partition=0) for value in batch], idempotent=True, **options)
             acknowledged += batch
         killer.join()

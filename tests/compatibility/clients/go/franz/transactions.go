@@ -47,6 +47,12 @@ func transact(asked worker.Asked) (any, error) {
 	for _, value := range asked.Values {
 		if err := client.ProduceSync(until, &kgo.Record{Topic: asked.Topic, Value: value}).FirstErr(); err != nil {
 			client.EndTransaction(until, kgo.TryAbort)
+			if err.Error() == "unknown broker" {
+				// Its cached coordinator has left the metadata, and it does not look for the new one.
+				client.Close()
+				delete(transactional, asked.Keep)
+				return transact(asked)
+			}
 			return nil, kafkas(err)
 		}
 	}
