@@ -335,8 +335,9 @@ class LogCleaner:
         try:
             return await self._clean(partition_log, plan)
         except CorruptBatch as error:
-            self._uncleanable.append(partition_log)
-            log.error("log.uncleanable", partition=str(name), problem=str(error))
+            if self._is_in_place(partition_log, moves):  # otherwise the paths may be those of a new log
+                self._uncleanable.append(partition_log)
+                log.error("log.uncleanable", partition=str(name), problem=str(error))
         except LogError as error:
             log.warning("cleaning.failed", partition=str(name), problem=str(error))
         except OSError as error:

@@ -13,7 +13,7 @@ from ottla.log.config import LogConfig
 from ottla.log.directory.manager import LogManager
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from ottla.log.partition.partition_log import PartitionLog
-from tests.log.builders import NOW_MS, PARTITION, TOPIC_ID, whole
+from tests.log.builders import NOW_MS, OTHER_TOPIC_ID, PARTITION, TOPIC_ID, whole
 from tests.log.housekeeping import drive, inline, log_cleaner_of, manager_of, records_of
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut
 
@@ -216,6 +216,26 @@ def test_the_log_that_replaces_a_damaged_one_is_cleaned() -> None:
     drive(cleaner.clean())
     gauges = {name: value for name, _, value in cleaner.gauges()}
     assert (gauges["ottla_log_uncleanable"], gauges["ottla_log_cleanings"]) == (0, 1)
+
+
+def test_a_topic_that_is_recreated_during_a_cleaning_does_not_count_as_damaged() -> None:
+    storage = CrashingStorage()
+    manager, log = filled(storage)
+    name = log.topic_partition
+
+    async def after_the_recreation(call):
+        if manager.get(name) is log:
+            manager.remove(name)
+            manager.get_or_create(name, OTHER_TOPIC_ID)
+        return call()
+
+    def high_watermark(each):
+        return each.log_end_offset if each is manager.get(name) else None
+
+    cleaner = log_cleaner_of(manager, storage, high_watermark, run_blocking=after_the_recreation)
+    drive(cleaner.clean())
+    assert manager.get(name) is not log
+    assert {name: value for name, _, value in cleaner.gauges()}["ottla_log_uncleanable"] == 0
 
 
 def test_a_full_disk_stops_a_cleaning_and_nothing_else() -> None:
