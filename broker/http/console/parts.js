@@ -1,8 +1,12 @@
 // The components and hooks that all screens share.
-import { html, useCallback, useEffect, useRef, useState } from './vendor/preact.js';
+import { html, useCallback, useLayoutEffect, useRef, useState } from './vendor/preact.js';
 import { get } from './api.js';
 import { Chart } from './chart.js';
 import { whole } from './text.js';
+
+// Effects run with the render. Preact's own useEffect waits for the next frame, so input before that frame would
+// miss a new listener or dialog, or meet the previous request's data.
+const useEffect = useLayoutEffect;
 
 export { html, useCallback, useEffect, useRef, useState };
 export const POLL_MS = 2000;

@@ -184,7 +184,7 @@ export function Records({ topic, partitions, query, setQuery }) {
       if (event.target.closest('input, textarea, select, dialog') || event.ctrlKey || event.metaKey) return;
       if (event.key === 'j') setSelected((at) => Math.min(found.length - 1, at + 1));
       if (event.key === 'k') setSelected((at) => Math.max(0, at - 1));
-      if (event.key === 'Enter' && found[selected] && event.target === document.body) setOpen(found[selected]);
+      if (event.key === 'Enter' && found[selected] && event.target === document.body) { event.preventDefault(); setOpen(found[selected]); }
       if (event.key === 'l') setLive((on) => !on);
       if (event.key === 'n' && !refusal) { event.preventDefault(); setProducing({}); }
     };
