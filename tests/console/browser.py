@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from playwright.sync_api import Browser, BrowserContext, Page, sync_playwright
+from playwright.sync_api import Browser, BrowserContext, Page, expect, sync_playwright
 
 CHROMIUM = shutil.which("chromium")
 _QUIET = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update"]
@@ -21,6 +21,7 @@ def launch_options() -> dict[str, Any]:
 @contextmanager
 def chromium() -> Iterator[Browser]:
     """Start a browser."""
+    expect.set_options(timeout=30_000)  # as for actions; on a busy machine, a response can take seconds
     with sync_playwright() as tools:
         browser = tools.chromium.launch(**launch_options())
         try:

@@ -15,6 +15,8 @@ from playwright.sync_api import Browser, Locator, Page, expect  # noqa: E402
 from tests.broker.kafka_client import connected  # noqa: E402
 
 from .browser import CHROMIUM, chromium, open_page  # noqa: E402
+from .looks import check_looks  # noqa: E402
+from .test_console import by_sdk  # noqa: E402
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
 
@@ -25,16 +27,14 @@ SCREENS = (*(f"access/{tab}" for tab in TABS), "clients", "clients/metrics")
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
-    expect.set_options(timeout=30_000)  # on a busy machine, the first answer of a node takes seconds
     with chromium() as running:
         yield running
 
 
-@pytest.fixture(scope="module")
-def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    directory: Path = tmp_path_factory.mktemp("secret")
-    write_secret(directory)
-    with cluster(kafka=True, secret_file=str(next(directory.iterdir()))) as running:
+@pytest.fixture
+def servers(tmp_path: Path) -> Iterator[LocalCluster]:
+    write_secret(tmp_path)
+    with cluster(kafka=True, secret_file=str(next(tmp_path.iterdir()))) as running:
         yield running
 
 
@@ -73,6 +73,7 @@ def test_a_user_gets_a_permission_a_token_and_a_quota(page: Page, servers: Local
         submit(page, "Add", Name=name, Password="long secret")
         expect(row(page, name)).to_be_visible()
     expect(page.locator("img")).to_have_count(0)
+    check_looks(page, "access/users")
 
     page.get_by_role("link", name="Permissions", exact=True).click()
     page.get_by_label("Principal").fill("shop")
@@ -83,6 +84,7 @@ def test_a_user_gets_a_permission_a_token_and_a_quota(page: Page, servers: Local
     expect(page.get_by_role("dialog")).to_contain_text("ottla acl grant shop read topic:orders")
     submit(page, "Grant")
     expect(row(page, "topic:orders")).to_contain_text("shopread")
+    check_looks(page, "access/permissions")
     page.get_by_role("button", name="Test").click()
     expect(page.get_by_role("status")).to_contain_text("Yes. shop may read: topic:orders.")
     row(page, "topic:orders").get_by_role("button", name="Remove").click()
@@ -95,11 +97,13 @@ def test_a_user_gets_a_permission_a_token_and_a_quota(page: Page, servers: Local
     expect(page.get_by_role("dialog").locator("pre")).to_have_text(re.compile(r"^[\w-]{43}$"))
     page.get_by_role("button", name="Done").click()
     expect(row(page, "shop")).to_be_visible()
+    check_looks(page, "access/tokens")
 
     page.get_by_role("link", name="Quotas", exact=True).click()
     page.get_by_role("button", name="New quota").click()
     submit(page, "Set", Name="shop", Maximum="10")
     expect(row(page, "user shop")).to_contain_text("produce 10.0 MB/s")
+    check_looks(page, "access/quotas")
 
 
 def test_the_clients_are_listed_and_found(page: Page, servers: LocalCluster) -> None:
@@ -135,6 +139,7 @@ def test_every_screen_is_accessible(browser: Browser, servers: LocalCluster, loo
 
 
 def test_the_way_to_mode_on_is_shown(page: Page, servers: LocalCluster) -> None:
+    by_sdk(servers, lambda client: client.admin.add_user("shop", "long secret"))
     page.goto(url(servers, "users"))
     page.get_by_role("button", name="New user").click()
     submit(page, "Add", Name="root", Password="long secret", Permissions="super")

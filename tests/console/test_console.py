@@ -1,6 +1,5 @@
 """The console in a real browser, served by real nodes: the tasks of people, and rules for every screen."""
 
-import itertools
 import json
 import re
 import threading
@@ -83,6 +82,11 @@ def url(servers: LocalCluster, screen: str) -> str:
     return f"http://{next(iter(servers))}/#/{screen}"
 
 
+def stop_frames(page: Page) -> None:
+    """Stop the page's timers and animation frames, so that all input arrives before the next frame."""
+    page.add_init_script("window.requestAnimationFrame = window.setTimeout = () => 0")
+
+
 def test_the_overview_names_what_is_behind(page: Page, servers: LocalCluster) -> None:
     page.goto(f"http://{next(iter(servers))}/")
     expect(page.get_by_text("3 of 3")).to_be_visible()
@@ -122,8 +126,16 @@ def test_the_whole_topic_is_searched(page: Page, servers: LocalCluster) -> None:
 
 
 def test_a_record_sent_again_keeps_its_digits_and_appears_in_the_live_view(page: Page, servers: LocalCluster) -> None:
-    page.goto(url(servers, "topics/orders"))
-    page.get_by_role("button", name="Go live").click()
+    def write(client: sync.Client) -> None:
+        client.admin.create_topic("resent", partitions=3)
+        with client.producer() as producer:
+            producer.send("resent", b"tea")
+            producer.send("resent", EXACT.encode(), key=b"1042")
+
+    by_sdk(servers, write)
+    page.goto(url(servers, "topics/resent"))
+    with page.expect_response(lambda response: "from=end" in response.url):
+        page.get_by_role("button", name="Go live").click()
     page.get_by_label("Find").fill("9007199254740993")
     page.get_by_role("row").nth(1).get_by_role("button").click()
     page.get_by_role("button", name="Edit and resend").click()
@@ -135,8 +147,8 @@ def test_a_record_sent_again_keeps_its_digits_and_appears_in_the_live_view(page:
     expect(page.get_by_role("row")).to_have_count(3)
 
     def read(client: sync.Client) -> list[bytes]:
-        with client.consumer("orders", start="earliest") as consumer:
-            return [record.value for record in itertools.islice(consumer, 62) if b"sent" in record.value]
+        with client.consumer("resent", start="earliest") as consumer:
+            return [record.value for record in consumer.read_to_end() if b"sent" in record.value]
 
     (sent,) = by_sdk(servers, read)
     assert json.loads(sent, parse_float=str) == {"id": 9007199254740993, "state": "sent", "total": "1.10"}
@@ -181,7 +193,7 @@ def test_a_record_that_is_sent_again_unedited_has_the_same_bytes(
     expect(dialog.locator("[readonly]")).to_have_count(read_only)
     page.get_by_role("button", name="Send", exact=True).click()
     expect(dialog.get_by_role("status")).to_contain_text("Sent: partition")
-    page.goto(url(servers, "topics"))
+    page.close()  # before its topic is deleted
     original, copy = by_sdk(servers, read)
     assert copy == original
 
@@ -217,7 +229,7 @@ def test_an_edit_keeps_crlf_or_says_that_it_does_not(
         field.fill(f"{field.input_value()}\nc")
     page.get_by_role("button", name="Send", exact=True).click()
     expect(dialog.get_by_role("status")).to_contain_text("Sent: partition")
-    page.goto(url(servers, "topics"))
+    page.close()  # before its topic is deleted
     assert by_sdk(servers, read)[1] == (edited, edited)
 
 
@@ -264,7 +276,7 @@ def test_a_topic_is_made_changed_and_deleted(page: Page, servers: LocalCluster) 
     expect(delete).to_be_disabled()
     page.get_by_label("Type trial to confirm").fill("trial")
     delete.click()
-    expect(page.get_by_role("heading", name="Topics")).to_be_visible()
+    expect(page.get_by_role("heading", name="Topics", exact=True)).to_be_visible()
     expect(page.get_by_role("link", name="orders")).to_be_visible()
     expect(page.get_by_role("link", name="trial")).to_have_count(0)
 
@@ -295,7 +307,7 @@ def test_a_classic_group_has_its_members_and_the_lag_without_commits(page: Page,
         try:
             assert joined.wait(60), member.exception(0)
             page.goto(url(servers, "groups/classic"))
-            expect(page.locator("#members")).to_contain_text("orders-0, orders-1, orders-2", timeout=30_000)
+            expect(page.locator("#members")).to_contain_text("orders-0, orders-1, orders-2")
             expect(page.get_by_role("row", name=re.compile(r"^orders ?-1 none 20 20 "))).to_be_visible()
             expect(page.get_by_text("unassigned")).to_have_count(0)
         finally:
@@ -343,20 +355,39 @@ def test_a_queue_shows_its_jobs(page: Page, servers: LocalCluster) -> None:
 
 
 def test_keys_lead_through_the_screens(page: Page, servers: LocalCluster) -> None:
+    stop_frames(page)
     page.goto(url(servers, "overview"))
     expect(page.get_by_role("heading", name="Overview")).to_be_visible()
     page.keyboard.press("g")
     page.keyboard.press("t")
-    expect(page.get_by_role("heading", name="Topics")).to_be_visible()
+    expect(page.get_by_role("heading", name="Topics", exact=True)).to_be_visible()
     page.keyboard.press("/")
     page.keyboard.type("ord")
+    expect(page).to_have_url(re.compile("match=ord$"))  # so that a link shows the same rows
+    expect(page.get_by_role("link", name="orders")).to_be_visible()
     expect(page.get_by_role("link", name="logs")).to_have_count(0)
-    assert "match=ord" in page.url  # so that a link shows the same rows
     page.keyboard.press("Control+k")
     page.keyboard.type("logs")
     expect(page.get_by_role("dialog").get_by_role("link")).to_have_text(["logs"])
     page.keyboard.press("Enter")
     expect(page.get_by_role("heading", name="logs")).to_be_visible()
+
+
+def test_enter_opens_a_record_and_presses_none_of_its_buttons(page: Page, servers: LocalCluster) -> None:
+    def write(client: sync.Client) -> None:
+        client.admin.create_topic("tombstones", partitions=1)
+        with client.producer() as producer:
+            producer.send("tombstones", None, key=b"1")
+
+    by_sdk(servers, write)
+    stop_frames(page)
+    page.goto(url(servers, "topics/tombstones"))
+    expect(page.get_by_role("row")).to_have_count(2)
+    page.evaluate("window.clicks = 0; addEventListener('click', () => window.clicks++)")
+    page.keyboard.press("j")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("button", name="Download value")).to_be_focused()
+    assert page.evaluate("window.clicks") == 0
 
 
 @pytest.mark.parametrize("look", ["light", "dark", "phone"])
@@ -391,7 +422,7 @@ def test_long_names_fit_a_phone(page: Page, servers: LocalCluster) -> None:
     page.set_viewport_size({"width": 390, "height": 800})
     for screen, name in (("overview", group), ("topics", topic), ("groups", group), (f"groups/{group}", topic)):
         page.goto(url(servers, screen))
-        expect(page.get_by_role("link", name=name)).to_be_visible(timeout=30_000)
+        expect(page.get_by_role("link", name=name)).to_be_visible()
         assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), f"{screen} is too wide"
 
 
@@ -401,7 +432,7 @@ def test_the_page_shows_that_its_node_does_not_respond(browser: Browser) -> None
         page.goto(url(alone, "overview"))
         expect(page.get_by_text("1 of 1")).to_be_visible()
         alone.kill(1)
-        expect(page.get_by_role("alert").first).to_contain_text("does not answer", timeout=10_000)
+        expect(page.get_by_role("alert").first).to_contain_text("does not answer")
         expect(page.get_by_text("1 of 1")).to_be_visible()  # the last figures stay
         page.close()
 
@@ -483,6 +514,6 @@ def test_behind_a_proxy_that_strips_a_prefix(browser: Browser, servers: LocalClu
     page.route(f"{node}/**", proxy)
     page.goto(f"{node}{path}#/nodes")
     expect(page.get_by_role("columnheader", name="Quorum")).to_be_visible()
-    assert page.url == f"{node}/tools/ottla/#/nodes"
+    expect(page).to_have_url(f"{node}/tools/ottla/#/nodes")
     page.unroute_all(behavior="ignoreErrors")
     page.close()

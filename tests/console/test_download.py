@@ -91,7 +91,7 @@ def test_an_incomplete_search_is_named(page, servers):  # noqa: F811
     check_looks(page, "download")
     page.keyboard.press("Escape")
     page.get_by_role("button", name="Search for 10,000 more").click()
-    expect(page.get_by_role("status")).to_contain_text("3,000 found", timeout=30_000)
+    expect(page.get_by_role("status")).to_contain_text("3,000 found")
     page.get_by_role("button", name="Download").click()
     name, content = save(page, "jsonl")
     assert name == "many-3000-records.jsonl"

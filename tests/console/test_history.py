@@ -21,6 +21,7 @@ def test_an_address_shows_the_same_rows_to_everybody(browser, page, servers, mes
     page.get_by_label("Partition").select_option("1")
     expect(page.get_by_role("row")).to_have_count(21)
     page.get_by_label("Find").fill("58")
+    expect(page).to_have_url(url(servers, "topics/orders?partition=1&find=58"))
     expect(page.get_by_role("row")).to_have_count(2)
     found = rows(page)
     page.reload()
@@ -32,12 +33,12 @@ def test_an_address_shows_the_same_rows_to_everybody(browser, page, servers, mes
     assert rows(colleague) == found
     colleague.close()
     page.get_by_role("link", name="Groups").first.click()
-    expect(page.get_by_role("heading", name="Groups")).to_be_visible()
+    expect(page.get_by_role("heading", name="Groups", exact=True)).to_be_visible()
     page.go_back()
     expect(page.get_by_role("row")).to_have_count(2)
     assert rows(page) == found
     page.go_forward()
-    expect(page.get_by_role("heading", name="Groups")).to_be_visible()
+    expect(page.get_by_role("heading", name="Groups", exact=True)).to_be_visible()
 
 
 def test_a_record_that_was_sent_is_not_sent_again(page, servers):  # noqa: F811

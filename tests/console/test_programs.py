@@ -34,7 +34,6 @@ def servers() -> Iterator[LocalCluster]:
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
-    expect.set_options(timeout=15_000)  # a worker needs some seconds for a change
     with chromium() as running:
         yield running
 
@@ -103,7 +102,7 @@ def test_a_connector_is_seen_paused_and_removed(
         page.get_by_role("button", name="Remove").click()
         page.get_by_label("Type logs to confirm").fill("logs")
         page.get_by_role("button", name="Remove the connector").click()
-        expect(page.get_by_role("heading", name="Connectors")).to_be_visible()
+        expect(page.get_by_role("heading", name="Connectors", exact=True)).to_be_visible()
         expect(page.get_by_role("link", name="archive")).to_be_visible()
         expect(page.get_by_role("link", name="logs")).to_have_count(0)
     expect(page.get_by_text("No worker runs")).to_be_visible()

@@ -34,11 +34,16 @@ def register(opened, nodes, subject, schema, **more):
 
 
 @pytest.fixture(scope="module")
-def servers(tmp_path_factory):
-    expect.set_options(timeout=30_000)  # the registry is loaded at its first use
-    directory = tmp_path_factory.mktemp("secret")
-    write_secret(directory)
-    with cluster(nodes=1, secret_file=str(next(directory.iterdir()))) as running:
+def servers():
+    with cluster(nodes=1) as running:
+        yield running
+
+
+@pytest.fixture
+def own_servers(tmp_path):
+    """A cluster whose security a test may turn on."""
+    write_secret(tmp_path)
+    with cluster(nodes=1, secret_file=str(next(tmp_path.iterdir()))) as running:
         yield running
 
 
@@ -178,9 +183,7 @@ def test_references_are_linked_and_checked(page, servers):  # noqa: F811
     expect(page.locator("pre")).to_contain_text('"size": 8')
 
 
-def test_a_user_sees_the_subjects_of_its_topics(browser, servers):  # noqa: F811
-    """This is the last test, since it turns security on."""
-
+def test_a_user_sees_the_subjects_of_its_topics(browser, own_servers):  # noqa: F811
     def secure(client):
         client.admin.add_user("root", "secret", is_super=True)
         client.admin.add_user("shop", "long secret")
@@ -189,9 +192,9 @@ def test_a_user_sees_the_subjects_of_its_topics(browser, servers):  # noqa: F811
 
     opened = open_page(browser, [])  # Chromium writes each refused request on its console
     for subject in ("orders-value", "salaries-value"):
-        register(opened, servers, subject, order(NUMBER))
-    by_sdk(servers, secure)
-    opened.goto(url(servers, "schemas"))
+        register(opened, own_servers, subject, order(NUMBER))
+    by_sdk(own_servers, secure)
+    opened.goto(url(own_servers, "schemas"))
     opened.get_by_label("User").fill("shop")
     opened.get_by_label("Password").fill("long secret")
     opened.get_by_role("button", name="Log in").click()
@@ -202,7 +205,7 @@ def test_a_user_sees_the_subjects_of_its_topics(browser, servers):  # noqa: F811
     change = opened.get_by_role("button", name="Change compatibility")
     expect(change).to_have_attribute("title", "You may not alter topic:__schemas")
     expect(change).to_be_disabled()
-    opened.goto(url(servers, "schemas/salaries-value"))
+    opened.goto(url(own_servers, "schemas/salaries-value"))
     expect(opened.get_by_role("alert")).to_contain_text("may not describe")
     expect(opened.locator("pre")).to_have_count(0)
     opened.close()
