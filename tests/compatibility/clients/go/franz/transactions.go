@@ -32,6 +32,10 @@ func begin(until context.Context, attempt func() error) error {
 func transact(asked worker.Asked) (any, error) {
 	until, cancel := soon()
 	defer cancel()
+	return transactUntil(until, asked)
+}
+
+func transactUntil(until context.Context, asked worker.Asked) (any, error) {
 	client := transactional[asked.Keep]
 	if client == nil {
 		var err error
@@ -47,11 +51,11 @@ func transact(asked worker.Asked) (any, error) {
 	for _, value := range asked.Values {
 		if err := client.ProduceSync(until, &kgo.Record{Topic: asked.Topic, Value: value}).FirstErr(); err != nil {
 			client.EndTransaction(until, kgo.TryAbort)
-			if err.Error() == "unknown broker" {
+			if err.Error() == "unknown broker" && until.Err() == nil {
 				// Its cached coordinator has left the metadata, and it does not look for the new one.
 				client.Close()
 				delete(transactional, asked.Keep)
-				return transact(asked)
+				return transactUntil(until, asked)
 			}
 			return nil, kafkas(err)
 		}
