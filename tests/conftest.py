@@ -44,6 +44,7 @@ COMPATIBILITY = Path(__file__).parent / "compatibility"
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--failures-at-once", action="store_true", help="also print each failure as soon as it happens")
+    parser.addoption("--reverse", action="store_true", help="run the tests in reverse order")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -88,6 +89,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if tier == "nightly" and not NIGHTLY and COMPATIBILITY not in item.path.parents:
             left.add(item)
     items[:] = [item for item in items if item not in left]
+    if config.getoption("reverse"):
+        items.reverse()
     config.hook.pytest_deselected(items=list(left))
 
 
