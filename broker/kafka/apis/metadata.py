@@ -172,7 +172,7 @@ class _Key(NamedTuple):
     listener: str
     local_host: str
     request_body: bytes
-    client: tuple[str, str] | None  # principal and host, if they decide what is in the response
+    client: tuple[str, ...]  # principal, host and roles, if they decide what is in the response
 
 
 class MetadataHandler:
@@ -189,7 +189,7 @@ class MetadataHandler:
         self, caller: KafkaClient, version: int, frame: memoryview, body_at: int, run_in_executor: RunInExecutor
     ) -> bytes:
         """Return the response's body. The request's bytes are the key in the cache. Raises Malformed."""
-        client = (caller.principal, caller.host) if caller.is_checked else None
+        client = (caller.principal, caller.host, *sorted(caller.roles)) if caller.is_checked else ()
         key = _Key(version, caller.listener, caller.local_host, bytes(frame[body_at:]), client)
         cached = self._cache.get(key)
         if cached is not None and cached[0] == self._state(self._view.quorum_leader):
@@ -212,7 +212,7 @@ class MetadataHandler:
         return _State(self._changes, quorum_leader)
 
     def _store(self, key: _Key, state: _State, body: bytes, decoded: DecodedMetadata) -> None:
-        size = len(body) + 2 * len(key.request_body)
+        size = len(body) + 2 * len(key.request_body) + sum(map(len, key.client))
         if size > CACHE_BYTES_MAX // 4:
             return
         self._bytes += size  # replaced responses count until the cache is cleared

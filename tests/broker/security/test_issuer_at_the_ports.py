@@ -93,6 +93,14 @@ def test_a_token_may_have_many_roles(company: Company) -> None:
         assert [topic.name for topic in client.admin.list_topics()] == ["orders"]
 
 
+def test_tokens_of_one_user_do_not_share_cached_metadata(company: Company) -> None:
+    request = request_class(ApiKey.METADATA, 4)(topics=None, allow_auto_topic_creation=False)
+    for roles, visible in [(["readers"], ["orders"]), ([], [])] * 3:
+        with Raw(company.servers.kafka_servers[0]) as raw:
+            log_in(raw, with_roles(company.issuer, *roles))
+            assert [topic.name for topic in raw.ask(request).topics] == visible
+
+
 def test_http(company: Company) -> None:
     status, body = company.get("/v1/session", company.issuer.token())
     assert (status, json.loads(body)["user"]) == (200, "alice")
