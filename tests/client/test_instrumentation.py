@@ -20,7 +20,7 @@ from ottla.client.testing import LocalCluster, cluster
 SPANS = InMemorySpanExporter()
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def servers() -> Iterator[LocalCluster]:
     with cluster() as running:
         with sync.connect(running) as client:

@@ -69,7 +69,7 @@ def test_a_change_is_noted_for_the_client_that_asked_for_it() -> None:
 # --- on nodes --------------------------------------------------------------------------------------------------------
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     file = tmp_path_factory.mktemp("secret") / "cluster.key"
     file.write_text("0123456789abcdef0123456789abcdef\n")
@@ -180,6 +180,9 @@ def test_the_command_prints_the_log(servers: LocalCluster, capsys: pytest.Captur
     password = tmp_path / "password"
     password.write_text("secret\n")
     login = ["--user", "admin", "--password-file", str(password), "--servers", *servers]
+    with sync.connect(servers, user="admin", password="secret") as admin:
+        admin.admin.create_topic("orders", partitions=2)
+        lines(admin, "topic:orders")
     with pytest.raises(AuthenticationFailed), sync.connect(servers, token="wrong"):
         pass
     assert run(["audit", *login]) == 0

@@ -18,7 +18,7 @@ from ottla.broker.http.permissions import ROUTES, RouteProtection
 from ottla.broker.http_server import HttpServer
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.metrics.node_metrics import Metrics
-from ottla.broker.security.access import RememberedMode
+from ottla.broker.security.access import RememberedMode, own_transactions
 from ottla.broker.security.http_logins import HttpLogins
 from ottla.broker.settings import Settings
 from ottla.cli.main import run
@@ -245,6 +245,9 @@ def test_a_path_is_closed_to_strangers_and_to_users_without_permissions(
         assert json.loads(response) == {"user": "nobody", "roles": [], "mode": "on", "tls_required": True}
     elif path == "/openapi.json":
         assert status == 200
+    elif (method, path) == ("GET", "/v1/transactions"):  # a refused POST leaves the user's own, aborted transaction
+        ids = [each["id"] for each in json.loads(response)["transactions"]]
+        assert [name for name in ids if not name.startswith(own_transactions("User:nobody"))] == []
     elif method == "GET" and path in LISTS:
         assert (status, next(iter(json.loads(response).values()))) == (200, [])
     elif path == "/associations{rest}" and method in ("GET", "POST"):

@@ -81,6 +81,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     with cluster(kafka=True, secret_file=str(file), offsets_topic_num_partitions=1) as running:
         with sync.connect(running) as client:
             client.admin.create_topic("orders", partitions=1)
+            client.admin.set_offsets("first", {("orders", 0): 0})  # loads the group coordinator
             client.admin.add_user("a", "secret")
             client.admin.add_user("admin", "secret", is_super=True)
             client.admin.grant("a", "read", "topic:orders")

@@ -20,9 +20,8 @@ def servers() -> Iterator[LocalCluster]:
         yield running
 
 
-def test_users_are_added_changed_and_removed(servers: LocalCluster) -> None:
-    first, _, third = servers
-    with sync.connect(first) as one, sync.connect(third) as other:
+def test_users_are_added_changed_and_removed() -> None:
+    with cluster(nodes=3) as own, sync.connect(own.servers[0]) as one, sync.connect(own.servers[2]) as other:
         assert one.admin.security_mode() == "open"
         one.admin.add_user("alice", "secret", is_super=True)
         [alice] = other.admin.list_users()

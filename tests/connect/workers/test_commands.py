@@ -40,6 +40,13 @@ def worker(servers: LocalCluster, home: Path) -> Iterator[RunningWorker]:
         yield running
 
 
+@pytest.fixture(autouse=True)
+def _remove_connectors(servers: LocalCluster, worker: RunningWorker) -> Iterator[None]:
+    yield
+    for name in worker.ask("GET", "/connectors"):
+        assert ottla(servers, "rm", name, "--yes") == 0
+
+
 def state(worker: RunningWorker, name: str) -> str | None:
     tasks = worker.tasks(name)
     return tasks[0]["state"] if tasks else None

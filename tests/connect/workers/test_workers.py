@@ -18,7 +18,7 @@ from tests.connect.workers.running import RunningWorker, process, speak_and_list
 pytestmark = pytest.mark.processes
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def servers() -> Iterator[LocalCluster]:
     with cluster(num_partitions=1) as running:
         yield running

@@ -49,7 +49,7 @@ class Rest:
         return json.loads(self._capsys.readouterr().out)
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     directory: Path = tmp_path_factory.mktemp("secret")
     write_secret(directory)

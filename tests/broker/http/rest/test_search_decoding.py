@@ -36,8 +36,7 @@ def framed(schema_id: int, content: bytes) -> bytes:
     return b"\0" + schema_id.to_bytes(4, "big") + content
 
 
-@pytest.fixture(scope="module")
-def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+def filled_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     directory = tmp_path_factory.mktemp("secret")
     write_secret(directory)
     with cluster(secret_file=str(next(directory.iterdir()))) as running, sync.connect(running) as client:
@@ -56,6 +55,10 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
                 producer.send("mixed", value, key=(5).to_bytes(8, "big"))
             producer.send_columns("many", values=[rome, zurich, framed(99, b"")] * 200)
         yield running
+
+
+servers = pytest.fixture(filled_cluster, scope="module", name="servers")
+own_servers = pytest.fixture(filled_cluster, name="own_servers")  # for a test that turns security on
 
 
 def searched(servers: LocalCluster, topic: str, find: str, **more: object) -> Any:
@@ -117,18 +120,16 @@ def test_a_window_that_is_read_again_counts_once(servers: LocalCluster, monkeypa
     assert (offsets(response), response["searched"], response["undecoded"]) == (list(range(1, 600, 3)), 600, 200)
 
 
-def test_a_hidden_schema_is_not_used(servers: LocalCluster) -> None:
-    """This is the last test, since it turns security on."""
-
+def test_a_hidden_schema_is_not_used(own_servers: LocalCluster) -> None:
     def search_as(user: str) -> Any:
         passwords = urllib.request.HTTPPasswordMgrWithPriorAuth()
-        address = f"http://{next(iter(servers))}/v1/topics/mixed/search"
+        address = f"http://{next(iter(own_servers))}/v1/topics/mixed/search"
         passwords.add_password(None, address, user, "long secret", is_authenticated=True)
         opener = urllib.request.build_opener(urllib.request.HTTPBasicAuthHandler(passwords))
         with opener.open(f"{address}?find=.id=7") as response:
             return json.load(response)
 
-    with sync.connect(servers) as client:
+    with sync.connect(own_servers) as client:
         client.admin.add_user("root", "long secret", is_super=True)
         client.admin.add_user("shop", "long secret")
         client.admin.grant("shop", "read", "topic:mixed")
