@@ -20,7 +20,7 @@ from tests.first_level import founding_at_the_first_level
 from tests.inside_node import OneNode, append, one_node
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def one() -> Iterator[OneNode]:
     """Start a node that does not look for such transactions by itself."""
     with pytest.MonkeyPatch.context() as patched:
@@ -96,12 +96,15 @@ def test_a_producer_that_sends_while_the_coordinators_respond_keeps_its_records(
 ) -> None:
     """Its next transaction may have the same epoch, and no longer hangs when the answer arrives."""
     make(client, "late")
+    with client.transaction("first") as first:  # until then, there is no coordinator to ask
+        first.send("late", b"zero")
     one.send("late", 900, 0, b"one")
     replica, find = one.on("late", lambda replica: replica), transactions.find_transactions
 
     async def find_late(*arguments: Any) -> Any:
         found = await find(*arguments)
-        append(replica, 900, 1, b"two")
+        if found.error is ErrorCode.NONE:  # a coordinator that is loading is asked again
+            append(replica, 900, 1, b"two")
         return found
 
     monkeypatch.setattr(transactions, "find_transactions", find_late)
