@@ -172,7 +172,8 @@ class _Key(NamedTuple):
     listener: str
     local_host: str
     request_body: bytes
-    client: tuple[str, ...]  # principal, host and roles, if they decide what is in the response
+    client: tuple[str, str] | None  # principal and host, if they decide what is in the response
+    roles: frozenset[str]
 
 
 class MetadataHandler:
@@ -189,8 +190,8 @@ class MetadataHandler:
         self, caller: KafkaClient, version: int, frame: memoryview, body_at: int, run_in_executor: RunInExecutor
     ) -> bytes:
         """Return the response's body. The request's bytes are the key in the cache. Raises Malformed."""
-        client = (caller.principal, caller.host, *sorted(caller.roles)) if caller.is_checked else ()
-        key = _Key(version, caller.listener, caller.local_host, bytes(frame[body_at:]), client)
+        client = (caller.principal, caller.host) if caller.is_checked else None
+        key = _Key(version, caller.listener, caller.local_host, bytes(frame[body_at:]), client, caller.roles)
         cached = self._cache.get(key)
         if cached is not None and cached[0] == self._state(self._view.quorum_leader):
             if caller.is_in_trial:
@@ -212,7 +213,7 @@ class MetadataHandler:
         return _State(self._changes, quorum_leader)
 
     def _store(self, key: _Key, state: _State, body: bytes, decoded: DecodedMetadata) -> None:
-        size = len(body) + 2 * len(key.request_body) + sum(map(len, key.client))
+        size = len(body) + 2 * len(key.request_body) + sum(map(len, key.roles))
         if size > CACHE_BYTES_MAX // 4:
             return
         self._bytes += size  # replaced responses count until the cache is cleared
