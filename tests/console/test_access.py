@@ -14,21 +14,15 @@ from playwright.sync_api import Browser, Locator, Page, expect  # noqa: E402
 
 from tests.broker.kafka_client import connected  # noqa: E402
 
-from .browser import CHROMIUM, chromium, open_page  # noqa: E402
+from .browser import CHROMIUM, open_page  # noqa: E402
 from .looks import check_looks  # noqa: E402
-from .test_console import by_sdk  # noqa: E402
+from .test_console import browser, by_sdk  # noqa: E402, F401
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
 
 MARKUP = '<img src=x onerror="document.title=1">'
 TABS = ("users", "permissions", "tokens", "quotas", "refused")
 SCREENS = (*(f"access/{tab}" for tab in TABS), "clients", "clients/metrics")
-
-
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
-    with chromium() as running:
-        yield running
 
 
 @pytest.fixture
@@ -39,7 +33,7 @@ def servers(tmp_path: Path) -> Iterator[LocalCluster]:
 
 
 @pytest.fixture
-def page(browser: Browser) -> Iterator[Page]:
+def page(browser: Browser) -> Iterator[Page]:  # noqa: F811
     opened = open_page(browser, [])  # Chromium writes each refused request on its console
     yield opened
     opened.close()
@@ -117,7 +111,7 @@ def test_the_clients_are_listed_and_found(page: Page, servers: LocalCluster) -> 
 
 
 @pytest.mark.parametrize("look", ["light", "dark", "phone"])
-def test_every_screen_is_accessible(browser: Browser, servers: LocalCluster, look: str) -> None:
+def test_every_screen_is_accessible(browser: Browser, servers: LocalCluster, look: str) -> None:  # noqa: F811
     from axe_playwright_python.sync_playwright import Axe
 
     size = {"width": 390, "height": 800} if look == "phone" else {"width": 1200, "height": 800}

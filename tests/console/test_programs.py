@@ -19,9 +19,9 @@ from tests.connect.workers.running import workers
 playwright = pytest.importorskip("playwright.sync_api", reason="playwright is not installed")
 from playwright.sync_api import Browser, Locator, Page, expect  # noqa: E402
 
-from .browser import CHROMIUM, chromium, open_page  # noqa: E402
+from .browser import CHROMIUM, open_page  # noqa: E402
 from .looks import check_looks  # noqa: E402
-from .test_console import by_sdk, url  # noqa: E402
+from .test_console import browser, by_sdk, url  # noqa: E402, F401
 
 pytestmark = [pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed"), pytest.mark.processes]
 
@@ -32,14 +32,8 @@ def servers() -> Iterator[LocalCluster]:
         yield running
 
 
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
-    with chromium() as running:
-        yield running
-
-
 @pytest.fixture
-def page(browser: Browser) -> Iterator[Page]:
+def page(browser: Browser) -> Iterator[Page]:  # noqa: F811
     messages: list[str] = []
     opened = open_page(browser, messages, bypass_csp=True)  # for axe
     yield opened

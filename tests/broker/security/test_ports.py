@@ -18,7 +18,7 @@ from ottla.broker.http.permissions import ROUTES, RouteProtection
 from ottla.broker.http_server import HttpServer
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.metrics.node_metrics import Metrics
-from ottla.broker.security.access import RememberedMode, own_transactions
+from ottla.broker.security.access import RememberedMode
 from ottla.broker.security.http_logins import HttpLogins
 from ottla.broker.settings import Settings
 from ottla.cli.main import run
@@ -69,12 +69,13 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
         with sync.connect(servers) as client:
             client.admin.create_topic("orders", partitions=1)
             client.admin.create_topic("secret", partitions=1)
-            for name in ("shop", "nobody"):
+            users = ("shop", "nobody", "guest")
+            for name in users:
                 client.admin.add_user(name, "password")
             client.admin.add_user("admin", "password", is_super=True)
             client.admin.grant("shop", "produce", "orders")
             client.admin.grant("shop", "consume", "orders", groups="billing")
-            tokens = {name: client.admin.add_token(name, expires_s=3600) for name in ("shop", "nobody", "admin")}
+            tokens = {name: client.admin.add_token(name, expires_s=3600) for name in (*users, "admin")}
             client.admin.set_security_mode("on")
         yield Secured(servers, file, tokens)
 
@@ -236,18 +237,17 @@ def test_a_path_is_closed_to_strangers_and_to_users_without_permissions(
     there = path.format(**names) + QUERIES.get((method, path), "")
     assert secured.http(there, "", method, body)[0] == 401
     assert secured.http(there, "no-token", method, body)[0] == 401
+    # A refused transaction is aborted, and its user would see it in the list.
+    user = "guest" if (method, path) == ("POST", "/v1/transactions") else "nobody"
     status, response = 503, b""
     while status == 503:  # a coordinator is still loading
-        status, response = secured.http(there, "nobody", method, body)
+        status, response = secured.http(there, user, method, body)
     if (method, path) == ("POST", "/v1/session"):
         assert status == 401, "it takes only a password"
     elif path == "/v1/session":
         assert json.loads(response) == {"user": "nobody", "roles": [], "mode": "on", "tls_required": True}
     elif path == "/openapi.json":
         assert status == 200
-    elif (method, path) == ("GET", "/v1/transactions"):  # a refused POST leaves the user's own, aborted transaction
-        ids = [each["id"] for each in json.loads(response)["transactions"]]
-        assert [name for name in ids if not name.startswith(own_transactions("User:nobody"))] == []
     elif method == "GET" and path in LISTS:
         assert (status, next(iter(json.loads(response).values()))) == (200, [])
     elif path == "/associations{rest}" and method in ("GET", "POST"):

@@ -22,7 +22,7 @@ from tests.client.time_limit import limited
 from .backed_up import committed, committed_offsets, topic_of
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def servers() -> Any:
     with cluster(3) as running:
         yield running
@@ -32,9 +32,6 @@ def servers() -> Any:
 async def client(servers: LocalCluster) -> AsyncIterator[ottla.Client]:
     async with ottla.connect(servers) as connected:
         yield connected
-        for topic in await connected.admin.list_topics():
-            if not topic.name.startswith("__"):
-                await connected.admin.delete_topic(topic.name)
 
 
 @limited
@@ -64,7 +61,7 @@ async def test_no_group_has_read_more_than_the_backup_has(
         _, made, _ = await make_backup(client, DirectoryLocation(tmp_path), BackupSelection())
     offsets = await asyncio.to_thread(committed_offsets, tmp_path, made)
     (log,) = topic_of(made, "orders").logs
-    assert offsets["billing", "orders", 0] == 1
+    assert offsets == {("billing", "orders", 0): 1}
     assert log.end == 2
 
 
