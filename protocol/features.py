@@ -50,3 +50,5 @@ AUTO_BALANCE_LEVEL = 3
 """The controller moves replicas by itself, and the metadata has successors of brokers and pinned partitions."""
 REMOTE_STORAGE_LEVEL = 3
 """Tiered storage: the metadata has a store's id, and pointers to remote records."""
+
+# --- level 4 ---------------------------------------------------------------------------------------------------------

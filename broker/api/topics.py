@@ -6,7 +6,7 @@ from ottla.log.environment.randomness import RandomSource, new_id
 from ottla.log.model import TopicId
 from ottla.protocol.admin import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest, TopicChanged
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import AUTO_BALANCE_LEVEL
+from ottla.protocol.features import AUTO_BALANCE_LEVEL, CANONICAL_CONFIGS_LEVEL, CONFIG_TABLES_LEVEL
 from ottla.protocol.message import AUDIT_TOPIC, SCHEMA_TOPIC
 from ottla.raft.metadata.commands import (
     Body,
@@ -89,14 +89,17 @@ class TopicsApi:
         if request.assignments is None:
             partitions = self._default_partitions if partitions is None else partitions
             factor = self._default_replication_factor if factor is None else factor
-        command = (CreateTopicWithConfigs, CreateTopic3, CreateTopic4)[self._controller.level - 1]
+        level = self._controller.level
+        command = CreateTopicWithConfigs
+        if level >= CONFIG_TABLES_LEVEL:
+            command = CreateTopic4 if level >= CANONICAL_CONFIGS_LEVEL else CreateTopic3
         return command(
             name=request.name,
             topic_id=TopicId(new_id(self._rng)),
             partition_count=partitions,
             replication_factor=factor,
             assignments=request.assignments,
-            configs={name: normalized_value(value, self._controller.level) for name, value in request.configs.items()},
+            configs={name: normalized_value(value, level) for name, value in request.configs.items()},
             placement_seed=self._rng.randbelow(1 << 31),
             auto_created=auto_created,
         )

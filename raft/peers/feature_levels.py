@@ -32,5 +32,5 @@ class SupportedLevels(NamedTuple):
 
 FIRST = SupportedLevels()
 """The levels of the first release, which does not send them."""
-KNOWN = SupportedLevels(1, 3)
+KNOWN = SupportedLevels(1, 4)
 """The levels of this release."""

@@ -12,7 +12,7 @@ from typing import Any
 
 from ottla.raft.metadata.config_rules import CLUSTER_ONLY, ConfigRule
 from ottla.raft.metadata.config_tables import tables_at
-from ottla.raft.metadata.group_configs import GROUP_CONFIGS
+from ottla.raft.metadata.group_configs import group_configs_at
 
 from .surface import text_of_sections
 
@@ -28,8 +28,8 @@ def describe_tables(level: int) -> dict[str, Any]:
     """Return each rule of a level: its default, its range, and a digest of its verdicts on VALUES."""
     tables = tables_at(level)
     found = _rules("topic", tables.topic) | _rules("broker", tables.broker)
-    if level == 2:
-        found |= _rules("group", GROUP_CONFIGS)
+    if level > 1:
+        found |= _rules("group", group_configs_at(level))
     return found | {"defaults": dict(tables.defaults), "cluster only": sorted(CLUSTER_ONLY)}
 
 

@@ -2,7 +2,8 @@
 
 Each folder beside this file is named after a released commit. It contains the data of three nodes after a clean stop
 (`clean.tgz`) and after `kill -9` of all of them (`killed.tgz`), a record of what was written (`clean.json`,
-`killed.json`), and a program that was written against that release. Nobody edits these files.
+`killed.json`), and a program that was written against that release. `flags` has options that `ottla dev`
+needs for the data. Nobody edits these files.
 
 The clean data is used at its own level. The killed data is first raised to the newest level.
 """
@@ -91,7 +92,7 @@ def raise_to_the_newest_level(server: str, directory: Path) -> None:
 
 @pytest.mark.parametrize("stopped", [pytest.param("clean", marks=pytest.mark.long), "killed"])
 @pytest.mark.parametrize(
-    "commit", [pytest.param(each, marks=() if each == "aedb104" else pytest.mark.long) for each in COMMITS]
+    "commit", [pytest.param(each, marks=() if each == "6f1a666" else pytest.mark.long) for each in COMMITS]
 )
 def test_released_data_and_a_released_program_still_work(
     commit: str, stopped: str, tmp_path: Path, ports_of_the_data: None
@@ -101,8 +102,9 @@ def test_released_data_and_a_released_program_still_work(
         stored.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian's Python 3.11.2 has none
         stored.extractall(tmp_path)
     ports = ("--base-http", HTTP_PORT, "--base-kafka", KAFKA_PORT)
+    flags = (released / "flags").read_text().split() if (released / "flags").exists() else []
     try:
-        started = run(OTTLA, "dev", "-n", 3, "--data", data, *ports, "--detach", directory=tmp_path)
+        started = run(OTTLA, "dev", "-n", 3, "--data", data, *ports, *flags, "--detach", directory=tmp_path)
         assert started.returncode == 0, f"the nodes do not start with data that {commit} stored:\n{started.stdout}"
         server, written = f"127.0.0.1:{HTTP_PORT}", released / f"{stopped}.json"
         if stopped == "killed":

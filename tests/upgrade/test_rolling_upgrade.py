@@ -26,7 +26,7 @@ pytestmark = pytest.mark.processes
 COMMANDS = 2_500 if NIGHTLY else 1_100
 """Changes of the metadata at each stage. Nodes compare digests of the metadata after every 1,000."""
 TOPICS = ("new-sdk", "old-sdk", "kafka")
-LEVELS = {"6aea680": 1, "aedb104": 2}
+LEVELS = {"6aea680": 1, "aedb104": 2, "6f1a666": 3}
 """The level at which each release founds a cluster."""
 FORWARD = ("new",)
 BACK_AND_FORWARD = ("new", "old", "new, killed")
@@ -134,7 +134,7 @@ async def finalize(cluster: Cluster, level: int, gone: list[int]) -> None:
 
 
 async def test_three_releases_share_a_cluster_at_the_level_that_all_know(tmp_path: Path) -> None:
-    first, second = (Release(commit, tmp_path / commit) for commit in LEVELS)
+    first, second = (Release(commit, tmp_path / commit) for commit in ("6aea680", "aedb104"))
     cluster = Cluster(tmp_path, 3)
     cluster.node(2).environment, cluster.node(3).environment = first.environment, second.environment
     async with cluster:

@@ -87,7 +87,7 @@ def test_the_check_finds_what_would_stop_clients() -> None:
     assert failed(OLD, OLD, OLD) == {}
     assert failed(OLD, OLD, None).keys() == {"nodes", "quorum"}
     assert failed(OLD, OLD, OLD, room_bytes=5).keys() == {"backup"}
-    assert "but the cluster is at level 4." in failed((2, 4), (2, 4), (2, 4), cluster_level=4)["levels"]
+    assert "but the cluster is at level 9." in failed((2, 9), (2, 9), (2, 9), cluster_level=9)["levels"]
 
 
 def test_the_quorums_leader_is_the_last_to_change() -> None:
@@ -122,9 +122,11 @@ def test_an_upgrade_is_finished_and_what_it_brings_works(capfd: pytest.CaptureFi
         output = capfd.readouterr().err
         assert "The cluster is at level 3.\nauto.balance is off" in output
         assert "ottla config set auto.balance=balance\nPartitions that were placed by hand before" in output
+        assert run(["upgrade", "finalize", "--yes", *servers]) == 0
+        assert "auto.balance" not in capfd.readouterr().err
         assert run(["upgrade", "status", *servers]) == 0
         shown = capfd.readouterr().out
-        assert shown.startswith("level    3\n")
+        assert shown.startswith("level    4\n")
         assert "There is nothing to finish" in shown
 
 
@@ -133,7 +135,7 @@ def test_both_commands_ask_a_cluster(ottla_cluster: LocalCluster, capfd: pytest.
     servers = ("--servers", *ottla_cluster)
     assert run(["upgrade", "status", "-o", "json", *servers]) == 0
     [node] = json.loads(capfd.readouterr().out)["nodes"]
-    assert node["levels"] == "1-3"
+    assert node["levels"] == "1-4"
     assert run(["upgrade", "check", *servers]) == 1
     shown = capfd.readouterr().out
     assert "1 of 1 voters answer, and none may be down." in shown

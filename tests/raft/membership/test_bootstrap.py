@@ -142,7 +142,7 @@ def formed_at(level: int, cluster_id: str = "") -> BootstrapResponse:
 def test_the_others_begin_at_the_level_of_the_first() -> None:
     assert decide_bootstrap(local("b"), {A: formed_at(2), B: says("b")}) == AdoptVoters(VOTERS, 2, 2)
     assert decide_bootstrap(local("d", (A,)), {A: formed_at(2)}) == Observe(VOTERS, 2)
-    refused = decide_bootstrap(local("b"), {A: formed_at(4), B: says("b")})
+    refused = decide_bootstrap(local("b"), {A: formed_at(KNOWN.newest + 1), B: says("b")})
     assert isinstance(refused, Refuse)
     assert refused.code == "OTTLA-WRONG-LEVEL"
     assert "only level" in refused.message or "knows levels" in refused.message
@@ -205,7 +205,7 @@ def test_saving_is_all_or_nothing_at_every_cut() -> None:
         (b"{", "OTTLA-IDENTITY-DAMAGED"),
         (b"\xff\xfe", "OTTLA-IDENTITY-DAMAGED"),
         (b'{"directory_id":"d","state":"formed"}', "OTTLA-IDENTITY-DAMAGED"),
-        (b'{"directory_id":"d","format_version":4}', "OTTLA-FORMAT-UNKNOWN"),
+        (b'{"directory_id":"d","format_version":99}', "OTTLA-FORMAT-UNKNOWN"),
     ],
 )
 def test_an_identity_that_cannot_be_trusted_is_refused(content: bytes, code: str) -> None:
