@@ -52,3 +52,5 @@ REMOTE_STORAGE_LEVEL = 3
 """Tiered storage: the metadata has a store's id, and pointers to remote records."""
 
 # --- level 4 ---------------------------------------------------------------------------------------------------------
+TXN_CRC_LEVEL = 4
+"""The transaction index of a sealed segment has a file with its CRC."""

@@ -7,48 +7,71 @@ broker follows again. Then an empty log takes its place, and gets everything fro
 |---|---|
 | offline here and in the metadata, and another one leads | set its log aside, and propose ReplicasReturn |
 | not offline in the metadata any more | open the empty log, which follows the leader |
+
+A replica whose first segments were missing at the start is *incomplete*. The registration has taken it out of ISR and
+ELR, and it does not fetch. It keeps its records until a leader responds, because they may be the last ones: an operator
+can still elect it. Then it fetches everything again, unless the leader's log starts no earlier. Its old files are
+deleted, since a full disk is the usual reason for missing ones.
 """
 
 from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 
 import structlog
 
 from ottla.log.environment.scheduling import next_tick
 from ottla.log.errors import CorruptLog, LogError
-from ottla.log.model import BrokerEpoch, LeaderEpoch, TopicIdPartition, TopicPartition
+from ottla.log.model import BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicIdPartition, TopicPartition
 from ottla.protocol.features import REPLICA_RETURN_LEVEL
+from ottla.protocol.offsets import EARLIEST, ListOffsetsRequest, ListOffsetsResponse, OffsetQuery
+from ottla.protocol.requests import Request, Response
 from ottla.raft.controller.log_elections import LogEnd
 from ottla.raft.metadata.commands import ReplicasReturn
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import ANY_REPLICA
 
 from ..peers.controller_channel import ControllerChannel, ControllerUnavailable
+from .replica import Replica
 from .replica_manager import ReplicaManager
 
 log = structlog.get_logger(__name__)
 
 CHECK_INTERVAL_S = 1.0
 SUBMIT_S = 10.0
+ASK_S = 2.0
 TIMES_MAX = 3
 """With so many damaged logs in a day, an operator must inspect the disk. Others stay offline until the node restarts.
 """
 DAY_S = 86_400.0
 
+Ask = Callable[[BrokerId, Request, float], Awaitable[Response | None]]
+
 
 class DamagedReplicas:
     """Brings this broker's damaged replicas back, one at a time."""
 
-    def __init__(self, manager: ReplicaManager, channel: ControllerChannel) -> None:
+    def __init__(self, manager: ReplicaManager, channel: ControllerChannel, ask: Ask) -> None:
+        """``ask`` sends a request to another node, and returns None if that does not respond in so many seconds."""
+        self._ask = ask
         self._manager = manager
         self._channel = channel
         self._set_aside: set[TopicIdPartition] = set()
         self._found_s: defaultdict[Path, list[float]] = defaultdict(list)  # when logs of a directory were set aside
 
+    def gauges(self) -> Iterable[tuple[str, str, float]]:
+        """Yield the gauges for `/metrics`."""
+        yield (
+            "ottla_log_incomplete",
+            "Logs whose first segments were missing at the start",
+            len(self._manager.incomplete),
+        )
+
     async def run(self, epoch: BrokerEpoch) -> None:
         """Check for damaged replicas until cancelled."""
         while True:
             await next_tick(CHECK_INTERVAL_S)
+            await self._complete_all()
             offline = self._manager.offline
             self._set_aside &= offline.keys()
             for key, error in list(offline.items()):
@@ -57,6 +80,30 @@ class DamagedReplicas:
                         await self._bring_back(key, error, epoch)
                     except (ControllerUnavailable, LogError, OSError) as problem:
                         log.warning("replica.not_back", partition=str(key), problem=str(problem))
+
+    async def _complete_all(self) -> None:
+        silent: set[BrokerId] = set()
+        for replica in list(self._manager.incomplete):
+            follower = replica.follower
+            if replica.log.missing_from is None or follower is None or follower.leader in silent:
+                continue
+            query = OffsetQuery(replica.topic_id, replica.partition, EARLIEST, follower.leader_epoch)
+            response = await self._ask(follower.leader, ListOffsetsRequest((query,)), ASK_S)
+            if not isinstance(response, ListOffsetsResponse):
+                silent.add(follower.leader)
+            elif (start := response.partitions[0].offset) is not None and replica.follower is follower:
+                await self._complete(replica, start)
+
+    async def _complete(self, replica: Replica, leader_start: Offset) -> None:
+        follower = replica.follower
+        try:
+            if leader_start < replica.log.local_start_offset and (write := replica.log.prepare_truncation(None)):
+                await self._manager.run_blocking(write)
+        except LogError as problem:
+            log.warning("replica.not_back", partition=str(replica.name), problem=str(problem))
+            return
+        if replica.follower is follower and replica.log.missing_from is not None:
+            self._manager.complete(replica, leader_start)
 
     async def _bring_back(self, key: TopicIdPartition, error: LogError, epoch: BrokerEpoch) -> None:
         manager, state = self._manager, self._manager.image.partition(*key)

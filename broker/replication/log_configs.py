@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from ottla.log.config import LogConfig
 from ottla.log.model import BrokerId
+from ottla.protocol.features import TXN_CRC_LEVEL
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.raft.metadata.config_rules import LONG_MAX, canonical, elements
 from ottla.raft.metadata.config_tables import (
@@ -66,7 +67,7 @@ def log_config(image: MetadataImage, topic: Topic, broker: BrokerId) -> LogConfi
         fields[field.replace(".", "_")] = (
             None if (limit := int(_topic_setting(image, topic, broker, field).value)) < 0 else limit
         )
-    config = LogConfig(**fields)
+    config = LogConfig(**fields, has_txn_crcs=level_to_use(image) >= TXN_CRC_LEVEL)
     if _topic_setting(image, topic, broker, REMOTE_ENABLE).value != "true" or config.compacts:
         return config
     return replace(

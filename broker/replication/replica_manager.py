@@ -56,6 +56,7 @@ from ottla.log.segment.producer_snapshot import SnapshotEntry
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.produce import NO_REPLICA
+from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage, Partition, Topic, empty_image
 
 from ..errors import ApiError
@@ -64,7 +65,7 @@ from ..resources.background_tasks import BackgroundTasks, OnBug
 from .log_configs import log_config
 from .log_tasks import DeletionWriter, LogOpener, LogRemover
 from .replica import GroupSync, Replica
-from .replica_roles import PartitionLeader
+from .replica_roles import FollowerStep, PartitionLeader
 from .throttle import (
     FOLLOWER_RATE,
     FOLLOWER_REPLICAS,
@@ -202,6 +203,7 @@ class ReplicaManager:
         self.replicas: dict[TopicIdPartition, Replica] = {}
         self.traffic: dict[str, TopicStats] = {}  # by topic
         self.offline: dict[TopicIdPartition, LogError] = {}  # replicas whose logs could not be opened, or failed later
+        self.incomplete: dict[Replica, None] = {}  # their first segments were missing; see damaged_replicas.py
         self.fetchers: Fetchers | None = None
         self.remote: RemoteLogs | None = None  # set before an image with a remote store is applied
         self.on_offline: Callable[[], None] = lambda: None
@@ -220,7 +222,7 @@ class ReplicaManager:
         self._applying: asyncio.Task[None] | None = None  # applies those
         self._new_leaderships: list[tuple[TopicPartition, Partition]] = []  # not logged yet
         self.run_blocking = run_blocking
-        self._configs: dict[tuple[frozenset[tuple[str, str]], bool], LogConfig] = {}  # by the settings of a topic
+        self._configs: dict[tuple[frozenset[tuple[str, str]], bool, int], LogConfig] = {}  # by a topic's settings
         self._configs_under: object = None  # the broker configs on which that cache is based
         self.lag_s_max = lag_s_max
         self.on_bug: OnBug = lambda error: None
@@ -361,7 +363,8 @@ class ReplicaManager:
         everything, self._took_roles = not self._took_roles, True
         if everything:
             self._remove_forgotten()
-        # A default affects every topic, and so does a remote store.
+        # A default affects every topic, and so do a remote store and the feature level.
+        everything |= level_to_use(before) != level_to_use(image)
         everything |= (
             before.broker_configs is not image.broker_configs or before.remote.store_id != image.remote.store_id
         )
@@ -441,7 +444,7 @@ class ReplicaManager:
         if self._configs_under is not self.image.broker_configs or len(self._configs) > CONFIGS_KEPT:
             self._configs, self._configs_under = {}, self.image.broker_configs
         may_tier = bool(self.image.remote.store_id) and topic.name not in INTERNAL_TOPICS
-        settings = frozenset(topic.configs.items()), may_tier
+        settings = frozenset(topic.configs.items()), may_tier, level_to_use(self.image)
         config = self._configs.get(settings)
         if config is None:
             config = self._configs[settings] = log_config(self.image, topic, self.local)
@@ -465,7 +468,7 @@ class ReplicaManager:
 
     def _configure(self, replica: Replica, config: LogConfig) -> None:
         replica.log.config = config
-        if not replica.log.flush_is_settled:
+        if not replica.log.flush_is_settled or replica.log.lacks_txn_crcs:
             self._group_sync.want(replica)
 
     def _take_role(self, replica: Replica, state: Partition, min_insync: int) -> None:
@@ -478,6 +481,14 @@ class ReplicaManager:
             replica.leave()
             return
         if state.leader == self.local:
+            if (missing_from := replica.log.missing_from) is not None:  # only after an unclean election
+                log.error(
+                    "log.records_lost",
+                    partition=str(replica.name),
+                    start=missing_from,
+                    end=replica.log.local_start_offset,
+                )
+                replica.log.accept_start()
             now_s = self.clock.monotonic()
             replica.lead(self.local, state, min_insync=min_insync, now_s=now_s, lag_s_max=self.lag_s_max)
             self._new_leaderships.append((replica.name, state))
@@ -503,6 +514,17 @@ class ReplicaManager:
             self.fail(replica, error)
         self._report(replica)
 
+    def complete(self, replica: Replica, leader_start: Offset) -> None:
+        """Let a follower fetch whose first segments are missing: from ``leader_start`` if it lacks records there."""
+        if replica.log.local_start_offset <= leader_start:
+            replica.log.accept_start()
+        else:
+            try:
+                replica.apply(FollowerStep(reset_to=leader_start), memoryview(b""))
+            except LogError as error:
+                self.fail(replica, error)
+        self._report(replica)
+
     def _log_leaderships(self) -> None:
         """Log the leaderships that were taken in this step, one by one only if they are few."""
         new, self._new_leaderships = self._new_leaderships, []
@@ -516,8 +538,8 @@ class ReplicaManager:
         await self.run_blocking(self.logs.checkpoint_log_starts)
 
     def _report(self, replica: Replica) -> None:
-        """Let the leader know what changed in a follower's log."""
-        if replica.follower is not None and self.fetchers is not None:
+        """Let the leader know what changed in a follower's log. One with missing segments must not join the ISR."""
+        if replica.follower is not None and self.fetchers is not None and replica.log.missing_from is None:
             self.fetchers.follow(replica)
 
     def _unfollow(self, replica: Replica) -> None:
@@ -595,6 +617,7 @@ class ReplicaManager:
             await self._set_aside(name, topic.topic_id)  # deleted or moved away while its log was opened
             return
         self.replicas[key] = replica
+        self._check_start(replica)
         replica.traffic = self.traffic.setdefault(name.topic, replica.traffic)
         replica.loader, replica.run_blocking = self.loader, self.run_blocking
         replica.on_growth = self._group_sync.appended
@@ -606,6 +629,23 @@ class ReplicaManager:
         if self.active:
             self._apply_state(replica, current, state, self._config_of(current))
             self._log_leaderships()
+
+    def _check_start(self, replica: Replica) -> None:
+        """Note a log whose first segments are missing, unless the remote store has their records."""
+        opened, pointer = replica.log, self.image.remote.pointer(replica.topic_id, replica.partition)
+        if opened.missing_from is None:
+            return
+        if pointer.is_unverified or opened.local_start_offset <= max(pointer.start_offset, pointer.end_offset):
+            opened.missing_from = None
+            return
+        self.incomplete[replica] = None
+        log.error(
+            "log.segments_missing",
+            partition=str(replica.name),
+            start=max(opened.missing_from, pointer.end_offset),
+            end=opened.local_start_offset,
+            hint="They are fetched from the leader. If the partition has none, see: ottla doctor",
+        )
 
     def _open_again(self, key: TopicIdPartition, topic: Topic) -> None:
         """Try again to open a log for which the disk was full, if the image still assigns it to this broker."""

@@ -218,7 +218,8 @@ class Components(QuorumComponents):
         metrics.add_gauges(self.manager.loader)
         self.fetchers = ReplicaFetcherManager(self._make_fetcher)
         self.offline_reporter = OfflineReporter(self.manager, self.channel)
-        self.damaged_replicas = DamagedReplicas(self.manager, self.channel)
+        self.damaged_replicas = DamagedReplicas(self.manager, self.channel, lambda *call: self.sdk_handlers.ask(*call))
+        metrics.add_gauges(self.damaged_replicas)
         self.alter_partition_manager = AlterPartitionManager(
             self.manager, self.channel, environment.clock, self.wait_applied
         )

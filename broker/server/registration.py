@@ -176,6 +176,7 @@ class RunRegistration:
         damaged = {
             *(key for key, error in manager.offline.items() if not isinstance(error, StorageFailed)),
             *(TopicIdPartition(lost.topic_id, lost.topic_partition.partition) for lost in components.logs.quarantined),
+            *(TopicIdPartition(each.topic_id, each.partition) for each in manager.incomplete),
             *self._returned_replicas(),
         }
         too_many = max(len(damaged), len(manager.offline)) > MAX_DAMAGED

@@ -33,7 +33,7 @@ class LogOffsets(NamedTuple):
     @classmethod
     def of(cls, log: PartitionLog, high_watermark: Offset) -> "LogOffsets":
         """Return the log's current offsets."""
-        return cls(log.recovery_point, high_watermark, log.log_start_offset, _first_dirty(log))
+        return cls(log.recovery_point, high_watermark, log.log_start_to_checkpoint, _first_dirty(log))
 
 
 class DirectoryCheckpoints:
@@ -153,7 +153,7 @@ class DirectoryCheckpoints:
         """Write log start offsets, and first dirty offsets of compacted logs, if any has changed."""
         logs = set(self._logs())
         with self._starts_lock:
-            self._write_moved(self._log_start_file, self.log_starts, lambda log: log.log_start_offset)
+            self._write_moved(self._log_start_file, self.log_starts, lambda log: log.log_start_to_checkpoint)
             for log in logs.intersection(self._logs()):  # a log may have moved to another directory meanwhile
                 log.written_log_start = self.log_starts.get(log.topic_partition, Offset(0))
             self._write_moved(self._cleaned_file, self.first_dirty, _first_dirty)

@@ -183,7 +183,7 @@ class LogMove:
                 pass
         except FileGone as gone:
             raise self._damage(gone) from gone
-        self._target.expect_start(log.topic_partition, log.log_start_offset)
+        self._target.expect_start(log.topic_partition, log.log_start_to_checkpoint)
         with ExitStack() as undo:
             opened = [
                 undo.enter_context(closing(self._storage.open(self.copy.path / segment.path.name)))

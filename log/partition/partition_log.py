@@ -56,7 +56,7 @@ from .durability import DataDirectory, Durability, SyncPoint
 from .leader_epochs import EpochStart, LeaderEpochCache
 from .producer_state import OpenTransaction, ProducerStateManager
 from .recovery import OFFSET_MAX, RecoveredLog, recover
-from .swap import PendingSwap, finish_swaps, is_compacted, mark_compacted
+from .swap import PendingSwap, finish_swaps, is_compacted, is_deleting, mark_compacted
 
 EMPTY_BATCHES_MAX = 20_000
 """A read skips at most this many batches without records, which takes about 30 ms."""
@@ -134,6 +134,8 @@ class PartitionLog:
         self._clock = clock
         self._shared = data_directory
         self.first_dirty_offset = self.log_start_offset  # below it, each key was unique after the last cleaning
+        # If set, the segments from this offset to the log start offset are missing. See ``accept_start``.
+        self.missing_from = recovered.missing_from
         self.written_log_start = Offset(0)  # the log start offset in the checkpoint on disk
         self.cuts = 0  # number of truncations; background work compares it to notice one
         self.moves = 0  # number of moves to another directory, for the same purpose
@@ -176,6 +178,7 @@ class PartitionLog:
         """
         bind_to_topic(storage, directory, topic_id)
         refuse_condemned(storage, directory)
+        was_deleting = not clean and not config.is_tiered and is_deleting(storage, directory, log_start_offset)
         finish_swaps(storage, directory, index_interval_bytes=config.index_interval_bytes)
         has_gaps = is_compacted(storage, directory)
         recovered = recover(
@@ -187,6 +190,7 @@ class PartitionLog:
             now_ms=clock.now_ms(),
             cleaned_to=OFFSET_MAX if has_gaps else Offset(0),
             power_was_lost=power_was_lost,
+            log_start_offset=log_start_offset,
         )
         end = recovered.segments[-1].next_offset
         shared = data_directory or DataDirectory(storage, directory, clock)
@@ -194,6 +198,8 @@ class PartitionLog:
         log = cls(storage, directory, topic_partition, topic_id, config, clock, shared, recovered, durable)
         if has_gaps or config.compacts or config.restore_backup:
             log.empty_batches_end = end
+        if was_deleting and log.missing_from is not None:
+            log.accept_start()
         if log_start_offset > end:
             # A power failure lost the last appends. Records below the log start offset were deleted anyway, and none of
             # their offsets may be used again.
@@ -215,6 +221,11 @@ class PartitionLog:
         """The recovery point, or less after ``prepare_truncation``."""
         limit, point = self._durability.checkpoint_limit, self._sync_point.recovery_point
         return point if limit is None else min(point, limit.offset)
+
+    @property
+    def log_start_to_checkpoint(self) -> Offset:
+        """The log start offset, or less while segments are missing, so that the next start notices them too."""
+        return self.log_start_offset if self.missing_from is None else self.missing_from
 
     @property
     def local_start_offset(self) -> Offset:
@@ -647,6 +658,7 @@ class PartitionLog:
             self._segments.reset_at(offset)
             self.log_start_offset = self.log_end_offset = self.first_dirty_offset = offset
             self._sync_point.set(offset)
+            self.missing_from = None
             self._snapshots.drop_all()
             self._forget_from(Offset(0))
 
@@ -710,6 +722,18 @@ class PartitionLog:
         self.first_dirty_offset = max(self.first_dirty_offset, offset)
         self._epochs.cache.truncate_from_start(offset)
         return True
+
+    def accept_start(self) -> None:
+        """Let the log start with its first segment, because the missing ones are not needed or cannot be restored."""
+        self.missing_from = None
+        self._save_start()
+
+    def _save_start(self) -> None:
+        """Write the log start offset into the file of the epochs, unless the checkpoint has it. See recovery.py."""
+        if self.missing_from is None and self.written_log_start < self.log_start_offset:
+            self._epochs.cache.truncate_from_start(self.log_start_offset)
+            self._epochs.try_to_save(force=True)
+            self._is_settled = False
 
     @property
     def durable_log_start(self) -> Offset:
@@ -822,6 +846,11 @@ class PartitionLog:
         return self._durability.promise.given == self.config.flushes_before_ack
 
     @property
+    def lacks_txn_crcs(self) -> bool:
+        """Whether the next ``sync`` writes CRCs of transaction indexes."""
+        return self.has_aborted and bool(self._segments.without_txn_crc())
+
+    @property
     def survives_power_loss(self) -> bool:
         """Whether every record that this log ever acknowledged is durable."""
         return self._durability.promise.given
@@ -847,6 +876,7 @@ class PartitionLog:
                 self._segments.roll()
             if self.remote is None:
                 self.advance_log_start(self.segments[count].base_offset)
+                self._save_start()
             return self._segments.detach_first(count)
 
     @failpoint("log.roll_old")
@@ -930,7 +960,7 @@ class PartitionLog:
         assert not self.is_swapping
         self.directory = directory
         self.moves += 1
-        self.written_log_start = self.log_start_offset
+        self.written_log_start = self.log_start_to_checkpoint
         self._shared = shared
         self._is_settled = False
         self._segments.continue_in(directory, files)

@@ -8,6 +8,10 @@ disagrees, the headers of the batches are read instead.
 From the segment with the recovery point on, unless the last run stopped cleanly, every batch is read and its CRC
 checked, because a power failure may have torn the tail. A torn tail is cut off. Damage anywhere else, or followed by a
 valid batch, is not a torn tail: the files stay as they are, and the log does not open (CorruptLog).
+
+A log whose first segments are missing does open, because the rest is intact, but ``missing_from`` is set. The log start
+offset is stored twice for this: in the directory's checkpoint, which follows a deletion, and as the start of the first
+leader epoch, which is written before it. Segments are missing if both are below the first segment.
 """
 
 from collections.abc import Iterable, Sequence
@@ -22,16 +26,16 @@ from ..errors import CorruptBatch, CorruptLog
 from ..model import Offset
 from ..segment.producer_snapshot import SNAPSHOT_SUFFIX, UNWRITTEN_SUFFIX, ProducerSnapshots, SnapshotEntry
 from ..segment.segment import Segment, follows
-from ..segment.segment_names import INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX
+from ..segment.segment_names import INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, TXN_CRC_SUFFIX, TXN_INDEX_SUFFIX
 from ..segment.txn_index import AbortedTransaction
-from .checkpoint import read_epochs
+from .checkpoint import EPOCHS_FILE, read_epochs
 from .damage import corruption_evidence
 from .epoch_file import EpochFile
 from .leader_epochs import EpochStart, LeaderEpochCache
 from .producer_state import ProducerStateManager
 
 BASE_OFFSET_DIGITS = 20
-BESIDE_A_SEGMENT = (INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX)
+BESIDE_A_SEGMENT = (INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, TXN_CRC_SUFFIX)
 OFFSET_MAX = Offset((1 << 63) - 1)
 
 
@@ -45,6 +49,7 @@ class RecoveredLog:
     snapshots: ProducerSnapshots
     cut_bytes: int  # size of a torn tail that was cut off
     is_settled: bool  # the last run stopped cleanly, and no file was missing
+    missing_from: Offset | None  # the stored log start offset, if that is below the first segment
 
 
 class _EpochsDisagree(Exception):
@@ -61,17 +66,26 @@ def recover(
     now_ms: int,
     cleaned_to: Offset = Offset(0),  # noqa: B008
     power_was_lost: bool = False,
+    log_start_offset: Offset = Offset(0),  # noqa: B008
 ) -> RecoveredLog:
     """Recover the log in ``directory`` as described above. Raises CorruptLog, and then no record has changed.
 
     ``cleaned_to`` is the offset below which compaction may have left gaps. ``power_was_lost`` means that the machine
-    may have restarted since the log was written, so that unsynced records may have holes.
+    may have restarted since the log was written, so that unsynced records may have holes. ``log_start_offset`` comes
+    from the checkpoint.
     """
     names = storage.listdir(directory)
     segments = _open_segments(storage, directory, names, index_interval_bytes)
     snapshots = ProducerSnapshots(storage, directory)
     saved = read_epochs(storage, directory)
-    if recovery_point < (start := segments[0].base_offset) and (snapshots.newest(start) or (None,))[0] == start:
+    start = segments[0].base_offset
+    # A full truncation lowers the recovery point to 0 first. A power failure may tear a file that was just replaced.
+    was_reset = not clean and not recovery_point and not any(segment.size_bytes for segment in segments)
+    is_torn = saved is None and EPOCHS_FILE in names and power_was_lost and not clean
+    is_explained = was_reset or is_torn or (saved is not None and (not saved or saved[0][1] >= start))
+    missing_from = log_start_offset if log_start_offset < start and not is_explained else None
+    snapshots.drop_below(start)  # the batches that followed them are gone, markers included
+    if recovery_point < start and snapshots.newest(start) is not None:
         recovery_point = start  # the log has begun here with this snapshot, after the last checkpoint
 
     def run(epochs: Sequence[EpochStart] | None) -> RecoveredLog:
@@ -80,7 +94,7 @@ def recover(
         file = EpochFile(storage, directory, recovery.epochs, saved=(saved or ()) == recovery.epochs.entries)
         file.try_to_save()
         settled = clean and file.is_saved and recovery.is_settled
-        return RecoveredLog(segments, file, recovery.producers, snapshots, cut_bytes, settled)
+        return RecoveredLog(segments, file, recovery.producers, snapshots, cut_bytes, settled, missing_from)
 
     try:
         try:
@@ -105,7 +119,7 @@ def base_offset_in(name: str, suffix: str) -> Offset | None:
 
 def _open_segments(storage: Storage, directory: Path, names: Iterable[str], index_interval_bytes: int) -> list[Segment]:
     bases = [base for name in names if (base := base_offset_in(name, LOG_SUFFIX)) is not None]
-    with_aborted = {base_offset_in(name, TXN_INDEX_SUFFIX) for name in names}
+    with_aborted = {base_offset_in(name, suffix) for name in names for suffix in (TXN_INDEX_SUFFIX, TXN_CRC_SUFFIX)}
     storage.admit_segments(directory, len(bases) or 1, is_new_log=not bases)
     return [
         Segment(
@@ -131,7 +145,7 @@ def _remove_leftovers(storage: Storage, directory: Path, names: Iterable[str], b
 
 
 class _Recovery:
-    """One recovery skip the segments, in order."""
+    """One pass over the segments, in order."""
 
     def __init__(
         self,
@@ -187,7 +201,8 @@ class _Recovery:
     def is_settled(self) -> bool:
         """Whether all files of a clean stop were there."""
         last = self._segments[-1]
-        return last.is_sealed and not last.indexes_unsynced and self._producers_from == last.next_offset
+        are_synced = not any(segment.indexes_unsynced for segment in self._segments)
+        return last.is_sealed and are_synced and self._producers_from == last.next_offset
 
     def _load_producers(self) -> Offset:
         """Load the newest producer snapshot that can be trusted; return the offset from which batches must be read."""
@@ -200,7 +215,7 @@ class _Recovery:
 
     def _gap_before(self, number: int) -> CorruptBatch | None:
         before, segment = self._segments[number - 1 : number + 1]
-        if follows(before.next_offset, segment.base_offset, self._cleaned_to):
+        if before.next_offset == segment.base_offset:  # compaction leaves gaps only inside of segments
             return None
         return CorruptBatch(f"the next segment starts at {segment.base_offset}, but {before.next_offset} was expected")
 

@@ -75,6 +75,16 @@ def _finish(storage: Storage, directory: Path, base: Offset, index_interval_byte
     segment.rename("")
 
 
+def is_deleting(storage: Storage, directory: Path, log_start_offset: Offset) -> bool:
+    """Return whether retention has renamed segments that the checkpoint with ``log_start_offset`` still covers.
+
+    This explains the start of a log whose epochs were not written before: the disk was full, or the release was older.
+    """
+    names = storage.listdir(directory)
+    gone = (_BASE.match(name) for name in names if name.endswith(LOG_SUFFIX + DELETED))
+    return COMPACTED_FILE not in names and any(match and int(match[1]) >= log_start_offset for match in gone)
+
+
 def is_compacted(storage: Storage, directory: Path) -> bool:
     """Return whether this log may have gaps between offsets."""
     return storage.exists(directory / COMPACTED_FILE)

@@ -152,6 +152,10 @@ class ProducerSnapshots:
             self._remove(gone)
         return bool(gone)
 
+    def drop_below(self, offset: Offset) -> None:
+        """Delete snapshots below ``offset``, where the segments start. Errors are ignored."""
+        self.keep_only({found for found in self._on_disk if found >= offset})
+
     def drop_all(self) -> None:
         """Delete all snapshots, when the log is truncated fully."""
         with self._lock:

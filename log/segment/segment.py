@@ -1,5 +1,6 @@
 """A segment: batches in one ``.log`` file named by its base offset, with sparse indexes of offsets and times."""
 
+import errno
 import struct
 from collections.abc import Iterator, Sequence
 from contextlib import closing, nullcontext, suppress
@@ -16,7 +17,15 @@ from ..errors import CorruptBatch, CorruptLog
 from ..model import Offset, new_tuple
 from .index import INT32_MAX, IndexedBatch, OffsetIndex, TimedOffset, TimeIndex
 from .producer_snapshot import SNAPSHOT_SUFFIX
-from .segment_names import DELETED, INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, segment_name
+from .segment_names import (
+    DELETED,
+    INDEX_SUFFIX,
+    LOG_SUFFIX,
+    TIME_INDEX_SUFFIX,
+    TXN_CRC_SUFFIX,
+    TXN_INDEX_SUFFIX,
+    segment_name,
+)
 from .txn_index import TxnIndex
 
 SCAN_BYTES = 4096
@@ -127,6 +136,7 @@ class Segment:
         if create:
             self.reset_indexes()  # index files left by an earlier segment of this name are invalid
             storage.remove(self.aborted.path)
+            storage.remove(self.aborted.crc_path)
 
     # --- reads --------------------------------------------------------------------------------------------------------
 
@@ -506,6 +516,14 @@ class Segment:
             if not self.closed:
                 raise
 
+    def write_txn_crc(self) -> None:
+        """Write the CRC of the transaction index, unless the disk is full. Call it from an executor."""
+        try:
+            self.aborted.write_crc()
+        except OSError as error:
+            if not self.closed and error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                raise
+
     def try_to_seal(self) -> None:
         """Seal the segment, but ignore errors: indexes can be rebuilt, so a full disk must not stop the log."""
         with suppress(OSError, CorruptLog):
@@ -530,8 +548,9 @@ class Segment:
     def rename(self, state: str) -> None:
         """Rename the files so that they end with ``state``; "" means part of the log.
 
-        This is durable once the directory is synced. Indexes without their segment are ignored, but a missing index of
-        aborted transactions is not noticed. So the ``.log`` file is the last to enter the log, and the first to leave.
+        This is durable once the directory is synced. Indexes without their segment are ignored, but it is not noticed
+        if an index of aborted transactions and its CRC are both missing. So the ``.log`` file is the last to enter the
+        log, and the first to leave.
         """
         before, self._state = self.paths, state
         self._set_paths()
@@ -545,6 +564,7 @@ class Segment:
         old, self._file = self._file, file
         self.path = directory / self.path.name
         self._set_paths()
+        self.aborted.lacks_crc = self.aborted.exists
         with suppress(OSError):
             old.close()
 
@@ -567,7 +587,7 @@ class Segment:
     @property
     def paths(self) -> tuple[Path, ...]:
         """Current paths of the segment's files; the ``.log`` file is first."""
-        return tuple(map(self._named, (LOG_SUFFIX, INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX)))
+        return tuple(map(self._named, (LOG_SUFFIX, INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, TXN_CRC_SUFFIX)))
 
     def delete(self) -> None:
         """Close and delete the segment's files. Durable once the directory is synced."""

@@ -6,6 +6,7 @@ LOG_SUFFIX = ".log"
 INDEX_SUFFIX = ".index"
 TIME_INDEX_SUFFIX = ".timeindex"
 TXN_INDEX_SUFFIX = ".txnindex"
+TXN_CRC_SUFFIX = ".txncrc"
 CLEANED, SWAP, DELETED = ".cleaned", ".swap", ".deleted"
 """Suffixes of files that are being written, that are about to replace others, and that have left the log."""
 

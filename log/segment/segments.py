@@ -215,12 +215,20 @@ class SegmentList:
         bases = (segment.base_offset for segment in tuple(self._segments)[:-1] if not segment.is_sealed)
         return min(end, min(bases, default=end))
 
+    def without_txn_crc(self) -> list[Segment]:
+        """Return the sealed segments whose transaction index needs a new CRC."""
+        segments = tuple(self._segments) if self.config.has_txn_crcs else ()
+        return [segment for segment in segments if segment.aborted.lacks_crc and segment.is_sealed]
+
     def sync_above(self, recovery_point: Offset) -> None:
         """Sync the directory, all segments that reach above ``recovery_point``, and the indexes of sealed segments.
 
         Called from executors, so it works on a copy of the segment list.
         """
         segments, names_unsynced = tuple(self._segments), self._names_unsynced
+        for segment in self.without_txn_crc():
+            segment.write_txn_crc()
+            names_unsynced = True
         if names_unsynced:
             self._names_unsynced = False
             self._storage.sync_directory(self._directory)

@@ -4,6 +4,10 @@
 
 They are sorted by last offset, which is that of the abort marker. ``read_committed`` consumers skip these transactions
 (KIP-98). A segment without such a file has none.
+
+The format cannot show that entries are lost or changed. So the index of a sealed segment has a second file,
+``.txncrc``, with the CRC-32C of all entries (u32). If only the CRC is there, or if it differs, recovery rebuilds the
+index from the batches. Below feature level 4 no CRC is written; the scrub then finds such damage.
 """
 
 import struct
@@ -13,12 +17,15 @@ from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
+from ..batch.checksum import crc32c
 from ..environment.storage import Storage
 from ..errors import CorruptLog
 from ..model import Offset, ProducerId
+from .segment_names import TXN_CRC_SUFFIX, TXN_INDEX_SUFFIX
 
 VERSION = 0
 ENTRY = struct.Struct(">hqqqq")
+_CRC = struct.Struct(">I")
 _LAST_OFFSET = struct.Struct(">q")
 _LAST_OFFSET_AT = 18
 
@@ -41,7 +48,7 @@ class TxnIndex:
     They are read at the first use and then stay in memory, encoded. New ones are in memory until ``flush``.
     """
 
-    __slots__ = ("_base_offset", "_entries", "_exists", "_path", "_saved", "_storage")
+    __slots__ = ("_base_offset", "_entries", "_exists", "_path", "_saved", "_storage", "lacks_crc")
 
     def __init__(self, storage: Storage, path: Path, base_offset: Offset, *, exists: bool) -> None:
         self._path = str(path)  # each partition has one, and a Path takes 400 bytes more
@@ -50,6 +57,7 @@ class TxnIndex:
         self._exists = exists
         self._entries: bytearray | None = None if exists else bytearray()
         self._saved = 0  # leading bytes of the entries that the file has too
+        self.lacks_crc = False  # the file with the CRC is known to be missing or out of date
 
     def __len__(self) -> int:
         return len(self._encoded()) // ENTRY.size
@@ -62,6 +70,12 @@ class TxnIndex:
     @path.setter
     def path(self, path: Path) -> None:
         self._path = str(path)
+
+    @property
+    def crc_path(self) -> Path:
+        """The file with the CRC, which may not exist."""
+        path = self.path
+        return path.with_name(path.name.replace(TXN_INDEX_SUFFIX, TXN_CRC_SUFFIX))
 
     @property
     def exists(self) -> bool:
@@ -80,12 +94,33 @@ class TxnIndex:
         return self._saved
 
     def is_valid(self) -> bool:
-        """Return whether the file can be used. Without a file, there are no entries."""
+        """Return whether the file of a sealed segment can be used. Without any file, there are no entries."""
+        if not self._exists:
+            return True
         try:
-            self._encoded()
-        except CorruptLog:
+            crc = self._crc()
+            self.lacks_crc = not self._storage.exists(self.crc_path)
+            return len(self) > 0 if self.lacks_crc else self._storage.read_bytes(self.crc_path) == crc
+        except (CorruptLog, OSError):
             return False
-        return True
+
+    def write_crc(self) -> None:
+        """Write and sync the CRC of a sealed segment's entries. Call it from an executor. Raises OSError.
+
+        A CRC that is torn or out of date only causes a rebuild.
+        """
+        self.lacks_crc = False  # set first, so that a flush meanwhile sets it again
+        try:
+            with closing(self._storage.open(self.crc_path, create=True)) as file:
+                file.truncate(0)
+                file.append(self._crc())
+                file.sync()
+        except OSError:
+            self.lacks_crc = True
+            raise
+
+    def _crc(self) -> bytes:
+        return _CRC.pack(crc32c(bytes(self._encoded())))
 
     def append(self, transaction: AbortedTransaction) -> None:
         """Add a transaction, in memory. Its last offset must be above all others."""
@@ -116,7 +151,7 @@ class TxnIndex:
         if entries is None or (not entries and not self._exists):
             return
         with closing(self._storage.open(self.path, create=True)) as file:
-            self._exists = True
+            self._exists = self.lacks_crc = True
             if file.size() != self._saved:
                 file.truncate(self._saved)
             if len(entries) > self._saved:

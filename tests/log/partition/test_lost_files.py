@@ -1,0 +1,151 @@
+"""Opening a log of which files are lost, and of which files were deleted rightly just before a crash."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from ottla.log.config import LogConfig
+from ottla.log.directory.manager import LogManager
+from ottla.log.model import BrokerEpoch, Offset
+from ottla.log.partition.checkpoint import EPOCHS_FILE, LOG_START_FILE, write_atomically
+from ottla.log.partition.partition_log import PartitionLog
+from ottla.log.partition.swap import mark_compacted
+from ottla.log.segment.txn_index import ENTRY
+from tests.log.builders import DATA, DIRECTORY, PARTITION, TOPIC_ID, HandClock
+from tests.log.housekeeping import drive, inline
+from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededRandomSource
+
+from .test_transactions import end, marker, send
+
+CONFIG = LogConfig(segment_bytes=700, has_txn_crcs=True)
+
+
+def start(storage: CrashingStorage, config: LogConfig = CONFIG) -> tuple[LogManager, PartitionLog]:
+    manager = LogManager(storage, DATA, HandClock(), SeededRandomSource(), reserve_bytes=0)
+    manager.read_clean_shutdown()
+    return manager, manager.get_or_create(PARTITION, TOPIC_ID, config)
+
+
+def filled(storage: CrashingStorage, config: LogConfig = CONFIG) -> tuple[LogManager, PartitionLog]:
+    manager, log = start(storage, config)
+    for epoch in range(20):
+        send(log, 1, epoch, 0, first=True)
+        end(log, marker(1, epoch + 1, commits=epoch % 3 == 0))
+    drive(manager.flush(inline))
+    assert log.segment_count > 3
+    return manager, log
+
+
+def stop(manager: LogManager, storage: CrashingStorage, is_clean: bool) -> CrashingStorage:
+    if is_clean:
+        manager.write_clean_shutdown(BrokerEpoch(1))
+    return storage.kill()
+
+
+def expire_first(storage: CrashingStorage, log: PartitionLog) -> None:
+    for segment in log.detach_first(1):
+        for path in segment.paths:
+            storage.remove(path)
+
+
+@pytest.mark.parametrize("is_clean", [True, False])
+@pytest.mark.parametrize("has_expired", [True, False])
+def test_a_missing_first_segment_is_noticed_until_it_is_accepted(is_clean: bool, has_expired: bool) -> None:
+    storage = CrashingStorage()
+    manager, log = filled(storage)
+    if has_expired:
+        log.detach_first(1)
+        manager.checkpoint_log_starts()
+    first = log.segments[0]
+    storage = stop(manager, storage, is_clean)
+    for path in first.paths:
+        storage.remove(path)
+    for _ in range(2):
+        manager, log = start(storage)
+        assert (log.missing_from, log.log_start_offset) == (first.base_offset, first.next_offset)
+        manager.checkpoint_log_starts()
+        storage = stop(manager, storage, is_clean)
+    start(storage)[1].accept_start()
+    assert start(storage.kill())[1].missing_from is None
+
+
+@pytest.mark.parametrize("has_power", [True, False])
+@pytest.mark.parametrize("work", [expire_first, lambda _, log: log.truncate_fully_and_start_at(Offset(100))])
+def test_a_crash_during_a_deletion_is_no_damage(work: Callable[..., None], has_power: bool) -> None:
+    for change in range(1, 60):
+        storage = CrashingStorage(change)
+        _, log = filled(storage)
+        storage.cut_power_at(change)
+        with suppress(PowerCut):
+            work(storage, log)
+        manager, log = start(storage.kill() if has_power else storage.crash())
+        assert log.missing_from is None
+        assert not manager.quarantined
+
+
+def test_a_deletion_of_an_older_release_is_no_damage() -> None:
+    storage = CrashingStorage()
+    _, log = filled(storage)
+    epochs = storage.read_bytes(DIRECTORY / EPOCHS_FILE)
+    log.detach_first(1)
+    write_atomically(storage, DIRECTORY / EPOCHS_FILE, epochs)
+    for _ in range(2):
+        storage = storage.kill()
+        assert start(storage)[1].missing_from is None
+
+
+def test_a_lost_checkpoint_is_not_taken_for_missing_segments() -> None:
+    storage = CrashingStorage()
+    manager, log = filled(storage)
+    expire_first(storage, log)
+    storage = stop(manager, storage, True)
+    storage.remove(DATA / LOG_START_FILE)
+    assert start(storage)[1].missing_from is None
+
+
+def test_a_missing_segment_is_not_taken_for_a_gap_of_compaction() -> None:
+    storage = CrashingStorage()
+    manager, log = filled(storage)
+    mark_compacted(storage, DIRECTORY)
+    storage = stop(manager, storage, True)
+    storage.remove(log.segments[1].path)
+    assert start(storage)[0].quarantined
+
+
+HARMS: dict[str, Callable[[CrashingStorage, Path], None]] = {
+    "deleted": lambda storage, path: storage.remove(path),
+    "emptied": lambda storage, path: storage.tear(path, 0),
+    "cut between entries": lambda storage, path: storage.tear(path, ENTRY.size),
+    "another producer": lambda storage, path: storage.rot(path, 9, 2),
+}
+
+
+@pytest.mark.parametrize("is_clean", [True, False])
+@pytest.mark.parametrize("harm", HARMS)
+def test_a_transaction_index_is_rebuilt(harm: str, is_clean: bool) -> None:
+    for number in (0, 1, -1):
+        storage = CrashingStorage()
+        manager, log = filled(storage)
+        aborted = log.aborted_transactions(Offset(0), log.log_end_offset)
+        storage = stop(manager, storage, is_clean)
+        if storage.exists(path := log.segments[number].aborted.path):
+            HARMS[harm](storage, path)
+        assert start(storage)[1].aborted_transactions(Offset(0), log.log_end_offset) == aborted
+
+
+def test_below_level_4_no_crc_is_written_but_an_empty_index_is_rebuilt() -> None:
+    storage, config = CrashingStorage(), LogConfig(segment_bytes=700)
+    manager, log = filled(storage, config)
+    aborted = log.aborted_transactions(Offset(0), log.log_end_offset)
+    storage = stop(manager, storage, True)
+    storage.tear(log.segments[0].aborted.path, 0)
+    _, log = start(storage, config)
+    assert log.aborted_transactions(Offset(0), log.log_end_offset) == aborted
+    log.sync()
+    assert not storage.exists(log.segments[1].aborted.crc_path)
+    log.config = CONFIG
+    assert log.lacks_txn_crcs
+    log.sync()
+    assert storage.exists(log.segments[1].aborted.crc_path)
