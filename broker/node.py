@@ -190,6 +190,8 @@ class Node:
         downgrade_guard = DowngradeGuard(directory, self._workers.run_for_raft)
         components = await self._start_raft(formed, local, secret, self._session, downgrade_guard)
         components.on_voters.append(handler.learn_voters)
+        if components.known_voters is not None:  # a snapshot may have had newer ones than the file
+            handler.learn_voters(components.known_voters)
         components.find_voters = partial(handler.find_voters, self._session)
         recovering = UnsafeRecovery(components, local, handler, self._session, self._workers, self.rng, self._fail)
         recovery.look, recovery.begin = recovering.look, recovering.begin

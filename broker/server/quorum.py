@@ -17,7 +17,7 @@ from ottla.raft.consensus.compaction import CompactionSettings
 from ottla.raft.consensus.proposals import AppliedIndex
 from ottla.raft.consensus.recovery import has_gone_back, takes_part
 from ottla.raft.consensus.snapshot_manager import Captured, StateHooks
-from ottla.raft.consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
+from ottla.raft.consensus.voter_set import VoterRecord, VoterSet
 from ottla.raft.controller.controller import Controller, ControllerSettings
 from ottla.raft.controller.log_elections import LogEnd
 from ottla.raft.controller.sessions import HeartbeatResult
@@ -27,9 +27,8 @@ from ottla.raft.membership.bootstrap import BootstrapResult
 from ottla.raft.membership.identity import DowngradeGuard, founders_of, read_known_voters, save_known_voters
 from ottla.raft.membership.log_position import LogPosition
 from ottla.raft.membership.observer_snapshots import ObserverSnapshots
-from ottla.raft.membership.observer_transport import TailClient
 from ottla.raft.membership.quorum import MetadataQuorum, QuorumSettings
-from ottla.raft.membership.quorum_role import QuorumRole, find_removal
+from ottla.raft.membership.quorum_role import QuorumRole
 from ottla.raft.metadata.commands import AutomaticMove, RetireNode
 from ottla.raft.metadata.events import Event, PartitionChanged
 from ottla.raft.metadata.feature_levels import level_to_use
@@ -136,7 +135,6 @@ class QuorumComponents(ABC):
             capture=self._capture,
             run_blocking=environment.run_for_raft,
         )
-        self._tail_client = TailClient(environment.session, secret, formed.name, environment.rng)
         self.controller = self._make_controller()
         frame_max = settings.frame_bytes_max + FRAME_SLACK_BYTES
         self._dialer = Dialer(environment.session, local, secret, environment.rng, frame_max, self.cluster_level)
@@ -188,14 +186,7 @@ class QuorumComponents(ABC):
 
     async def watch_membership(self) -> None:
         """Leave the quorum if it removed this node while it was away. Runs until cancelled."""
-
-        async def find_voters(position: LogPosition) -> VoterRecord | None:
-            members = [VoterEndpoint(each.host, each.port) for each in self.machine.image.brokers.values()]
-            return await find_removal(
-                self._tail_client, [*position.voters.voters.values(), *members], position, self.node_id
-            )
-
-        await self.quorum.watch(find_voters)
+        await self.quorum.watch(self._find_voters)
 
     def _make_quorum(
         self,

@@ -4,14 +4,14 @@ The roles correspond to KRaft's observers and voters, and to the learners of the
 observer (``MetadataObserver``) fetches committed entries and has no Raft log. A learner or voter (``MetadataQuorum``)
 takes part in Raft. ``QuorumRole`` delegates to one of the two and replaces it while the node runs::
 
-    observer -> learner   a heartbeat response of the controller requests it, an applied voter record names this node,
+    observer -> learner   a heartbeat response of the controller requests it, the newest voter record names this node,
                           or a voter contacts this node as a voter while there is no leader
     learner -> voter      a voter record in the Raft log names this node
     either -> observer    the controller has not wanted this node for UNWANTED_S, ``watch`` finds that it was removed
                           or is a learner without a leader, or its log turns out to lack acknowledged entries
 
 A removed voter never receives the record of its removal. It learns of it from the controller or, if it finds no
-controller, from the committed entries of the voters that it knows (``find_removal``).
+controller, from the newest committed voter record that any other node reports (``watch``).
 
 Invariants:
 
@@ -21,7 +21,7 @@ Invariants:
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any
 
 import structlog
@@ -31,12 +31,10 @@ from ottla.log.environment.clock import Clock
 
 from ..consensus.proposals import AppliedIndex, Proposal, failed
 from ..consensus.snapshot import SnapshotDamaged
-from ..consensus.voter_set import VOTERS, VoterEndpoint, VoterRecord, VoterSet
+from ..consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
 from ..consensus.wal import EntryId, WalFull
 from ..consensus.wal_format import WalDamaged
 from .log_position import LogPosition
-from .observer_fetch import Diverged, LeaderAndTerm
-from .observer_transport import TailClient, TailFailed
 from .quorum import MetadataQuorum
 
 if TYPE_CHECKING:
@@ -55,8 +53,8 @@ RETRY_S = 5.0
 MakeVoter = Callable[[AppliedIndex], MetadataQuorum]
 MakeObserver = Callable[[AppliedIndex, LogPosition | None, VoterRecord | None], "MetadataObserver"]
 """Returns an observer that begins after a position, and contacts these voters first."""
-FindRemoval = Callable[[LogPosition], Awaitable[VoterRecord | None]]
-"""Returns the newest voters if they have removed this node, as ``find_removal`` does."""
+FindVoters = Callable[[], Awaitable[VoterRecord | None]]
+"""Queries other nodes, and returns the newest committed voter record that they know."""
 
 
 class QuorumRole:
@@ -135,7 +133,8 @@ class QuorumRole:
         if voters is not self._known:
             self._known = voters
             self._changed(voters)
-        if not self.takes_part and self._node_id in voters.voters:
+        # An observer that catches up passes old records that name it, although it knows of its later removal.
+        if not self.takes_part and self._node_id in voters.voters and self._node_id in self.voters:
             self.wanted(takes_part=True)  # the others may need this node's vote before there is a controller again
 
     def _listen_to_voters(self) -> None:
@@ -172,7 +171,7 @@ class QuorumRole:
         elif now - self._unwanted_since >= UNWANTED_S:
             self.leave()
 
-    async def watch(self, find_removal: FindRemoval) -> None:
+    async def watch(self, find_voters: FindVoters) -> None:
         """Leave the quorum if it has removed this node unnoticed. Runs until cancelled.
 
         A removed voter gets no messages from a leader, so it finds no controller that could notify it.
@@ -184,9 +183,11 @@ class QuorumRole:
             if self._node_id not in self.voters:
                 self.leave()  # a learner whose leader is gone
                 continue
-            removal = await find_removal(self._current.position)
-            if removal is not None and self.leader_id is None:
-                self.leave(removal)
+            newest = await find_voters()
+            if newest is None or self._node_id in newest.voters or self.leader_id is not None:
+                continue
+            if newest.index > self.position.voters.index:
+                self.leave(newest)
 
     def leave(self, contacts: VoterRecord | None = None) -> None:
         """Become an observer, because the voters have changed without this node. ``contacts`` are the new ones."""
@@ -339,33 +340,3 @@ class QuorumRole:
     @property
     def voters(self) -> VoterSet:
         return self._current.voters
-
-
-# --- detecting a removal ----------------------------------------------------------------------------------------------
-
-
-async def find_removal(
-    tail_client: TailClient, endpoints: Iterable[VoterEndpoint], position: LogPosition, node_id: int
-) -> VoterRecord | None:
-    """Return the newest voters if a later record than that of ``position`` has removed ``node_id``, otherwise None.
-
-    Only committed entries count. If a snapshot has replaced them, the result is the record of ``position``, but only if
-    the others have a leader: an observer gets that snapshot, and the controller decides later whether the node votes.
-    Without a leader all voters may be looking for each other, and none must leave.
-    """
-    newest = position.voters
-    for endpoint in endpoints:
-        try:
-            response = await tail_client.fetch(endpoint.url, position.entry, LeaderAndTerm(0, 0))
-        except (TailFailed, Diverged):
-            continue
-        if response.snapshot is not None:
-            if response.view.leader_id:
-                return newest
-            continue
-        for command, index, _ in response.entries:
-            if command[0] == VOTERS and index > newest.index:
-                newest = VoterRecord(index, VoterSet.decoded(memoryview(command)[1:]))
-        if newest.index > position.voters.index:
-            return None if node_id in newest.voters else newest
-    return None

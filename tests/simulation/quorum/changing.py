@@ -32,8 +32,7 @@ from ottla.raft.membership.identity import DirectoryIdentity, LockedDirectory, V
 from ottla.raft.membership.log_position import LogPosition
 from ottla.raft.membership.observer import MetadataObserver
 from ottla.raft.membership.observer_fetch import TAIL_PATH
-from ottla.raft.membership.observer_transport import TailClient
-from ottla.raft.membership.quorum_role import QuorumRole, find_removal
+from ottla.raft.membership.quorum_role import QuorumRole
 from ottla.raft.peers.handshake import PeerIdentity
 from ottla.raft.peers.identity import FIRST_GENERATION, Generation
 from ottla.raft.peers.session import PeerSession
@@ -207,10 +206,9 @@ class ChangingWorld(QuorumWorld):
         app.router.add_get(RAFT_PATH, quorum_role.raft_handler)
         app.router.add_get(SNAPSHOT_PATH, quorum_role.snapshot_handler)
         app.router.add_get(TAIL_PATH, quorum_role.tail_handler)
-        tail_client = TailClient(session, secret, identity.cluster_id, rng)
 
-        async def look(place: LogPosition) -> VoterRecord | None:
-            return await find_removal(tail_client, self._endpoints.values(), place, voter.node_id)
+        async def look() -> VoterRecord | None:
+            return await handler.find_voters(plain, [f"{at.host}:{at.port}" for at in self._endpoints.values()])
 
         async def look_around() -> None:
             quorum_role.found(await handler.locate(plain, quorum_role.voters, ()))
