@@ -49,7 +49,7 @@ from .identity import (
     read_known_voters,
     save_known_voters,
 )
-from .joining import JoinRefused, join_cluster
+from .joining import JoinDelayed, JoinRefused, join_cluster
 
 # --- bootstrap protocol -----------------------------------------------------------------------------------------------
 # Nodes query each other's state before and after a cluster is formed.
@@ -148,8 +148,9 @@ class BootstrapHandler:
         return msgspec.json.encode(_Ask(nonce, self.local.node_nonce, *known))
 
     def learn_voters(self, newest: VoterRecord) -> None:
-        """Report these voters to other nodes from now on."""
-        self.known.newest = newest
+        """Report these voters to other nodes from now on, unless this node has heard of newer ones."""
+        if newest.index >= self.known.newest_index:
+            self.known.newest = newest
 
     def addresses(self, more: Iterable[str]) -> list[str]:
         """Return the addresses of all nodes that this one knows, and ``more``."""
@@ -315,20 +316,23 @@ async def form(
         alone = (Voter(1, host, port, identity.directory_id),)
         return await _become(handler, WriteVoters(alone, 1, KNOWN.newest), run_blocking)
     handler.local = replace(handler.local, address=f"{host.lower()}:{port}")
-    reported: tuple[str, ...] = ()
-    poll_s = POLL_FIRST_S
+    reported, poll_s = "", POLL_FIRST_S
     while True:
         match await _query_all(handler, session):
             case Observe() as observed:
-                return await _become(handler, await _join(handler, observed, session, report), run_blocking)
+                try:
+                    return await _become(handler, await _join(handler, observed, session), run_blocking)
+                except JoinDelayed as delayed:  # the next query may show that the quorum was recovered
+                    reason = f"waiting for a node id from {delayed}"
             case Refuse(code, message):
                 raise BootstrapRefused(code, message)
             case (WriteVoters() | AdoptVoters()) as decision:
                 return await _become(handler, decision, run_blocking)
             case Wait(waiting_for):
-                if waiting_for != reported:
-                    report("waiting for " + ", ".join(waiting_for) + _absence(handler, host, port))
-                    reported, poll_s = waiting_for, POLL_FIRST_S
+                reason = "waiting for " + ", ".join(waiting_for) + _absence(handler, host, port)
+        if reason != reported:
+            report(reason)
+            reported, poll_s = reason, POLL_FIRST_S
         poll_s = await _pause(handler, poll_s)
 
 
@@ -400,10 +404,8 @@ def _is_of(identity: DirectoryIdentity, join: tuple[str, ...]) -> bool:
     return not identity.is_voter and (join == identity.joined_by or bool(named & voters))
 
 
-async def _join(
-    handler: BootstrapHandler, observed: Observe, session: aiohttp.ClientSession, report: Callable[[str], None]
-) -> AdoptVoters:
-    """Get a node id from any node of the cluster."""
+async def _join(handler: BootstrapHandler, observed: Observe, session: aiohttp.ClientSession) -> AdoptVoters:
+    """Get a node id from any node of the cluster. Raises JoinDelayed and BootstrapRefused."""
     voters, level = observed.voters, observed.founded_level
     addresses = dict.fromkeys((*handler.local.join, *(voter.address for voter in voters)))
     try:
@@ -414,7 +416,6 @@ async def _join(
             rng=handler.rng,
             cluster_id=observed.generation.name_of(cluster_id_of(voters, level)),
             directory_id=handler.local.directory_id,
-            report=report,
         )
     except JoinRefused as refused:
         raise BootstrapRefused(JOIN_REFUSED, str(refused)) from refused

@@ -8,7 +8,6 @@
 The id belongs to the data directory permanently, so repeating a request changes nothing, whoever does it.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Annotated
 
@@ -23,8 +22,6 @@ from ..peers.session import PROOF_HEADER, BodyTooLarge, prove, proves, read_body
 JOIN_PATH = "/internal/join"
 REQUEST_TIMEOUT_S = 10.0
 BODY_BYTES_MAX = 4096
-PAUSE_FIRST_S = 0.05
-PAUSE_MAX_S = 1.0
 
 _Text = Annotated[str, msgspec.Meta(min_length=1, max_length=100)]
 
@@ -93,27 +90,18 @@ async def join_cluster(
     rng: RandomSource,
     cluster_id: str,
     directory_id: str,
-    report: Callable[[str], None],
 ) -> int:
     """Return the node id of ``directory_id`` in the cluster, from the first node that responds with one.
 
-    A directory always gets the same id. This waits without a limit; ``report`` is called with a line of text whenever
-    the reason for waiting changes. Raises JoinRefused.
+    A directory always gets the same id. Raises JoinDelayed with the reason of each node, and JoinRefused.
     """
-    message, pause_s = "", PAUSE_FIRST_S
-    while True:
-        problems = []
-        for url in urls:
-            try:
-                return await _request_join(session, url, secret, rng, cluster_id, directory_id)
-            except JoinDelayed as delayed:
-                problems.append(f"{url.removeprefix('http://')} ({delayed})")
-        line = "waiting for a node id from " + ", ".join(problems)
-        if line != message:
-            report(line)
-            message = line
-        await asyncio.sleep(pause_s)
-        pause_s = min(pause_s * 1.5, PAUSE_MAX_S)
+    problems = []
+    for url in urls:
+        try:
+            return await _request_join(session, url, secret, rng, cluster_id, directory_id)
+        except JoinDelayed as delayed:
+            problems.append(f"{url.removeprefix('http://')} ({delayed})")
+    raise JoinDelayed(", ".join(problems))
 
 
 async def _request_join(
