@@ -48,6 +48,8 @@ CHECKED_AT_ONCE = 1_000
 """Number of partitions that are checked in each interval. Thousands at once would block the node."""
 IDLE_S = 1.0
 """The longest pause between two checks, also on a broker that leads nothing. ``roles_changed`` ends it."""
+STALL_S = 0.25
+"""A check that is later than this shows that the process was paused, or that its event loop was blocked."""
 
 
 class AlterPartitionManager:
@@ -66,6 +68,7 @@ class AlterPartitionManager:
         self._wait_applied = wait_applied
         self._requests = BackgroundTasks(lambda error: manager.on_bug(error))
         self._wake = asyncio.Event()
+        self._checked_s = clock.monotonic()
         self.shrinks = 0
         self.expands = 0
 
@@ -82,11 +85,15 @@ class AlterPartitionManager:
                     if start:
                         await asyncio.sleep(CHECK_INTERVAL_S)
                     is_whole &= self._check(led[start : start + CHECKED_AT_ONCE])
-                rest_s = min(self._manager.lag_s_max / CHECKS_IN_LAG, IDLE_S) if led else IDLE_S
+                rest_s = self._rest_s if led else IDLE_S
                 if not is_whole or rest_s <= CHECK_INTERVAL_S or (await self._roles_change_within(rest_s) and led):
                     await asyncio.sleep(CHECK_INTERVAL_S)  # images may come far more often
         finally:
             self._requests.cancel()
+
+    @property
+    def _rest_s(self) -> float:
+        return min(self._manager.lag_s_max / CHECKS_IN_LAG, IDLE_S)
 
     def roles_changed(self) -> None:
         """Wake ``run``, because a new image may have made this broker a leader, or changed an ISR."""
@@ -105,6 +112,7 @@ class AlterPartitionManager:
     def _check(self, replicas: Iterable[Replica]) -> bool:
         """Check these partitions. Returns whether the ISR of each has all replicas, and is not about to change."""
         now_s, is_whole = self._clock.monotonic(), True
+        self._discount_stall(now_s)
         for replica in replicas:
             leader = replica.leader
             if leader is None:
@@ -118,6 +126,14 @@ class AlterPartitionManager:
             if leader.isr.pending is not None or len(leader.isr.committed) <= len(leader.followers):
                 is_whole = False
         return is_whole
+
+    def _discount_stall(self, now_s: float) -> None:
+        """Give the followers back the time by which this check is late. Their fetches may be waiting unread."""
+        late_s, self._checked_s = now_s - self._checked_s - self._rest_s - CHECK_INTERVAL_S, now_s
+        if late_s > STALL_S:
+            for replica in self._manager.replicas.values():
+                if replica.leader is not None:
+                    replica.leader.stalled(late_s, now_s)
 
     def _command(self, replica: Replica, leader: PartitionLeader, members: frozenset[BrokerId]) -> AlterPartition:
         return AlterPartition(

@@ -216,6 +216,11 @@ class PartitionLeader:
         self.isr.refused()
         return self._advance()
 
+    def stalled(self, stall_s: float, now_s: float) -> None:
+        """Note that this broker could not serve fetches for ``stall_s``. That time is no lag of its followers."""
+        for replica, follower in self.followers.items():
+            follower.caught_up_at_s = min(now_s, self.caught_up_at_s(replica) + stall_s)
+
     def set_min_insync(self, min_insync: int) -> bool:
         """Apply the topic's min.insync.replicas. Returns whether the high watermark rose."""
         self.min_insync = min_insync
