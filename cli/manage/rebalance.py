@@ -1,6 +1,6 @@
 """`ottla rebalance`: spreads replicas and leaders evenly over nodes and racks."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -8,6 +8,7 @@ from ottla.client.administration.rebalancing import Move, machines_of, plan, rac
 from ottla.client.errors import OttlaError
 from ottla.protocol.error_codes import ErrorCode
 
+from ..cluster.status import replaced_nodes
 from ..options import confirm
 from ..output import Output, counted, show_rows, talk
 from ..sdk import describe_cluster, require_permission, with_client
@@ -40,7 +41,9 @@ def rebalance(
         pinned = [(each.name, state.partition) for each in topics for state in each.partitions if state.pinned]
         if pinned and not with_pinned:
             talk(f"Leaving out {counted(len(pinned), 'pinned partition')}. To move them too: --include-pinned")
-        return plan(partitions, racks, machines_of(endpoints), () if with_pinned else pinned)
+        moves = plan(partitions, racks, machines_of(endpoints), () if with_pinned else pinned)
+        _check_successors(moves, replaced_nodes(cluster))
+        return moves
 
     moves = with_client(servers, fetch_plan)
     if not moves:
@@ -59,6 +62,20 @@ def rebalance(
         return
     confirm(f"{summary}. Continue?", yes)
     with_client(servers, lambda client: execute_moves(client, moves, watch=watch))
+
+
+def _check_successors(moves: "Sequence[Move]", replaced: Mapping[int, int]) -> None:
+    """Raise OttlaError if all replicas of a partition would be on nodes whose predecessors could still return."""
+    predecessors = {new: old for old, new in replaced.items()}
+    for move in moves:
+        if move.adds and predecessors.keys() >= {*move.after}:
+            new = move.after[0]
+            old, name = predecessors[new], "{}-{}".format(*move.topic_partition)
+            raise OttlaError(
+                f"n{new} would get the only copy of {name}, but it runs in place of n{old}, whose disk could return.",
+                code="OTTLA-NODE-AWAY",
+                hint=f"Check that the disk of n{new} is mounted. If it is a new disk: ottla node decommission {old}",
+            )
 
 
 async def execute_moves(client: "Client", moves: "Sequence[Move]", *, watch: bool) -> None:

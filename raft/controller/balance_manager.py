@@ -19,7 +19,15 @@ import structlog
 from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.model import BrokerId, TopicIdPartition
 
-from ..metadata.commands import MAX_PARTITIONS_AT_ONCE, AutomaticMove, Body, MoveReplicas, RetireNode
+from ..metadata.commands import (
+    MAX_PARTITIONS_AT_ONCE,
+    AutomaticMove,
+    Body,
+    CreatePartitions3,
+    CreateTopic4,
+    MoveReplicas,
+    RetireNode,
+)
 from ..metadata.image import REPAIRS, MetadataImage
 from ..metadata.placement import ReplicaIndex
 from ..metadata.results import CommandResult, Done, PartitionsChanged
@@ -35,6 +43,7 @@ from .balance_planner import (
     next_moves,
     plan,
     successor_of,
+    unproven_brokers,
 )
 from .sessions import BalanceStatus, DirectoryStatus, DiskUsage, Heartbeat, PauseReason, ReplicaSizes
 
@@ -123,9 +132,13 @@ class BalanceManager:
                 self._has_reports.set()
         return beat.broker_id in self._unmeasured
 
-    def full(self, image: MetadataImage) -> tuple[BrokerId, ...]:
-        """Return the brokers that new partitions should avoid."""
-        return tuple(sorted(full_brokers(ClusterFacts({}, disks=self._disks), BalancePolicy.of(image))))
+    def avoided(self, image: MetadataImage, body: CreateTopic4 | CreatePartitions3) -> tuple[BrokerId, ...]:
+        """Return the brokers that these new partitions should avoid: full ones, and unproven ones for an only copy."""
+        brokers = full_brokers(ClusterFacts({}, disks=self._disks), BalancePolicy.of(image))
+        topic = body if isinstance(body, CreateTopic4) else image.topic_by_id(body.topic_id)
+        if topic is not None and topic.replication_factor == 1:
+            brokers |= unproven_brokers(image)
+        return tuple(sorted(brokers))
 
     # --- passes ------------------------------------------------------------------------------------------------------
 

@@ -19,6 +19,8 @@ Invariants:
   reasons, all replicas must be in sync.
 - A repair replaces one replica. With two targets it could neither end nor be cancelled if one of them were lost.
 - A drained node neither gets nor loses a replica. A pinned partition changes only by ``replace``.
+- No move puts all replicas of a partition on successors whose predecessors could still return: the empty directory may
+  be a mount point, and mounting the disk would hide them.
 - No move but ``replace`` leaves a partition in fewer racks, and none puts two replicas on one machine.
 - Moves end. A repair removes a replica of a lost node, a rack move adds a rack, and the last two reasons narrow a
   difference. No move fills a disk up to the limit at which replicas leave it.
@@ -117,6 +119,11 @@ def successor_of(image: MetadataImage, broker: Broker) -> Broker | None:
         return None
     successor = image.brokers[image.successors[broker.broker_id]]
     return successor if successor.active and (successor.host, successor.port) == (broker.host, broker.port) else None
+
+
+def unproven_brokers(image: MetadataImage) -> frozenset[BrokerId]:
+    """Return the successors whose predecessors are still members, and may take their places back."""
+    return frozenset(image.successors.values())
 
 
 def absent_brokers(image: MetadataImage, replicas: Mapping[BrokerId, int]) -> list[Broker]:
@@ -256,6 +263,7 @@ class _ClusterLayout:
         self._image, self._facts, self._policy = image, facts, policy
         self._brokers = image.brokers
         self._willing = sorted(number for number, broker in image.brokers.items() if broker.willing)
+        self._unproven = unproven_brokers(image)
         self.lost = lost_brokers(image, facts, policy)
         self.obstacles: Counter[Obstacle] = Counter()
         self.held: Counter[BrokerId] = Counter()
@@ -341,6 +349,8 @@ class _ClusterLayout:
         free = [broker for broker in self._willing if broker != source and self._is_apart((*rest, broker))]
         if reason == "disk" and source is not None:  # the brokers of a machine may share its disks
             free = [broker for broker in free if self._is_apart((source, broker))]
+        if reason in ("disk", "rack"):  # the other reasons remove no copy
+            free = [broker for broker in free if not self._unproven.issuperset((*rest, broker))]
         racks = self._racks(replicas) + (reason == "rack")
         spread = [broker for broker in free if self._racks((*rest, broker)) >= racks]
         roomy = [broker for broker in spread if self._has_space(broker, self._facts.sizes.get(key, 0), reason)]
@@ -481,7 +491,8 @@ class _ClusterLayout:
                 continue
             after = _replaced(partition.replicas, source, target)
             is_spread = self._is_apart(after) and self._racks(after) >= self._racks(partition.replicas)
-            if is_spread and self._has_space(target, sizes.get(key, 0), "balance"):
+            is_safe = is_spread and not self._unproven.issuperset(after)
+            if is_safe and self._has_space(target, sizes.get(key, 0), "balance"):
                 found.append(key)
                 if len(found) == CANDIDATES:
                     break

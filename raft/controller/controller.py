@@ -193,7 +193,7 @@ class Controller:
             return Submitted(SubmitOutcome.OK, self._leader_id(), self._machine.image.index, refused)
         body = command.body
         if isinstance(body, CreateTopic4 | CreatePartitions3) and self._moves is not None:
-            body = replace(body, full=self._moves.full(self._machine.image))
+            body = replace(body, full=self._moves.avoided(self._machine.image, body))
         data = encode_command(replace(command, proposed_at_ms=self._clock.now_ms(), body=body))
         if len(data) > MAX_COMMAND_BYTES:
             return Submitted(SubmitOutcome.FAILED, self._leader_id(), reason="COMMAND_TOO_LARGE")

@@ -6,6 +6,7 @@ from collections import Counter
 import pytest
 
 from ottla.log.model import TopicId, TopicIdPartition
+from ottla.raft.controller.balance_manager import BalanceManager
 from ottla.raft.controller.balance_planner import (
     BalancePolicy,
     ClusterFacts,
@@ -32,6 +33,7 @@ from ottla.raft.metadata.commands import (
     Reassignment,
     RegisterBroker4,
     Requester,
+    RetireNode,
     SetDrained,
     SetLevel,
     UnfenceBroker,
@@ -485,3 +487,28 @@ def test_moves_end_and_keep_machines_and_racks_apart(seed):
     for key, each in cluster.partitions():
         assert len({cluster.racks.get(broker) for broker in each.replicas}) >= spread[key]
         assert sum(cluster.machines[broker] == "m" for broker in each.replicas) <= 1
+
+
+@pytest.mark.parametrize("is_full", [False, True], ids=["balance", "disk"])
+def test_no_only_copy_moves_onto_a_successor_until_its_predecessor_is_removed(is_full):
+    cluster = Cluster(3)
+    cluster.place("one", *[(1,), (2,)] * 6, size=GB)
+    cluster.other_bytes.update({1: 850 * GB * is_full, 2: 850 * GB * is_full})
+    cluster.stop(3)
+    cluster.start(4, at=3)
+    cluster.settle()
+    assert not cluster.held()[4]
+    cluster.decide(RetireNode(3))
+    cluster.settle()
+    assert cluster.held()[4] >= 4
+
+
+def test_new_partitions_with_one_replica_avoid_a_successor():
+    cluster = Cluster(3)
+    old = cluster.create("old", 1, factor=1)
+    cluster.stop(3)
+    cluster.start(4, at=3)
+    manager = BalanceManager(None, None, (), None)
+    assert manager.avoided(cluster.image, CreateTopic4("one", TopicId("1" * 22), 6, 1)) == (4,)
+    assert manager.avoided(cluster.image, CreatePartitions3(old, 6)) == (4,)
+    assert manager.avoided(cluster.image, CreateTopic4("two", TopicId("2" * 22), 6, 2)) == ()
