@@ -65,11 +65,14 @@ class NodeView(Protocol):
     ``components`` and ``report`` are None until the node is in a cluster.
     """
 
-    state: str
     components: Components | None
     report: NodeReporter | None
     version: str
     certificates: Certificates | None
+
+    @property
+    def reported_state(self) -> str:
+        """The node's state, such as ``ready``."""
 
     @property
     def kafka_port(self) -> int | None:
@@ -363,24 +366,20 @@ class HttpServer:
         return web.json_response({})
 
     async def _live(self, request: web.Request) -> web.Response:
-        return web.json_response({"status": "live", "state": self._node.state})
+        return web.json_response({"status": "live", "state": self._node.reported_state})
 
     async def _ready(self, request: web.Request) -> web.Response:
-        if self._node.state != "ready":  # a draining node still serves its clients, but should get no new ones
+        if self._node.reported_state != "ready":  # a draining node still serves its clients, but should get no new ones
             return self._not_ready()
-        return web.json_response({"status": "ready", "state": self._node.state})
+        return web.json_response({"status": "ready", "state": self._node.reported_state})
 
     async def _settled(self, request: web.Request) -> web.Response:
-        """Respond with 200 if the node is ready, and each replica that it had then was in sync once.
-
-        A ready node has applied all metadata that were committed at its start, so a voter has caught up, too.
-        """
         components = self._node.components
-        if self._node.state != "ready" or components is None:
+        if self._node.reported_state != "ready" or components is None:
             return self._not_ready()
-        if (missing := components.settling.missing) is not None:
-            return problem(503, "OTTLA-NOT-SETTLED", missing, hint="Stop no other node before.", retriable=True)
-        return web.json_response({"status": "settled", "state": self._node.state})
+        if (unsettled := components.readiness.unsettled()) is not None:
+            return problem(503, "OTTLA-NOT-SETTLED", unsettled.reason, hint=unsettled.remedy, retriable=True)
+        return web.json_response({"status": "settled", "state": "ready"})
 
     async def _ca(self, request: web.Request) -> web.Response:
         certificates = self._node.certificates
@@ -417,16 +416,18 @@ class HttpServer:
 
     async def _describe(self, request: web.Request) -> web.Response:
         report = self._node.report
-        described: dict[str, object] = {"state": self._node.state, "version": self._node.version}
+        described: dict[str, object] = {"state": self._node.reported_state, "version": self._node.version}
         if report is not None:
-            response = await report.describe(self._node.state)
+            response = await report.describe(self._node.reported_state)
             described = {name: getattr(response, name) for name in response.__struct_fields__}
             if self._node.components is not None:
                 described["cluster_id"] = self._node.components.manager.image.cluster_id
         return web.Response(body=msgspec.json.encode(described), content_type="application/json")
 
     def _not_ready(self) -> web.Response:
-        detail = f"this node is {self._node.state}"
-        if self._node.components is not None and (left := self._node.components.manager.recovering):
+        detail = f"this node is {self._node.reported_state}"
+        if self._node.reported_state == "isolated":
+            detail += ": it has no contact with a controller"
+        elif self._node.components is not None and (left := self._node.components.manager.recovering):
             detail += f" ({left} partition logs are not open yet)"
         return problem(503, "OTTLA-NOT-READY", detail, hint="Try again soon, or use another node.", retriable=True)

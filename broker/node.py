@@ -143,6 +143,12 @@ class Node:
         """Whether the node serves clients."""
         return self.state in ("ready", "draining")
 
+    @property
+    def reported_state(self) -> str:
+        """The state for operators and load balancers. A node that is ``isolated`` still serves clients."""
+        is_isolated = self.state == "ready" and self.components is not None and self.components.readiness.is_isolated
+        return "isolated" if is_isolated else self.state
+
     # --- Start --------------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
@@ -237,7 +243,7 @@ class Node:
         """Mark the node as ready, and follow each further change of users, permissions and mode."""
         components.on_security.append(http.security_changed)
         components.api.clients.ports.append(http.connections)
-        components.settling.begin(components.manager.image.topics.values())
+        components.readiness.begin()
         self.state = "ready"
         await self._workers.run_for_logs(mode.follow)
         components.on_security.append(lambda: self._remember(mode))
@@ -387,7 +393,7 @@ class Node:
             port=self.port,
             secret=secret,
             metrics=self.metrics,
-            describe=lambda: report.describe(self.state),
+            describe=lambda: report.describe(self.reported_state),
             on_fatal=self._fail,
             downgrade_guard=downgrade_guard,
             security_log=self._security_log,

@@ -92,7 +92,7 @@ def _add_nodes(app: typer.Typer) -> None:
     app.add_typer(dev_app(), name="dev")
     app.command(
         "health",
-        help="Check that every voter is ready and the quorum has a leader. The exit code is 0 if so.",
+        help="Check that every node is settled and the quorum has a leader. The exit code is 0 if so.",
         epilog=examples("ottla health", "ottla health -w --exit-when-healthy --timeout 30"),
     )(_health)
     app.command(

@@ -18,7 +18,7 @@ from ottla.protocol.admin import (
 from ottla.protocol.balance import BalanceDescription
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import BrokerEndpoint, MetadataRequest, MetadataResponse, PartitionMetadata, TopicMetadata
-from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
+from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse, Unsettled
 from ottla.protocol.offsets import EARLIEST, LATEST, DeleteRecordsResult, OffsetResult
 from ottla.protocol.remote_storage import RemoteExtent
 from ottla.protocol.replicas import LogDirectory, ReplicaDirectoryResult
@@ -105,6 +105,12 @@ class NodeDescription:
     other_cluster: str | None = None
     refused: bool = False
 
+    @property
+    def is_settled(self) -> bool:
+        """Whether the node responds and is settled, so that another one may be stopped."""
+        details = self.details
+        return details is not None and details.state == "ready" and not self.endpoint.fenced and not details.unsettled
+
 
 @dataclass(frozen=True, slots=True)
 class ClusterDescription:
@@ -122,6 +128,12 @@ class ClusterDescription:
         """The state of automatic moves, from the quorum's leader if it responds. None below level 3."""
         nodes = sorted(self.nodes, key=lambda node: node.endpoint.broker_id != self.quorum_leader)
         return next((node.details.balance for node in nodes if node.details is not None), None)
+
+    @property
+    def unsettled(self) -> dict[int, Unsettled]:
+        """The reasons of the responding nodes that are not settled, by node id."""
+        responses = (node.details for node in self.nodes if node.details is not None)
+        return {each.node_id: each.unsettled for each in responses if each.unsettled is not None}
 
 
 class Admin(GroupAdmin, SecurityAdmin):

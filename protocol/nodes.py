@@ -69,6 +69,17 @@ class TlsDescription(msgspec.Struct, array_like=True, frozen=True):
     exposed_files: tuple[str, ...] = ()
 
 
+class Unsettled(msgspec.Struct, array_like=True, frozen=True):
+    """Why a node is not settled, so that no other node may be stopped, and what the operator can do."""
+
+    reason: str
+    remedy: str
+
+    def describe(self, node: int) -> str:
+        """Return the reason as a sentence about this node."""
+        return f"n{node} is not settled: {self.reason}."
+
+
 class DescribeNodeResponse(Message, tag="describe_node"):
     """The state of a node: its role, its view of the quorum, its partitions and its disk.
 
@@ -77,7 +88,8 @@ class DescribeNodeResponse(Message, tag="describe_node"):
     ``levels`` are the lowest and the highest feature level that its release supports, and ``cluster_level`` is the
     current one. ``sealed`` means that the downgrade guard is set: no release without this level starts on its data
     directory. ``open_level`` is the level whose features the node can use; it rises to the cluster's when all nodes
-    have set the guard. ``tls`` is None for releases without TLS, and ``balance`` below level 3.
+    have set the guard. ``tls`` is None for releases without TLS, and ``balance`` below level 3. ``members`` are
+    the nodes that run or have replicas. Releases before 0.3.0 report neither these nor ``unsettled``.
     """
 
     node_id: BrokerId
@@ -104,6 +116,8 @@ class DescribeNodeResponse(Message, tag="describe_node"):
     files_problem: str = ""  # what the limit of open files prevents
     balance: BalanceDescription | None = None
     remote: RemoteStoreDescription | None = None  # None: neither the node nor its cluster has a store
+    unsettled: Unsettled | None = None  # of a node that serves clients
+    members: tuple[tuple[int, str, int], ...] = ()
 
 
 # --- clients ----------------------------------------------------------------------------------------------------------

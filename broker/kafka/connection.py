@@ -402,6 +402,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
         return self._transport
 
     @property
+    def unread_bytes(self) -> int:
+        """The bytes of responses that the client has not read yet."""
+        return self._writer.unread_bytes
+
+    @property
     def busy(self) -> bool:
         """True while a request waits for memory or its response, or while the client still reads a large response."""
         return bool(self._queue or self._writer.unread_bytes or self._arriving.is_waiting)

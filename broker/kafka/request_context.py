@@ -43,6 +43,7 @@ class KafkaClient(BatchSource):
         "certified",
         "fetch_session",
         "granted",
+        "has_fetched",
         "has_tls",
         "is_member",
         "listener",
@@ -63,6 +64,7 @@ class KafkaClient(BatchSource):
         self.number = next(_numbers)
         self.share_sessions: dict[Any, Any] = {}  # see ShareSessions
         self.fetch_session: Any = None  # see apis/fetch.py
+        self.has_fetched = False  # it got records since an isolated node last checked
         self.software = ""
         self.subject: object = None  # the request that a handler has decoded last, until its RequestTiming takes it
         self.sasl: SaslSession | None = None

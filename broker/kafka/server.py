@@ -13,6 +13,10 @@ dispatched here. All others go through router.py to a handler in apis/.
 Every SWEEP_S, a task closes the connections that are past their deadline or have not logged in in time, unless they are
 busy. So a connection needs no timer of its own for these limits.
 
+A Kafka client asks for metadata where it is connected, so an isolated node would keep its clients for minutes. Such a
+node closes each connection that has fetched no records for ISOLATED_S: the client then asks another broker, and learns
+the new leaders. If there is no majority, it returns. Clients that still read are not disturbed.
+
 Invariants:
 
 * The internal and the external port share all limits. A client gets the addresses of the listener that it uses.
@@ -83,6 +87,8 @@ T = TypeVar("T")
 _PRODUCE, _FETCH = ApiKey.PRODUCE, ApiKey.FETCH
 SWEEP_S = 1.0
 """Interval of the search for connections whose time limit has passed."""
+ISOLATED_S = 3.0
+"""Long enough for a client to find its partitions and begin to read, and short enough for several rounds in 30 s."""
 REJECT_DELAY_S_MAX = 1.0
 """A connection above the quota of its address is closed after this time, since many clients try again at once."""
 CLOSE_WAIT_S = 1.0
@@ -97,6 +103,7 @@ class KafkaComponents:
     has_capacity: Callable[[], bool]
     wait_for_capacity: Callable[[], Awaitable[None]]
     logins: SaslAuthenticator | None = None  # None: logins are not possible
+    is_isolated: Callable[[], bool] = lambda: False
 
 
 def kafka_components(
@@ -111,7 +118,13 @@ def kafka_components(
     view = BrokerView(node.api, node.node_id, lambda: node.manager.image, lambda: node.quorum.leader_id)
     session_ms_max = settings.connections_max_reauth_ms
     authenticator = SaslAuthenticator(lambda: node.manager.image, secret, clock, rng, session_ms_max, issued)
-    return KafkaComponents(view, lambda: node.logs.has_capacity, node.logs.wait_for_capacity, authenticator)
+    return KafkaComponents(
+        view,
+        lambda: node.logs.has_capacity,
+        node.logs.wait_for_capacity,
+        authenticator,
+        lambda: node.readiness.is_isolated,
+    )
 
 
 class KafkaServer:
@@ -143,7 +156,8 @@ class KafkaServer:
         self._logins: SaslAuthenticator | None = None
         self.must_log_in = False  # clients must log in, by the newest metadata
         self._is_trial = False
-        self._refused = self._throttled = 0
+        self._refused = self._throttled = self._sent_away = 0
+        self._idle_since_s: dict[KafkaConnection, float] = {}  # while the node is isolated
         self._worker = ThreadPoolExecutor(1, "kafka")
         metrics.add_gauges(self)
 
@@ -236,11 +250,29 @@ class KafkaServer:
                 await self._is_connected.wait()
             await next_tick(SWEEP_S)
             now_s = loop.time()
-            for connection in [each for each in self._connections if self._is_late(each, now_s) and not each.busy]:
+            late = [each for each in self._connections if self._is_late(each, now_s) and not each.busy]
+            for connection in [*late, *self._stranded(now_s)]:
                 try:
                     connection.disconnect()
                 except Exception:  # a bug; the other silent connections must still be closed
                     log.exception("kafka.sweep.failed")
+
+    def _stranded(self, now_s: float) -> list[KafkaConnection]:
+        """Return the connections that an isolated node closes now."""
+        assert self._components is not None
+        if not self._components.is_isolated():
+            self._idle_since_s = {}
+            return []
+        before, self._idle_since_s = self._idle_since_s, {}
+        for each in self._connections:
+            is_reading = each.caller.has_fetched or each.unread_bytes
+            self._idle_since_s[each] = now_s if is_reading else before.get(each, now_s)
+            each.caller.has_fetched = False
+        stranded = [each for each, since_s in self._idle_since_s.items() if now_s - since_s > ISOLATED_S - SWEEP_S / 2]
+        if stranded:
+            self._sent_away += len(stranded)
+            log.warning("kafka.isolated", closed=len(stranded), hint="Without a controller, clients must ask others.")
+        return stranded
 
     def _is_late(self, connection: KafkaConnection, now_s: float) -> bool:
         logs_in_late = self.must_log_in and connection.caller.login is None and connection.log_in_by_s < now_s
@@ -277,6 +309,7 @@ class KafkaServer:
             ("ottla_kafka_connections", "Connections to the Kafka ports", float(len(self._connections))),
             ("ottla_kafka_connections_refused", "Connections refused because of connections.max", float(self._refused)),
             ("ottla_kafka_connections_throttled", "Connections closed because of a quota", float(self._throttled)),
+            ("ottla_kafka_connections_isolated", "Connections closed while the node was isolated", self._sent_away),
             ("ottla_kafka_unsent_bytes", "Bytes of responses that clients have not read", float(self._unsent_bytes)),
             ("ottla_kafka_partial_bytes", "Bytes of incomplete requests", float(self._partial_bytes)),
         ]

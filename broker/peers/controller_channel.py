@@ -5,6 +5,7 @@ next one: the state machine executes it once.
 """
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
 
@@ -215,7 +216,7 @@ class ControllerChannel:
             set()
         )  # the members of ``_tasks`` that have a timeout
         self.last_response: HeartbeatResult | None = None
-        self.heard_at_s: float | None = None
+        self.accepted_at_s = -math.inf  # when a controller last responded that this broker is unfenced
 
     # --- commands ----------------------------------------------------------------------------------------------------
 
@@ -409,8 +410,10 @@ class ControllerChannel:
         except (LinkLost, TimeoutError):
             self._drop(link)
             return
-        self.last_response, self.heard_at_s = response, self._clock.monotonic()
+        self.last_response = response
         if response.active:
+            if not response.fenced:
+                self.accepted_at_s = self._clock.monotonic()
             self._on_response(response)
         else:
             self._drop(link)

@@ -1,7 +1,7 @@
 """Creates a node's components and connects them, once the node belongs to a cluster."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
@@ -22,7 +22,7 @@ from ottla.raft.membership.bootstrap import BootstrapResult
 from ottla.raft.membership.identity import DowngradeGuard
 from ottla.raft.metadata.commands import AutomaticMove, Body, RetireNode
 from ottla.raft.metadata.feature_levels import level_to_use
-from ottla.raft.metadata.image import MetadataImage, Topic
+from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.results import CommandResult
 from ottla.raft.peers.handshake import PeerIdentity
 from ottla.wire.stream import WebSocketStream
@@ -71,13 +71,14 @@ from ..replication.disk_monitor import DiskMonitor
 from ..replication.log_cleaner import LogCleaner, LogCleanerSettings
 from ..replication.removed_replicas import RemovedReplicas
 from ..replication.replica_fetcher import ReplicaFetcher, ReplicaFetcherManager
-from ..replication.replica_manager import ReplicaManager, changed_topics, replaced_topics
+from ..replication.replica_manager import ReplicaManager
 from ..replication.scrubber import Scrubber
 from ..resources.environment import Environment
 from ..security.audit import SecurityLog
 from ..settings import Settings
 from .coordinators import SchemaComponents, ShareComponents, TransactionComponents, make_coordinator
 from .quorum import QuorumComponents
+from .readiness import Readiness
 
 if TYPE_CHECKING:
     from ..http.rest.cluster_metrics import ClusterMetrics
@@ -109,58 +110,6 @@ def make_group_metrics(
         return await metrics_of(found, manager.image, request_offsets)
 
     return GroupMetrics(measure, coordinator.coordinates, manager.clock)
-
-
-# --- ISR catch-up -----------------------------------------------------------------------------------------------------
-# Notes which replicas of a node were not in sync since it started: ``/health/settled``.
-#
-# An operator who restarts all nodes of a cluster waits for this between two of them. Otherwise the next one might have
-# the only complete copy of a partition.
-
-
-class IsrCatchUp:
-    """The replicas that this node had when it became ready, without those that were in sync since then.
-
-    A replica that falls behind later does not return to the list, nor do new replicas enter it.
-    """
-
-    def __init__(self, local: BrokerId) -> None:
-        self._local = local
-        self._waiting: dict[str, list[int]] = {}  # partitions by topic name, never empty
-
-    def begin(self, topics: Iterable[Topic]) -> None:
-        """Note the replicas in these topics that are not in sync. Call this when the node becomes ready."""
-        for topic in topics:
-            self._check(topic, range(len(topic.partitions)))
-
-    def follow(self, before: Mapping[str, Topic], now: Mapping[str, Topic]) -> None:
-        """Remove the replicas that are in sync in the newer topics ``now``, or are not on this node any more."""
-        if not self._waiting:
-            return
-        changed = changed_topics(before, now)
-        for name in replaced_topics(before, now, changed):
-            self._waiting.pop(name, None)
-        for topic in changed:
-            self._check(topic, self._waiting.pop(topic.name, ()))
-
-    def _check(self, topic: Topic, numbers: Iterable[int]) -> None:
-        if left := [number for number in numbers if self._is_behind(topic, number)]:
-            self._waiting[topic.name] = left
-
-    def _is_behind(self, topic: Topic, number: int) -> bool:
-        partition = topic.partitions[number]
-        return self._local in partition.replicas and self._local not in partition.isr
-
-    @property
-    def missing(self) -> str | None:
-        """The replicas for which the node still waits, as a text with an example. None if all were in sync."""
-        if not self._waiting:
-            return None
-        count = sum(map(len, self._waiting.values()))
-        name, numbers = next(iter(self._waiting.items()))
-        if count == 1:
-            return f"the replica of {name}-{numbers[0]} was not in sync since this node started"
-        return f"{count} replicas were not in sync since this node started, such as {name}-{numbers[0]}"
 
 
 # --- components -------------------------------------------------------------------------------------------------------
@@ -199,7 +148,14 @@ class Components(QuorumComponents):
         self.on_directory_failed: Callable[[], None] = lambda: None
         self.on_security: list[Callable[[], None]] = []  # called when users, ACLs, tokens or the mode have changed
         self._log_level = LogLevel(self.node_id, settings.log_level, environment.set_log_level)
-        self.settling = IsrCatchUp(self.node_id)
+        self.readiness = Readiness(
+            self.node_id,
+            self.machine,
+            self.quorum,
+            environment.clock,
+            lambda: self.channel.accepted_at_s,
+            settings.broker_session_timeout_ms / 1000,
+        )
         self.logs = self._open_directories(formed)
         for directory in self.logs.managers:
             directory.time_syncs(metrics.partition_syncs.observe)
@@ -638,7 +594,7 @@ class Components(QuorumComponents):
         if self.remote is None and image.remote.store_id:
             self._make_remote()
         self.manager.apply_image(image)
-        self.settling.follow(before.topics, image.topics)
+        self.readiness.follow(before, image, self.manager.offline)
         self._roles_changed()
         if image.group_configs is not before.group_configs:
             self.queues.queues.configs_changed()

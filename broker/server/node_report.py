@@ -74,7 +74,8 @@ class NodeReporter:
         """Return the node's current description. ``state`` is its stage, such as ``ready``."""
         await self.renew()
         components, quorum = self._components, self._components.quorum
-        leader = quorum.leader_id
+        leader, replicas = quorum.leader_id, components.machine.replicas.load.replicas
+        brokers = sorted(components.machine.image.brokers.items())
         return DescribeNodeResponse(
             node_id=components.node_id,
             state=state,
@@ -100,6 +101,8 @@ class NodeReporter:
             files_problem=components.budgets.files.problem(),
             balance=self._balance(),
             remote=None if components.remote is None else components.remote.describe(),
+            unsettled=components.readiness.unsettled() if state in ("ready", "isolated") else None,
+            members=tuple((n, each.host, each.port) for n, each in brokers if not each.fenced or replicas[n]),
         )
 
     def _balance(self) -> BalanceDescription | None:

@@ -329,6 +329,8 @@ def _nodes(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -
             )
         else:
             yield from _node(node, cluster, topics)
+    for number, unsettled in cluster.unsettled.items():
+        yield DoctorFinding(WARNING, unsettled.describe(number), unsettled.remedy)
     yield from _releases(cluster)
 
 

@@ -1,4 +1,4 @@
-"""`ottla health`: checks that every voter is ready and that the quorum has a leader."""
+"""`ottla health`: checks that every node is settled, and that the quorum has a leader."""
 
 import time
 from collections.abc import Callable
@@ -8,11 +8,11 @@ from ottla.client.errors import NotAuthorized
 
 from ..output import Output, show_document, show_table, talk
 from ..problems import EXIT_DONE, EXIT_FAILED
-from .http_probe import describe, is_ready
+from .http_probe import describe, is_ready, why_unsettled
 
 POLL_S = 0.1
 REDRAW_S = 1.0
-COLUMNS = ("node", "address", "ready", "state")
+COLUMNS = ("node", "address", "ready", "settled", "state")
 
 HostAndPort = tuple[str, int]
 
@@ -57,26 +57,26 @@ def observe(
     seeds: list[HostAndPort],
     probe: Callable[[str, int], dict[str, Any] | None] = describe,
     ready: Callable[[str, int], bool] = is_ready,
+    unsettled: Callable[[str, int], str | None] = why_unsettled,
 ) -> dict[str, Any]:
-    """Query every voter for its state. Before a cluster is bootstrapped, query the nodes that ``--servers`` names.
+    """Query the voters, and all nodes that run or have replicas. Before a cluster is bootstrapped, query ``seeds``.
 
-    The voters are taken from the first of these nodes that knows them. If the nodes belong to several clusters, this is
-    not healthy, and ``clusters`` has the addresses of each.
+    The members are taken from the first of these nodes that knows them. If the nodes belong to several clusters, this
+    is not healthy, and ``clusters`` has the addresses of each.
     """
     accounts = [(address, account) for address in seeds if (account := probe(*address)) is not None]
     account = _first_account([account for _, account in accounts])
-    voters = [(int(number), (str(host), int(port))) for number, host, port in account.get("voters", ())]
-    nodes: list[tuple[int | None, HostAndPort]] = list(voters)
-    if not voters:
-        nodes = [(None, seed) for seed in seeds]
-    rows = [_row(number, address, probe, ready, account.get("cluster_id")) for number, address in nodes]
+    listed = (*account.get("voters", ()), *account.get("members", ()))
+    members = {int(number): (str(host), int(port)) for number, host, port in listed}
+    nodes: list[tuple[int | None, HostAndPort]] = [*sorted(members.items())] or [(None, seed) for seed in seeds]
+    rows = [_row(number, address, probe, ready, unsettled, account.get("cluster_id")) for number, address in nodes]
     leader = account.get("quorum_leader")
     clusters: dict[str, list[str]] = {}
     for (host, port), each in accounts:
         if each.get("cluster_id"):
             clusters.setdefault(each["cluster_id"], []).append(f"{host}:{port}")
     return {
-        "healthy": leader is not None and len(clusters) <= 1 and all(row["ready"] for row in rows),
+        "healthy": leader is not None and len(clusters) <= 1 and all(row["settled"] for row in rows),
         "clusters": clusters,
         "quorum_leader": leader,
         "quorum_term": account.get("quorum_term"),
@@ -94,22 +94,27 @@ def _row(
     address: HostAndPort,
     probe: Callable[[str, int], dict[str, Any] | None],
     ready: Callable[[str, int], bool],
+    unsettled: Callable[[str, int], str | None],
     cluster_id: str | None,
 ) -> dict[str, Any]:
     account = probe(*address)
     state = "unreachable" if account is None else account.get("state")
     there = None if account is None else account.get("node_id")
     replaced = number is not None and there is not None and there != number
-    if replaced:  # the voter's data directory was lost or exchanged
+    if replaced:  # the node's data directory was lost or exchanged
         state = f"replaced by n{there}"
     other = None if account is None else account.get("cluster_id")
     if cluster_id and other and other != cluster_id:
         replaced, state = True, "in another cluster"
+    serves = account is not None and not replaced and ready(*address)
+    problem = unsettled(*address) if serves else None
     return {
         "node": number,
         "address": f"{address[0]}:{address[1]}",
-        "ready": account is not None and not replaced and ready(*address),
+        "ready": serves,
+        "settled": serves and problem is None,
         "state": state,
+        "problem": problem,
     }
 
 
@@ -123,6 +128,9 @@ def _show(health: dict[str, Any], output: Output) -> None:
     ill = [row["address"] if row["node"] is None else f"n{row['node']}" for row in health["nodes"] if not row["ready"]]
     not_ready = f"; not ready: {', '.join(ill)}" if ill else ""
     talk(f"{'Healthy' if health['healthy'] else 'Not healthy'}: {quorum}{not_ready}.")
+    for row in health["nodes"]:
+        if row["problem"]:
+            talk(f"n{row['node']} is not settled: {row['problem']}")
     if len(health["clusters"]) > 1:
         members = "; ".join(f"{name} ({', '.join(addresses)})" for name, addresses in health["clusters"].items())
         talk(f"These addresses belong to {len(health['clusters'])} clusters: {members}.")

@@ -64,6 +64,20 @@ def is_ready(host: str, port: int) -> bool:
     return response is not None and response[0] == 200
 
 
+def why_unsettled(host: str, port: int) -> str | None:
+    """Return the reason and the remedy that ``/health/settled`` gives, or None if the node is settled."""
+    response = get(host, port, "/health/settled")
+    if response is None:
+        return "it does not answer."
+    if response[0] in (200, 404):  # the first release does not have the route
+        return None
+    try:
+        problem = json.loads(response[1])
+        return f"{problem['detail']}. {problem.get('hint', '')}".strip()
+    except (ValueError, TypeError, KeyError):  # of a proxy
+        return f"it answers with the status {response[0]}."
+
+
 def _login(host: str, port: int) -> dict[str, str] | None:
     """Log in with the credentials in the environment.
 

@@ -114,6 +114,7 @@ def _problems(cluster: "ClusterDescription") -> Iterator[str]:
     if cluster.quorum_leader is None:
         yield "The quorum has no leader, so the partition counts may be out of date. For the remedy: ottla doctor"
     yield from lost_voters(cluster)
+    yield from (f"{each.describe(number)} {each.remedy}" for number, each in cluster.unsettled.items())
     for old, new in replaced_nodes(cluster).items():
         if (replaced := automatic_replacement(cluster, old)) is not None:
             if replaced.replicas:
@@ -224,6 +225,7 @@ def describe_node(node: "NodeDescription", cluster: "ClusterDescription") -> dic
         "kafka": None if endpoint.kafka_port is None else f"{endpoint.kafka_host or '*'}:{endpoint.kafka_port}",
         "kafka_external": None if endpoint.kafka_external is None else "{}:{}".format(*endpoint.kafka_external),
         "state": fenced or (details.state if details is not None else "unreachable"),
+        "settled": node.is_settled,
         "quorum": _quorum_role(endpoint.broker_id, cluster),
         "leads": details.partitions_led if details is not None else None,
         "holds": details.partitions_held if details is not None else None,
@@ -242,13 +244,19 @@ def _readable(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
     return [
         {
             **row,
-            "state": f"replaced by n{row['replaced_by']}" if row["replaced_by"] else row["state"],
+            "state": _readable_state(row),
             "kafka": ", ".join(filter(None, (row["kafka"], row["kafka_external"]))) or None,
             "log": None if row["log_bytes"] is None else show_bytes(row["log_bytes"]),
             "free": None if row["free_bytes"] is None else show_bytes(row["free_bytes"]),
         }
         for row in rows
     ]
+
+
+def _readable_state(row: Mapping[str, Any]) -> str:
+    if row["replaced_by"]:
+        return f"replaced by n{row['replaced_by']}"
+    return "not settled" if row["state"] == "ready" and not row["settled"] else str(row["state"])
 
 
 def _show(document: dict[str, Any], output: Output) -> None:

@@ -79,6 +79,8 @@ def examine(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") 
     then = "Wait until they are in sync, or run: ottla doctor"
     trouble = f"{counted(behind, 'partition')} with replicas that are not in sync. {then}"
     yield UpgradeCheck("replicas", not behind, trouble if behind else "all are in sync")
+    waiting = " ".join(f"{each.describe(number)} {each.remedy}" for number, each in cluster.unsettled.items())
+    yield UpgradeCheck("settled", not waiting, waiting or "no node is catching up")
     yield _quorum(len(voters_of(cluster)), len(voters_of(cluster)) - len(idle_voters(cluster)))
     full = [
         f"n{number}"

@@ -72,6 +72,8 @@ def _state(node: "NodeDescription", behind: int) -> str | None:
         return f"{name} is down"
     if behind:
         return f"{name} has {counted(behind, 'replica')} out of sync"
+    if node.details is not None and node.details.unsettled is not None:
+        return f"{name} is not settled"
     return f"{name} is drained, and may be stopped soon" if endpoint.drained else None
 
 

@@ -8,7 +8,7 @@ import structlog
 
 from ..consensus.voter_changes import BEHIND_MAX
 from ..consensus.voter_set import VoterEndpoint, VoterSet
-from ..metadata.image import ALL_BROKERS, MetadataImage
+from ..metadata.image import ALL_BROKERS, Broker, MetadataImage
 from .balance_planner import successor_of
 from .interfaces import ProposalView
 from .member_levels import MemberLevels
@@ -113,34 +113,17 @@ class VoterManager:
             self._changing = asyncio.create_task(self._change(step.voters, step.reason), name="quorum-voters")
 
     def _next(self, image: MetadataImage, sessions: BrokerSessions, levels: MemberLevels, now: float) -> VoterStep:
-        members = {
-            int(broker.broker_id): QuorumMember(
-                int(broker.broker_id),
-                VoterEndpoint(broker.host, broker.port, broker.directory_id),
-                broker.rack,
-                sessions.silence_s(broker, now),
-                not (broker.draining or broker.drained or broker.fenced) and levels.is_sealed(image, broker.broker_id),
-                self._quorum.behind(int(broker.broker_id)),
-                self._quorum.is_responsive(int(broker.broker_id)),
-                broker.machine,
-                broker.eligible,
-                has_successor=successor_of(image, broker) is not None,
+        members: dict[int, QuorumMember] = {
+            number: _member(image, broker)._replace(
+                silent_s=sessions.silence_s(broker, now),
+                may_vote=broker.willing and levels.is_sealed(image, number),
+                behind=self._quorum.behind(number),
+                is_responsive=self._quorum.is_responsive(number),
             )
-            for broker in image.brokers.values()
+            for number, broker in image.brokers.items()
         }
         members = self._slow.marked(members, self._learners, BEHIND_MAX, now)
-        voters = self._quorum.voters
-        gone = {node_id for node_id, endpoint in voters.items() if endpoint.directory_id in image.retired}
-        return next_step(voters, self._quorum.leader_id or 0, members, gone, self._policy(image), BEHIND_MAX)
-
-    def _policy(self, image: MetadataImage) -> VoterPolicy:
-        configs = image.broker_configs.get(ALL_BROKERS, {})
-        voters, replace_ms = configs.get(QUORUM_VOTERS, AUTO), configs.get(QUORUM_REPLACE_MS)
-        return VoterPolicy(
-            None if voters == AUTO else int(voters),
-            self._defaults.replace_s if replace_ms is None else int(replace_ms) / 1000,
-            bool(image.retired),
-        )
+        return _step(image, self._quorum.voters, self._quorum.leader_id or 0, members, self._defaults)
 
     async def _change(self, voters: VoterSet, reason: str) -> None:
         try:
@@ -152,3 +135,39 @@ class VoterManager:
         if message != self._last_message:
             self._last_message = message
             log.info(f"the quorum's voters are {', '.join(f'n{node}' for node in self._quorum.voters)}; {message}")
+
+
+def expected_step(image: MetadataImage, voters: VoterSet, leader: int) -> VoterStep:
+    """Return the step that the controller takes once its learners have caught up. Any node can compute it."""
+    members: dict[int, QuorumMember] = {number: _member(image, broker) for number, broker in image.brokers.items()}
+    return _step(image, voters, leader, members, VoterPolicy())
+
+
+def _member(image: MetadataImage, broker: Broker) -> QuorumMember:
+    """Return a member as the image alone shows it: one that runs has caught up, and a fenced one has just stopped."""
+    return QuorumMember(
+        broker.broker_id,
+        VoterEndpoint(broker.host, broker.port, broker.directory_id),
+        broker.rack,
+        silent_s=float(broker.fenced),
+        may_vote=broker.willing,
+        behind=0,
+        is_responsive=not broker.fenced,
+        machine=broker.machine,
+        eligible=broker.eligible,
+        has_successor=successor_of(image, broker) is not None,
+    )
+
+
+def _step(
+    image: MetadataImage, voters: VoterSet, leader: int, members: Mapping[int, QuorumMember], defaults: VoterPolicy
+) -> VoterStep:
+    configs = image.broker_configs.get(ALL_BROKERS, {})
+    wanted, replace_ms = configs.get(QUORUM_VOTERS, AUTO), configs.get(QUORUM_REPLACE_MS)
+    policy = VoterPolicy(
+        None if wanted == AUTO else int(wanted),
+        defaults.replace_s if replace_ms is None else int(replace_ms) / 1000,
+        bool(image.retired),
+    )
+    gone = {node_id for node_id, endpoint in voters.items() if endpoint.directory_id in image.retired}
+    return next_step(voters, leader, members, gone, policy, BEHIND_MAX)

@@ -9,7 +9,8 @@ import pytest
 from hypothesis import given, strategies as st
 from msgspec import structs
 
-from ottla.cli.cluster.health import _show, observe
+from ottla.cli.cluster import health as health_module
+from ottla.cli.cluster.health import _show
 from ottla.cli.cluster.start import _announce, name_the_owner, parse_pairs
 from ottla.cli.cluster.status import _show as _show_status, describe_all, idle_voters, lost_voters, spare_voters
 from ottla.cli.demo import DemoFailed, FileDigests, check_tallies, read_sources
@@ -29,6 +30,10 @@ from ottla.protocol.nodes import DescribeNodeResponse
 VOTERS = [[1, "a", 1], [2, "b", 2], [3, "c", 3]]
 
 
+def observe(seeds, probe, ready, unsettled=lambda host, port: None):
+    return health_module.observe(seeds, probe, ready, unsettled)
+
+
 def account(leader: int | None) -> dict[str, Any]:
     return {"state": "ready", "quorum_leader": leader, "quorum_term": 7, "voters": VOTERS}
 
@@ -39,6 +44,18 @@ def test_healthy_is_all_voters_ready_and_a_leader() -> None:
     assert [row["address"] for row in health["nodes"]] == ["a:1", "b:2", "c:3"]
     assert not observe([("a", 1)], lambda host, port: account(None), lambda host, port: True)["healthy"]
     assert not observe([("a", 1)], lambda host, port: account(2), lambda host, port: host != "c")["healthy"]
+
+
+def test_an_observer_that_is_not_settled_makes_the_cluster_unhealthy(capsys: pytest.CaptureFixture[str]) -> None:
+    seen = observe(
+        [("a", 1)],
+        lambda host, port: account(2) | {"members": [*VOTERS, [4, "d", 4]]},
+        lambda host, port: True,
+        lambda host, port: "it must still take over 3 replicas of n5." if host == "d" else None,
+    )
+    assert not seen["healthy"]
+    _show(seen, Output.table)
+    assert "n4 is not settled: it must still take over 3 replicas of n5." in capsys.readouterr().err
 
 
 def test_a_voter_that_nobody_named_counts_too() -> None:

@@ -7,8 +7,9 @@ const DRAIN_EFFECT = 'Other nodes take over the partitions that it leads, if the
 
 function stateOf(node) {
   if (node.replaced_by) return `replaced by n${node.replaced_by}`;
-  if (!node.drained) return node.state;
-  return node.state === 'ready' ? 'drained' : `${node.state}, drained`;
+  const state = node.state === 'ready' && !node.settled ? 'not settled' : node.state;
+  if (!node.drained) return state;
+  return state === 'ready' ? 'drained' : `${state}, drained`;
 }
 
 function Drain({ node, close, done }) {
@@ -49,7 +50,7 @@ export function Nodes() {
     <thead><tr><th>Node</th><th>State</th><th>Quorum</th><th class="number small">Leaders</th><th class="number small">Replicas</th><th class="number small">Log size</th><th class="number">Free disk</th><th class="number small">Uptime</th><td></td></tr></thead>
     <tbody>${nodes.map((node) => html`<tr class="row" key=${node.node}>
       <td>n${node.node} <span class="soft mono small">${node.address}</span>${node.rack && html` <span class="soft small">${node.rack}</span>`}${nodes.some((other) => other !== node && node.machine && other.machine === node.machine) && html` <span class="soft small">on ${node.machine}</span>`}</td>
-      <td class=${node.replaced_by ? 'soft' : node.state === 'ready' ? (node.drained ? 'warn' : 'good') : 'bad'}>${stateOf(node)}</td>
+      <td class=${node.replaced_by ? 'soft' : node.state === 'ready' ? (node.drained || !node.settled ? 'warn' : 'good') : 'bad'}>${stateOf(node)}</td>
       <td>${node.leads_quorum ? 'leader' : node.voter ? 'voter' : 'observer'}${node.quorum_lag > 10 && html` <span class="warn">${whole(node.quorum_lag)} behind</span>`}</td>
       <td class="number small">${whole(node.leads)}</td><td class="number small">${whole(node.holds)}</td>
       <td class="number small">${bytes(node.log_bytes)}</td><td class="number">${bytes(node.free_bytes)}</td><td class="number small">${duration(node.uptime_s)}</td>

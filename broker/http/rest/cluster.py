@@ -122,10 +122,13 @@ def _row(cluster: ClusterDescription, node: NodeDescription, voters: frozenset[i
         uptime_s=None if details is None else details.uptime_s,
         quorum_lag=lag,
         replaced_by=None if replaced is None else replaced.successor,
+        settled=node.is_settled,
     )
 
 
 def _node_problems(cluster: ClusterDescription) -> Iterator[Finding]:
+    for number, unsettled in cluster.unsettled.items():
+        yield Finding("OTTLA-NOT-SETTLED", unsettled.describe(number), unsettled.remedy, f"n{number}")
     for details in (node.details for node in cluster.nodes if node.details is not None):
         name = f"n{details.node_id}"
         if details.files_problem:

@@ -46,7 +46,7 @@ class QuorumState(msgspec.Struct):
 class NodeRow(msgspec.Struct, kw_only=True):
     """A node. ``state`` is "silent" if it does not respond. ``machine`` is null unless it shares one with others.
 
-    ``replaced_by`` is the node that runs at its address with another disk.
+    ``replaced_by`` is the node that runs at its address with another disk. ``settled`` is as for /health/settled.
     """
 
     node: int
@@ -65,6 +65,7 @@ class NodeRow(msgspec.Struct, kw_only=True):
     uptime_s: float | None
     quorum_lag: int | None
     replaced_by: int | None = None
+    settled: bool = False
 
 
 class PartitionCounts(msgspec.Struct):

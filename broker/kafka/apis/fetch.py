@@ -406,6 +406,8 @@ class KafkaFetch:
             for entry in found:
                 listed.setdefault(entry.topic, []).append(entry)
         records, errors, sent_bytes = encode_results(found, version, self._polls.shared)
+        if sent_bytes:
+            caller.has_fetched = True
         end_tags = NO_TAGS
         if errors and version >= 16:
             leaders = (each.leader for each, _ in found.values() if each.leader is not None and each.error)

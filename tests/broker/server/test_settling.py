@@ -8,7 +8,7 @@ import urllib.request
 import pytest
 
 import ottla.client.sync as ottla
-from ottla.broker.server.components import IsrCatchUp
+from ottla.broker.server.readiness import IsrCatchUp
 from ottla.client.testing import cluster
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch, TopicId
 from ottla.raft.metadata.image import Partition, Topic
@@ -34,9 +34,9 @@ def settling(*topics: Topic) -> tuple[IsrCatchUp, dict[str, Topic]]:
 
 def test_all_replicas_must_have_been_in_sync_but_not_at_the_same_time() -> None:
     node, before = settling(topic("a", (OTHER,), (ME,)), topic("b", (OTHER,)))
-    assert node.missing == "2 replicas were not in sync since this node started, such as a-0"
+    assert node.missing == "2 of its replicas are not in sync yet, such as a-0"
     node.follow(before, now := before | {"a": topic("a", (OTHER, ME), (ME,))})
-    assert node.missing == "the replica of b-0 was not in sync since this node started"
+    assert node.missing == "its replica of b-0 is not in sync yet"
     node.follow(now, last := before | {"b": topic("b", (OTHER, ME))})
     assert node.missing is None
     node.follow(last, {"b": topic("b", (OTHER,)), "new": topic("new", (OTHER,))})

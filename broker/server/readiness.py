@@ -1,0 +1,210 @@
+"""Decides whether a node that serves clients is isolated, and whether it is settled (``/health/settled``).
+
+A node is *isolated* if no controller has accepted its heartbeats for two session timeouts. If the others have a
+majority, they have fenced it and elected other leaders. It cannot tell this from a quorum that is down, so it keeps
+serving reads, but fails its readiness.
+
+A node is *settled* if an operator who has just started it may stop the next one:
+
+- It is not isolated or fenced, and the quorum has a leader.
+- Each of its replicas has been in sync since the node was last unfenced, and since that replica was last offline.
+- Its predecessors have neither replicas nor a vote any more.
+- It has the vote that the quorum is about to give it.
+
+The signal is also Kubernetes' readiness probe, so no single event may withdraw it from all nodes while the cluster
+works. That is why it ignores other nodes that are down, repairs that copy onto this node, and followers that only lag.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+
+from ottla.log.environment.clock import Clock
+from ottla.log.model import BrokerId, TopicIdPartition
+from ottla.protocol.features import AUTO_BALANCE_LEVEL, VOTER_CHANGES_LEVEL
+from ottla.protocol.nodes import Unsettled
+from ottla.raft.consensus.voter_set import VoterSet
+from ottla.raft.controller.balance_planner import BalancePolicy
+from ottla.raft.controller.voter_manager import expected_step
+from ottla.raft.membership.quorum_role import QuorumRole
+from ottla.raft.metadata.image import Broker, MetadataImage, Topic
+from ottla.raft.metadata.state_machine import MetadataStateMachine
+
+from ..replication.replica_manager import changed_topics, replaced_topics
+
+ISOLATED_SESSIONS = 2
+WAIT = "Wait, and stop no other node meanwhile."
+NO_CONTROLLER = "Check its network, and that a majority of the voters runs."
+
+
+class IsrCatchUp:
+    """The replicas of a node that must still join their ISRs. One that only lags later does not return to the list."""
+
+    def __init__(self, local: BrokerId) -> None:
+        self._local = local
+        self._waiting: dict[str, set[int]] = {}  # partitions by topic name, never empty
+
+    def begin(self, topics: Iterable[Topic]) -> None:
+        """Wait for all replicas in these topics that are not in sync."""
+        for topic in topics:
+            self.add(topic, range(len(topic.partitions)))
+
+    def add(self, topic: Topic, numbers: Iterable[int]) -> None:
+        """Wait for these partitions of a topic, if this node has a replica there that is not in sync."""
+        if behind := {number for number in numbers if self._is_behind(topic, number)}:
+            self._waiting.setdefault(topic.name, set()).update(behind)
+
+    def follow(self, before: Mapping[str, Topic], now: Mapping[str, Topic]) -> None:
+        """Remove the replicas that are in sync in the newer topics ``now``, or are not on this node any more."""
+        if not self._waiting:
+            return
+        changed = changed_topics(before, now)
+        for name in replaced_topics(before, now, changed):
+            self._waiting.pop(name, None)
+        for topic in changed:
+            self.add(topic, self._waiting.pop(topic.name, ()))
+
+    def _is_behind(self, topic: Topic, number: int) -> bool:
+        partition = topic.partitions[number]
+        return self._local in partition.replicas and self._local not in partition.isr
+
+    @property
+    def missing(self) -> str | None:
+        """The replicas for which the node still waits, as a text with an example. None if all were in sync."""
+        if not self._waiting:
+            return None
+        count = sum(map(len, self._waiting.values()))
+        name, numbers = next(iter(self._waiting.items()))
+        if count == 1:
+            return f"its replica of {name}-{min(numbers)} is not in sync yet"
+        return f"{count:,} of its replicas are not in sync yet, such as {name}-{min(numbers)}"
+
+
+def predecessors(image: MetadataImage, own: Broker) -> list[Broker]:
+    """Return the members whose place a broker has taken at its address. They need not be fenced yet."""
+    return [
+        other
+        for number, other in sorted(image.brokers.items())
+        if number != own.broker_id and (other.host, other.port) == (own.host, own.port)
+        if number in image.successors or image.open_level < AUTO_BALANCE_LEVEL
+    ]
+
+
+class Readiness:
+    """The readiness of one node. ``accepted_at_s`` returns when a controller last accepted its heartbeat."""
+
+    def __init__(
+        self,
+        local: BrokerId,
+        machine: MetadataStateMachine,
+        quorum: QuorumRole,
+        clock: Clock,
+        accepted_at_s: Callable[[], float],
+        session_s: float,
+    ) -> None:
+        self._local = local
+        self._machine = machine
+        self._quorum = quorum
+        self._clock = clock
+        self._accepted_at_s = accepted_at_s
+        self._isolated_after_s = ISOLATED_SESSIONS * session_s
+        self._replicas = IsrCatchUp(local)
+        self._ready_at_s: float | None = None
+        # The absent members that a new node at a new address may be meant to replace, as a rebuilt machine is.
+        self._absent: list[Broker] = []
+
+    def begin(self) -> None:
+        """Note that the node has become ready."""
+        image, self._ready_at_s = self._machine.image, self._clock.monotonic()
+        self._replicas.begin(image.topics.values())
+        own = image.brokers[self._local]
+        if not own.disk_epochs and not predecessors(image, own):  # the first run on its data directory
+            self._absent = [each for _, each in sorted(image.brokers.items()) if each.fenced]
+
+    def follow(self, before: MetadataImage, image: MetadataImage, offline: Iterable[TopicIdPartition]) -> None:
+        """Apply a newer image. ``offline`` are the replicas that this node cannot serve now."""
+        if self._ready_at_s is None:
+            return
+        self._replicas.follow(before.topics, image.topics)
+        was, own = before.brokers.get(self._local), image.brokers.get(self._local)
+        if was is not None and own is not None and was.fenced_index != own.fenced_index:
+            self._replicas.begin(image.topics.values())
+        for topic_id, number in offline:
+            if (topic := image.topic_by_id(topic_id)) is not None:
+                self._replicas.add(topic, [number])
+        self._absent = [
+            each
+            for each in self._absent
+            if (now := image.brokers.get(each.broker_id)) is not None and now.fenced
+            if each.broker_id not in image.successors
+        ]
+
+    @property
+    def is_isolated(self) -> bool:
+        """Whether the node has been without a controller for so long that the others may have replaced it."""
+        if self._ready_at_s is None:
+            return False
+        return self._clock.monotonic() - max(self._ready_at_s, self._accepted_at_s()) > self._isolated_after_s
+
+    def unsettled(self) -> Unsettled | None:
+        """Return the first reason why the next node must not be stopped, or None. The node must be ready."""
+        return next(self._reasons(self._machine.image), None)
+
+    def _reasons(self, image: MetadataImage) -> Iterator[Unsettled]:
+        own = image.brokers.get(self._local)
+        if own is None or own.fenced or self.is_isolated or self._quorum.leader_id is None:
+            yield Unsettled("it has no contact with a controller", NO_CONTROLLER)
+            return
+        replaced = predecessors(image, own)
+        for other in replaced:
+            yield from self._replicas_of_predecessor(image, other)
+        if (missing := self._replicas.missing) is not None:
+            yield Unsettled(missing, f"{WAIT} If this lasts: ottla doctor")
+        yield from self._votes(image, replaced)
+        for other in self._absent:
+            if self._held_by(other.broker_id)[0]:
+                number = other.broker_id
+                yield Unsettled(
+                    f"it is new, and n{number} is down and still has replicas",
+                    f"Start n{number}. If this node replaces it: ottla node replace {number} --by {self._local}",
+                )
+
+    def _held_by(self, broker: BrokerId) -> tuple[int, list[str]]:
+        """Return how many of a broker's partitions have a leader, and the names of the others."""
+        total = self._machine.replicas.load.replicas[broker]
+        leaderless = [
+            f"{topic.name}-{number}"
+            for topic in (self._machine.replicas.topics_of(broker) if total else ())
+            for number, state in enumerate(topic.partitions)
+            if state.leader is None and broker in state.replicas
+        ]
+        return total - len(leaderless), leaderless
+
+    def _replicas_of_predecessor(self, image: MetadataImage, other: Broker) -> Iterator[Unsettled]:
+        number = other.broker_id
+        count, leaderless = self._held_by(number)
+        if count:
+            is_on = image.open_level >= AUTO_BALANCE_LEVEL and BalancePolicy.of(image).mode != "off"
+            remedy = f"They do not move automatically. Run: ottla node replace {number} --by {self._local}"
+            if is_on and not other.drained:
+                remedy = f"{WAIT} To see the progress: ottla status"
+            yield Unsettled(f"it must still take over {count:,} replica{'s' * (count > 1)} of n{number}", remedy)
+        if leaderless:
+            more = f" and {len(leaderless) - 1:,} more" if len(leaderless) > 1 else ""
+            yield Unsettled(
+                f"it cannot take over {leaderless[0]}{more} from n{number}, because there is no leader to copy from",
+                f"Check that the disk of n{number} is mounted, and that all other nodes run. "
+                f"If that disk is lost: ottla node decommission {number}",
+            )
+
+    def _votes(self, image: MetadataImage, replaced: list[Broker]) -> Iterator[Unsettled]:
+        voters: VoterSet = self._quorum.position.voters.voters  # the committed ones
+        for other in replaced:
+            if other.broker_id in voters:
+                remedy = WAIT if image.open_level >= VOTER_CHANGES_LEVEL else "Voters change only from level 2 on."
+                yield Unsettled(f"no node has taken over the vote of n{other.broker_id} yet", remedy)
+        if self._local in voters:
+            if not self._quorum.takes_part:
+                yield Unsettled("it does not vote until it has the quorum's log again", WAIT)
+        elif image.open_level >= VOTER_CHANGES_LEVEL:
+            step = expected_step(image, voters, self._quorum.leader_id or 0)
+            if step.voters is not None and (self._local in step.learners or (replaced and step.learners)):
+                yield Unsettled("the quorum is about to get another voter", WAIT)
