@@ -28,7 +28,7 @@ from ottla.raft.membership.joining import JoinHandler
 from ottla.raft.membership.unsafe_recovery import RecoveryHandler
 from ottla.raft.metadata.image import Security
 from ottla.raft.peers.handshake import PeerIdentity
-from ottla.raft.peers.identity import FIRST_GENERATION, Generation
+from ottla.raft.peers.identity import Generation
 from ottla.raft.peers.session import PeerSession
 
 from .http_server import HttpServer
@@ -47,6 +47,7 @@ from .server.metadata_catch_up import catch_up
 from .server.node_certificate import NodeCertificate
 from .server.node_report import NodeReporter
 from .server.registration import RunRegistration
+from .server.second_cluster import leave_second_cluster, watch_for_original
 from .server.shutdown import ControlledShutdown, checkpoint_forever
 from .server.startup import (
     NodeStopped,
@@ -58,7 +59,7 @@ from .server.startup import (
     read_secret,
 )
 from .server.unsafe_recovery import UnsafeRecovery
-from .settings import Settings, option_of
+from .settings import Settings, is_loopback, option_of
 from .tls.between_nodes import TlsBetweenNodes
 from .tls.certificates import Certificates
 
@@ -69,6 +70,8 @@ log = structlog.get_logger(__name__)
 
 SETTLE_S = 5.0
 """How long a stopping node waits for logs that are being opened or set aside."""
+FOUNDING_DELAY_S = 2.0
+"""How long a node on a network waits before it founds a cluster. A leader queries silent members every second."""
 
 
 class Node:
@@ -157,7 +160,9 @@ class Node:
         self._open_remote_store()
         directory = lock_directory(self._stack, self.path, self.storage, self.rng)
         free_space(self.settings, self.storage)
-        handler = make_bootstrap_handler(self.settings, directory, secret, self.rng)
+        original = leave_second_cluster(directory, self.settings)
+        is_new = directory.identity.state == "forming"
+        handler = make_bootstrap_handler(self.settings, directory, secret, self.rng, original)
         joining = JoinHandler(secret)
         recovery = RecoveryHandler(secret, self.rng)
         mode = RememberedMode(self.storage, self.path, self._security)
@@ -195,10 +200,7 @@ class Node:
         )
         downgrade_guard = DowngradeGuard(directory, self._workers.run_for_raft)
         components = await self._start_raft(formed, local, secret, self._session, downgrade_guard)
-        components.on_voters.append(handler.learn_voters)
-        if components.known_voters is not None:  # a snapshot may have had newer ones than the file
-            handler.learn_voters(components.known_voters)
-        components.find_voters = partial(handler.find_voters, self._session)
+        self._share_quorum(handler, components, self._session)
         recovering = UnsafeRecovery(components, local, handler, self._session, self._workers, self.rng, self._fail)
         recovery.look, recovery.begin = recovering.look, recovering.begin
         self._spawn(self._watch_generation(handler, components, self._session).run(), "generation")
@@ -207,6 +209,7 @@ class Node:
         self._spawn(
             components.watch_membership(), "quorum-seat"
         )  # the quorum may have removed this node while it was away
+        self._watch_for_original(handler, components, self._session, is_new)
         await catch_up(components, self._report)
         run = self._run = RunRegistration(components, local, self.settings, self.storage, self._workers.run_for_logs)
         unclean = await run.recover()
@@ -298,6 +301,7 @@ class Node:
             ) from error
 
     async def _form(self, handler: BootstrapHandler, session: aiohttp.ClientSession) -> BootstrapResult:
+        is_deployed = handler.secret is not None and not is_loopback(self.settings.advertised_host)
         try:
             return await form(
                 handler,
@@ -306,6 +310,7 @@ class Node:
                 session=session,
                 run_blocking=self._workers.run_for_raft,
                 report=lambda line: self._report(f"OTTLA-FORMING: {line}"),
+                founding_delay_s=FOUNDING_DELAY_S if is_deployed else 0.0,
             )
         except BootstrapRefused as refused:
             raise NodeStopped(refused.message, code=refused.code) from refused
@@ -335,15 +340,30 @@ class Node:
             raise NodeStopped(f"{error}.", code="OTTLA-LOG-DIRECTORY") from error
         return components
 
+    def _share_quorum(self, handler: BootstrapHandler, components: Components, session: aiohttp.ClientSession) -> None:
+        """Let the bootstrap queries report what this node knows of its quorum, and find the voters."""
+        components.on_voters.append(handler.learn_voters)
+        if components.known_voters is not None:  # a snapshot may have had newer ones than the file
+            handler.learn_voters(components.known_voters)
+        components.find_voters = partial(handler.find_voters, session)
+        handler.members = components.members
+
+    def _watch_for_original(
+        self, handler: BootstrapHandler, components: Components, session: aiohttp.ClientSession, is_new: bool
+    ) -> None:
+        def knows_its_data() -> bool:  # a new node need not catch up: its second cluster may have lost its quorum
+            return is_new or self.state != "recovering"
+
+        if self.settings.http_address[1]:  # a port that the system has chosen is no member's address, except by chance
+            run_blocking = self._workers.run_for_raft
+            work = watch_for_original(handler, session, components, knows_its_data, run_blocking, self._fail)
+            self._spawn(work, "second-cluster")
+
     def _watch_generation(
         self, handler: BootstrapHandler, components: Components, session: aiohttp.ClientSession
     ) -> GenerationWatch:
         def follow(generation: Generation) -> None:
             self._fail(RestartRequired(f"this node follows generation {generation} of the quorum now"))
-
-        def silent_members() -> list[str]:
-            leads_recovered = components.generation != FIRST_GENERATION and components.quorum.is_leader
-            return components.members(silent=True) if leads_recovered else []
 
         async def probe_peers() -> None:
             components.quorum.found(await handler.locate(session, components.quorum.voters, components.members()))
@@ -354,7 +374,7 @@ class Node:
             self._workers.run_for_raft,
             query_all=probe_peers,
             notify=lambda addresses: handler.query_nodes(session, addresses),
-            silent=silent_members,
+            silent=components.silent_members,
             has_leader=lambda: components.quorum.leader_id is not None,
             followed=follow,
         )

@@ -193,10 +193,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Another streams application with this name is running.",
         "Give one of them another name.",
     ),
-    "NOT-READY": ("The node is starting or stopping.", "Try again, or ask another node."),
+    "NOT-READY": ("The node is starting or stopping, or has no contact with a controller.", "Try again, or ask another node."),
     "NOT-SETTLED": (
-        "Some replicas of this node have not caught up since its start.",
-        "Wait before you stop another node.",
+        "This node still lacks replicas or a vote that it should have.",
+        "Stop no other node yet. The message says whether waiting is enough.",
     ),
     "NOTHING-CAME NOTHING-LEFT": ("`ottla bench` had nothing to read.", "`ottla group seek`, or stop other members."),
     "PORT-IN-USE": ("Another process has the port.", "Stop it, or use `--http`, `--kafka` (`--base-...` for `dev`)."),
@@ -227,6 +227,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "REPLACED": ("Another process runs as this node.", "Stop one of the two."),
     "RUNNING": ("The test cluster is already running.", "Create another one."),
+    "SECOND-CLUSTER": (
+        "This node began a new cluster on an empty directory, although its address belongs to a running one.",
+        "If it has stored nothing, it joins that one. Otherwise follow the message.",
+    ),
     "SECRET-TOO-SHORT SECRET-UNREADABLE": (
         "The secret's file is missing or shorter than 16 bytes.",
         "`head -c 32 /dev/urandom \\| base64 > cluster.key`",

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -17,7 +17,7 @@ from ottla.raft.consensus.compaction import CompactionSettings
 from ottla.raft.consensus.proposals import AppliedIndex
 from ottla.raft.consensus.recovery import has_gone_back, takes_part
 from ottla.raft.consensus.snapshot_manager import Captured, StateHooks
-from ottla.raft.consensus.voter_set import VoterRecord, VoterSet
+from ottla.raft.consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
 from ottla.raft.controller.controller import Controller, ControllerSettings
 from ottla.raft.controller.log_elections import LogEnd
 from ottla.raft.controller.sessions import HeartbeatResult
@@ -32,7 +32,7 @@ from ottla.raft.membership.quorum_role import QuorumRole
 from ottla.raft.metadata.commands import AutomaticMove, RetireNode
 from ottla.raft.metadata.events import Event, PartitionChanged
 from ottla.raft.metadata.feature_levels import level_to_use
-from ottla.raft.metadata.image import MetadataImage, empty_image
+from ottla.raft.metadata.image import Broker, MetadataImage, empty_image
 from ottla.raft.metadata.image_codec import decode_image, image_pieces
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ottla.raft.peers.handshake import PeerIdentity
@@ -71,6 +71,10 @@ def _grown_topics(settings: Settings) -> frozenset[str]:
     if settings.transaction_state_log_replication_factor is not None:
         chosen.add("__transaction_state")
     return INTERNAL_TOPICS - chosen
+
+
+def _addresses(nodes: Iterable[Broker | VoterEndpoint]) -> list[str]:
+    return list(dict.fromkeys(str(Address(each.host, each.port)) for each in nodes))
 
 
 class QuorumComponents(ABC):
@@ -158,10 +162,19 @@ class QuorumComponents(ABC):
         """The newest voters that this node knows, by node id."""
         return self.quorum.voters
 
-    def members(self, *, silent: bool = False) -> list[str]:
-        """Return the addresses of all members, or only of those that the quorum does not hear."""
-        brokers = self.machine.image.brokers.values()
-        return [str(Address(each.host, each.port)) for each in brokers if each.fenced or not silent]
+    def members(self) -> list[str]:
+        """Return the addresses of all brokers and voters."""
+        return _addresses([*self.machine.image.brokers.values(), *self.voters.values()])
+
+    def silent_members(self) -> list[str]:
+        """Return the addresses of the members that the quorum does not hear, if this node leads it."""
+        quorum = self.quorum
+        if not quorum.is_leader:
+            return []
+        voters = [
+            at for number, at in self.voters.items() if number != self.node_id and not quorum.is_responsive(number)
+        ]
+        return _addresses([*(each for each in self.machine.image.brokers.values() if each.fenced), *voters])
 
     async def _find_voters(self) -> VoterRecord | None:
         return None if self.find_voters is None else await self.find_voters(self.members())

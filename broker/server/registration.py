@@ -292,5 +292,8 @@ def _decommissioned() -> NodeStopped:
     return NodeStopped(
         "the node of this data directory was removed from the cluster.",
         code="OTTLA-DECOMMISSIONED",
-        hint="To add this machine again, start it with an empty data directory.",
+        hint=(
+            "To add this machine again, start it with an empty data directory. If this disk was mounted late, the "
+            "node's current directory is below the mount point: copy that onto the disk instead."
+        ),
     )

@@ -2,7 +2,7 @@
 
 import errno
 import stat
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -36,7 +36,7 @@ class NodeStopped(OttlaError):
 
 
 class RestartRequired(NodeStopped):
-    """The node must end, and its process starts another one at once: the quorum was recovered."""
+    """The node must end, and its process starts another one at once: it follows another quorum."""
 
     code = "OTTLA-QUORUM-RECOVERED"
 
@@ -111,10 +111,17 @@ def free_space(settings: Settings, storage: Storage) -> None:
 
 
 def make_bootstrap_handler(
-    settings: Settings, directory: LockedDirectory, secret: bytes | None, rng: RandomSource
+    settings: Settings,
+    directory: LockedDirectory,
+    secret: bytes | None,
+    rng: RandomSource,
+    original: Sequence[str] = (),
 ) -> BootstrapHandler:
-    """Return the endpoint through which this node and the nodes in ``join`` bootstrap a cluster. Raises ConfigError."""
-    join = [f"{host}:{port}" for host, port in settings.join_addresses]
+    """Return the endpoint through which this node and the nodes in ``join`` bootstrap a cluster. Raises ConfigError.
+
+    The addresses ``original``, if there are any, replace that setting.
+    """
+    join = original or [f"{host}:{port}" for host, port in settings.join_addresses]
     try:
         return BootstrapHandler(directory, join, secret, rng)
     except ValueError as error:

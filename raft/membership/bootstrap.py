@@ -2,12 +2,17 @@
 
 bootstrap_rules.py has the decision. A node that is not a voter of an existing cluster joins it as an observer
 (joining.py).
+
+A founder that has lost its data directory would found a second cluster. So the members of a cluster query the addresses
+of those that are silent (generations.py), and a node that is queried by another cluster asks that for its members
+(``find_original``).
 """
 
 import asyncio
+import contextlib
 import hashlib
 import hmac
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Annotated
@@ -26,6 +31,7 @@ from ..peers.identity import FIRST_GENERATION, Generation, accepted
 from ..peers.session import BodyTooLarge, read_body
 from .bootstrap_rules import (
     JOIN_MISMATCH,
+    VOTERS_MAX,
     AdoptVoters,
     BootstrapDecision,
     BootstrapResponse,
@@ -35,6 +41,7 @@ from .bootstrap_rules import (
     Wait,
     WriteVoters,
     decide_bootstrap,
+    is_second_cluster,
     normalize_join,
     split_address,
     split_text,
@@ -57,13 +64,16 @@ from .joining import JoinDelayed, JoinRefused, join_cluster
 #     request   {"nonce": ..., "asker": ...}      X-Ottla-Proof: HMAC-SHA256(secret, "request" | body), as hex
 #     response  BootstrapResponse as JSON         X-Ottla-Proof: HMAC-SHA256(secret, "answer" | nonce | body)
 #
-# The request changes nothing, so repeating an old one does no harm. The response is bound to the nonce of its request.
+# A request causes at most a query, so a repeated one does no harm. The response is bound to the request's nonce.
 # Without a secret there are no proofs; nodes with and without a secret refuse each other.
 
 BOOTSTRAP_PATH = "/internal/forming"
 PROOF_HEADER = "X-Ottla-Proof"
 REQUEST_TIMEOUT_S = 2.0
 BODY_BYTES_MAX = 64 << 10
+RESPONSE_BYTES_MAX = 512 << 10
+"""With the addresses of all members."""
+STRANGERS_MAX = 8
 OTHER_SECRET = "it has another cluster secret, or none; give each node the same --secret-file"
 
 
@@ -75,6 +85,15 @@ class _Ask(msgspec.Struct, frozen=True):
     generation: Generation = FIRST_GENERATION
     newest_index: Annotated[int, msgspec.Meta(ge=0)] = 0
     newest_voters: Annotated[bytes, msgspec.Meta(max_length=8_192)] = b""
+    address: Annotated[str, msgspec.Meta(max_length=300)] = ""  # the sender's; from 0.3.0 on, as the next field
+    wants_members: bool = False
+
+
+class OriginalCluster(msgspec.Struct, frozen=True):
+    """A cluster that has a member at this node's address, and the addresses of some others."""
+
+    cluster_id: str
+    addresses: tuple[str, ...]
 
 
 class BootstrapHandler:
@@ -99,6 +118,9 @@ class BootstrapHandler:
         self.known = KnownQuorum(
             directory, read_known_voters(directory.path, directory.storage, directory.identity.generation)
         )
+        self.members: Callable[[], Collection[str]] = tuple  # returns the addresses of this node's cluster
+        self.queried_by_stranger = asyncio.Event()  # set while ``find_original`` has a node to query
+        self._strangers: dict[str, None] = {}  # the addresses of nodes of other clusters that have queried this one
         self._askers: set[str] = set()
         self._responded_at: dict[str, tuple[str, int]] = {}  # where the node with a data directory was found last
 
@@ -120,7 +142,10 @@ class BootstrapHandler:
             return web.json_response({"code": "OTTLA-BAD-REQUEST"}, status=400)
         self._note(query.asker)
         self.known.learn([query])
-        response = msgspec.json.encode(self.respond())
+        if query.address and query.cluster_id not in (None, self.directory.identity.cluster_id):
+            self._note_stranger(query.address)
+        members = tuple(self.members()) if query.wants_members else ()
+        response = msgspec.json.encode(msgspec.structs.replace(self.respond(), members=members))
         proof = _prove(self.secret, b"answer", query.nonce.encode(), response)
         return web.Response(body=response, content_type="application/json", headers={PROOF_HEADER: proof})
 
@@ -141,11 +166,12 @@ class BootstrapHandler:
             generation=identity.generation,
         )
 
-    def ask(self, nonce: str) -> bytes:
+    def ask(self, nonce: str, *, wants_members: bool = False) -> bytes:
         """Return the body of a query to another node."""
         identity = self.directory.identity
         known = (identity.cluster_id, identity.generation, self.known.newest_index, self.known.newest_voters)
-        return msgspec.json.encode(_Ask(nonce, self.local.node_nonce, *known))
+        address = "" if wants_members else self.local.address  # or two clusters would query each other for ever
+        return msgspec.json.encode(_Ask(nonce, self.local.node_nonce, *known, address, wants_members))
 
     def learn_voters(self, newest: VoterRecord) -> None:
         """Report these voters to other nodes from now on, unless this node has heard of newer ones."""
@@ -191,6 +217,30 @@ class BootstrapHandler:
         self._responded_at |= {response.directory_id: split_address(address) for address, response in peer.items()}
         self.known.learn(peer.values())
 
+    async def find_original(
+        self, session: aiohttp.ClientSession, own: Callable[[], Collection[str]]
+    ) -> OriginalCluster | None:
+        """Return the cluster to which one with members at the addresses ``own`` must yield, if it has queried here.
+
+        Only a response counts, because its proof covers a new nonce.
+        """
+        strangers, self._strangers = list(self._strangers), {}
+        self.queried_by_stranger.clear()
+        responses = await asyncio.gather(*(query_node(self, session, each, wants_members=True) for each in strangers))
+        for address, response in zip(strangers, responses, strict=True):
+            if isinstance(response, str) or response.cluster_id in (None, self.directory.identity.cluster_id):
+                continue
+            if response.cluster_id and is_second_cluster(own(), response.members):
+                here = {*map(split_text, own())}
+                others = (each for each in dict.fromkeys((address, *response.members)) if split_text(each) not in here)
+                return OriginalCluster(response.cluster_id, normalize_join(list(others)[:VOTERS_MAX]))
+        return None
+
+    def _note_stranger(self, address: str) -> None:
+        if len(self._strangers) < STRANGERS_MAX:
+            self._strangers[address] = None
+            self.queried_by_stranger.set()
+
     def _note(self, tail_client: str) -> None:
         # A new node ends the pause between queries, so that the cluster forms as soon as the last node starts.
         if tail_client not in self._askers and len(self._askers) < 1000:
@@ -199,17 +249,17 @@ class BootstrapHandler:
 
 
 async def query_node(
-    handler: BootstrapHandler, session: aiohttp.ClientSession, address: str
+    handler: BootstrapHandler, session: aiohttp.ClientSession, address: str, *, wants_members: bool = False
 ) -> BootstrapResponse | str:
     """Return a node's response, or why there is none."""
     nonce = handler.rng.token_bytes(16).hex()
-    body = handler.ask(nonce)
+    body = handler.ask(nonce, wants_members=wants_members)
     headers = {PROOF_HEADER: _prove(handler.secret, b"request", body)}
     url = url_of(address)
     timeout = aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_S)
     try:
         async with session.post(url + BOOTSTRAP_PATH, data=body, headers=headers, timeout=timeout) as response:
-            data = await read_body(response.content, BODY_BYTES_MAX)
+            data = await read_body(response.content, RESPONSE_BYTES_MAX)
             if response.status == 403:
                 return OTHER_SECRET
             if response.status != 200:
@@ -302,23 +352,23 @@ async def form(
     session: aiohttp.ClientSession,
     run_blocking: RunSync,
     report: Callable[[str], None],
+    founding_delay_s: float = 0.0,
 ) -> BootstrapResult:
     """Form or join a cluster, or read from the data directory which cluster this node belongs to.
 
     This waits without a limit. ``host`` and ``port`` are the address of a node without a ``join`` list. ``report`` is
-    called with a line of text whenever the reason for waiting changes. Raises BootstrapRefused.
+    called with a line of text whenever the reason for waiting changes. Before it founds a cluster, the node waits for
+    ``founding_delay_s`` whether an existing one queries it. Raises BootstrapRefused.
     """
     identity = handler.directory.identity
+    handler.local = replace(handler.local, address=f"{host.lower()}:{port}")
     if identity.state == "formed":
         known = _is_of(identity, handler.local.join) or handler.known.newest is not None
         return _remembered(handler.local, identity, is_known=known or await _has_moved(handler, session))
-    if not handler.local.join:
-        alone = (Voter(1, host, port, identity.directory_id),)
-        return await _become(handler, WriteVoters(alone, 1, KNOWN.newest), run_blocking)
-    handler.local = replace(handler.local, address=f"{host.lower()}:{port}")
+    alone = WriteVoters((Voter(1, host, port, identity.directory_id),), 1, KNOWN.newest)
     reported, poll_s = "", POLL_FIRST_S
     while True:
-        match await _query_all(handler, session):
+        match await _query_all(handler, session) if handler.local.join else alone:
             case Observe() as observed:
                 try:
                     return await _become(handler, await _join(handler, observed, session), run_blocking)
@@ -326,14 +376,30 @@ async def form(
                     reason = f"waiting for a node id from {delayed}"
             case Refuse(code, message):
                 raise BootstrapRefused(code, message)
-            case (WriteVoters() | AdoptVoters()) as decision:
+            case AdoptVoters() as decision:
                 return await _become(handler, decision, run_blocking)
+            case WriteVoters() as decision:
+                if (original := await _original_cluster(handler, session, decision, founding_delay_s)) is None:
+                    return await _become(handler, decision, run_blocking)
+                handler.local = replace(handler.local, join=original.addresses)
+                reason = f"cluster {original.cluster_id} has a member at this address, so this node joins it"
             case Wait(waiting_for):
                 reason = "waiting for " + ", ".join(waiting_for) + _absence(handler, host, port)
         if reason != reported:
             report(reason)
             reported, poll_s = reason, POLL_FIRST_S
         poll_s = await _pause(handler, poll_s)
+
+
+async def _original_cluster(
+    handler: BootstrapHandler, session: aiohttp.ClientSession, decision: WriteVoters, wait_s: float
+) -> OriginalCluster | None:
+    """Return the cluster that has members at the addresses of these founders, if it queries this node in time."""
+    if wait_s:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                await handler.queried_by_stranger.wait()
+    return await handler.find_original(session, lambda: [voter.address for voter in decision.voters])
 
 
 def _absence(handler: BootstrapHandler, host: str, port: int) -> str:

@@ -9,7 +9,7 @@ its disk.
 A cluster begins at the highest feature level that all its founders know. Its id depends on that level.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Annotated, Literal, TypeAlias
 
@@ -31,7 +31,8 @@ class BootstrapResponse(msgspec.Struct, frozen=True, kw_only=True):
 
     ``node_nonce`` is new at each start, so a node that receives its own has queried itself. ``voters`` are the
     founders. If others have replaced them, ``newest_voters`` is the record of the quorum's log with ``newest_index``.
-    The first release neither sends nor reads the fields from ``levels`` on.
+    The first release neither sends nor reads the fields from ``levels`` on. ``members`` has the addresses of the
+    cluster's nodes, if the query asks for them.
     """
 
     node_nonce: _Text
@@ -45,6 +46,7 @@ class BootstrapResponse(msgspec.Struct, frozen=True, kw_only=True):
     newest_index: Annotated[int, msgspec.Meta(ge=0)] = 0
     newest_voters: Annotated[bytes, msgspec.Meta(max_length=8_192)] = b""
     generation: Generation = FIRST_GENERATION
+    members: tuple[_Text, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,6 +185,14 @@ def _join_formed(local: LocalState, formed: Mapping[str, BootstrapResponse]) -> 
             f"{','.join(voter.address for voter in voters)}. Start it with that list.",
         )
     return AdoptVoters(voters, mine[0], level, newest) if mine else Observe(voters, level, newest)
+
+
+def is_second_cluster(own: Iterable[str], others: Iterable[str]) -> bool:
+    """Return whether a cluster with members at the addresses ``own`` must yield to one with members at ``others``.
+
+    It must if the other cluster has all these addresses, and more. So two clusters never yield to each other.
+    """
+    return {*map(split_text, own)} < {*map(split_text, others)}
 
 
 def split_text(address: str) -> str:

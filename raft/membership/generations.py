@@ -12,6 +12,8 @@ from typing import NamedTuple, Protocol
 import structlog
 from msgspec.structs import replace
 
+from ottla.log.environment.scheduling import next_tick
+
 from ..consensus.barrier import RunSync
 from ..consensus.voter_set import BadVoters, VoterRecord, VoterSet
 from ..peers.identity import Generation
@@ -20,7 +22,9 @@ from .identity import LockedDirectory, save_known_voters
 log = structlog.get_logger(__name__)
 
 POLL_S = 5.0
-"""Seconds between the queries of a node without a leader, and of a leader about silent members."""
+"""Seconds between the queries of a node without a leader."""
+NOTIFY_S = 1.0
+"""Seconds between a leader's queries of silent members. One that has lost its disk may be about to found a cluster."""
 
 PAUSE_S = 1.0
 
@@ -121,8 +125,8 @@ class GenerationWatch:
     """A task that switches to a newer generation as soon as this node learns of it, and queries peers if one is likely.
 
     ``query_all`` queries all known nodes, and ``notify`` the given addresses. ``silent`` returns the addresses of
-    members that a recovered quorum's leader has no heartbeats from: they may follow the old one. ``has_leader`` is true
-    if this node knows a leader. ``followed`` is called once, when the node must start again.
+    members that this node misses as the leader: they may follow an older quorum, or a second cluster. ``has_leader`` is
+    true if this node knows a leader. ``followed`` is called once, when the node must start again.
     """
 
     def __init__(
@@ -159,10 +163,11 @@ class GenerationWatch:
     async def run(self) -> None:
         """Watch until this node follows a newer generation. Raises OSError if the disk fails."""
         looking = asyncio.create_task(self._poll(), name="generation-look")
+        notifying = asyncio.create_task(self._notify_silent(), name="generation-notify")
         try:
             await self._known.outdated.wait()
         finally:
-            for task in (looking, self._query_task):
+            for task in (looking, notifying, self._query_task):
                 if task is not None:
                     task.cancel()
         recovered = self._known.recovered
@@ -176,5 +181,9 @@ class GenerationWatch:
             await asyncio.sleep(POLL_S)
             if not self._has_leader():
                 await self._query_all()
-            elif silent := self._silent():
+
+    async def _notify_silent(self) -> None:
+        while True:
+            await next_tick(NOTIFY_S)
+            if silent := self._silent():
                 await self._notify(silent)

@@ -165,6 +165,16 @@ def _write(path: Path, storage: Storage, identity: DirectoryIdentity) -> None:
     storage.sync_directory(path)
 
 
+def forget_cluster(directory: LockedDirectory) -> None:
+    """Delete the quorum's files, so that the directory can join another cluster. Blocks. Raises OSError."""
+    storage, home = directory.storage, directory.path / directory.identity.generation.directory
+    if storage.exists(home):
+        storage.remove_tree(home)
+    storage.remove(directory.path / _VOTERS_FILE)
+    storage.sync_directory(directory.path)
+    directory.save(DirectoryIdentity(directory_id=directory.identity.directory_id))
+
+
 def founders_of(voters: Sequence[Voter]) -> VoterSet:
     """Return the first voters, by node id."""
     return VoterSet({voter.position: VoterEndpoint(voter.host, voter.port, voter.directory_id) for voter in voters})

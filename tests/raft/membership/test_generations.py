@@ -186,7 +186,7 @@ async def test_a_refused_node_asks_at_once_and_follows() -> None:
 
 
 async def test_the_leader_of_a_recovered_quorum_notifies_silent_members(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ottla.raft.membership.generations.POLL_S", 0.0)
+    monkeypatch.setattr("ottla.raft.membership.generations.NOTIFY_S", 0.0)
     with opened(CrashingStorage()) as directory:
         watched = Watched(in_cluster(directory, ONE))
         running = asyncio.create_task(watched.watch.run())
