@@ -56,6 +56,7 @@ from .durability import DataDirectory, Durability, SyncPoint
 from .leader_epochs import EpochStart, LeaderEpochCache
 from .producer_state import OpenTransaction, ProducerStateManager
 from .recovery import OFFSET_MAX, RecoveredLog, recover
+from .removals import Removals
 from .swap import PendingSwap, finish_swaps, is_compacted, is_deleting, mark_compacted
 
 EMPTY_BATCHES_MAX = 20_000
@@ -136,6 +137,7 @@ class PartitionLog:
         self.first_dirty_offset = self.log_start_offset  # below it, each key was unique after the last cleaning
         # If set, the segments from this offset to the log start offset are missing. See ``accept_start``.
         self.missing_from = recovered.missing_from
+        self.removals = Removals(storage)  # of tombstones and markers
         self.written_log_start = Offset(0)  # the log start offset in the checkpoint on disk
         self.cuts = 0  # number of truncations; background work compares it to notice one
         self.moves = 0  # number of moves to another directory, for the same purpose
@@ -200,6 +202,7 @@ class PartitionLog:
             log.empty_batches_end = end
         if was_deleting and log.missing_from is not None:
             log.accept_start()
+        log.removals.load(directory, log.active_segment.base_offset if has_gaps or config.compacts else Offset(0))
         if log_start_offset > end:
             # A power failure lost the last appends. Records below the log start offset were deleted anyway, and none of
             # their offsets may be used again.

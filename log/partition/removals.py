@@ -1,0 +1,67 @@
+"""Below which offset compaction may have removed tombstones and transaction markers from a log.
+
+A replica whose log ends below that offset may have the records that they deleted or ended, and would never learn of
+it. So the offset is durable before anything is removed, and a replica that copies such a log takes it over.
+
+The file has one line, ``<offset> <CRC-32C of the offset's digits>``. If it is missing or damaged, every closed segment
+counts as affected. That costs an unnecessary copy at worst.
+"""
+
+import threading
+from pathlib import Path
+
+from ..batch.checksum import crc32c
+from ..environment.storage import Storage
+from ..model import Offset
+from .checkpoint import write_atomically
+
+REMOVALS_FILE = "tombstones-removed"
+
+
+class Removals:
+    """The removals of tombstones and markers from one log.
+
+    ``below`` never falls. ``count`` rises with each removal since the log was opened, also if ``below`` stays: a marker
+    can outlast later ones.
+    """
+
+    __slots__ = ("_lock", "_storage", "_stored", "below", "count")
+
+    def __init__(self, storage: Storage) -> None:
+        self.below = Offset(0)
+        self.count = 0
+        self._storage = storage
+        self._stored: tuple[Path, Offset] | None = None  # a log that moves to another directory leaves its file behind
+        self._lock = threading.Lock()
+
+    def load(self, directory: Path, cleanable_end: Offset) -> None:
+        """Read the file of a log that may have been compacted below ``cleanable_end``. Blocks. Raises OSError."""
+        try:
+            data = self._storage.read_bytes(directory / REMOVALS_FILE)
+        except FileNotFoundError:
+            data = b""
+        digits = data.partition(b" ")[0]
+        if digits.isdigit() and data == _line(digits):
+            self.below = Offset(int(digits))
+            self._stored = directory, self.below
+        else:
+            self.below = cleanable_end
+
+    def raise_to(self, offset: Offset) -> None:
+        """Raise ``below`` in memory. Call ``store`` before the log loses or lacks anything below ``offset``."""
+        self.below = max(self.below, offset)
+
+    def is_stored(self, directory: Path) -> bool:
+        """Return whether the file in ``directory`` is up to date."""
+        return self._stored == (directory, self.below)
+
+    def store(self, directory: Path) -> None:
+        """Write the file durably. Blocks: call it from an executor. Raises OSError."""
+        with self._lock:
+            below = self.below
+            write_atomically(self._storage, directory / REMOVALS_FILE, _line(b"%d" % below))
+            self._stored = directory, below
+
+
+def _line(digits: bytes) -> bytes:
+    return b"%s %d\n" % (digits, crc32c(digits))
