@@ -54,3 +54,5 @@ REMOTE_STORAGE_LEVEL = 3
 # --- level 4 ---------------------------------------------------------------------------------------------------------
 TXN_CRC_LEVEL = 4
 """The transaction index of a sealed segment has a file with its CRC."""
+REMOVAL_NOTICE_LEVEL = 4
+"""Logs store below which offset compaction has removed tombstones and markers, and leaders tell their followers."""

@@ -24,6 +24,7 @@ class FetchPartition(Message):
     The epochs fence a stale leader or a stale reader (KIP-320); None means unknown. With ``last_fetched_epoch`` a
     follower learns that its log diverges (as in KIP-595). ``log_start_offset`` is that of the follower's log.
     ``damaged`` means that the last response for this offset had damaged bytes, so the broker must check its log.
+    ``removals`` is the ``count`` of the RemovalNotice that a follower acknowledges.
     """
 
     topic_id: TopicId
@@ -34,6 +35,7 @@ class FetchPartition(Message):
     max_bytes: Int32 = 1 << 20
     log_start_offset: FetchOffset | None = None
     damaged: bool = False
+    removals: int | None = None
 
 
 class FetchRequest(Message, tag="fetch"):
@@ -81,6 +83,17 @@ class DivergingEpoch(Message):
     end_offset: Offset
 
 
+class RemovalNotice(Message):
+    """Tells a follower that its leader may have removed tombstones and transaction markers below an offset.
+
+    ``count`` identifies the leader's last removal in this epoch. Below ``clean_below`` its keys are unique.
+    """
+
+    below: Offset
+    count: int
+    clean_below: Offset
+
+
 class AbortedRange(Message):
     """An aborted transaction: its records are those of the producer in this range of offsets."""
 
@@ -112,6 +125,7 @@ class FetchResult(Message):
     preferred_read_replica: BrokerId | None = None
     last_stable_offset: Offset | None = None  # all transactions below it have ended
     aborted: tuple[AbortedRange, ...] | None = None
+    removed: RemovalNotice | None = None  # for a follower, with OFFSET_OUT_OF_RANGE
 
 
 class FetchResponse(Message, tag="fetch", omit_defaults=True):

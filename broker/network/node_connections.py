@@ -309,9 +309,8 @@ class InternalStreams:
         return response
 
     async def _serve_replica(self, stream: WebSocketStream, follower: BrokerId, epoch: BrokerEpoch) -> None:
-        session = ReplicaSession(
-            follower, epoch, self._manager.find, self._manager.clock, self._manager.leader_throttle
-        )
+        manager = self._manager
+        session = ReplicaSession(follower, epoch, manager.find, manager.clock, manager.leader_throttle, manager.absent)
         before, self._sessions[follower] = self._sessions.get(follower), session
         if before is not None:
             before.close()  # the rest of the old stream was sent before this one was opened

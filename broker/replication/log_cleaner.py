@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Protocol
 
 import structlog
 
@@ -23,7 +24,7 @@ from ottla.log.environment.randomness import RandomSource
 from ottla.log.environment.scheduling import RunBlocking, in_turns
 from ottla.log.environment.storage import Storage
 from ottla.log.errors import CorruptBatch, LogError, StorageFull
-from ottla.log.model import Offset, TopicPartition
+from ottla.log.model import BrokerId, Offset, TopicPartition
 from ottla.log.partition.durability import NO_SPACE
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.segment import Segment
@@ -56,6 +57,16 @@ class CleanerTotals:
     cleaned: CleaningStats = field(default_factory=CleaningStats)
 
 
+class OtherReplicas(Protocol):
+    """What the other replicas demand of compaction (absent_replicas.py)."""
+
+    def has_notices(self) -> bool:
+        """Return whether logs store their removals of tombstones and markers."""
+
+    def awaited(self, partition_log: PartitionLog) -> list[BrokerId]:
+        """Return the replicas for which the log must keep its tombstones and markers."""
+
+
 class LogCleaner:
     """Applies retention and compaction to all logs of a node.
 
@@ -78,6 +89,7 @@ class LogCleaner:
         free_space: Callable[[], None] = lambda: None,
         on_log_start: Callable[[PartitionLog], None] = lambda _: None,
         loader: PageLoader | None = None,
+        others: OtherReplicas | None = None,
     ) -> None:
         """``beside`` contains further maintenance tasks, which ``run`` starts as well.
 
@@ -97,6 +109,8 @@ class LogCleaner:
         self._on_log_start = on_log_start
         self._free_space = free_space
         self._loader = loader or PageLoader()
+        self._others = others
+        self._postponed: list[PartitionLog] = []  # they keep expired tombstones or markers for another replica
         self._cleaning: PartitionLog | None = None
         self._uncleanable: list[PartitionLog] = []  # damaged logs; the log that replaces one is compacted again
         self._garbage: deque[tuple[float, Path]] = deque()  # files to remove, each with its due time
@@ -110,6 +124,7 @@ class LogCleaner:
         yield "ottla_log_cleaner_read_bytes", "Bytes read by compactions", tally.cleaned.read_bytes
         yield "ottla_log_cleaner_written_bytes", "Bytes written by compactions", tally.cleaned.written_bytes
         yield "ottla_log_uncleanable", "Damaged logs that cannot be compacted", len(self._uncleanable)
+        yield "ottla_log_tombstones_held", "Logs that keep expired tombstones for another replica", len(self._postponed)
 
     async def run(self) -> None:
         """Maintain the logs until cancelled."""
@@ -282,9 +297,13 @@ class LogCleaner:
         """Compact every log that is due, the dirtiest first."""
         await self.empty_garbage()
         self._uncleanable = [each for each in self._uncleanable if self._high_watermark(each) is not None]
+        self._postponed = [each for each in self._postponed if self._awaited(each)]
         tried: set[TopicPartition] = set()
         for partition_log in [each for each in self._logs.logs() if each.config.compacts and each.size_bytes]:
             await self._load_timestamps(partition_log)
+            if partition_log.segment_count > 1:
+                with suppress(OSError):  # a cleaning tries again, and reports the error
+                    await self._store_removals(partition_log)
         while not self._must_rest() and (found := self._dirtiest(tried)) is not None:
             partition_log, plan = found
             self._cleaning = partition_log
@@ -365,6 +384,7 @@ class LogCleaner:
             partition_log.config.delete_retention_ms,
             last_batches=last_batches,
             transactions=transactions,
+            keeps_expired=bool(self._awaited(partition_log)),
         )
         reached = [segment for segment in segments if segment.base_offset < keys.end]
         stats = CleaningStats()
@@ -389,19 +409,56 @@ class LogCleaner:
             return False
         interval, moves = partition_log.config.index_interval_bytes, partition_log.moves
         rewriting = SegmentRewriter(self._storage, [CleanableSegment.of(s) for s in group], rules, interval, stats)
+        stats.forget_removals()
         await self._in_pieces(rewriting.run())
         new = rewriting.segment
         if new is None:
             return True
-        if not self._is_in_place(partition_log, moves) or not partition_log.prepare_swap(group, new):
+        try:
+            may_swap = await self._announce(partition_log, stats.removed_below)
+            is_prepared = (
+                may_swap and self._is_in_place(partition_log, moves) and partition_log.prepare_swap(group, new)
+            )
+        except OSError:
+            new.close()
+            with suppress(OSError):
+                await self._run_blocking(new.delete)
+            raise
+        if not is_prepared:
             new.close()
             await self._run_blocking(new.delete)
             return False
         await self._sync_swap(partition_log, new)
         if self._high_watermark(partition_log) is None or not partition_log.swap(group, new):
             return False
+        if stats.removed_below is not None:
+            partition_log.removals.count += 1  # in the step of the swap, so that no follower reads in between
         self._throw_away(partition_log, group)
         return True
+
+    def _awaited(self, partition_log: PartitionLog) -> list[BrokerId]:
+        is_in_use = self._high_watermark(partition_log) is not None
+        return self._others.awaited(partition_log) if self._others is not None and is_in_use else []
+
+    async def _announce(self, partition_log: PartitionLog, removed_below: Offset | None) -> bool:
+        """Store that tombstones or markers are about to go. Returns False if they must stay. Raises OSError."""
+        if removed_below is None:
+            return True
+        if self._awaited(partition_log) or self._high_watermark(partition_log) is None:
+            return False
+        partition_log.removals.raise_to(removed_below)
+        await self._store_removals(partition_log)
+        return True
+
+    async def _store_removals(self, partition_log: PartitionLog) -> None:
+        """Write the log's removals unless its file has them. Raises OSError."""
+        removals, directory = partition_log.removals, partition_log.directory
+        if self._others is None or self._high_watermark(partition_log) is None:
+            return
+        if not self._others.has_notices():  # so it does not know what its leaders had removed
+            removals.raise_to(partition_log.active_segment.base_offset)
+        elif not removals.is_stored(directory):
+            await self._run_blocking(lambda: removals.store(directory))
 
     async def _sync_swap(self, partition_log: PartitionLog, new: Segment) -> None:
         """Make a prepared swap durable, or else abandon it: a log cannot move while it has one. Raises OSError."""
@@ -429,6 +486,14 @@ class LogCleaner:
             read_records=stats.read_records,
             kept_records=stats.kept_records,
         )
+        if stats.postponed and partition_log not in self._postponed:
+            self._postponed.append(partition_log)
+            log.warning(
+                "cleaning.tombstones_held",
+                partition=str(partition_log.topic_partition),
+                for_nodes=self._awaited(partition_log),
+                hint="Expired tombstones and markers stay until these replicas are in sync or moved elsewhere.",
+            )
 
     async def _in_pieces(self, work: Iterator[None]) -> None:
         while True:

@@ -150,6 +150,8 @@ class Replica:
         self._trims: dict[DelayedFetch, None] = {}
         self.run_blocking: RunBlocking | None = None  # None: truncations wait for the disk
         self.is_throttled = False  # as a follower that is not in sync yet
+        # All its records come from logs whose keys were unique below this offset; see absent_replicas.py.
+        self.copied_clean_below = Offset(0)
         self.traffic = TopicStats()  # of the topic on this broker
 
     @property
@@ -164,6 +166,7 @@ class Replica:
         """Lead the partition in ``state.leader_epoch``, starting with the high watermark known here."""
         self._drop_role(state)
         self.log.assign_epoch_start(state.leader_epoch)
+        self.copied_clean_below = Offset(0)
         uploaded_end = min(self.pointer.end_offset, self.log.log_end_offset)  # only committed records are uploaded
         self.leader = PartitionLeader(
             local=local,
@@ -472,6 +475,8 @@ class Replica:
         if reset_to is not None or truncate_to is not None:
             own.end_truncation()
         if append:
+            if self.copied_clean_below and self.follower is not None and self.follower.removals is None:
+                self.copied_clean_below = Offset(0)  # this leader has not said how far it has compacted
             own.append_as_follower(batches)
             if own.may_need_syncs:
                 self.on_growth(self)

@@ -32,10 +32,10 @@ import structlog
 
 from ottla.log.environment.backoff import Backoff
 from ottla.log.environment.page_cache import ReadPending
-from ottla.log.errors import CorruptBatch, LogError, UnexpectedOffset
+from ottla.log.errors import CorruptBatch, LogError, StorageFailed, UnexpectedOffset
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicIdPartition, new_tuple
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
+from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, RemovalNotice, ReplicaFetchRequest
 from ottla.protocol.frames import (
     BadFrame,
     CompactPosition,
@@ -49,6 +49,7 @@ from ..peers.controller_channel import LinkLost
 from ..peers.node_streams import ReplicaLink
 from ..resources.background_tasks import BackgroundTasks, OnBug
 from ..resources.idle_timer import LazyTimeout
+from .absent_replicas import AbsentReplicas, may_keep
 from .replica import Replica
 from .replica_roles import FollowerStep, PartitionFollower
 from .replica_session import HELD_BACK_S_MAX, RESPONSE_BYTES_MAX
@@ -80,8 +81,10 @@ class ReplicaFetcher:
         partition_bytes_max: int,
         on_bug: OnBug,
         follower_throttle: TokenBucket | None = None,
+        absent: AbsentReplicas | None = None,
     ) -> None:
         self.leader = leader
+        self._absent = absent
         self._follower_throttle = follower_throttle
         self._connect = connect
         self._wait_ms_max = int(wait_s_max * 1000)
@@ -90,7 +93,7 @@ class ReplicaFetcher:
         self._to_fetch: dict[TopicIdPartition, None] = {}  # partitions to name in the next request
         self._forget: dict[TopicIdPartition, None] = {}
         self._damaged: set[TopicIdPartition] = set()  # partitions whose last data could not be appended
-        self._preparing: set[Replica] = set()  # their checkpoints are being written for a truncation
+        self._preparing: set[Replica] = set()  # they wait for a checkpoint or for their removals to be written
         self._numbers = PartitionNumbers()
         self._named: dict[TopicIdPartition, _Named] = {}  # what the leader knows from this stream
         self._link: ReplicaLink | None = None
@@ -331,10 +334,35 @@ class ReplicaFetcher:
     ) -> None:
         if result.error is ErrorCode.NONE and result.leader_epoch != follower.leader_epoch:
             return  # read before the role changed; a fetch with the newer epoch is in flight
+        if result.removed is not None and result.leader_epoch == follower.leader_epoch:
+            self._take_notice(key, replica, follower, result.removed, result.log_start_offset or Offset(0))
+            return
         step = follower.handle_response(result, replica.log.log_end_offset, replica.log.end_offset_for_epoch)
+        if step.truncate_to is not None and _cuts_into_compacted(replica, step.truncate_to):
+            step = FollowerStep(reset_to=result.log_start_offset or Offset(0))
         if step.wait:
             log.debug("replica.waits", partition=str(replica.name), error=result.error.name, why=result.message)
         self._take_step(key, replica, follower, step, batches)
+
+    def _take_notice(
+        self, key: TopicIdPartition, replica: Replica, follower: PartitionFollower, notice: RemovalNotice, start: Offset
+    ) -> None:
+        """Take one step towards acknowledging a notice, and fetch again. The leader repeats it until then."""
+        own = replica.log
+        own.removals.raise_to(notice.below)
+        log_end = own.log_end_offset
+        is_empty = log_end <= own.local_start_offset
+        if not own.removals.is_stored(own.directory):
+            self._write_first(key, replica, partial(own.removals.store, own.directory))
+        elif is_empty or follower.removals == notice.count or may_keep(replica, notice):
+            follower.removals = notice.count
+            clean_below = notice.clean_below
+            replica.copied_clean_below = clean_below if is_empty else min(replica.copied_clean_below, clean_below)
+            self._acknowledge(key, replica)
+        else:
+            self._take_step(key, replica, follower, FollowerStep(reset_to=start), memoryview(b""))
+            if self._absent is not None and own.log_end_offset == own.log_start_offset:
+                self._absent.note_fresh_start(replica, log_end, notice)
 
     def _take_step(
         self,
@@ -381,17 +409,22 @@ class ReplicaFetcher:
             pending.call_when_ready(partial(self._name, key))
             return True
         if write is not None:
-            self._preparing.add(replica)
-            self._tasks.begin(
-                self._prepare(key, replica, partial(run_blocking, write)), f"prepare-truncation-{replica.name}"
-            )
+            self._write_first(key, replica, write)
         return write is not None
 
-    async def _prepare(self, key: TopicIdPartition, replica: Replica, write: Callable[[], Awaitable[None]]) -> None:
+    def _write_first(self, key: TopicIdPartition, replica: Replica, write: Callable[[], None]) -> None:
+        """Call ``write`` in a thread, and then fetch the partition again."""
+        if replica not in self._preparing:
+            self._preparing.add(replica)
+            self._tasks.begin(self._prepare(key, replica, write), f"prepare-truncation-{replica.name}")
+
+    async def _prepare(self, key: TopicIdPartition, replica: Replica, write: Callable[[], None]) -> None:
+        assert replica.run_blocking is not None
         try:
-            await write()
-        except LogError as error:
-            log.warning("replica.append.failed", partition=str(replica.name), code=error.code, problem=str(error))
+            await replica.run_blocking(write)
+        except (LogError, OSError) as error:
+            code = error.code if isinstance(error, LogError) else StorageFailed.code
+            log.warning("replica.append.failed", partition=str(replica.name), code=code, problem=str(error))
             self._later(key)
         else:
             self._name(key)
@@ -473,6 +506,16 @@ def _is_below_segments(replica: Replica, batches: memoryview) -> bool:
     """Return whether batches begin among the remote records that a log continues."""
     start = replica.log.local_start_offset
     return replica.log.log_start_offset < start and int.from_bytes(batches[:8], "big") < start
+
+
+def _cuts_into_compacted(replica: Replica, offset: Offset) -> bool:
+    """Return whether a truncation may remove records in favour of which compaction has removed older ones.
+
+    Only an unclean election truncates committed records. The new leader still has the older ones.
+    """
+    own = replica.log
+    committed = max(replica.high_watermark, own.first_dirty_offset)
+    return own.local_start_offset < offset < committed and (own.config.compacts or own.has_gaps)
 
 
 def _cuts(step: FollowerStep) -> bool:

@@ -62,6 +62,7 @@ from ottla.raft.metadata.image import MetadataImage, Partition, Topic, empty_ima
 from ..errors import ApiError
 from ..metrics.topic_traffic import TopicStats
 from ..resources.background_tasks import BackgroundTasks, OnBug
+from .absent_replicas import AbsentReplicas
 from .log_configs import log_config
 from .log_tasks import DeletionWriter, LogOpener, LogRemover
 from .replica import GroupSync, Replica
@@ -212,6 +213,7 @@ class ReplicaManager:
         self.leader_throttle = TokenBucket(lambda: rate_of(self.image, local, LEADER_RATE), clock)
         # limits the bytes fetched by throttled replicas here
         self.follower_throttle = TokenBucket(lambda: rate_of(self.image, local, FOLLOWER_RATE), clock)
+        self.absent = AbsentReplicas(lambda: self.image)
         self.recovering = 0  # logs still to be opened before this broker registers
         self.suspect: Callable[[Replica, Offset], None] | None = None  # called if data read at an offset was damaged
         self._opening: dict[TopicIdPartition, asyncio.Task[None]] = {}

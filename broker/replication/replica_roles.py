@@ -323,6 +323,7 @@ class PartitionFollower:
         self.leader = leader
         self.leader_epoch = leader_epoch
         self.reported_log_start: Offset | None = None  # in the last fetch
+        self.removals: int | None = None  # of the leader's last RemovalNotice that it has accepted
         self._fetch_offset: int | None = None  # offset of the last fetch
         self._repeated_offset: int | None = None  # data from this offset on may arrive twice
 
@@ -351,6 +352,7 @@ class PartitionFollower:
             max_bytes=max_bytes,
             log_start_offset=log_start,
             damaged=damaged,
+            removals=self.removals,
         )
 
     def note_position(self, log_end: int) -> None:

@@ -17,7 +17,7 @@ from ottla.log.environment.page_cache import ReadPending
 from ottla.log.errors import LogError
 from ottla.log.model import BrokerEpoch, BrokerId, Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
+from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, RemovalNotice, ReplicaFetchRequest
 from ottla.protocol.frames import (
     COMPACT,
     ONE_RESPONSE_HEAD_BYTES,
@@ -38,6 +38,7 @@ from ottla.wire.zero_copy import MessagePart
 
 from ..errors import ApiError
 from ..metrics.node_metrics import Metrics
+from .absent_replicas import AbsentReplicas
 from .replica import (
     Replica,
     check_epoch,
@@ -107,11 +108,13 @@ class ReplicaSession:
         find: Callable[[TopicIdPartition], Replica | None],
         clock: Clock,
         leader_throttle: TokenBucket | None = None,
+        absent: AbsentReplicas | None = None,
     ) -> None:
         self.follower = follower
         self.clock = SessionClock(clock.monotonic(), broker_epoch)
         self._find = find
         self._time = clock
+        self._absent = absent
         self._leader_throttle = leader_throttle if leader_throttle is not None else TokenBucket(lambda: None, clock)
         self._held_back: dict[TopicIdPartition, None] = {}  # ready, but throttled
         self._let_go: asyncio.TimerHandle | None = None
@@ -337,6 +340,8 @@ class ReplicaSession:
         replica, leader = entry.replica, entry.leader
         if replica.leader is not leader or leader.is_throttled(self.follower):
             return None
+        if entry.fetch.fetch_offset < replica.log.removals.below and self._notice(entry) is not None:
+            return None
         try:
             data = read_data(replica, entry.fetch, budget, leader.log_end)
         except ReadPending as pending:
@@ -358,6 +363,12 @@ class ReplicaSession:
             self._forget(key)
             message = f"{entry.replica.name} has a new leader epoch"
             return refusal(entry.replica, entry.fetch, ErrorCode.NOT_LEADER_OR_FOLLOWER, message), b""
+        if (notice := self._notice(entry)) is not None:
+            self._forget(key)
+            message = f"{entry.replica.name} may lack tombstones below offset {notice.below}"
+            refused = refusal(entry.replica, entry.fetch, ErrorCode.OFFSET_OUT_OF_RANGE, message)
+            refused.removed = notice
+            return refused, b""
         throttled = entry.leader.is_throttled(self.follower)
         allowance = self._leader_throttle.allowance() if throttled else None
         if allowance == 0:
@@ -384,6 +395,12 @@ class ReplicaSession:
         entry.mark_offsets_sent()
         self._advanced.pop(key, None)
         return (None, b"") if unchanged and not data else (result, data)
+
+    def _notice(self, entry: CachedPartition) -> RemovalNotice | None:
+        """Return what the follower must acknowledge before it reads. Any read may follow a new removal."""
+        if self._absent is None or entry.fetch.fetch_offset >= entry.replica.log.removals.below:
+            return None
+        return self._absent.notice_for(entry.replica, self.follower, entry.fetch.removals)
 
     def _hold_back(self, key: TopicIdPartition) -> None:
         """Send the partition's data later, when the throttle permits it."""

@@ -48,7 +48,8 @@ class TokenBucket:
         if rate is None:
             return 0.0
         self._fill(rate)
-        return max(0.0, (1 - self._tokens) / rate)
+        # Rounding can leave a wait that is too short for the clock to advance.
+        return 0.0 if self._tokens >= 1 else max(1e-6, (1 - self._tokens) / rate)
 
     def _fill(self, rate: int) -> None:
         now_s = self._clock.monotonic()

@@ -166,6 +166,7 @@ class Components(QuorumComponents):
             self.manager, self.directory_moves, environment.storage, security_log.audit
         )
         self.scrubber = self._make_scrubber()
+        metrics.add_gauges(self.manager.absent)
         self.backup_hold = BackupHold(environment.clock)
         metrics.add_gauges(self.backup_hold)
         self.log_cleaner = self._make_log_cleaner()
@@ -362,6 +363,7 @@ class Components(QuorumComponents):
             must_rest=lambda: self.backup_hold.keeps,
             free_space=self.logs.free_ballast,
             loader=self.manager.loader,
+            others=self.manager.absent,
         )
 
     def _make_internal(self, local: PeerIdentity, secret: bytes | None, metrics: Metrics) -> InternalStreams:
@@ -581,6 +583,7 @@ class Components(QuorumComponents):
             partition_bytes_max=self._settings.replica_fetch_max_bytes,
             on_bug=self.manager.on_bug,
             follower_throttle=self.manager.follower_throttle,
+            absent=self.manager.absent,
         )
 
     def _directory_failed(self, failed: LogManager) -> None:

@@ -9,6 +9,8 @@ horizon into the batch: it sets bit 6 and stores the horizon as base_timestamp, 
 
 Records of aborted transactions are removed at once. The marker that ended a transaction stays as long as records of
 that, and then until its own delete horizon has passed: a follower may have copied the records before they were removed.
+
+The caller may postpone the removal of both (``keeps_expired``), and learns of each one (``CleaningStats``).
 """
 
 from collections.abc import Iterable, Mapping
@@ -124,6 +126,12 @@ class CleaningStats:
     written_bytes: int = 0
     read_records: int = 0
     kept_records: int = 0
+    removed_below: Offset | None = None  # end of the last batch that has lost a tombstone or marker
+    postponed: int = 0  # batches that have kept one only because of ``keeps_expired``
+
+    def forget_removals(self) -> None:
+        """Begin a new segment, for which ``removed_below`` is reported on its own."""
+        self.removed_below = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,6 +149,7 @@ class CompactionRules:
     delete_retention_ms: int
     last_batches: Mapping[ProducerId, Offset] = field(default_factory=dict)
     transactions: CleanedTransactions = field(default_factory=CleanedTransactions)
+    keeps_expired: bool = False
 
 
 def note_keys(batch: RecordBatch, keys: KeyMap, transactions: CleanedTransactions) -> bool:
@@ -164,7 +173,7 @@ def cleaned(batch: RecordBatch, rules: CompactionRules, stats: CleaningStats, *,
     stats.read_bytes += batch.size_bytes
     stats.read_records += batch.record_count
     if batch.is_control:
-        kept = _cleaned_control(batch, rules, keep_empty)
+        kept = _cleaned_control(batch, rules, stats, keep_empty)
         stats.kept_records += batch.record_count if kept else 0
     else:
         kept = _cleaned_data(batch, rules, stats, keep_empty)
@@ -172,7 +181,16 @@ def cleaned(batch: RecordBatch, rules: CompactionRules, stats: CleaningStats, *,
     return kept
 
 
-def _cleaned_control(batch: RecordBatch, rules: CompactionRules, keep_empty: bool) -> Buffer:
+def _is_removed(batch: RecordBatch, rules: CompactionRules, stats: CleaningStats) -> bool:
+    """Return whether the expired tombstones or the expired marker of a batch are removed, and count the outcome."""
+    if rules.keeps_expired:
+        stats.postponed += 1
+    else:
+        stats.removed_below = batch.next_offset
+    return not rules.keeps_expired
+
+
+def _cleaned_control(batch: RecordBatch, rules: CompactionRules, stats: CleaningStats, keep_empty: bool) -> Buffer:
     if batch.producer_id is None or rules.transactions.end(batch):
         return batch.buffer
     horizon_ms = batch.delete_horizon_ms
@@ -181,6 +199,8 @@ def _cleaned_control(batch: RecordBatch, rules: CompactionRules, keep_empty: boo
             return batch.buffer
         data, spans = spans_of(batch)
         return rebuilt(batch, data, spans, rules.now_ms + rules.delete_retention_ms)
+    if batch.record_count and not _is_removed(batch, rules, stats):
+        return batch.buffer
     return rebuilt(batch, b"", (), None) if keep_empty else b""
 
 
@@ -189,7 +209,8 @@ def _cleaned_data(batch: RecordBatch, rules: CompactionRules, stats: CleaningSta
     if rules.transactions.is_aborted(batch):
         spans = []
     horizon_ms = batch.delete_horizon_ms
-    tombstones_go = horizon_ms is not None and rules.now_ms >= horizon_ms
+    has_expired = horizon_ms is not None and rules.now_ms >= horizon_ms and any(span.is_tombstone for span in spans)
+    tombstones_go = has_expired and _is_removed(batch, rules, stats)
     base, keys = batch.base_offset, rules.keys
     end, is_newest = keys.end, keys.is_newest
     kept = [

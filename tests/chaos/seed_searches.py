@@ -42,6 +42,14 @@ TIERING_TESTS = {
 }
 """The directed tests for bugs in tiered storage, in tests/simulation/test_tiered_*.py."""
 
+ABSENCE_TESTS = {
+    "compaction_outruns_replica": "test_a_replica_that_was_down_too_long_starts_afresh",
+    "tombstones_wait_for_nobody": "test_without_notices_tombstones_wait_for_every_replica",
+    "copy_kept_under_any_leader": "test_a_copy_starts_afresh_if_its_next_leader_has_removed_more",
+    "compacted_log_truncated": "test_a_compacted_follower_gets_older_values_back_after_an_unclean_election",
+}
+"""The directed tests for bugs that need a replica to be away for longer than delete.retention.ms."""
+
 SEARCHES: dict[str, SeedSearch] = {
     "deletion_told_before_written": SeedSearch(
         "kill-all,comeback",
@@ -194,6 +202,10 @@ SEARCHES: dict[str, SeedSearch] = {
     **{
         bug: SeedSearch("kill,member", workload="txn", remote=True, test=f"tests/simulation/test_tiered_{test}")
         for bug, test in TIERING_TESTS.items()
+    },
+    **{
+        bug: SeedSearch("kill,comeback", workload="compact", test=f"tests/simulation/test_absent_replicas.py::{test}")
+        for bug, test in ABSENCE_TESTS.items()
     },
     **TXN_SEARCHES,
     **QUEUE_SEARCHES,

@@ -8,6 +8,7 @@ from ottla.broker.replication.replica import Replica
 from ottla.broker.replication.replica_roles import PartitionLeader
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.broker.server.components import Components
+from ottla.log.batch.markers import read_marker
 from ottla.log.batch.records import batches_in
 from ottla.log.directory.manager import STRAY_SUFFIX
 from ottla.log.model import BrokerId, Offset, TopicIdPartition
@@ -281,8 +282,16 @@ def last_batches(producers: ProducerStateManager) -> dict[Any, Any]:
 
 
 def _last_values(data: bytes) -> dict[Any, Any]:
-    """Return the last value of each key, without deleted ones, whose tombstones may be gone from some replicas."""
-    last = {record.key: (record.offset, record.value) for batch in batches_in(data) for record in batch.records()}
+    """Return the last value of each key, without deleted ones and aborted records, which some replicas may lack."""
+    last: dict[Any, Any] = {}
+    aborting: dict[Any, bool] = {}  # by producer, according to its next marker
+    for batch in reversed(list(batches_in(data))):
+        if batch.is_control:
+            if (marker := read_marker(batch)) is not None:
+                aborting[batch.producer_id] = not marker.commits
+        elif not (batch.is_transactional and aborting.get(batch.producer_id)):
+            for record in reversed(list(batch.records())):
+                last.setdefault(record.key, (record.offset, record.value))
     return {key: found for key, found in last.items() if found[1] is not None}
 
 

@@ -3,6 +3,7 @@
 from typing import Any
 
 from ottla.broker.replication import log_cleaner
+from ottla.broker.replication.absent_replicas import AbsentReplicas
 from ottla.broker.replication.removed_replicas import RemovedReplicas
 from ottla.broker.replication.scrubber import Scrubber
 from ottla.log.batch.records import RecordBatch
@@ -80,6 +81,28 @@ CLEANING = {
         put(RecordBatch, "delete_horizon_ms", property(lambda batch: 0)),
         "A tombstone stays for delete.retention.ms, so that slow readers see it",
         "KIP-534",
+    ),
+    "compaction_outruns_replica": Bug(
+        put(AbsentReplicas, "notice_for", lambda *_: None),
+        "A replica that may have missed a tombstone or a marker starts afresh",
+        "docs/reference/guarantees.md",
+    ),
+    "tombstones_wait_for_nobody": Bug(
+        put(AbsentReplicas, "awaited", lambda *_: []),
+        "Tombstones and markers stay while a replica catches up",
+        "docs/reference/guarantees.md",
+    ),
+    "copy_kept_under_any_leader": Bug(
+        put_at(
+            "ottla.broker.replication.replica_fetcher.may_keep", lambda replica, _: not replica.log.open_transactions()
+        ),
+        "A copy starts afresh if its new leader has removed tombstones of records that it may have",
+        "docs/reference/guarantees.md",
+    ),
+    "compacted_log_truncated": Bug(
+        put_at("ottla.broker.replication.replica_fetcher._cuts_into_compacted", lambda *_: False),
+        "A compacted log that loses committed records in an unclean election starts afresh",
+        "docs/reference/guarantees.md",
     ),
     "swap_undone_half": Bug(
         put_at("ottla.log.partition.partition_log.finish_swaps", _undo_swaps),

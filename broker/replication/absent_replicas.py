@@ -1,0 +1,89 @@
+"""Keeps compaction from outrunning a replica: a removed tombstone or marker must not leave its records behind.
+
+A follower that has a value, but never gets its tombstone, serves a deleted key once it leads. Without a marker it has
+an open transaction, which the producer's next marker ends in its own way. Kafka has this fault. Here two rules apply.
+
+**The leader checks each read.** Its log knows below which offset tombstones and markers may be gone (``Removals``). A
+follower that fetches below that offset gets a ``RemovalNotice`` instead of records. It stores the offset, since it may
+lead later, and acknowledges the notice in its next fetch. Before that it drops its log, unless the log is empty or
+``may_keep`` proves it unaffected. Each further removal and each new leader epoch needs a new acknowledgement.
+
+**Every replica postpones removals while another one catches up.** Otherwise a copy that takes longer than
+``delete.retention.ms`` would never end. A replica whose node is down postpones nothing, since the first rule covers it.
+Below ``REMOVAL_NOTICE_LEVEL`` there are no notices, so removals wait for all replicas.
+
+Only committed records are compacted. So members of the ISR and the ELR have all that was removed, and never get a
+notice: no replica that may be elected drops its log.
+"""
+
+from collections.abc import Callable, Iterable
+
+import structlog
+
+from ottla.log.model import BrokerId, Offset
+from ottla.log.partition.partition_log import PartitionLog
+from ottla.protocol.features import REMOVAL_NOTICE_LEVEL
+from ottla.protocol.fetch import RemovalNotice
+from ottla.raft.metadata.feature_levels import level_to_use
+from ottla.raft.metadata.image import MetadataImage
+
+from .replica import Replica
+
+log = structlog.get_logger(__name__)
+
+
+class AbsentReplicas:
+    """Applies both rules to the replicas of one broker. ``image`` returns the newest metadata."""
+
+    def __init__(self, image: Callable[[], MetadataImage]) -> None:
+        self.fresh_starts = 0
+        self._image = image
+
+    def gauges(self) -> Iterable[tuple[str, str, float]]:
+        """Yield the gauges for `/metrics`."""
+        yield "ottla_log_fresh_starts", "Logs copied again because compaction had outrun them", self.fresh_starts
+
+    def has_notices(self) -> bool:
+        """Return whether all nodes know notices, and the file in which a log stores its removals."""
+        return level_to_use(self._image()) >= REMOVAL_NOTICE_LEVEL
+
+    def awaited(self, partition_log: PartitionLog) -> list[BrokerId]:
+        """Return the replicas for which the log must keep its tombstones and markers."""
+        image = self._image()
+        state = image.partition(partition_log.topic_id, partition_log.topic_partition.partition)
+        if state is None:
+            return []
+        behind = [each for each in state.replicas if each not in state.isr]
+        if not self.has_notices():
+            return behind
+        running = {number for number in behind if (broker := image.brokers.get(number)) and not broker.fenced}
+        return sorted(running.difference(state.offline))
+
+    def notice_for(self, replica: Replica, follower: BrokerId, acknowledged: int | None) -> RemovalNotice | None:
+        """Return the notice for a follower that fetches below the leader's removals, or None if it may read."""
+        stored, state = replica.log, self._image().partition(replica.topic_id, replica.partition)
+        if acknowledged == stored.removals.count or not self.has_notices():
+            return None
+        if follower in replica.require_leader().isr.maximal or (state is not None and follower in state.elr):
+            return None
+        return RemovalNotice(stored.removals.below, stored.removals.count, stored.first_dirty_offset)
+
+    def note_fresh_start(self, replica: Replica, log_end: Offset, notice: RemovalNotice) -> None:
+        """Report that a follower has dropped its log, which ended at ``log_end``."""
+        self.fresh_starts += 1
+        log.warning(
+            "replica.outrun_by_compaction",
+            partition=str(replica.name),
+            log_end_offset=log_end,
+            removed_below=notice.below,
+            hint="Its leader may have removed tombstones that it lacks, so it copies the partition again.",
+        )
+
+
+def may_keep(replica: Replica, notice: RemovalNotice) -> bool:
+    """Return whether no record of a follower's log can depend on what its leader has removed.
+
+    That is so if it has copied only from logs that were compacted at least that far, and awaits no marker. So a long
+    copy survives a new leader.
+    """
+    return replica.copied_clean_below >= notice.below and not replica.log.open_transactions()
