@@ -188,7 +188,7 @@ def _replica_of(
     return parts.manager.replicas.get(key)
 
 
-def check_equal_logs(cluster: SimulatedCluster) -> None:
+def check_equal_logs(cluster: SimulatedCluster, *, except_for: str = "") -> None:
     """Check at rest that all replicas have the same bytes from the highest local start to the lowest high watermark.
 
     Each replica cleans a compacted log in its own time, so only the last value of each key is compared there.
@@ -198,7 +198,8 @@ def check_equal_logs(cluster: SimulatedCluster) -> None:
         assert member.node is not None
         assert member.node.components is not None
         for key, replica in member.node.components.manager.replicas.items():
-            copies.setdefault(key, {})[member.host] = replica
+            if replica.name.topic != except_for:
+                copies.setdefault(key, {})[member.host] = replica
     for key, replicas in copies.items():
         end = min(replica.high_watermark for replica in replicas.values())
         start = max(replica.log.local_start_offset for replica in replicas.values())

@@ -179,14 +179,14 @@ class SimulatedCluster:
 
     async def _live_once(self, member: Member, process: str, seed: str) -> bool:
         """Run a node, and return whether the process starts another one, because the quorum was recovered."""
+        defaults = {"join": ",".join(self._voters), "disk_ballast_bytes": 0}  # a simulated disk is in memory
         settings = Settings(
             data=f"/{member.host}",
             http=member.address,
-            join=",".join(self._voters),
             insecure=not self._secured,
             secret_file=str(SECRET_FILE) if self._secured else None,
             kafka=f"{member.address.partition(':')[0]}:{KAFKA_PORT}" if self._kafka else "off",
-            **{"disk_ballast_bytes": 0, **self._settings, **member.settings},  # a simulated disk is in memory
+            **{**defaults, **self._settings, **member.settings},
         )
         clock = SimulatedClock(self.loop, lambda: member.skew_s)
         if self.store is not None:  # local retention counts from the times of files
