@@ -193,7 +193,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Another streams application with this name is running.",
         "Give one of them another name.",
     ),
-    "NOT-READY": ("The node is starting or stopping, or has no contact with a controller.", "Try again, or ask another node."),
+    "NOT-READY": (
+        "The node is starting or stopping, or has no contact with a controller.",
+        "Try again, or ask another node.",
+    ),
     "NOT-SETTLED": (
         "This node still lacks replicas or a vote that it should have.",
         "Stop no other node yet. The message says whether waiting is enough.",
