@@ -161,8 +161,15 @@ def _take_census(
     dead = [node_id for node_id in voters if _is_dead(members.get(node_id), members, policy) and node_id not in gone]
     size = len(voters) - len(removed)
     crowded = _crowded(voters, members, leader)
-    machines = {member.failure_domain for member in members.values() if member.eligible or member.node_id in voters}
-    return _Census(removed, dead, size, _target_size(size, len(machines), policy, crowded is not None), crowded)
+    target = _target_size(size, _count_machines(voters, members), policy, crowded is not None)
+    return _Census(removed, dead, size, target, crowded)
+
+
+def _count_machines(voters: VoterSet, members: Mapping[int, QuorumMember]) -> int:
+    """Return how many machines may vote. A node and its successor share an address, and never run at the same time."""
+    eligible = (member for member in members.values() if member.eligible or member.node_id in voters)
+    by_address = {each.endpoint[:2] if each.endpoint.host else each.node_id: each for each in eligible}
+    return len({member.failure_domain for member in by_address.values()})
 
 
 def _target_size(size: int, machines: int, policy: VoterPolicy, is_crowded: bool) -> int:

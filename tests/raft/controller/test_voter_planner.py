@@ -144,6 +144,14 @@ def test_a_voter_with_a_successor_is_replaced_at_once() -> None:
     assert then((1, 2, 3), members(1, 2, 3, 4, n3={"silent_s": 0.5, "has_successor": True})) == (1, 2)
 
 
+@pytest.mark.parametrize("predecessor", [{}, {"silent_s": 0.5}, {"silent_s": 0.5, "has_successor": True}])
+def test_a_new_disk_does_not_make_five_machines_of_four(predecessor: dict[str, Any]) -> None:
+    known = members(1, 2, 3, 4, 5, n3=predecessor)
+    known[5] = known[5]._replace(endpoint=endpoint(3)._replace(directory_id="d5"))
+    assert then((1, 2, 3), known) == ((1, 2) if predecessor.get("has_successor") else None)
+    assert then((1, 2, 5), known) is None
+
+
 def test_a_voter_with_another_address_gets_a_new_record() -> None:
     moved = {"is_responsive": False}
     known = members(1, 2, 3, n3=moved)
