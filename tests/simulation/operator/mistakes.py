@@ -31,7 +31,6 @@ async def forget_mount(terminal: Terminal, rng: Random, member: Member) -> None:
     await terminal.config_set({"auto.balance.away.ms": None})
     await terminal.stop(member)
     disk = terminal.empty_disk(member)
-    terminal.cluster.excused.add(member.host)  # it may stop and say why
     terminal.start(member)
     noticed = asyncio.create_task(asyncio.sleep(rng.uniform(3, 20)))
     if await terminal.not_settled_within(member, rng.uniform(1, 15)) is None and rng.random() < 0.5:
@@ -40,7 +39,7 @@ async def forget_mount(terminal: Terminal, rng: Random, member: Member) -> None:
     await terminal.stop(member)
     terminal.say("mount", member.host)
     member.storage = disk
-    terminal.cluster.excused.discard(member.host)
+    member.ends.clear()
     terminal.start(member)
     await terminal.settled(member)
     await terminal.config_set(TIMERS)

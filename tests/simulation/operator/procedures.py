@@ -96,7 +96,7 @@ async def decommission(terminal: Terminal, rng: Random) -> None:
     del terminal.cluster.members[old.host]
     await terminal.command(f"node decommission {number}", remove)
     for member in terminal.members:  # for later starts on empty disks
-        member.settings["join"] = ",".join(each for each in terminal.cluster.servers if each != member.address)
+        terminal.join_the_others(member)
 
 
 async def recover_quorum(terminal: Terminal, rng: Random, lost: list[Member]) -> None:

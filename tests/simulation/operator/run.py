@@ -23,7 +23,7 @@ from .. import balancing
 from ..invariants import Invariants, check_equal_logs, transactions_ended
 from ..world import CLIENT, Member, Outcome, SimulatedCluster, Violation, seeded, simulate
 from . import mistakes, procedures
-from .signals import SIGNAL_S, Terminal
+from .signals import SECOND_CLUSTER, SIGNAL_S, Terminal
 from .workload import SINGLE, TABLE, Records, Workload
 
 PROCEDURES = ("restart", "replace_disks", "drain", "decommission", "recover", "upgrade")
@@ -172,6 +172,7 @@ class Run:
 
     def _check(self) -> None:
         now_s = self.cluster.loop.now
+        self.cluster.violations = [each for each in self.cluster.violations if SECOND_CLUSTER not in each]
         for member in self.cluster.running():
             if (parts := _parts(member)) is None or (name := _quorum_of(parts))[0] is None:
                 continue
@@ -237,7 +238,7 @@ class Run:
         await self.cluster.until(self._is_whole, "whole", SIGNAL_S)
 
     def _is_whole(self) -> bool:
-        """Return whether all voters run, at least three, and each partition has its replicas in sync on running nodes."""
+        """Return whether all voters run, at least three, and all replicas are in sync on running nodes."""
         controller = self._controller()
         if controller is None or not self.cluster.in_sync():
             return False

@@ -12,6 +12,7 @@ from typing import TypeVar
 
 import aiohttp
 
+from ottla.broker.server.second_cluster import CODE as SECOND_CLUSTER
 from ottla.cli.cluster.upgrade import responses_of
 from ottla.client.client import Client, connect
 from ottla.client.errors import OttlaError
@@ -67,9 +68,13 @@ class Terminal:
         self._machines += 1
         host, address = f"b{self._machines}", f"10.0.0.{self._machines}"
         member = Member(host, f"{address}:{PORT}", CrashingStorage(self._rng.getrandbits(32)))
-        member.settings["join"] = ",".join(self.cluster.servers)
+        self.join_the_others(member)
         self.cluster.members[host], self.cluster.loop.network.hosts[address] = member, host
         return member
+
+    def join_the_others(self, member: Member) -> None:
+        """Let a node's --join name all other nodes from its next start on."""
+        member.settings["join"] = ",".join(each for each in self.cluster.servers if each != member.address)
 
     # --- signals -----------------------------------------------------------------------------------------------------
 
@@ -83,6 +88,7 @@ class Terminal:
         loop, pause_s = self.cluster.loop, POLL_FIRST_S
         deadline_s = loop.now + seconds
         while (refusal := await self._get(member, "/health/settled")) is not None:
+            self.leave_second_cluster()
             if member.process is None:
                 return member.ends[-1]
             if loop.now > deadline_s:
@@ -92,6 +98,15 @@ class Terminal:
         self.say("settled", member.host)
         self._in_doubt.discard(member.host)
         return None
+
+    def leave_second_cluster(self) -> None:
+        """Do what the message says if a node has stopped because clients stored something in its second cluster."""
+        for member in self.members:
+            if member.process is None and member.ends and SECOND_CLUSTER in member.ends[-1]:
+                member.ends.clear()
+                self.empty_disk(member)
+                self.join_the_others(member)
+                self.start(member)
 
     async def _get(self, member: Member, path: str) -> str | None:
         try:
