@@ -1,7 +1,7 @@
 """The admin client: topics, configs, partitions, groups, nodes, users and permissions."""
 
 import asyncio
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from msgspec.structs import replace
@@ -23,6 +23,7 @@ from ottla.protocol.offsets import EARLIEST, LATEST, DeleteRecordsResult, Offset
 from ottla.protocol.remote_storage import RemoteExtent
 from ottla.protocol.replicas import LogDirectory, ReplicaDirectoryResult
 from ottla.protocol.requests import ErrorResponse, Request
+from ottla.protocol.scrub import PartitionScrub
 from ottla.protocol.transactions import HangingTransaction
 
 from .administration.configs import alter_configs, checked_configs, describe_configs, refusal, text_of
@@ -45,6 +46,7 @@ from .administration.reassignment import (
     retire,
     set_level,
 )
+from .administration.scrub import scrub_topic
 from .administration.security_admin import SecurityAdmin
 from .administration.transactions import (
     HangingTransactionList,
@@ -274,6 +276,17 @@ class Admin(GroupAdmin, SecurityAdmin):
             for number, response in responses.items()
             if isinstance(response, DeleteRecordsResult)
         }
+
+    async def scrub_topic(
+        self, name: str, *, on_partition: Callable[[PartitionScrub], None] | None = None
+    ) -> tuple[PartitionScrub, ...]:
+        """Check every replica of a topic now, and compare them. This reads all their logs, however long that takes.
+
+        Returns a result for each partition, and passes each to ``on_partition`` as soon as it is known. **Check their
+        ``is_sound``**: a replica that is damaged, differs or could not be checked raises no error. One that is damaged,
+        or that a majority contradicts, is copied again. Raises TopicNotFound, ConnectionLost, RequestFailed.
+        """
+        return await scrub_topic(self._cluster, name, on_partition)
 
     async def offsets_for_time(self, topic: str, timestamp_ms: int) -> dict[int, int]:
         """Return, by partition, the offset of the first record at or after ``timestamp_ms``, or else the end offset.

@@ -134,6 +134,10 @@ class CorruptLog(LogError):
     code = "KAFKA_STORAGE_ERROR"
 
 
+class DivergentLog(CorruptLog):
+    """A majority of the replicas contradicts a log whose files are intact. That says nothing about its disk."""
+
+
 class CorruptCheckpoint(CorruptLog):
     """A checkpoint or another small file is not what Ottla wrote."""
 

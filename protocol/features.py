@@ -56,3 +56,5 @@ TXN_CRC_LEVEL = 4
 """The transaction index of a sealed segment has a file with its CRC."""
 REMOVAL_NOTICE_LEVEL = 4
 """Logs store below which offset compaction has removed tombstones and markers, and leaders tell their followers."""
+REPLICA_COMPARISON_LEVEL = 4
+"""All nodes know the requests of a scrub."""

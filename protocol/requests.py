@@ -49,6 +49,7 @@ from .offsets import DeleteRecordsRequest, DeleteRecordsResponse, ListOffsetsReq
 from .produce import InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse
 from .replicas import ReplicaRequest, ReplicaResponse
 from .schemas import SchemasRequest, SchemasResponse
+from .scrub import ScrubRequest, ScrubResponse
 from .security.requests import SecurityRequest, SecurityResponse
 from .transactions import (
     HangingRequest,
@@ -104,6 +105,7 @@ Request = (
     | BackupRequest
     | ValidateRequest
     | CheckPermissionRequest
+    | ScrubRequest
 )
 
 Response = (
@@ -134,5 +136,6 @@ Response = (
     | SchemasResponse
     | BackupResponse
     | PermissionGranted
+    | ScrubResponse
     | ErrorResponse
 )

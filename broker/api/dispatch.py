@@ -53,6 +53,7 @@ from ottla.protocol.replicas import (
 )
 from ottla.protocol.requests import ErrorResponse, Request, Response
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
+from ottla.protocol.scrub import ScrubRequest, ScrubResponse
 from ottla.protocol.security.requests import SecurityRequest
 from ottla.protocol.transactions import HangingRequest, ListTransactionsRequest, TransactionRequest
 from ottla.wire.deadlines import Deadlines
@@ -128,6 +129,7 @@ class Api:
         self.transactions = transactions
         self.kafka_metrics: Callable[[bool], Awaitable[KafkaMetricsResponse]]  # set once all components exist
         self.schemas: Callable[[SchemasRequest], Awaitable[SchemasResponse]]  # the same
+        self.scrub: Callable[[ScrubRequest], Awaitable[ScrubResponse]]  # the same
         self.history: MetricsHistory  # the same
         self.client_metrics: ClientTelemetry | None = None  # until a client reports its own
         self._jobs = jobs
@@ -322,6 +324,8 @@ class Api:
             return await self._groups.handle(request)
         if isinstance(request, SecurityRequest):
             return await self._security.handle(request)
+        if isinstance(request, ScrubRequest):
+            return await self.scrub(request)
         if isinstance(request, ReplicaRequest):
             if isinstance(request, OffsetForLeaderEpochRequest):
                 await self.new_partitions.wait_for_logs(request.partitions)

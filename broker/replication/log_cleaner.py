@@ -90,11 +90,13 @@ class LogCleaner:
         on_log_start: Callable[[PartitionLog], None] = lambda _: None,
         loader: PageLoader | None = None,
         others: OtherReplicas | None = None,
+        is_held: Callable[[PartitionLog], bool] = lambda _: False,
     ) -> None:
         """``beside`` contains further maintenance tasks, which ``run`` starts as well.
 
         No compaction begins while ``must_rest`` returns true. ``free_space`` frees a little space on a full disk.
-        ``on_log_start`` is called when retention has raised a log start offset.
+        ``on_log_start`` is called when retention has raised a log start offset. A compacted log does not change while
+        ``is_held`` returns true for it.
         """
         self.tally = CleanerTotals()
         self._logs = logs
@@ -110,6 +112,7 @@ class LogCleaner:
         self._free_space = free_space
         self._loader = loader or PageLoader()
         self._others = others
+        self._is_held = is_held
         self._postponed: list[PartitionLog] = []  # they keep expired tombstones or markers for another replica
         self._cleaning: PartitionLog | None = None
         self._uncleanable: list[PartitionLog] = []  # damaged logs; the log that replaces one is compacted again
@@ -213,6 +216,8 @@ class LogCleaner:
         """Delete some expired segments of one log. Returns whether more may be left."""
         high_watermark = self._high_watermark(partition_log)
         if high_watermark is None or not _may_expire(partition_log):
+            return False
+        if partition_log.config.compacts and self._is_held(partition_log):
             return False
         try:
             if _is_tiered(partition_log):  # its leader applies the retention of the whole log
@@ -319,7 +324,7 @@ class LogCleaner:
         for partition_log in self._logs.logs():
             name, config = partition_log.topic_partition, partition_log.config
             is_skipped = config.is_restoring or name in tried or partition_log in self._uncleanable
-            if config.compacts and not is_skipped and partition_log.remote is None:
+            if config.compacts and not is_skipped and partition_log.remote is None and not self._is_held(partition_log):
                 self._roll_if_old(partition_log)
                 plan = self._plan(partition_log)
                 if plan is not None and plan.is_due:
@@ -377,7 +382,7 @@ class LogCleaner:
         dirty = [CleanableSegment.of(segment) for segment in segments[plan.cleanable - plan.dirty :]]
         aborted = await self._loader.read(partition_log.aborted_transactions, Offset(0), segments[-1].next_offset)
         transactions = CleanedTransactions(aborted, marker_epochs)
-        await self._in_pieces(note_dirty(self._storage, dirty, keys, transactions))
+        await in_pieces(note_dirty(self._storage, dirty, keys, transactions), self._run_blocking, self._clock)
         rules = CompactionRules(
             keys,
             self._clock.now_ms(),
@@ -410,12 +415,12 @@ class LogCleaner:
         interval, moves = partition_log.config.index_interval_bytes, partition_log.moves
         rewriting = SegmentRewriter(self._storage, [CleanableSegment.of(s) for s in group], rules, interval, stats)
         stats.forget_removals()
-        await self._in_pieces(rewriting.run())
+        await in_pieces(rewriting.run(), self._run_blocking, self._clock)
         new = rewriting.segment
         if new is None:
             return True
         try:
-            may_swap = await self._announce(partition_log, stats.removed_below)
+            may_swap = await self._announce(partition_log, stats.removed_below) and not self._is_held(partition_log)
             is_prepared = (
                 may_swap and self._is_in_place(partition_log, moves) and partition_log.prepare_swap(group, new)
             )
@@ -495,12 +500,14 @@ class LogCleaner:
                 hint="Expired tombstones and markers stay until these replicas are in sync or moved elsewhere.",
             )
 
-    async def _in_pieces(self, work: Iterator[None]) -> None:
-        while True:
-            began_s = self._clock.monotonic()
-            if await self._run_blocking(lambda: next(work, _END)) is _END:
-                return
-            await asyncio.sleep(self._clock.monotonic() - began_s)
+
+async def in_pieces(work: Iterator[None], run_blocking: RunBlocking, clock: Clock) -> None:
+    """Run ``work`` in an executor, and pause after each piece for as long as it took."""
+    while True:
+        began_s = clock.monotonic()
+        if await run_blocking(lambda: next(work, _END)) is _END:
+            return
+        await asyncio.sleep(clock.monotonic() - began_s)
 
 
 async def _awaited(work: Awaitable[None]) -> None:

@@ -3,23 +3,27 @@
 All logs are read periodically. A log is also checked at once if a reader reports damaged data. If a replica is damaged,
 it goes out of service (``fail``), and its log does not open again. Another replica leads, and this one is replicated
 from scratch. The log is never repaired in place, because other damage may be undetected.
+
+The wall clock and a hash of the partition decide when it is due. So the schedule needs no state and survives restarts
+and new leaders, and the reads are spread over the whole interval.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable
+from zlib import crc32
 
 import structlog
 
 from ottla.log.cleaning.cleaner import CleanableSegment
 from ottla.log.cleaning.scrub import check_read, scrub
 from ottla.log.environment.clock import Clock
-from ottla.log.environment.randomness import RandomSource
-from ottla.log.environment.scheduling import RunBlocking
+from ottla.log.environment.scheduling import RunBlocking, in_turns
 from ottla.log.environment.storage import Storage
-from ottla.log.errors import CorruptBatch, CorruptLog, LogError
+from ottla.log.errors import CorruptBatch, CorruptLog, DivergentLog, LogError
 from ottla.log.model import Offset, TopicPartition
 from ottla.log.segment.segment import Segment
 
+from .log_cleaner import in_pieces
 from .replica import Replica
 
 log = structlog.get_logger(__name__)
@@ -29,11 +33,19 @@ SUSPECT_BYTES = 1 << 20
 SUSPECT_PAUSE_S = 5.0
 """After a report that proved wrong, further reports about the partition are ignored for this long."""
 SUSPECTS_MAX = 1000
-_END = object()
+PERIOD_SHARE = 0.9
+"""The period is shorter than the interval, so that a node that is off each night misses other partitions each time."""
+TICK_S_MAX = 60.0
+
+
+def is_due(replica: Replica, period_ms: int, after_ms: int, until_ms: int) -> bool:
+    """Return whether the partition's moment in each period is after ``after_ms``, and not after ``until_ms``."""
+    phase_ms = crc32(f"{replica.topic_id}-{replica.partition}".encode()) * period_ms >> 32
+    return (until_ms - phase_ms) // period_ms > (after_ms - phase_ms) // period_ms
 
 
 class Scrubber:
-    """Checks the logs of this broker's replicas. ``interval_s`` is the pause between two passes over all of them."""
+    """Checks the logs of this broker's replicas. Each is due at least once in ``interval_s``."""
 
     def __init__(
         self,
@@ -42,7 +54,6 @@ class Scrubber:
         fail: Callable[[Replica, LogError], None],
         storage: Storage,
         clock: Clock,
-        rng: RandomSource,
         run_blocking: RunBlocking,
         interval_s: float,
     ) -> None:
@@ -53,7 +64,6 @@ class Scrubber:
         self._fail = fail
         self._storage = storage
         self._clock = clock
-        self._rng = rng
         self._run_blocking = run_blocking
         self._interval_s = interval_s
         self._suspects: dict[Replica, Offset] = {}
@@ -92,10 +102,20 @@ class Scrubber:
                 self._suspects.pop(replica, None)
 
     async def _scrub_forever(self) -> None:
+        async for due in self.when_due():
+            await self.scrub(due)
+
+    async def when_due(self) -> AsyncIterator[list[Replica]]:
+        """Yield the replicas that have become due since the last time, for ever."""
+        period_ms = max(1, int(self._interval_s * 1000 * PERIOD_SHARE))
+        until_ms = self._clock.now_ms()
         while True:
-            # The interval varies, so that the nodes of a cluster do not all read at the same time.
-            await asyncio.sleep(self._interval_s * (0.9 + 0.2 * self._rng.random()))
-            await self.scrub()
+            await asyncio.sleep(min(TICK_S_MAX, self._interval_s * (1 - PERIOD_SHARE)))
+            after_ms, until_ms = until_ms, self._clock.now_ms()
+            due: list[Replica] = []
+            async for some in in_turns(self._replicas()):
+                due += (replica for replica in some if is_due(replica, period_ms, after_ms, until_ms))
+            yield due
 
     async def check_at(self, replica: Replica, offset: Offset) -> None:
         """Read and check the data that a reader at ``offset`` gets. A damaged replica goes out of service."""
@@ -120,19 +140,22 @@ class Scrubber:
             log.info("log.suspicion_unfounded", partition=str(replica.name), offset=offset)
             self._cleared[replica.name] = self._clock.monotonic()
 
-    async def scrub(self) -> None:
-        """Read and check every log once."""
-        for replica in list(self._replicas()):
-            if replica in self._replicas():
-                await self._scrub_one(replica)
+    async def scrub(self, replicas: Iterable[Replica] | None = None) -> None:
+        """Read and check the logs of these replicas, or of all."""
+        for replica in list(self._replicas() if replicas is None else replicas):
+            await self.scrub_one(replica)
 
-    async def _scrub_one(self, replica: Replica) -> None:
+    async def scrub_one(self, replica: Replica) -> int:
+        """Read and check one log, and return the size of what was read. A damaged replica goes out of service."""
+        read_bytes = 0
         for segment in replica.log.segments:
             # Meanwhile segments may be deleted, or replaced by a compacted one of the same name.
             if replica not in self._replicas():
-                return
+                break
             if segment in replica.log.segments:
+                read_bytes += segment.size_bytes
                 await self._scrub_segment(replica, segment)
+        return read_bytes
 
     async def _scrub_segment(self, replica: Replica, segment: Segment) -> None:
         partition_log = replica.log
@@ -140,7 +163,7 @@ class Scrubber:
         moves = partition_log.moves
         try:
             gaps = await self._run_blocking(lambda: partition_log.has_gaps)
-            await self._in_pieces(scrub(self._storage, [source], epochs, gaps=gaps))
+            await in_pieces(scrub(self._storage, [source], epochs, gaps=gaps), self._run_blocking, self._clock)
         except CorruptBatch as error:
             if segment in partition_log.segments:
                 await self._give_up(replica, cuts, error)
@@ -151,21 +174,20 @@ class Scrubber:
             self.scrubbed_bytes += source.size_bytes
 
     async def _give_up(self, replica: Replica, cuts: int, error: LogError) -> None:
-        if replica.log.cuts != cuts or replica not in self._replicas():
-            return  # the log was truncated or removed while it was read
+        if replica.log.cuts == cuts:  # otherwise the log was truncated while it was read
+            await self.give_up(replica, error)
+
+    async def give_up(self, replica: Replica, error: LogError) -> None:
+        """Take a damaged replica out of service, unless it has been removed."""
+        if replica not in self._replicas():
+            return
         self.found += 1
         log.error("log.damaged", partition=str(replica.name), problem=str(error))
-        self._fail(replica, CorruptLog(f"{replica.log.directory}: {error}"))
+        self._fail(
+            replica, error if isinstance(error, DivergentLog) else CorruptLog(f"{replica.log.directory}: {error}")
+        )
         await self._run_blocking(lambda: replica.log.condemn(str(error)))
 
     def _disk_failed(self, replica: Replica, error: OSError) -> None:
         if replica in self._replicas():
             replica.log.storage_failed(error)
-
-    async def _in_pieces(self, work: Iterator[None]) -> None:
-        """Run ``work`` in an executor, and pause after each piece for as long as it took."""
-        while True:
-            began_s = self._clock.monotonic()
-            if await self._run_blocking(lambda: next(work, _END)) is _END:
-                return
-            await asyncio.sleep(self._clock.monotonic() - began_s)

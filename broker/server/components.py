@@ -70,8 +70,10 @@ from ..replication.directory_moves import DirectoryMoves
 from ..replication.disk_monitor import DiskMonitor
 from ..replication.log_cleaner import LogCleaner, LogCleanerSettings
 from ..replication.removed_replicas import RemovedReplicas
+from ..replication.replica_comparison import ReplicaComparison
 from ..replication.replica_fetcher import ReplicaFetcher, ReplicaFetcherManager
 from ..replication.replica_manager import ReplicaManager
+from ..replication.scrub_steps import ScrubSteps
 from ..replication.scrubber import Scrubber
 from ..resources.environment import Environment
 from ..security.audit import SecurityLog
@@ -166,6 +168,18 @@ class Components(QuorumComponents):
             self.manager, self.directory_moves, environment.storage, security_log.audit
         )
         self.scrubber = self._make_scrubber()
+        self.scrub_steps = ScrubSteps(
+            self.manager, self.scrubber, environment.storage, settings.log_cleaner_dedupe_buffer_size
+        )
+        self.comparison = ReplicaComparison(
+            self.manager,
+            self.scrubber,
+            self.scrub_steps,
+            lambda *call: self.sdk_handlers.send_or_explain(*call),
+            environment.rng,
+        )
+        metrics.add_gauges(self.scrub_steps)
+        metrics.add_gauges(self.comparison)
         metrics.add_gauges(self.manager.absent)
         self.backup_hold = BackupHold(environment.clock)
         metrics.add_gauges(self.backup_hold)
@@ -201,6 +215,7 @@ class Components(QuorumComponents):
             environment.run_for_schemas,
             self.founder_count,
         )
+        self.api.scrub = self.comparison.handle
         self.api.schemas = self.schemas.handle
         self.sdk_handlers.known_schema = self.schemas.known.get
         self._metrics: ClusterMetrics | None = None
@@ -335,7 +350,6 @@ class Components(QuorumComponents):
             fail=self.manager.fail,
             storage=environment.storage,
             clock=environment.clock,
-            rng=environment.rng,
             run_blocking=environment.run_for_logs,
             interval_s=self._settings.log_scrub_interval_ms / 1000,
         )
@@ -359,7 +373,8 @@ class Components(QuorumComponents):
                 cleaner_backoff_s=cleaner_backoff_s,
                 dedupe_buffer_bytes=settings.log_cleaner_dedupe_buffer_size,
             ),
-            beside=(self.scrubber.run, removed.run),
+            beside=(self.scrubber.run, self.comparison.run, removed.run),
+            is_held=self.scrub_steps.holds,
             must_rest=lambda: self.backup_hold.keeps,
             free_space=self.logs.free_ballast,
             loader=self.manager.loader,

@@ -44,6 +44,11 @@ def topic_app() -> typer.Typer:
         help="Delete the records before an offset or a time.",
         epilog=examples("ottla topic trim orders --to @-7d --dry-run", "ottla topic trim orders -p 0 --to 1700"),
     )(_trim)
+    app.command(
+        "scrub",
+        help="Check all replicas of a topic now, and compare them. The exit code is 0 only if all are sound.",
+        epilog=examples("ottla topic scrub orders", "ottla topic scrub orders -o json"),
+    )(_scrub)
     app.command("rm", help="Delete a topic with its records.", epilog=examples("ottla topic rm orders"))(_rm)
     return app
 
@@ -135,6 +140,12 @@ def _trim(
         confirm(f"Delete {counted(plan.records, 'record')} of {name} permanently?", yes)
         trim(servers, plan)
     plan.show(output)
+
+
+def _scrub(name: Topic, servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> int:
+    from .scrub import scrub
+
+    return scrub(servers, name, output)
 
 
 def _rm(

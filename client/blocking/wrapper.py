@@ -94,6 +94,7 @@ class Admin(BlockingWrapper):
     list_topics = blocking(_admin.Admin.list_topics)
     describe_topic = blocking(_admin.Admin.describe_topic)
     delete_records = blocking(_admin.Admin.delete_records)
+    scrub_topic = blocking(_admin.Admin.scrub_topic)
     offsets_for_time = blocking(_admin.Admin.offsets_for_time)
     list_groups = blocking(_admin.Admin.list_groups)
     describe_group = blocking(_admin.Admin.describe_group)

@@ -187,7 +187,7 @@ secure --generate | secure forget | secure off | secure on | secure status | sec
 streams dead counter.py | streams plan counter.py | streams reset counter.py -y | streams top counter
 token add admin | token ls | token rm abcdefgh | sql 'from orders'
 topic create new | topic grow orders -p 2 | topic rm orders -y | topic set orders retention.ms=1d | topic show orders
-topic trim orders --to end -y | txn abort finished -y | txn show finished
+topic scrub orders | topic trim orders --to end -y | txn abort finished -y | txn show finished
 upgrade check | upgrade finalize -y | upgrade status
 user add eve --generate | user ls | user passwd admin --generate | user rm admin -y | user show admin
 """

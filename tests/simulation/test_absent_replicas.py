@@ -100,11 +100,19 @@ def replica_on(member: Member) -> Replica:
     return replica
 
 
-def play(story: Callable[[Scene], Awaitable[None]], seed: int = 1, **options: Any) -> None:
+def play(
+    story: Callable[[Scene], Awaitable[None]],
+    seed: int = 1,
+    *,
+    config: dict[str, Any] = COMPACTED,
+    settings: dict[str, Any] | None = None,
+    ends_equal: bool = True,
+    **options: Any,
+) -> None:
     async def as_client(cluster: SimulatedCluster) -> None:
         async with connect(cluster.servers) as client:
             scene = Scene(cluster, client)
-            await client.admin.create_topic("t", partitions=1, replication=3, config=COMPACTED)
+            await client.admin.create_topic("t", partitions=1, replication=3, config=config)
             await scene.place(*scene.members[:3])
             await asyncio.sleep(2)
             await scene.lead(scene.members[0])
@@ -113,11 +121,16 @@ def play(story: Callable[[Scene], Awaitable[None]], seed: int = 1, **options: An
     async def whole(cluster: SimulatedCluster) -> None:
         cluster.start_all()
         await cluster.until_ready()
+        if cluster.store is not None:
+            managers = (parts(member).manager for member in cluster.members.values())
+            for manager in managers:
+                await cluster.until(lambda manager=manager: bool(manager.image.remote.store_id), "given a store")
         await cluster.loop.spawn(CLIENT, as_client(cluster))
         await asyncio.sleep(2)
-        check_equal_logs(cluster)
+        if ends_equal:
+            check_equal_logs(cluster)
 
-    outcome = simulate(seed, whole, settings=SETTINGS, **options)
+    outcome = simulate(seed, whole, settings=SETTINGS | (settings or {}), **options)
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
 
 
@@ -254,7 +267,9 @@ def test_a_copy_starts_afresh_if_its_next_leader_has_removed_more() -> None:
             await scene.outrun(lambda: None)
             await copy_slowly(scene, new)
             await scene.nodes(lambda: scene.cluster.kill(first.host))
-        await asyncio.sleep(5)
+        await scene.cluster.until(
+            lambda: scene.ids[new.host] in parts(new).manager.image.topics["t"].partitions[0].isr, "copied", 120
+        )
         await scene.nodes(lambda: scene.cluster.start(first.host))
         await scene.cluster.until(scene.cluster.in_sync, "copied", 120)
         await scene.lead(new)

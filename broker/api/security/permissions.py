@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, get_args
 
 from ottla.broker.security.authorizer import CheckedByHandler, Filtered, NoPermission
-from ottla.protocol import dry_runs, jobs, nodes, replicas, schemas, transactions, transactions as hanging
+from ottla.protocol import dry_runs, jobs, nodes, replicas, schemas, scrub, transactions, transactions as hanging
 from ottla.protocol.admin import (
     AlterConfigsRequest,
     AlterPartitionReassignmentsRequest,
@@ -305,6 +305,8 @@ _ROWS: Mapping[type, SdkPermissions] = {
     nodes.ClientMetricsRequest: (_DESCRIBE_CLUSTER,),
     replicas.DescribeLogDirsRequest: (_DESCRIBE_CLUSTER,),
     replicas.AlterReplicaLogDirsRequest: (_ALTER_CLUSTER,),
+    scrub.ScrubPartitionRequest: (_ALTER_CLUSTER,),  # it may take a replica out of service
+    scrub.ScrubReplicaRequest: (PerName("cluster-action", "cluster", _cluster),),
     AlterPartitionReassignmentsRequest: (_ALTER_CLUSTER,),
     ElectLeadersRequest: (_ALTER_CLUSTER,),
     DrainBrokerRequest: (_ALTER_CLUSTER,),

@@ -10,7 +10,6 @@ from ottla.broker.replication.scrubber import SUSPECT_PAUSE_S, Scrubber
 from ottla.log.model import LeaderEpoch, Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, ReplicaFetchRequest
-from tests.simulation.crashing_storage import SeededRandomSource
 
 from ..small_quorum import TOPIC, A, B, C, OneBroker, SmallQuorum, a_batch
 
@@ -27,7 +26,6 @@ class World:
             fail=self.broker.manager.fail,
             storage=self.broker.storage,
             clock=self.broker.clock,
-            rng=SeededRandomSource(),
             run_blocking=run_inline,
             interval_s=0.001,
         )
@@ -86,6 +84,7 @@ async def test_a_pass_comes_by_itself(world):
     running = asyncio.create_task(world.scrubber.run())
     async with asyncio.timeout(120):
         while not world.is_given_up:
+            world.broker.clock.seconds += 1
             await asyncio.sleep(0)
     running.cancel()
 

@@ -1,5 +1,7 @@
 """Bugs in the compaction and retention of logs, and in the treatment of damaged bytes."""
 
+import asyncio
+from collections.abc import AsyncIterator
 from typing import Any
 
 from ottla.broker.replication import log_cleaner
@@ -45,8 +47,10 @@ def _cut_and_swapped_all_the_same(log: PartitionLog) -> None:
     """Do not tell a running cleaning of the truncation."""
 
 
-async def _looks_away(scrubber: Scrubber) -> None:
-    return None
+async def _never_due(scrubber: Scrubber) -> AsyncIterator[list[Any]]:
+    while True:
+        await asyncio.sleep(60)
+        yield []
 
 
 async def _leaves_files(removed: RemovedReplicas) -> None:
@@ -125,7 +129,7 @@ CLEANING = {
         "Kafka UnifiedLog",
     ),
     "damage_not_looked_for": Bug(
-        together(put(Scrubber, "suspect", lambda *_: None), put(Scrubber, "scrub", _looks_away)),
+        together(put(Scrubber, "suspect", lambda *_: None), put(Scrubber, "when_due", _never_due)),
         "Stored logs are read again, and damaged ones are given up",
         "Ceph, ZFS: scrubbing",
     ),

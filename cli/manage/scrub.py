@@ -1,0 +1,55 @@
+"""`ottla topic scrub`: has every replica of a topic checked now, and compared with the others."""
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from ..incomplete import incomplete, some_of
+from ..output import Output, counted, show_bytes, show_rows, talk
+from ..progress import progress
+from ..sdk import with_client
+
+if TYPE_CHECKING:
+    from ottla.client.client import Client
+    from ottla.protocol.scrub import PartitionScrub
+
+COLUMNS = ("partition", "node", "status", "read", "compared_by", "start", "end", "problem")
+
+
+def scrub(servers: str, topic: str, output: Output) -> int:
+    """Print a row for each replica. Returns 1 if one is damaged or differs; raises OttlaError if one is unchecked."""
+
+    async def run(client: "Client") -> "Sequence[PartitionScrub]":
+        total = len((await client.cluster.current_topic(topic)).partitions)
+        with progress(f"Scrubbing {topic}", total) as bar:
+            return await client.admin.scrub_topic(topic, on_partition=lambda _: bar.to(bar.done + 1))
+
+    partitions = with_client(servers, run, is_removal=True)
+    rows = [
+        {
+            "partition": partition.partition,
+            "node": replica.node,
+            "status": replica.status,
+            **({"read": show_bytes(replica.read_bytes)} if output is Output.table else {}),
+            "read_bytes": replica.read_bytes,
+            "compared_by": partition.compared_by,
+            "start": partition.start_offset,
+            "end": partition.end_offset,
+            "problem": replica.problem or None,
+        }
+        for partition in partitions
+        for replica in partition.replicas
+    ]
+    show_rows(rows, COLUMNS, output)
+
+    def having(status: str) -> list[str]:
+        return [f"{topic}-{row['partition']} on n{row['node']}" for row in rows if row["status"] == status]
+
+    if damaged := having("damaged"):
+        talk(f"Damaged: {some_of(damaged)}. Each is copied again if another replica leads. Scrub again after that.")
+    if differing := having("differs"):
+        talk(f"No majority, so nothing was changed: {some_of(differing)}. See 'A damaged log' in the operations guide.")
+    if unchecked := having("unchecked"):
+        raise incomplete(f"the scrub has not checked {some_of(unchecked)}.")
+    if not damaged and not differing:
+        talk(f"{topic} is sound: {counted(len(rows), 'replica')} of {counted(len(partitions), 'partition')}.")
+    return 1 if damaged or differing else 0

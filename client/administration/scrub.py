@@ -1,0 +1,97 @@
+"""Scrubs a topic: each partition's leader checks and compares its replicas (protocol/scrub.py)."""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable
+
+from ottla.log.environment.randomness import new_id
+from ottla.log.model import BrokerId, TopicId
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.features import REPLICA_COMPARISON_LEVEL
+from ottla.protocol.metadata import PartitionMetadata
+from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
+from ottla.protocol.requests import ErrorResponse
+from ottla.protocol.scrub import PartitionScrub, ReplicaScrub, ScrubPartitionRequest, ScrubPartitionResponse
+
+from ..cluster.metadata import Cluster
+from ..errors import OttlaError, TopicNotFound
+from .configs import refusal
+
+TIMEOUT_S = 15.0
+ATTEMPTS = 5
+"""A partition's scrub begins again if its leader changes or does not respond."""
+RETRY_S = 1.0
+
+
+async def scrub_topic(
+    cluster: Cluster, name: str, on_partition: Callable[[PartitionScrub], None] | None
+) -> tuple[PartitionScrub, ...]:
+    """Scrub all partitions, one at a time on each leader. Raises TopicNotFound, RequestFailed, ConnectionLost."""
+    topic = await cluster.current_topic(name)
+    topic_id = topic.topic_id
+    assert topic_id is not None
+    # A node of an older release would end the connection, because it does not know the request.
+    described = (await cluster.ask_any(DescribeNodeRequest(), timeout_s=TIMEOUT_S)).response
+    if not isinstance(described, DescribeNodeResponse):
+        raise refusal(described)
+    if described.cluster_level < REPLICA_COMPARISON_LEVEL:
+        problem = f"a scrub needs a cluster of level {REPLICA_COMPARISON_LEVEL}: ottla upgrade finalize"
+        return tuple(_unchecked(state, problem) for state in topic.partitions)
+    turns: defaultdict[BrokerId | None, asyncio.Lock] = defaultdict(asyncio.Lock)
+
+    async def in_turn(state: PartitionMetadata) -> PartitionScrub:
+        async with turns[state.leader]:
+            result = await _scrub_partition(cluster, name, topic_id, state)
+        if on_partition is not None:
+            on_partition(result)
+        return result
+
+    tasks = [asyncio.create_task(in_turn(state)) for state in topic.partitions]
+    try:
+        return tuple(await asyncio.gather(*tasks))
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def _scrub_partition(cluster: Cluster, name: str, topic_id: TopicId, state: PartitionMetadata) -> PartitionScrub:
+    # A lost connection does not end the work, so the next attempt at the same leader continues it.
+    request = ScrubPartitionRequest(new_id(cluster.rng), topic_id, state.partition)
+    problem = ""
+    for attempt in range(ATTEMPTS):
+        if attempt:
+            await asyncio.sleep(RETRY_S)
+            topic = await cluster.current_topic(name)
+            if topic.topic_id != topic_id:
+                raise TopicNotFound(f"{name} was deleted during the scrub.")
+            state = topic.partitions[state.partition]
+        if state.leader is None:
+            return _unchecked(state, "the partition has no leader")
+        outcome = await _poll(cluster, state.leader, request)
+        if isinstance(outcome, PartitionScrub):
+            return outcome
+        problem = outcome
+    return _unchecked(state, problem)
+
+
+async def _poll(cluster: Cluster, leader: BrokerId, request: ScrubPartitionRequest) -> PartitionScrub | str:
+    """Return the leader's result, or why there is none."""
+    while True:
+        try:
+            connection = await cluster.connection(leader, "main")
+            response = (await connection.request(request, timeout_s=TIMEOUT_S)).message
+        except OttlaError as error:
+            return f"its leader n{leader} does not respond: {error}"
+        if isinstance(response, ErrorResponse) and response.error is not ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
+            return response.message
+        if not isinstance(response, ScrubPartitionResponse):
+            raise refusal(response)
+        if response.result is not None:
+            return response.result
+
+
+def _unchecked(state: PartitionMetadata, problem: str) -> PartitionScrub:
+    return PartitionScrub(
+        state.partition, tuple(ReplicaScrub(node, "unchecked", 0, problem) for node in state.replicas)
+    )
