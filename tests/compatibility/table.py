@@ -92,6 +92,17 @@ NOTES = """## Faults of clients that also show with Apache Kafka
 A record of a transaction may fail with `unknown broker`, if the client's cached coordinator has just left the metadata.
 Repeat the transaction with a new client, as the test program does.
 
+## librdkafka after a group coordinator dies
+
+`send_offsets_to_transaction` may block far beyond its timeout, if the group's coordinator has left the metadata since
+the producer last used it ([librdkafka#5511](https://github.com/confluentinc/librdkafka/issues/5511)). Every
+exactly-once pipeline on librdkafka, and so on confluent-kafka, can meet this when a node fails. It was seen with
+librdkafka 2.16, and not with 2.8. It was not tried with Apache Kafka.
+
+No record is lost or repeated: Ottla aborts the transaction after `transaction.timeout.ms`, and `read_committed`
+consumers wait until then. Let a watchdog restart the process if the call does not return. The new producer, with the
+same `transactional.id`, aborts the transaction at once.
+
 ## kafkajs after a broker dies
 
 If a group's coordinator dies, kafkajs keeps sending heartbeats to the dead broker, also with Apache Kafka. It looks for
