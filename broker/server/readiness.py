@@ -183,7 +183,7 @@ class Readiness:
         count, leaderless = self._held_by(number)
         if count:
             is_on = image.open_level >= AUTO_BALANCE_LEVEL and BalancePolicy.of(image).mode != "off"
-            remedy = f"They do not move automatically. Run: ottla node replace {number} --by {self._local}"
+            remedy = f"They move only on request: ottla node replace {number} --by {self._local}"
             if is_on and not other.drained:
                 remedy = f"{WAIT} To see the progress: ottla status"
             yield Unsettled(f"it must still take over {count:,} replica{'s' * (count > 1)} of n{number}", remedy)
