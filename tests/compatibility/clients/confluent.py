@@ -151,6 +151,7 @@ class Client:
         pattern: str | None = None,
         later: bool = False,
         alone: bool = False,
+        defaults: bool = False,
     ) -> Any:
         if protocol == "consumer" and ck.libversion()[1] < FINISHED:
             raise Unsupported("the new protocol is not finished in this release")
@@ -162,7 +163,7 @@ class Client:
         }
         if protocol == "consumer":
             settings["group.protocol"] = "consumer"
-        else:
+        elif not defaults:
             settings |= {
                 "partition.assignment.strategy": assignor,
                 "session.timeout.ms": session_ms,

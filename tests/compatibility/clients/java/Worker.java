@@ -252,7 +252,9 @@ public class Worker {
         settings.put("group.id", asked.get("group").asText());
         settings.put("group.protocol", protocol);
         settings.put("enable.auto.commit", asked.path("auto_commit").asBoolean(false));
-        if (protocol.equals("classic")) {
+        if (asked.path("defaults").asBoolean(false)) {
+            settings.remove("group.protocol");
+        } else if (protocol.equals("classic")) {
             settings.put("partition.assignment.strategy", ASSIGNORS.get(assignor));
             settings.put("session.timeout.ms", sessionMs);
             settings.put("heartbeat.interval.ms", sessionMs / 5);

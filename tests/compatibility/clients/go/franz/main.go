@@ -201,6 +201,8 @@ func join(asked worker.Asked) (any, error) {
 			return nil, err
 		}
 		options = append(options, kgo.ConsumePartitions(places))
+	} else if asked.Defaults {
+		options = []kgo.Opt{kgo.ConsumerGroup(asked.Group), kgo.ConsumeTopics(asked.Topics...)}
 	} else {
 		options = append(options, made.grouped(asked)...)
 	}

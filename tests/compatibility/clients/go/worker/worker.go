@@ -71,7 +71,7 @@ type Asked struct {
 	TimeoutS                                                          float64 `json:"timeout_s"`
 	SessionMs                                                         int     `json:"session_ms"`
 	AutoCommit                                                        bool    `json:"auto_commit"`
-	Later, Silent, Alone                                              bool
+	Later, Silent, Alone, Defaults                                    bool
 	ID, To, Interface                                                 string
 	Commits                                                           bool
 	Values                                                            [][]byte
