@@ -316,7 +316,7 @@ def _nodes(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -
         if node.other_cluster is not None:
             then = (
                 "The node there has lost its disk, and formed a cluster of its own. Stop it, empty its data directory, "
-                f"and start it with --join {','.join(there)}"
+                f"and start it with the cluster's secret and --join {','.join(there)}"
             )
             yield DoctorFinding(ERROR, describe_stranger(node), then)
         elif new := replaced.get(node.endpoint.broker_id):

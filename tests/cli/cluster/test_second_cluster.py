@@ -1,4 +1,4 @@
-"""A node has lost its disk, was started as on the first day, and began a cluster of its own at its old address."""
+"""A node has lost its disk and its secret, and began a cluster of its own at its old address."""
 
 import json
 from collections.abc import Iterator
@@ -16,9 +16,12 @@ from ottla.client.testing import QUICK, LocalCluster, cluster
 def divided(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     """Return a cluster of three nodes. At the address of n1, the n1 of another cluster answers."""
     data: Path = tmp_path_factory.mktemp("empty")
+    secret = tmp_path_factory.mktemp("secret") / "other.key"
+    secret.write_text("a secret that the other nodes do not have")
     with cluster(nodes=3, kafka=True) as running:
         running.kill(1)
         own = {"data": str(data), "http": running.servers[0], "kafka": running.kafka_servers[0]}
+        own["secret_file"] = str(secret)
         stranger = NodeThread(1, load_settings({**QUICK, **own}), set())
         stranger.begin()
         try:
@@ -52,7 +55,9 @@ def test_the_doctor_explains_how_the_node_comes_back(divided: LocalCluster, capf
     found = [each for each in json.loads(capfd.readouterr().out) if first in each["what"]]
     (about,) = found
     assert about["what"].startswith(f"Another cluster answers at {first}, the address of n1: ")
-    assert about["then"].endswith(f"empty its data directory, and start it with --join {','.join(others)}")
+    assert about["then"].endswith(
+        f"empty its data directory, and start it with the cluster's secret and --join {','.join(others)}"
+    )
 
 
 def test_health_names_both_clusters(divided: LocalCluster, capfd: pytest.CaptureFixture[str]) -> None:
