@@ -123,7 +123,10 @@ class VoterManager:
             for number, broker in image.brokers.items()
         }
         members = self._slow.marked(members, self._learners, BEHIND_MAX, now)
-        return _step(image, self._quorum.voters, self._quorum.leader_id or 0, members, self._defaults)
+        return _step(image, self._quorum.voters, self._quorum.leader_id or 0, members, self._policy(image))
+
+    def _policy(self, image: MetadataImage) -> VoterPolicy:
+        return _policy_in(image, self._defaults)
 
     async def _change(self, voters: VoterSet, reason: str) -> None:
         try:
@@ -140,7 +143,7 @@ class VoterManager:
 def expected_step(image: MetadataImage, voters: VoterSet, leader: int) -> VoterStep:
     """Return the step that the controller takes once its learners have caught up. Any node can compute it."""
     members: dict[int, QuorumMember] = {number: _member(image, broker) for number, broker in image.brokers.items()}
-    return _step(image, voters, leader, members, VoterPolicy())
+    return _step(image, voters, leader, members, _policy_in(image, VoterPolicy()))
 
 
 def _member(image: MetadataImage, broker: Broker) -> QuorumMember:
@@ -159,15 +162,18 @@ def _member(image: MetadataImage, broker: Broker) -> QuorumMember:
     )
 
 
-def _step(
-    image: MetadataImage, voters: VoterSet, leader: int, members: Mapping[int, QuorumMember], defaults: VoterPolicy
-) -> VoterStep:
+def _policy_in(image: MetadataImage, defaults: VoterPolicy) -> VoterPolicy:
     configs = image.broker_configs.get(ALL_BROKERS, {})
-    wanted, replace_ms = configs.get(QUORUM_VOTERS, AUTO), configs.get(QUORUM_REPLACE_MS)
-    policy = VoterPolicy(
-        None if wanted == AUTO else int(wanted),
+    voters, replace_ms = configs.get(QUORUM_VOTERS, AUTO), configs.get(QUORUM_REPLACE_MS)
+    return VoterPolicy(
+        None if voters == AUTO else int(voters),
         defaults.replace_s if replace_ms is None else int(replace_ms) / 1000,
         bool(image.retired),
     )
+
+
+def _step(
+    image: MetadataImage, voters: VoterSet, leader: int, members: Mapping[int, QuorumMember], policy: VoterPolicy
+) -> VoterStep:
     gone = {node_id for node_id, endpoint in voters.items() if endpoint.directory_id in image.retired}
     return next_step(voters, leader, members, gone, policy, BEHIND_MAX)
