@@ -118,6 +118,7 @@ class DescribeNodeResponse(Message, tag="describe_node"):
     remote: RemoteStoreDescription | None = None  # None: neither the node nor its cluster has a store
     unsettled: Unsettled | None = None  # of a node that serves clients
     members: tuple[tuple[int, str, int], ...] = ()
+    differing: tuple[str, ...] = ()  # some partitions whose replicas differed without a majority
 
 
 # --- clients ----------------------------------------------------------------------------------------------------------

@@ -63,7 +63,7 @@ class ScrubPartitionResponse(Message, tag="scrub_partition"):
 
 # --- between a leader and its replicas --------------------------------------------------------------------------------
 
-ScrubStep = Literal["check", "begin", "batches", "keys", "sound", "differs", "condemn", "end"]
+ScrubStep = Literal["check", "begin", "batches", "keys", "sound", "differs", "condemn"]
 
 
 class ScrubReplicaRequest(Message, tag="scrub_replica"):

@@ -7,8 +7,8 @@ has every in-sync replica compute digests of what consumers would read there (sc
 |--------------------------|-------------------------------------------------------------------------------------|
 | check                    | checks its own files (scrubber.py). The periodic scrub does that without a request  |
 | begin                    | holds compaction, and reports its offsets and open transactions                     |
-| batches, keys            | reads from the highest local start to the highest high watermark that were reported |
-| sound, differs, condemn  | learns the verdict, and releases its hold. ``end`` only releases it                 |
+| batches, keys            | reads from the highest local start to the highest high watermark, and ends its hold |
+| sound, differs, condemn  | learns the verdict                                                                  |
 
 Replicas compact independently, but only below their own high watermarks, which the hold freezes. So all have the same
 newest record of each key in that range. A log that is not compacted has the same batches. Besides, a replica must not
@@ -138,6 +138,7 @@ class _Scrub:
     read_bytes: dict[BrokerId, int] = field(default_factory=dict)
     compared_by: ComparedBy | None = None
     compared_from: int = 0
+    has_gaps: bool = False
 
     def conclude(self, nodes: Iterable[BrokerId], status: ScrubStatus, problem: str = "") -> None:
         for node in list(nodes):
@@ -241,48 +242,38 @@ class ReplicaComparison:
         return "it is not in sync" if node not in state.isr or (follower and follower.log_end is None) else ""
 
     async def _compare(self, scrub: _Scrub) -> None:
-        try:
-            views = await self._views(scrub)
-            if scrub.results.get(scrub.leader.local, ("sound", ""))[0] == "damaged":
-                views = {}  # its epoch is over
-            else:
-                self._state(scrub.replica, scrub.leader)
+        views = await self._views(scrub, "keys" if scrub.replica.log.config.compacts else "batches")
+        if scrub.compared_by == "batches" and scrub.has_gaps and len(set(views.values())) > 1:
+            views = await self._views(scrub, "keys")  # it was compacted under an earlier cleanup.policy
+        is_leader_damaged = scrub.results.get(scrub.leader.local, ("sound", ""))[0] == "damaged"
+        if not is_leader_damaged:  # otherwise its epoch is over, and that is the result
+            state = self._state(scrub.replica, scrub.leader)
             if views:
                 self.compared += 1
-                await self._judge(scrub, views)
-        finally:
-            if not (task := asyncio.current_task()) or not task.cancelling():
-                await self._tell(scrub, scrub.nodes, "end")
-        if scrub.nodes:
-            scrub.compared_by = None
-            scrub.conclude(scrub.nodes, "unchecked", "it could not be compared with another replica")
+                await self._judge(scrub, views, state)
+                return
+        scrub.compared_by = None
+        scrub.conclude(scrub.nodes, "unchecked", "it could not be compared with another replica")
 
-    async def _views(self, scrub: _Scrub) -> dict[BrokerId, View]:
+    async def _views(self, scrub: _Scrub, way: ComparedBy) -> dict[BrokerId, View]:
         """Return the views of at least two replicas, or none."""
         if len(scrub.nodes) < 2 or scrub.replica.leader is not scrub.leader or not scrub.leader.latest_is_known:
             return {}
         before = await self._step(scrub, "begin")
-        if len(before) < 2:
+        if not before:
             return {}
         retained_from = await self._retained_from(scrub.replica)
         end = max(facts.high_watermark for facts in before.values())
         start = min(end, max(facts.local_start for facts in before.values()))
         reach = max(facts.log_end for facts in before.values())
-        scrub.request = replace(scrub.request, start=start, end=end, reach=reach)
-        # A topic may have been compacted under an earlier cleanup.policy.
-        compacts = scrub.replica.log.config.compacts
-        has_gaps = compacts or any(facts.has_gaps for facts in before.values())
-        ways: tuple[ComparedBy, ...] = ("batches", "keys") if has_gaps else ("batches",)
-        views: dict[BrokerId, View] = {}
-        for way in ways[1:] if compacts else ways:
-            scrub.compared_by = way
-            after = await self._step(scrub, way)
-            if len(after) < 2 or (way == "keys" and any(it.local_start > start for it in after.values())):
-                return {}
-            views = views_of(before, after, start, end, retained_from)
-            scrub.compared_from = min((first for view in views.values() for first, _ in view.digests), default=end)
-            if len(set(views.values())) == 1:
-                break
+        # A replica that is left alone reads nothing, and only releases its hold.
+        scrub.request = replace(scrub.request, start=start if len(before) > 1 else end, end=end, reach=reach)
+        after = await self._step(scrub, way)
+        if len(after) < 2 or (way == "keys" and any(facts.local_start > start for facts in after.values())):
+            return {}
+        views = views_of(before, after, start, end, retained_from)
+        scrub.compared_by, scrub.has_gaps = way, any(facts.has_gaps for facts in before.values())
+        scrub.compared_from = min((first for view in views.values() for first, _ in view.digests), default=end)
         return views
 
     async def _retained_from(self, replica: Replica) -> Offset | None:
@@ -304,11 +295,12 @@ class ReplicaComparison:
         lasts = (Offset(each.next_offset - 1) for each in young if each.base_offset >= stored.log_start_offset)
         return next(lasts, None)
 
-    async def _judge(self, scrub: _Scrub, views: Mapping[BrokerId, View]) -> None:
+    async def _judge(self, scrub: _Scrub, views: Mapping[BrokerId, View], state: Partition) -> None:
         assert scrub.compared_by is not None
-        name, state = str(scrub.replica.name), self._state(scrub.replica, scrub.leader)
+        name = str(scrub.replica.name)
         if len(set(views.values())) == 1:
-            await self._tell(scrub, scrub.nodes, "sound" if len(views) == len(state.replicas) else "end")
+            if len(views) == len(state.replicas):  # otherwise an earlier difference may remain
+                await self._tell(scrub, scrub.nodes, "sound")
             scrub.conclude(scrub.nodes, "sound")
             return
         majority = majority_of(views, len(state.replicas))
@@ -342,7 +334,7 @@ class ReplicaComparison:
         return found
 
     async def _tell(self, scrub: _Scrub, nodes: Collection[BrokerId], step: ScrubStep, problem: str = "") -> bool:
-        """Send a last step. Returns whether all replicas have executed it."""
+        """Send a verdict. Returns whether all replicas have executed it."""
         request = replace(scrub.request, step=step, problem=problem)
         results = await asyncio.gather(*(self._execute(node, request) for node in nodes))
         return not any(isinstance(each, str) for each in results)

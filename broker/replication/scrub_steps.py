@@ -10,7 +10,7 @@ from ottla.log.cleaning.cleaner import CleanableSegment
 from ottla.log.cleaning.digests import BatchDigest, Digest, KeyDigest, add_segment
 from ottla.log.environment.storage import Storage
 from ottla.log.errors import CorruptBatch, CorruptLog, DivergentLog, LogError
-from ottla.log.model import Offset, TopicIdPartition
+from ottla.log.model import LeaderEpoch, Offset, TopicIdPartition
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.segment import Segment
 from ottla.protocol.error_codes import ErrorCode
@@ -90,7 +90,7 @@ class ScrubSteps:
         self._storage = storage
         self._memory_bytes = memory_bytes
         self._keys_lock = asyncio.Lock()  # one digest at a time has that memory
-        self._holds: dict[tuple[str, PartitionLog], float] = {}  # when each ends
+        self._holds: dict[tuple[str, Replica], tuple[LeaderEpoch, float]] = {}  # each ends with its epoch, or then
         self._differing: dict[TopicIdPartition, Replica] = {}
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
@@ -107,18 +107,22 @@ class ScrubSteps:
         if not self._holds:
             return False
         self._expire_holds()
-        return any(held is partition_log for _, held in self._holds)
+        return any(replica.log is partition_log for _, replica in self._holds)
 
     def _expire_holds(self) -> None:
         now_s = self._manager.clock.monotonic()
-        self._holds = {hold: until_s for hold, until_s in self._holds.items() if until_s > now_s}
+        self._holds = {
+            (scrub_id, replica): (epoch, until_s)
+            for (scrub_id, replica), (epoch, until_s) in self._holds.items()
+            if until_s > now_s and epoch >= replica.leader_epoch
+        }
 
     async def poll(self, request: ScrubReplicaRequest) -> ReplicaFacts | None:
         """Begin or continue a step. Returns None while it runs. Raises ApiError."""
         replica = self._manager.find(TopicIdPartition(request.topic_id, request.partition))
         self._expire_holds()
-        if replica is not None and (request.step == "begin" or (request.scrub_id, replica.log) in self._holds):
-            self._holds[request.scrub_id, replica.log] = self._manager.clock.monotonic() + ABANDONED_S
+        if replica is not None and (request.step == "begin" or (request.scrub_id, replica) in self._holds):
+            self._holds[request.scrub_id, replica] = request.leader_epoch, self._manager.clock.monotonic() + ABANDONED_S
         key = request.scrub_id, request.topic_id, request.partition, request.step
         return await self.work.poll(key, lambda: self._execute(request))
 
@@ -127,8 +131,6 @@ class ScrubSteps:
         key = TopicIdPartition(request.topic_id, request.partition)
         if request.step == "check":
             return self._facts(replica, read_bytes=await self._scrubber.scrub_one(replica))
-        if request.step not in ("begin", "batches", "keys"):
-            self._holds.pop((request.scrub_id, replica.log), None)
         await wait_until(lambda: replica.leader_epoch >= request.leader_epoch)
         _check_epoch(replica, request)
         match request.step:
@@ -137,7 +139,10 @@ class ScrubSteps:
                 await wait_until(lambda: not replica.log.is_swapping)
                 return self._facts(replica, has_gaps=has_gaps)
             case "batches" | "keys":
-                return await self._digest(replica, request)
+                try:
+                    return await self._digest(replica, request)
+                finally:
+                    self._holds.pop((request.scrub_id, replica), None)
             case "sound":
                 self._differing.pop(key, None)
             case "differs":
@@ -172,7 +177,7 @@ class ScrubSteps:
 
         def check_unchanged() -> None:
             _check_epoch(replica, request)
-            if (stored.cuts, stored.moves) != (cuts, moves) or (request.scrub_id, stored) not in self._holds:
+            if (stored.cuts, stored.moves) != (cuts, moves) or (request.scrub_id, replica) not in self._holds:
                 raise ApiError(ErrorCode.REPLICA_NOT_AVAILABLE, "its log has changed meanwhile")
 
         digest: Digest

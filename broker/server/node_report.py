@@ -98,6 +98,7 @@ class NodeReporter:
             tls=self._describe_tls(),
             offline_replicas=len(components.manager.offline),
             offline_reason=str(next(iter(components.manager.offline.values()), "")),
+            differing=tuple(components.scrub_steps.differing()[:100]),
             files_problem=components.budgets.files.problem(),
             balance=self._balance(),
             remote=None if components.remote is None else components.remote.describe(),

@@ -405,6 +405,9 @@ def _node(
         if details.files_problem:
             then = "Raise its hard limit (ulimit -Hn, or LimitNOFILE of systemd) and restart it, or delete topics."
             yield DoctorFinding(ERROR, f"{name}: {details.files_problem}.", then)
+        if details.differing:
+            what = f"{name} has other records than another replica of {_few(list(details.differing))}."
+            yield DoctorFinding(ERROR, what, "See how they differ: ottla topic scrub TOPIC")
         if count := details.offline_replicas:
             what = f"{name} has {count:,} offline replica{'s' * (count > 1)}: {details.offline_reason.rstrip('.')}."
             yield DoctorFinding(ERROR, what, "Its log names each of them with partition.offline.")

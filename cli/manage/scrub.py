@@ -47,7 +47,7 @@ def scrub(servers: str, topic: str, output: Output) -> int:
     if damaged := having("damaged"):
         talk(f"Damaged: {some_of(damaged)}. Each is copied again if another replica leads. Scrub again after that.")
     if differing := having("differs"):
-        talk(f"No majority, so nothing was changed: {some_of(differing)}. See 'A damaged log' in the operations guide.")
+        talk(f"No majority, so nothing changed: {some_of(differing)}. See 'Compare replicas' in the operations guide.")
     if unchecked := having("unchecked"):
         raise incomplete(f"the scrub has not checked {some_of(unchecked)}.")
     if not damaged and not differing:

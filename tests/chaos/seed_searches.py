@@ -50,6 +50,13 @@ ABSENCE_TESTS = {
 }
 """The directed tests for bugs that need a replica to be away for longer than delete.retention.ms."""
 
+SCRUB_TESTS = {
+    "scrub_ignores_keys": "test_a_deleted_key_and_an_aborted_record_on_one_replica_are_found_and_removed",
+    "scrub_condemns_without_majority": "test_without_a_majority_nothing_is_changed_and_the_difference_is_reported",
+    "compacted_while_compared": "test_a_slow_comparison_holds_compaction_and_then_releases_it",
+}
+"""The directed tests for bugs in the comparison of replicas."""
+
 SEARCHES: dict[str, SeedSearch] = {
     "deletion_told_before_written": SeedSearch(
         "kill-all,comeback",
@@ -206,6 +213,10 @@ SEARCHES: dict[str, SeedSearch] = {
     **{
         bug: SeedSearch("kill,comeback", workload="compact", test=f"tests/simulation/test_absent_replicas.py::{test}")
         for bug, test in ABSENCE_TESTS.items()
+    },
+    **{
+        bug: SeedSearch("rot,kill", workload="compact", test=f"tests/simulation/test_scrub.py::{test}")
+        for bug, test in SCRUB_TESTS.items()
     },
     **TXN_SEARCHES,
     **QUEUE_SEARCHES,

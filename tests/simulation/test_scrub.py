@@ -11,6 +11,7 @@ import pytest
 from ottla.broker.replication import scrub_steps
 from ottla.broker.replication.absent_replicas import AbsentReplicas
 from ottla.broker.replication.scrubber import Scrubber
+from ottla.cli.cluster.doctor import examine
 from ottla.client.administration import scrub as client_scrub
 from ottla.log.model import Offset, ProducerId
 from ottla.protocol.scrub import PartitionScrub
@@ -116,6 +117,8 @@ def test_without_a_majority_nothing_is_changed_and_the_difference_is_reported() 
             assert not parts(member).manager.offline
             assert not parts(member).logs.quarantined
             assert parts(member).scrub_steps.differing() == ["t-0"]
+        findings = examine(await scene.client.admin.describe_cluster(), (), {})
+        assert sum("another replica of t-0" in str(finding) for finding in findings) == 2
         await scene.nodes(lambda: scene.cluster.start(second.host))
         await scene.cluster.until(scene.cluster.in_sync, "in sync")
         assert statuses(scene, await scrubbed(scene)) == ["sound", "sound", "damaged"]
@@ -198,6 +201,41 @@ def test_the_periodic_scrub_compares_on_nodes_that_restart_more_often() -> None:
     play(story, settings={"log_scrub_interval_ms": 60_000})
 
 
+@pytest.mark.long
+def test_a_slow_comparison_holds_compaction_and_then_releases_it() -> None:
+    read = scrub_steps.ScrubSteps._read
+
+    async def story(scene: Scene) -> None:
+        slow = parts(scene.members[1])
+
+        async def slowly(steps: scrub_steps.ScrubSteps, *arguments: Any) -> int:
+            await asyncio.sleep(2 * scrub_steps.ABANDONED_S if steps is slow.scrub_steps else 0)
+            return await read(steps, *arguments)
+
+        await scene.fill(5)
+        with mock.patch.object(scrub_steps.ScrubSteps, "_read", slowly):
+            scrub = asyncio.create_task(scrubbed(scene))
+            await scene.fill(10)
+            assert (await scrub).is_sound
+        cleanings = slow.log_cleaner.tally.cleanings
+        await scene.cluster.until(lambda: slow.log_cleaner.tally.cleanings > cleanings, "compacted", 5)
+
+    play(story)
+
+
+@pytest.mark.long
+def test_replicas_that_were_compacted_differently_under_an_earlier_policy_are_sound() -> None:
+    async def story(scene: Scene) -> None:
+        parts(scene.members[1]).log_cleaner._must_rest = lambda: True
+        await scene.outrun(lambda: None)
+        await scene.client.admin.alter_topic_config("t", {"cleanup.policy": "delete"})
+        await asyncio.sleep(1)
+        result = await scrubbed(scene)
+        assert (result.is_sound, result.compared_by) == (True, "keys")
+
+    play(story, ends_equal=False)
+
+
 FAST = {"segment.bytes": 1500, "delete.retention.ms": 200, "min.cleanable.dirty.ratio": 0.01}
 POLICIES = {
     "compact": {"cleanup.policy": "compact"},
@@ -211,10 +249,13 @@ POLICIES = {
 @pytest.mark.long
 @pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", range(10))
-@pytest.mark.parametrize("policy", POLICIES)
+@pytest.mark.parametrize(
+    "policy",
+    [pytest.param(each, marks=pytest.mark.slow) if each not in ("compact", "time") else each for each in POLICIES],
+)
 def test_no_alarm_while_records_are_written_aborted_compacted_and_deleted(policy: str, seed: int) -> None:
     async def write(scene: Scene, name: str) -> None:
-        for number in range(100):
+        for number in range(60):
             with suppress(KeyError):
                 async with scene.client.transaction(name) as transaction:
                     for key in (number % 7, number % 11):

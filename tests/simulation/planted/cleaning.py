@@ -7,9 +7,11 @@ from typing import Any
 from ottla.broker.replication import log_cleaner
 from ottla.broker.replication.absent_replicas import AbsentReplicas
 from ottla.broker.replication.removed_replicas import RemovedReplicas
+from ottla.broker.replication.scrub_steps import ScrubSteps
 from ottla.broker.replication.scrubber import Scrubber
 from ottla.log.batch.records import RecordBatch
 from ottla.log.cleaning.compaction import KeyMap, digest_of
+from ottla.log.cleaning.digests import KeyDigest
 from ottla.log.model import Offset
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.segment import Segment
@@ -132,6 +134,21 @@ CLEANING = {
         together(put(Scrubber, "suspect", lambda *_: None), put(Scrubber, "when_due", _never_due)),
         "Stored logs are read again, and damaged ones are given up",
         "Ceph, ZFS: scrubbing",
+    ),
+    "scrub_ignores_keys": Bug(
+        put(KeyDigest, "add", lambda *_: None),
+        "A scrub finds a replica that has kept a deleted key or an aborted record",
+        "docs/reference/guarantees.md",
+    ),
+    "scrub_condemns_without_majority": Bug(
+        put_at("ottla.broker.replication.replica_comparison.majority_of", lambda views, _: [min(views)]),
+        "Only a majority of all replicas condemns one",
+        "docs/reference/guarantees.md",
+    ),
+    "compacted_while_compared": Bug(
+        put(ScrubSteps, "holds", lambda *_: False),
+        "A log is not compacted while it is compared",
+        "docs/reference/guarantees.md",
     ),
     "damage_opens_again": Bug(
         put_at("ottla.log.partition.partition_log.condemn", lambda *_: None),
