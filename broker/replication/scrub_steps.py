@@ -135,7 +135,10 @@ class ScrubSteps:
         _check_epoch(replica, request)
         match request.step:
             case "begin":
-                has_gaps = await self._manager.run_blocking(lambda: replica.log.has_gaps)
+                try:
+                    has_gaps = await self._manager.run_blocking(lambda: replica.log.has_gaps)
+                except OSError as error:
+                    raise _unreadable(error) from error
                 await wait_until(lambda: not replica.log.is_swapping)
                 return self._facts(replica, has_gaps=has_gaps)
             case "batches" | "keys":
@@ -194,7 +197,7 @@ class ScrubSteps:
             await self._scrubber.give_up(replica, error)
             return self._facts(replica)
         except (LogError, OSError) as error:
-            raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, f"its log cannot be read: {error}") from error
+            raise _unreadable(error) from error
         check_unchanged()
         return self._facts(replica, read_bytes=read_bytes, digests=digest.result())
 
@@ -227,6 +230,10 @@ class ScrubSteps:
         except (LogError, OSError):
             if segment in replica.log.segments:
                 raise
+
+
+def _unreadable(error: LogError | OSError) -> ApiError:
+    return ApiError(ErrorCode.KAFKA_STORAGE_ERROR, f"its log cannot be read: {error}")
 
 
 def _check_epoch(replica: Replica, request: ScrubReplicaRequest) -> None:
