@@ -13,6 +13,8 @@ from ottla.broker.replication.absent_replicas import AbsentReplicas
 from ottla.broker.replication.scrubber import Scrubber
 from ottla.cli.cluster.doctor import examine
 from ottla.client.administration import scrub as client_scrub
+from ottla.client.client import connect
+from ottla.client.errors import NotAuthorized
 from ottla.log.model import Offset, ProducerId
 from ottla.protocol.scrub import PartitionScrub
 
@@ -234,6 +236,29 @@ def test_replicas_that_were_compacted_differently_under_an_earlier_policy_are_so
         assert (result.is_sound, result.compared_by) == (True, "keys")
 
     play(story, ends_equal=False)
+
+
+@pytest.mark.long
+def test_with_permissions_only_who_may_alter_the_cluster_scrubs() -> None:
+    password = "a long password"
+
+    async def story(scene: Scene) -> None:
+        admin, servers = scene.client.admin, scene.cluster.servers
+        await scene.fill(3)
+        await admin.add_user("admin", password, is_super=True)
+        await admin.add_user("reader", password)
+        await admin.grant("reader", "describe", "topic:t")
+        await admin.grant("reader", "describe", "cluster")
+        await admin.set_security_mode("on", plain_text=True)
+        await asyncio.sleep(1)
+        async with connect(servers, user="admin", password=password) as client:
+            [result] = await client.admin.scrub_topic("t")
+            assert (result.is_sound, result.compared_by) == (True, "keys")
+        async with connect(servers, user="reader", password=password) as client:
+            with pytest.raises(NotAuthorized):
+                await client.admin.scrub_topic("t")
+
+    play(story, secured=True)
 
 
 FAST = {"segment.bytes": 1500, "delete.retention.ms": 200, "min.cleanable.dirty.ratio": 0.01}
