@@ -6,6 +6,7 @@ The clients still reach that node, which also coordinates their groups. It needs
 ``python -m tests.compatibility`` has installed in the directory OTTLA_COMPATIBILITY_CLIENTS.
 """
 
+import os
 import subprocess
 import sys
 import time
@@ -105,6 +106,7 @@ def main(rounds: int) -> int:
     if not sandbox.inside():
         return sandbox.run_inside(__spec__.name, [str(rounds)], limit_s=300 * rounds)
     sandbox.enter()
+    del os.environ["OTTLA_COMPATIBILITY_CLIENTS"]  # nodes would take it for a setting
     times = defaultdict(list)
     with TemporaryDirectory() as directory:
         for node in NODES:  # they end with the namespace
