@@ -52,6 +52,7 @@ from .server.shutdown import ControlledShutdown, checkpoint_forever
 from .server.startup import (
     NodeStopped,
     RestartRequired,
+    check_quorum_files,
     check_secrets_are_hidden,
     free_space,
     lock_directory,
@@ -198,6 +199,7 @@ class Node:
             host=self.settings.advertised_host,
             port=self.port,
         )
+        await self._workers.run_for_raft(partial(check_quorum_files, directory, formed))
         downgrade_guard = DowngradeGuard(directory, self._workers.run_for_raft)
         components = await self._start_raft(formed, local, secret, self._session, downgrade_guard)
         self._share_quorum(handler, components, self._session)

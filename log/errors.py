@@ -144,6 +144,7 @@ class CorruptCheckpoint(CorruptLog):
     def __init__(self, path: Path, reason: str) -> None:
         super().__init__(f"{path}: {reason}; restore the file, or remove it to let the replica be rebuilt")
         self.path = path
+        self.reason = reason
 
 
 class InconsistentTopicId(LogError):

@@ -52,9 +52,16 @@ REMOTE_STORAGE_LEVEL = 3
 """Tiered storage: the metadata has a store's id, and pointers to remote records."""
 
 # --- level 4 ---------------------------------------------------------------------------------------------------------
+
 TXN_CRC_LEVEL = 4
 """The transaction index of a sealed segment has a file with its CRC."""
 REMOVAL_NOTICE_LEVEL = 4
 """Logs store below which offset compaction has removed tombstones and markers, and leaders tell their followers."""
 REPLICA_COMPARISON_LEVEL = 4
 """All nodes know the requests of a scrub."""
+LOG_STARTS_LEVEL = 4
+"""Each log directory has a checkpoint of log start offsets, even an empty one. So a missing one was lost."""
+WAL_END_LEVEL = 4
+"""``wal.made`` names the newest file of the Raft log, and its size."""
+IDENTITY_CRC_LEVEL = 4
+"""``identity.json`` has a CRC."""

@@ -111,7 +111,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     "CALLBACK-FAILED": ("Your callback, assignor or interceptor raised an error.", "See `__cause__`."),
     "CANNOT-LISTEN": ("The node cannot listen on this address.", "Use an address of this machine."),
     "CHECKPOINT-DAMAGED": (
-        "A checkpoint file in the data directory is damaged.",
+        "The note of a move between log directories is damaged.",
         "Restore or remove it, as the message says.",
     ),
     "CLIENTS-NOT-READY": (

@@ -41,8 +41,7 @@ CHECK_INTERVAL_S = 1.0
 SUBMIT_S = 10.0
 ASK_S = 2.0
 TIMES_MAX = 3
-"""With so many damaged logs in a day, an operator must inspect the disk. Others stay offline until the node restarts.
-"""
+"""With so many damaged logs in a day, an operator must inspect the disk. No log is copied to it more often in a day."""
 DAY_S = 86_400.0
 
 Ask = Callable[[BrokerId, Request, float], Awaitable[Response | None]]
@@ -57,7 +56,8 @@ class DamagedReplicas:
         self._manager = manager
         self._channel = channel
         self._set_aside: set[TopicIdPartition] = set()
-        self._found_s: defaultdict[Path, list[float]] = defaultdict(list)  # when logs of a directory were set aside
+        # by directory: when which logs were set aside
+        self._found: defaultdict[Path, list[tuple[float, TopicPartition]]] = defaultdict(list)
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
         """Yield the gauges for `/metrics`."""
@@ -124,14 +124,17 @@ class DamagedReplicas:
             manager.reopen(key)
 
     def _may_set_aside(self, name: TopicPartition) -> bool:
-        """Return whether the disk is still worth a copy, and count this one."""
+        """Return whether the log is worth another copy on its disk, and count this one.
+
+        One mistake or failure often damages many logs, so the limit is for each of them.
+        """
         path, now_s = self._manager.logs.path_of(name), self._manager.clock.monotonic()
         if path is None:
             return False
-        found = self._found_s[path] = [at_s for at_s in self._found_s[path] if now_s - at_s < DAY_S]
-        if len(found) >= TIMES_MAX:
+        found = self._found[path] = [(at_s, each) for at_s, each in self._found[path] if now_s - at_s < DAY_S]
+        if sum(each == name for _, each in found) >= TIMES_MAX:
             return False
-        found.append(now_s)
+        found.append((now_s, name))
         if len(found) == TIMES_MAX:
             log.error("disk.unreliable", path=str(path), hint="Replace the disk: several logs on it were damaged.")
         return True

@@ -21,6 +21,8 @@ from ottla.log.environment.scheduling import RunBlocking, in_turns
 from ottla.log.environment.storage import Storage
 from ottla.log.errors import CorruptBatch, CorruptLog, DivergentLog, LogError
 from ottla.log.model import Offset, TopicPartition
+from ottla.log.partition.index_check import IndexCheck
+from ottla.log.partition.leader_epochs import LeaderEpochCache
 from ottla.log.segment.segment import Segment
 
 from .log_cleaner import in_pieces
@@ -159,12 +161,23 @@ class Scrubber:
 
     async def _scrub_segment(self, replica: Replica, segment: Segment) -> None:
         partition_log = replica.log
-        cuts, epochs, source = partition_log.cuts, partition_log.epochs, CleanableSegment.of(segment)
-        moves = partition_log.moves
+        cuts, moves = partition_log.cuts, partition_log.moves
+
+        def capture() -> tuple[CleanableSegment, LeaderEpochCache, IndexCheck] | None:
+            if segment.closed:
+                return None
+            return CleanableSegment.of(segment), partition_log.epochs, IndexCheck(partition_log, segment)
+
         try:
+            if (captured := await replica.loader.read(capture)) is None:
+                return
+            source, epochs, indexes = captured
             gaps = await self._run_blocking(lambda: partition_log.has_gaps)
-            await in_pieces(scrub(self._storage, [source], epochs, gaps=gaps), self._run_blocking, self._clock)
-        except CorruptBatch as error:
+            reading = scrub(self._storage, [source], epochs, gaps=gaps, on_batch=indexes.note)
+            await in_pieces(reading, self._run_blocking, self._clock)
+            if partition_log.moves == moves:
+                indexes.finish()
+        except (CorruptBatch, CorruptLog) as error:
             if segment in partition_log.segments:
                 await self._give_up(replica, cuts, error)
         except OSError as error:

@@ -339,7 +339,8 @@ class RememberedMode:
         self._storage = storage
         self._path = directory / NAME
         self._newest = newest
-        self._stored = storage.read_bytes(self._path) if storage.exists(self._path) else b""
+        # No mode is stored as an empty file. A damaged file counts as mode on.
+        self._stored = (storage.read_bytes(self._path) or b"?") if storage.exists(self._path) else b""
 
     @property
     def is_on(self) -> bool:

@@ -134,6 +134,8 @@ class NodeReporter:
         yield "ottla_partitions_held", "Partitions with a replica on this node", len(components.manager.replicas)
         yield "ottla_partitions_offline", "Partitions whose log here is out of service", len(components.manager.offline)
         yield "ottla_log_directories_failed", "Log directories that are out of service", components.logs.failed_count
+        damaged_files = len(components.logs.damaged_files) + quorum.went_back
+        yield "ottla_files_damaged", "Damaged checkpoints and Raft logs that were replaced at the start", damaged_files
         yield "ottla_partitions_quarantined", "Damaged logs set aside since the start", len(components.logs.quarantined)
         yield (
             "ottla_partitions_under_replicated",

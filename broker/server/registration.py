@@ -17,7 +17,7 @@ from ottla.log.model import BrokerEpoch, DirectoryId, TopicIdPartition
 from ottla.log.partition.durability import NO_SPACE
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.protocol.admin import MAX_PARTITION_ENTRIES
-from ottla.protocol.features import REPLACED_LOGS_LEVEL
+from ottla.protocol.features import LOG_STARTS_LEVEL, REPLACED_LOGS_LEVEL
 from ottla.raft.metadata.broker_decisions import DECOMMISSIONED
 from ottla.raft.metadata.commands import (
     MAX_DAMAGED,
@@ -78,6 +78,13 @@ class RunRegistration:
         for path, problem in logs.broken.items():
             log.error("directory.offline", path=str(path), problem=problem)
         await self._components.manager.open_all(self._components.machine.image)
+        for problem in logs.damaged_files:
+            log.error("file.damaged", problem=problem, hint="The node writes the file anew.")
+        is_expected = self._components.cluster_level() >= LOG_STARTS_LEVEL
+        for manager in logs.managers:
+            if manager.lacks_log_starts and (is_expected or manager.damaged_files):
+                log.error("directory.log_starts_lost", path=str(manager.path))
+                unclean = True  # so its replicas learn from their leaders which records were deleted
         for manager in logs.returned:
             hint = "records that were written to this path while the disk was not mounted are below its mount point"
             log.warning("directory.returned", path=str(manager.path), hint=hint)

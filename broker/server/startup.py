@@ -16,8 +16,10 @@ from ottla.log.model import BrokerEpoch
 from ottla.log.partition.checkpoint import write_atomically
 from ottla.log.partition.durability import NO_SPACE
 from ottla.protocol.errors import ConfigError, OttlaError
-from ottla.raft.membership.bootstrap import BootstrapHandler
-from ottla.raft.membership.identity import IdentityRefused, LockedDirectory, open_directory
+from ottla.raft.consensus.recovery import DAMAGED, find_damage, set_aside
+from ottla.raft.consensus.wal_format import WAL_ADVICE
+from ottla.raft.membership.bootstrap import BootstrapHandler, BootstrapResult
+from ottla.raft.membership.identity import IdentityRefused, LockedDirectory, open_directory, read_known_voters
 from ottla.raft.peers.identity import ClusterSecret
 
 from ..settings import Settings, setting_name
@@ -25,6 +27,7 @@ from ..settings import Settings, setting_name
 log = structlog.get_logger(__name__)
 
 SECRET_BYTES_MIN = 16
+VOTERS_TO_SPARE_ONE = 3
 READABLE_HINT = "Hide it from other users: chmod o-r {path}"
 DISK_ERRORS = (*NO_SPACE, errno.EIO, errno.EROFS, errno.EACCES, errno.EPERM)
 
@@ -126,6 +129,33 @@ def make_bootstrap_handler(
         return BootstrapHandler(directory, join, secret, rng)
     except ValueError as error:
         raise ConfigError(f"join: {error}.") from error
+
+
+def check_quorum_files(directory: LockedDirectory, formed: BootstrapResult) -> None:
+    """Set a damaged Raft log aside if the other voters are a majority, from which the node gets the metadata again.
+
+    Blocks. Raises NodeStopped otherwise.
+    """
+    path, storage = directory.path, directory.storage
+    known = read_known_voters(path, storage, formed.generation)
+    voters = formed.founders if known is None else known.voters
+    is_voter, raft = formed.node_id in voters, path / formed.generation.directory
+    try:
+        damage = find_damage(raft, storage, formed.name, has_voted=is_voter and storage.exists(path / FILE_NAME))
+        if damage is None:
+            return
+        if not voters or (is_voter and len(voters) < VOTERS_TO_SPARE_ONE):
+            raise NodeStopped(damage.message, code=damage.code)
+        set_aside(raft, storage)
+    except OSError as error:
+        raise disk_refused(path, error) from error
+    hint = "The node fetches the metadata from the other voters, and votes again once it has it."
+    log.error(
+        "quorum.files_damaged",
+        problem=damage.message.replace(f" {WAL_ADVICE}", ""),
+        moved_to=str(raft / DAMAGED),
+        hint=hint,
+    )
 
 
 # --- run record -------------------------------------------------------------------------------------------------------

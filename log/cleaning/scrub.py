@@ -6,7 +6,7 @@ state that the log had when the pass began. A log that is truncated, cleaned or 
 the caller must check that the log is unchanged before it trusts an error.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 
 from ..batch.records import RecordBatch
@@ -23,12 +23,17 @@ _NOWHERE = Offset(0)
 
 
 def scrub(
-    storage: Storage, sources: Sequence[CleanableSegment], epochs: LeaderEpochCache, *, gaps: bool
+    storage: Storage,
+    sources: Sequence[CleanableSegment],
+    epochs: LeaderEpochCache,
+    *,
+    gaps: bool,
+    on_batch: Callable[[RecordBatch], None] = lambda batch: None,
 ) -> Iterator[None]:
     """Read ``sources`` to their ends and yield after each megabyte.
 
     Raises CorruptBatch if a batch is not what was written, and OSError. ``epochs`` are the leader epochs of the log.
-    ``gaps`` is true if compaction may have left gaps between offsets.
+    ``gaps`` is true if compaction may have left gaps between offsets. ``on_batch`` may check more.
     """
     cleaned_to = _EVERYWHERE if gaps else _NOWHERE
     for source in sources:
@@ -40,6 +45,7 @@ def scrub(
                     yield
                     continue
                 _check_offsets(batch, expected, cleaned_to, epochs)
+                on_batch(batch)
                 expected = batch.next_offset
             if expected != source.next_offset:
                 raise CorruptBatch(f"{source.path}: it ends at offset {expected} and not at {source.next_offset}")

@@ -66,16 +66,26 @@ class KnownDirectories(msgspec.Struct, omit_defaults=True):
     replacements: dict[str, int] = {}  # by id: when a directory was found at the path of another one, in ms
 
 
-def claim(storage: Storage, path: Path, owner: DirectoryOwner, now_ms: int) -> str:
-    """Return the directory's id; a directory without one gets one. Blocks. Raises ForeignDirectory and OSError."""
+def claim(storage: Storage, path: Path, owner: DirectoryOwner, now_ms: int) -> tuple[str, bool]:
+    """Return the directory's id, and whether its file was damaged. Blocks. Raises ForeignDirectory and OSError.
+
+    A directory without an id gets one, and so does one whose file is incomplete.
+    """
     file = path / META_FILE
-    if storage.exists(file):
-        return _read(storage.read_bytes(file), path, owner)
+    exists = storage.exists(file)
+    directory_id, whose = _read(storage.read_bytes(file) if exists else b"")
+    if directory_id and whose == owner:
+        return directory_id, False
+    if directory_id and whose is not None:
+        raise ForeignDirectory(
+            f"{path} belongs to node {whose.node_id} of cluster {whose.cluster_id}, but this is node {owner.node_id} "
+            f"of {owner.cluster_id}; use another directory in log.dirs, or empty this one, {META_FILE} included"
+        )
     directory_id = _new_id(path, owner, now_ms)
     lines = {"cluster.id": owner.cluster_id, "directory.id": directory_id, "node.id": owner.node_id, "version": 1}
     text = "".join(f"{key}={value}\n" for key, value in lines.items())
     write_atomically(storage, file, text.encode())
-    return directory_id
+    return directory_id, exists
 
 
 def _new_id(path: Path, owner: DirectoryOwner, now_ms: int) -> str:
@@ -84,18 +94,13 @@ def _new_id(path: Path, owner: DirectoryOwner, now_ms: int) -> str:
     return base64.urlsafe_b64encode(digest).decode().rstrip("=")
 
 
-def _read(data: bytes, path: Path, owner: DirectoryOwner) -> str:
+def _read(data: bytes) -> tuple[str, DirectoryOwner | None]:
+    """Return the directory id and the owner in a file. They are "" and None if the file lacks them."""
     lines = (line.partition("=") for line in data.decode(errors="replace").splitlines() if not line.startswith("#"))
     found = {key.strip(): value.strip() for key, _, value in lines}
-    whose = DirectoryOwner(
-        found.get("cluster.id", ""), int(found["node.id"]) if found.get("node.id", "").isdecimal() else -1
-    )
-    if whose != owner or not found.get("directory.id"):
-        raise ForeignDirectory(
-            f"{path} belongs to node {whose.node_id} of cluster {whose.cluster_id}, but this is node {owner.node_id} "
-            f"of {owner.cluster_id}; use another directory in log.dirs, or empty this one, {META_FILE} included"
-        )
-    return found["directory.id"]
+    cluster_id, node_id = found.get("cluster.id"), found.get("node.id", "")
+    owner = DirectoryOwner(cluster_id, int(node_id)) if cluster_id and node_id.isdecimal() else None
+    return found.get("directory.id", ""), owner
 
 
 def read_known(storage: Storage, data: Path) -> KnownDirectories:
@@ -105,7 +110,7 @@ def read_known(storage: Storage, data: Path) -> KnownDirectories:
     """
     try:
         return msgspec.json.decode(storage.read_bytes(data / KNOWN_FILE), type=KnownDirectories)
-    except (FileNotFoundError, msgspec.MsgspecError):
+    except (FileNotFoundError, msgspec.MsgspecError, UnicodeDecodeError):
         return KnownDirectories({})
 
 
@@ -186,7 +191,7 @@ class LogDirectories:
     ) -> "LogDirectories":
         """Open each directory and create those that do not exist. Blocks.
 
-        Raises ForeignDirectory, CorruptCheckpoint, and StorageFailed if none can be opened.
+        Raises ForeignDirectory, CorruptCheckpoint for the note of a move, and StorageFailed if none can be opened.
         """
         stored = read_known(storage, data)
         known, present = stored.directories, dict[str, str]()
@@ -201,16 +206,18 @@ class LogDirectories:
                     storage, path, clock, rng, reserve_bytes, producer_expiration_ms=producer_expiration_ms
                 )
                 was_claimed = storage.exists(path / META_FILE)
-                directory_id = claim(storage, path, owner, clock.now_ms())
+                directory_id, was_damaged = claim(storage, path, owner, clock.now_ms())
             except OSError as error:
                 broken[path] = error.strerror or str(error)
                 continue
+            if was_damaged:
+                manager.damaged_files.append(f"{path / META_FILE}: the file is incomplete")
             present[directory_id] = str(path)
             managers.append(manager)
             ids[manager] = directory_id
             if directory_id not in known and str(path) in known.values():
                 replacements[directory_id] = clock.now_ms()
-            if was_claimed and known and directory_id not in known:
+            if was_claimed and not was_damaged and known and directory_id not in known:
                 returned.append(manager)
         if not managers:
             raise StorageFailed("; ".join(f"{path}: {problem}" for path, problem in broken.items()))
@@ -264,6 +271,11 @@ class LogDirectories:
     def quarantined(self) -> list[Quarantined]:
         """Logs that were found damaged or missing since the node started."""
         return [lost for manager in self.managers for lost in manager.quarantined]
+
+    @property
+    def damaged_files(self) -> list[str]:
+        """The problem of each file that the start has found damaged, and that is written anew."""
+        return [problem for manager in self.managers for problem in manager.damaged_files]
 
     def set_power_was_lost(self, lost: bool) -> None:
         """Set, before logs are opened, whether data that the last run had not synced may be lost."""

@@ -1,6 +1,7 @@
 """Checkpoint files of one data directory: high watermarks, recovery points, log start offsets, cleaned offsets.
 
-They also cover logs that are not open yet.
+They also cover logs that are not open yet. A damaged file counts as a missing one. That only costs time, except for the
+log start offsets: without them, deleted records are readable again until a leader has sent its own.
 """
 
 import threading
@@ -9,6 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ..environment.storage import Storage
+from ..errors import CorruptCheckpoint
 from ..model import Offset, TopicPartition
 from ..partition.checkpoint import (
     CLEANED_FILE,
@@ -44,7 +46,7 @@ class DirectoryCheckpoints:
     """
 
     def __init__(self, storage: Storage, path: Path, logs: Callable[[], Iterable[PartitionLog]]) -> None:
-        """Read all checkpoints. Raises CorruptCheckpoint."""
+        """Read all checkpoints. Raises OSError."""
         self._logs = logs
         self._high_watermark_file = OffsetCheckpoint(storage, path / HIGH_WATERMARK_FILE)
         self._recovery_point_file = OffsetCheckpoint(storage, path / RECOVERY_POINT_FILE)
@@ -52,12 +54,23 @@ class DirectoryCheckpoints:
         self._cleaned_file = OffsetCheckpoint(storage, path / CLEANED_FILE)
         self._starts_lock = threading.Lock()  # keeps log_starts and first_dirty equal to their files
         self._capture_lock = threading.Lock()  # keeps a capture from restoring a recovery point that ``forget`` drops
-        self.log_starts = self._log_start_file.read()
-        self.first_dirty = self._cleaned_file.read()
-        self.high_watermarks = self._high_watermark_file.read()
-        self.recovery_points = self._recovery_point_file.read()
-        self.unreported: CheckpointOffsets = {}  # recovery points that lost logs had, until the loss is reported
         self._stale: set[OffsetCheckpoint] = set()  # files that may have entries which ``forget`` has dropped
+        self._damaged_files: list[OffsetCheckpoint] = []
+        self.damaged: list[str] = []
+        self.log_starts = self._read(self._log_start_file)
+        self.first_dirty = self._read(self._cleaned_file)
+        self.high_watermarks = self._read(self._high_watermark_file)
+        self.recovery_points = self._read(self._recovery_point_file)
+        self.has_log_starts = storage.exists(path / LOG_START_FILE) and self._log_start_file not in self._damaged_files
+        self.unreported: CheckpointOffsets = {}  # recovery points that lost logs had, until the loss is reported
+
+    def _read(self, file: OffsetCheckpoint) -> CheckpointOffsets:
+        try:
+            return file.read()
+        except CorruptCheckpoint as error:
+            self.damaged.append(f"{file.path}: {error.reason}")
+            self._damaged_files.append(file)
+            return {}
 
     def recovery_point(self, topic_partition: TopicPartition) -> Offset:
         """Return the log's recovery point; 0 if the log is an empty one that replaced a lost log."""
@@ -75,7 +88,17 @@ class DirectoryCheckpoints:
         self.write_recovery_points()
 
     def losses_reported(self) -> None:
-        """Drop the recovery points of lost logs: the empty logs that replaced them are now known as such."""
+        """Drop the recovery points of lost logs: the empty logs that replaced them are now known as such.
+
+        Damaged files are replaced only now, so that a start that ends before its registration leaves them to the next.
+        """
+        with self._starts_lock:
+            if not self.has_log_starts:
+                self._log_start_file.write(lambda: dict(self.log_starts))
+                self.has_log_starts = True
+            self._stale.update(self._damaged_files)
+            self._damaged_files.clear()
+            self._rewrite_stale()
         if self.unreported:
             reported, self.unreported = self.unreported, {}
             try:
@@ -106,10 +129,13 @@ class DirectoryCheckpoints:
                 self._stale.add(self._log_start_file)
             if _drop(self.first_dirty, names):
                 self._stale.add(self._cleaned_file)
-            self._rewrite(self._recovery_point_file, self._capture_recovery_points)
-            self._rewrite(self._high_watermark_file, lambda: dict(self.high_watermarks))
-            self._rewrite(self._log_start_file, lambda: dict(self.log_starts))
-            self._rewrite(self._cleaned_file, lambda: dict(self.first_dirty))
+            self._rewrite_stale()
+
+    def _rewrite_stale(self) -> None:
+        self._rewrite(self._recovery_point_file, self._capture_recovery_points)
+        self._rewrite(self._high_watermark_file, lambda: dict(self.high_watermarks))
+        self._rewrite(self._log_start_file, lambda: dict(self.log_starts))
+        self._rewrite(self._cleaned_file, lambda: dict(self.first_dirty))
 
     def _rewrite(self, file: OffsetCheckpoint, capture: Callable[[], CheckpointOffsets]) -> None:
         if file in self._stale:

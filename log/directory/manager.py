@@ -43,6 +43,7 @@ from ..model import BrokerEpoch, Offset, TopicId, TopicPartition
 from ..partition.checkpoint import (
     CLEAN_SHUTDOWN_FILE,
     METADATA_FILE,
+    is_of_another_topic,
     read_clean_shutdown,
     read_partition_metadata,
     write_atomically,
@@ -219,7 +220,7 @@ class LogManager:
         unsynced_bytes_max: int = UNSYNCED_BYTES_MAX,
         producer_expiration_ms: int = EXPIRATION_MS,
     ) -> None:
-        """Create the directory if it does not exist, and read its checkpoints. Raises CorruptCheckpoint."""
+        """Create the directory if it does not exist, and read its checkpoints. Raises OSError."""
         if not storage.exists(data_directory):
             storage.mkdir(data_directory)
             storage.sync_directory(data_directory.parent)
@@ -238,6 +239,7 @@ class LogManager:
         self._closed_cleanly: set[TopicPartition] = set()
         self.power_was_lost = True  # whether unsynced data of the last run may be lost; set before logs are opened
         self.quarantined: list[Quarantined] = []  # since the node started
+        self.damaged_files = self._checkpoints.damaged  # the problem of each one that is written anew
         self._strays = {
             stray.path: stray
             for name in storage.listdir(data_directory)
@@ -343,10 +345,13 @@ class LogManager:
     def rename_strays(self, current: Mapping[TopicPartition, TopicId]) -> list[Path]:
         """Rename each partition directory whose topic id is not the ``current`` one; returns the new names.
 
-        Nothing is deleted, because missing or late metadata must not cost records (KAFKA-15391).
+        Nothing is deleted, because missing or late metadata must not cost records (KAFKA-15391). A current
+        partition's directory with a damaged id stays, so that it is quarantined and its loss is reported.
         """
         found = self.on_disk()
-        outcomes = self.remove(*(name for name in found if found[name] is None or current.get(name) != found[name]))
+        outcomes = self.remove(
+            *(name for name in found if name not in current or is_of_another_topic(found[name], current[name]))
+        )
         for outcome in outcomes.values():
             if not isinstance(outcome, Path):
                 raise outcome
@@ -456,6 +461,11 @@ class LogManager:
     def damage_reported(self) -> None:
         """Note that the quorum knows of the ``quarantined`` logs, so the empty ones are safe to use. Blocks."""
         self._checkpoints.losses_reported()
+
+    @property
+    def lacks_log_starts(self) -> bool:
+        """Whether there are logs, but no valid checkpoint of their start offsets, until ``damage_reported``."""
+        return not self._checkpoints.has_log_starts and bool(self._logs)
 
     def _free_path(self, topic_partition: TopicPartition, mark: str, kind: str) -> Path:
         number = 1

@@ -15,13 +15,14 @@ file without it, as Kafka writes it, is accepted.
 import threading
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from operator import ne
 from pathlib import Path
 
 import msgspec
 
 from ..batch.checksum import crc32c
 from ..environment.storage import Storage
-from ..errors import CorruptCheckpoint, InconsistentTopicId
+from ..errors import CorruptCheckpoint, CorruptLog, InconsistentTopicId
 from ..model import BrokerEpoch, Offset, TopicId, TopicPartition
 from .leader_epochs import EpochStart, decode_epochs, encode_epochs
 
@@ -168,10 +169,15 @@ def write_partition_metadata(storage: Storage, directory: Path, topic_id: TopicI
     write_atomically(storage, directory / METADATA_FILE, f"version: 0\ntopic_id: {topic_id}".encode())
 
 
+def is_of_another_topic(found: TopicId | None, topic_id: TopicId) -> bool:
+    """Return whether a stored id is another topic's. Ids are random, so one that differs in one place is damaged."""
+    return found is not None and sum(map(ne, found, topic_id)) > 1
+
+
 def bind_to_topic(storage: Storage, directory: Path, topic_id: TopicId) -> None:
     """Create a partition's directory for a topic, or check that an existing one belongs to it.
 
-    Raises InconsistentTopicId.
+    Raises InconsistentTopicId, and CorruptLog if the stored id is lost.
     """
     if not storage.exists(directory):
         storage.mkdir(directory)
@@ -179,12 +185,12 @@ def bind_to_topic(storage: Storage, directory: Path, topic_id: TopicId) -> None:
     found = read_partition_metadata(storage, directory)
     if found == topic_id:
         return
-    if found is not None:
+    if is_of_another_topic(found, topic_id):
         raise InconsistentTopicId(
             f"{directory} belongs to topic id {found}, not {topic_id}; that was an earlier topic of the same name"
         )
     if any(name.endswith(".log") for name in storage.listdir(directory)):
-        raise InconsistentTopicId(f"{directory} has a log but no topic id; move the directory away")
+        raise CorruptLog(f"{directory / METADATA_FILE} is missing or damaged; it must have the topic id {topic_id}")
     write_partition_metadata(storage, directory, topic_id)
 
 

@@ -7,12 +7,15 @@ from ottla.log.environment.storage import Storage
 
 from .snapshot import Snapshot, SnapshotDamaged, SnapshotStore, judge_damage
 from .wal import SEGMENT_BYTES, EntryId, WriteAheadLog
-from .wal_format import WalDamaged
+from .wal_format import WAL_ADVICE, WalDamaged
+from .wal_segments import made_path
 
 _LEFT = "left"
 """An empty file in a Raft directory whose node has become an observer."""
 _WENT_BACK = "went-back"
 """An empty file in a Raft directory whose log lacks entries that its node has acknowledged."""
+DAMAGED = "damaged"
+"""A directory in a Raft directory, with the last log and snapshots that were found damaged."""
 
 
 def takes_part(directory: Path, storage: Storage, *, is_founder: bool) -> bool:
@@ -65,3 +68,40 @@ def open_log(
         raise
     judge_damage(found)
     return OpenedLog(wal, snapshot)
+
+
+def find_damage(
+    directory: Path, storage: Storage, cluster_id: str, *, has_voted: bool
+) -> WalDamaged | SnapshotDamaged | None:
+    """Return why the files in a Raft directory cannot be used, or None. Blocks. Raises OSError.
+
+    ``has_voted`` is true if the node is known to have had a log.
+    """
+    wal = directory / "wal"
+    if not storage.exists(wal) and not storage.exists(made_path(wal)):
+        is_lost = has_voted and not has_gone_back(directory, storage)
+        return WalDamaged(f"{wal} is missing. {WAL_ADVICE}") if is_lost else None
+    try:
+        open_log(wal, storage, SnapshotStore(directory / "snapshots", storage, cluster_id)).wal.close()
+    except (WalDamaged, SnapshotDamaged) as damage:
+        return damage
+    return None
+
+
+def set_aside(directory: Path, storage: Storage) -> None:
+    """Move a damaged log and its snapshots away, so that the node starts as an observer. Blocks. Raises OSError.
+
+    The node may have lost votes, so it is marked as one that went back. The next start finishes an interrupted call.
+    """
+    storage.mkdir(directory, private=True)
+    storage.sync_directory(directory.parent)
+    record_role(directory, storage, takes_part=False, went_back=True)
+    storage.mkdir(directory / DAMAGED)
+    for name in ("snapshots", "wal"):
+        if storage.exists(directory / name):
+            if storage.exists(directory / DAMAGED / name):
+                storage.remove_tree(directory / DAMAGED / name)
+            storage.replace(directory / name, directory / DAMAGED / name)
+    storage.sync_directory(directory / DAMAGED)
+    storage.remove(made_path(directory / "wal"))
+    storage.sync_directory(directory)

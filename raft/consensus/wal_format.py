@@ -45,7 +45,7 @@ _MAX_LENGTH = _HEAD.size + _APPEND.size + MAX_COMMAND_BYTES + 1
 
 
 WAL_DAMAGED = "OTTLA-WAL-DAMAGED"
-WAL_ADVICE = "Restore the file; if it is lost, so is this voter, and the cluster goes on with the others."
+WAL_ADVICE = "Restore the file, or see 'A lost disk' in the operations guide."
 
 
 class WalDamaged(Exception):

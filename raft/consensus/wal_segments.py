@@ -5,18 +5,25 @@ before, it is that name plus one, because names only rise. A new file is written
 only when all files before it and its own head are durable. So only the last file with a final name can have a torn
 tail, and nothing in a file without one was ever acknowledged.
 
+The file ``wal.made`` beside the directory shows that there was a log. From feature level 4 on, it has the number of the
+newest file and a size that this has durably, so that a lost or shortened file is not taken for an earlier state. It is
+written when a file gets its name and when the log is closed. If it is unreadable, it only shows that there was a log.
+
 Positions count through all files, from the first byte of the oldest one at the start.
 """
 
 import contextlib
 import errno
+import struct
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import structlog
 
+from ottla.log.batch.checksum import crc32c
 from ottla.log.directory.manager import release_ballast
 from ottla.log.environment.storage import File, Storage
+from ottla.log.partition.checkpoint import write_atomically
 
 from .wal_format import (
     FILE_HEADER,
@@ -36,6 +43,7 @@ log = structlog.get_logger(__name__)
 
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 _SUFFIX = ".wal"
+_END = struct.Struct(">QQI")  # | number of a file: u64 | its size: u64 | CRC-32C of these 20 bytes, with 0 here |
 
 
 class WalFull(Exception):
@@ -79,14 +87,14 @@ class Segments:
         self._storage = storage
         self._segments: list[_Segment] = []
         self.unneeded = 0  # entries up to this one are not needed on disk, because a durable snapshot has them
+        self.notes_end: Callable[[], bool] = lambda: False  # whether the feature level allows that
 
     @classmethod
     def open(cls, directory: Path, storage: Storage) -> "Segments":
         """Open the existing files, or create an empty log. Blocks. Raises WalDamaged if an earlier log is missing."""
         segments = cls(directory, storage)
         # the marker says that there was a log, with votes in it (D11)
-        staging = directory.parent / f"{directory.name}.made"
-        known = storage.exists(staging)
+        known = storage.exists(made_path(directory))
         names = segments._names() if storage.exists(directory) else []
         if known and not names:
             raise WalDamaged(f"{directory / _name(1)} is missing. {WAL_ADVICE}")
@@ -94,6 +102,8 @@ class Segments:
         try:
             for number in names or [1]:
                 segments._add(number, storage.open(directory / _name(number), create=True))
+            if known:
+                segments._check_end()
             first = segments.current.file
             if not known and first.size() <= FILE_HEADER.size:  # new, or the power failed while it was created
                 first.truncate(0)
@@ -102,6 +112,26 @@ class Segments:
             segments.close()
             raise
         return segments
+
+    def _check_end(self) -> None:
+        try:
+            number, size, crc = _END.unpack(self._storage.read_bytes(made_path(self._directory)))
+        except struct.error:
+            return
+        if crc == _crc_of(number, size) and (self.current.number, self.current.file.size()) < (number, size):
+            raise WalDamaged(
+                f"{self._directory / _name(number)} is missing, or has less than {size} bytes. {WAL_ADVICE}"
+            )
+
+    def note_end(self, synced: int) -> None:
+        """Write into ``wal.made`` that the log is durable up to this position. Blocks. Errors are ignored."""
+        segment = next((each for each in reversed(tuple(self._segments)) if each.named), None)
+        if segment is not None and self.notes_end():
+            end = segment.number, min(max(0, synced - segment.begins), segment.file.size())
+            with contextlib.suppress(OSError):
+                write_atomically(
+                    self._storage, made_path(self._directory), _END.pack(*end, _crc_of(*end)), durable=False
+                )
 
     def renew(self) -> None:
         """Replace the current file by a copy. Blocks.
@@ -133,9 +163,8 @@ class Segments:
         directory, storage = self._directory, self._storage
         for named in (directory, directory.parent, directory.parent.parent):  # any of these may be new
             storage.sync_directory(named)
-        staging = directory.parent / f"{directory.name}.made"
-        if not storage.exists(staging):
-            storage.open(staging, create=True).close()
+        if not storage.exists(made_path(directory)):
+            storage.open(made_path(directory), create=True).close()
             storage.sync_directory(directory.parent)
 
     def _names(self) -> list[int]:
@@ -257,6 +286,7 @@ class Segments:
                 self._storage.replace(_temporary(segment.path), segment.path)
                 self._storage.sync_directory(self._directory)
                 segment.named = True
+                self.note_end(0)
             segment.durable = sealed
         self._remove_unneeded()
 
@@ -289,6 +319,15 @@ def _closing_on_error(file: File) -> Iterator[None]:
     except BaseException:
         file.close()
         raise
+
+
+def made_path(directory: Path) -> Path:
+    """Return the path of ``wal.made`` for the log in ``directory``."""
+    return directory.parent / f"{directory.name}.made"
+
+
+def _crc_of(number: int, size: int) -> int:
+    return crc32c(_END.pack(number, size, 0))
 
 
 def _name(number: int) -> str:

@@ -18,8 +18,10 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
+from ottla.log.batch.checksum import crc32c
 from ottla.log.environment.randomness import RandomSource, new_id
 from ottla.log.environment.storage import DirectoryLocked, Storage
+from ottla.protocol.features import IDENTITY_CRC_LEVEL
 
 from ..consensus.barrier import RunSync
 from ..consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
@@ -36,6 +38,7 @@ FORMAT_UNKNOWN = "OTTLA-FORMAT-UNKNOWN"
 _IDENTITY_FILE = "identity.json"
 _IDENTITY_TEMPORARY = "identity.json.tmp"
 _LOCK = "lock"
+_REMEDY = "Restore the file from a backup, or move the directory away and let the node start empty."
 
 
 class IdentityRefused(Exception):
@@ -119,13 +122,16 @@ def _locked(path: Path, storage: Storage) -> Iterator[None]:
 
 
 def _read_or_format(path: Path, storage: Storage, rng: RandomSource) -> DirectoryIdentity:
+    has_log = storage.exists(path / "wal") or storage.exists(path / "raft")
     if storage.exists(path / _IDENTITY_FILE):
-        return _parse(path, storage.read_bytes(path / _IDENTITY_FILE))
-    if storage.exists(path / "wal") or storage.exists(path / "raft"):
+        identity = _parse(path, storage.read_bytes(path / _IDENTITY_FILE))
+        if has_log and identity.state != "formed":
+            raise IdentityRefused(IDENTITY_DAMAGED, f"{path / _IDENTITY_FILE} is older than the log. {_REMEDY}")
+        return identity
+    if has_log:
         raise IdentityRefused(
             IDENTITY_LOST,
-            f"{path} has a log but no {_IDENTITY_FILE}. Restore the file from a backup, or move the directory away "
-            "and let the node start empty.",
+            f"{path} has a log but no {_IDENTITY_FILE}. {_REMEDY}",
         )
     identity = DirectoryIdentity(directory_id=new_id(rng))
     _write(path, storage, identity)
@@ -135,10 +141,13 @@ def _read_or_format(path: Path, storage: Storage, rng: RandomSource) -> Director
 def _parse(path: Path, data: bytes) -> DirectoryIdentity:
     try:
         identity = msgspec.json.decode(data, type=DirectoryIdentity)
+        fields = msgspec.json.decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise IdentityRefused(
-            IDENTITY_DAMAGED, f"{path / _IDENTITY_FILE} cannot be read ({error}). Restore it from a backup."
+            IDENTITY_DAMAGED, f"{path / _IDENTITY_FILE} cannot be read ({error}). {_REMEDY}"
         ) from error
+    if "crc" in fields and fields.pop("crc") != _crc(fields):
+        raise IdentityRefused(IDENTITY_DAMAGED, f"{path / _IDENTITY_FILE} has a wrong CRC. {_REMEDY}")
     if not KNOWN.oldest <= identity.format_version <= KNOWN.newest:
         raise IdentityRefused(
             FORMAT_UNKNOWN,
@@ -148,16 +157,23 @@ def _parse(path: Path, data: bytes) -> DirectoryIdentity:
     complete = identity.node_id is not None and identity.cluster_id is not None and identity.voters
     if identity.state == "formed" and not complete:
         raise IdentityRefused(
-            IDENTITY_DAMAGED, f"{path / _IDENTITY_FILE} has no node id, cluster id or voters. Restore it from a backup."
+            IDENTITY_DAMAGED, f"{path / _IDENTITY_FILE} has no node id, cluster id or voters. {_REMEDY}"
         )
     return identity
 
 
+def _crc(fields: object) -> int:
+    return crc32c(msgspec.json.encode(fields, order="sorted"))
+
+
 def _write(path: Path, storage: Storage, identity: DirectoryIdentity) -> None:
+    fields = msgspec.to_builtins(identity)
+    if identity.format_version >= IDENTITY_CRC_LEVEL:
+        fields["crc"] = _crc(fields)
     storage.remove(path / _IDENTITY_TEMPORARY)
     file = storage.open(path / _IDENTITY_TEMPORARY, create=True)
     try:
-        file.append(msgspec.json.format(msgspec.json.encode(identity)))
+        file.append(msgspec.json.format(msgspec.json.encode(fields)))
         file.sync()
     finally:
         file.close()

@@ -80,6 +80,7 @@ class MetadataQuorum:
         refused: Callable[[], None] = lambda: None,
     ) -> None:
         self._tls = tls
+        self._cluster_level = cluster_level
         self._local = local
         self._founders = VoterSet(voters)
         self._clock = clock
@@ -140,6 +141,7 @@ class MetadataQuorum:
         Raises WalDamaged, SnapshotDamaged or OSError if that fails.
         """
         self._wal, snapshot, voters = await self._snapshot_manager.recover()
+        self._wal.follow_level(self._cluster_level)
         settings = self._settings
         self._core = SafeSyncObj(
             self._local.node_id,

@@ -204,12 +204,15 @@ async def test_a_newcomer_may_name_itself_beside_the_cluster(cluster, tmp_path):
         assert (await identity(newcomer))[0] == (await identity(cluster.node(1)))[0]
 
 
-async def test_a_voter_that_lost_part_of_its_directory_is_refused_and_the_rest_serves_on(cluster):
-    """Without its log, it could vote twice in a term. Without its identity, it could be any node."""
+async def test_a_voter_fetches_a_lost_log_but_is_refused_without_its_identity(cluster):
+    """Without its identity, it could be any node."""
     damaged = cluster.node(1)
     await damaged.kill()
     shutil.rmtree(damaged.directory / "raft" / "wal")
-    assert (await refusal(damaged)).startswith("OTTLA-WAL-DAMAGED")
+    await damaged.start()
+    await damaged.until_ready()
+    assert "quorum.files_damaged" in damaged.log
+    await damaged.kill()
     (damaged.directory / "identity.json").unlink()
     assert (await refusal(damaged)).startswith("OTTLA-IDENTITY-LOST")
     await writes_and_reads(cluster.servers, "without-it")

@@ -7,7 +7,7 @@ import pytest
 from ottla.log.cleaning.cleaner import CleanableSegment
 from ottla.log.cleaning.scrub import check_read, scrub
 from ottla.log.directory.manager import LogManager
-from ottla.log.errors import CorruptBatch, CorruptCheckpoint, CorruptLog
+from ottla.log.errors import CorruptBatch, CorruptLog
 from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset
 from ottla.log.partition.partition_log import PartitionLog
 from tests.log.builders import DATA, DIRECTORY, PARTITION, TOPIC_ID, HandClock, batch, open_log
@@ -111,12 +111,8 @@ def test_every_flipped_bit_in_a_checkpoint_is_detected_or_harmless() -> None:
     for position in range(len(storage.read_bytes(path))):
         for bit in range(8):
             storage.rot(path, position, 1 << bit)
-            try:
-                found = LogManager(storage, DATA, HandClock(), SeededRandomSource(), reserve_bytes=0)
-            except CorruptCheckpoint:
-                pass
-            else:
-                assert found.high_watermark(PARTITION) == 1234
+            found = LogManager(storage, DATA, HandClock(), SeededRandomSource(), reserve_bytes=0)
+            assert found.high_watermark(PARTITION) == (0 if found.damaged_files else 1234)
             storage.rot(path, position, 1 << bit)
 
 

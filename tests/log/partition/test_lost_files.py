@@ -6,10 +6,14 @@ from pathlib import Path
 
 import pytest
 
+from ottla.log.cleaning.cleaner import CleanableSegment
+from ottla.log.cleaning.scrub import scrub
 from ottla.log.config import LogConfig
 from ottla.log.directory.manager import LogManager
+from ottla.log.errors import CorruptBatch
 from ottla.log.model import BrokerEpoch, Offset
 from ottla.log.partition.checkpoint import EPOCHS_FILE, LOG_START_FILE, write_atomically
+from ottla.log.partition.index_check import IndexCheck
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.partition.swap import mark_compacted
 from ottla.log.segment.txn_index import ENTRY
@@ -149,3 +153,30 @@ def test_below_level_4_no_crc_is_written_but_an_empty_index_is_rebuilt() -> None
     assert log.lacks_txn_crcs
     log.sync()
     assert storage.exists(log.segments[1].aborted.crc_path)
+
+
+def scrub_all(storage: CrashingStorage, log: PartitionLog) -> None:
+    for segment in log.segments:
+        check = IndexCheck(log, segment)
+        list(scrub(storage, [CleanableSegment.of(segment)], log.epochs, gaps=False, on_batch=check.note))
+        check.finish()
+
+
+@pytest.mark.parametrize("harm", ["deleted", "cut between entries", "another producer"])
+def test_without_a_crc_the_scrub_finds_a_damaged_transaction_index(harm: str) -> None:
+    storage, config = CrashingStorage(), LogConfig(segment_bytes=700)
+    manager, log = filled(storage, config)
+    expire_first(storage, log)
+    scrub_all(storage, log)
+    storage = stop(manager, storage, True)
+    HARMS[harm](storage, log.segments[0].aborted.path)
+    with pytest.raises(CorruptBatch, match="its transaction index lacks the abort"):
+        scrub_all(storage, start(storage, config)[1])
+
+
+def test_the_scrub_finds_a_segment_that_was_deleted_while_it_is_open() -> None:
+    storage = CrashingStorage()
+    _, log = filled(storage)
+    storage.remove(log.segments[1].path)
+    with pytest.raises(CorruptBatch, match="is missing"):
+        scrub_all(storage, log)

@@ -15,6 +15,7 @@ from ottla.log.config import LogConfig
 from ottla.log.errors import (
     BatchTooLarge,
     CorruptBatch,
+    CorruptLog,
     InconsistentTopicId,
     LogError,
     OffsetOutOfRange,
@@ -487,7 +488,7 @@ def test_a_directory_belongs_to_one_topic(storage: CrashingStorage) -> None:
     with pytest.raises(InconsistentTopicId):
         open_log(storage, topic_id=OTHER_TOPIC_ID)
     storage.remove(DIRECTORY / "partition.metadata")
-    with pytest.raises(InconsistentTopicId):
+    with pytest.raises(CorruptLog, match="is missing or damaged"):
         open_log(storage)
 
 

@@ -356,3 +356,26 @@ def test_a_file_is_shown_record_by_record(tmp_path: Path) -> None:
     assert len(list(dump_wal(storage, path))) >= 5
     path.write_bytes(b"no log at all")
     assert "problem" in next(dump_wal(storage, path))
+
+
+@pytest.mark.parametrize("level", [3, 4])
+@pytest.mark.parametrize("is_deleted", [True, False])
+def test_from_level_4_on_a_lost_end_is_not_taken_for_an_earlier_state(level: int, is_deleted: bool) -> None:
+    storage = CrashingStorage()
+    wal = WriteAheadLog.open(WAL_DIRECTORY, storage, segment_bytes=200)
+    wal.follow_level(lambda: level)
+    for index in range(1, 5):
+        wal.add(bytes(100), index, 1)
+        wal.sync_file()
+        wal.mark_synced(wal.position)
+    newest = WAL_DIRECTORY / max(storage.listdir(WAL_DIRECTORY))
+    if is_deleted:
+        storage.remove(newest)
+    else:
+        wal.close()
+        storage.tear(newest, len(storage.read_bytes(newest)) - 1)
+    if level == 3:
+        assert WriteAheadLog.open(WAL_DIRECTORY, storage.kill()).last_index < 4
+    else:
+        with pytest.raises(WalDamaged, match=f"{newest.name} is missing, or has less"):
+            WriteAheadLog.open(WAL_DIRECTORY, storage.kill())

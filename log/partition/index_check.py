@@ -1,0 +1,51 @@
+"""Checks a segment's indexes against its batches, for the scrub.
+
+Most index entries are checked at each use. But no use shows that entries are missing: aborted transactions, or the
+largest timestamp, by which lookups skip a segment and retention deletes it.
+"""
+
+from ..batch.records import RecordBatch
+from ..errors import CorruptBatch
+from ..model import Offset, ProducerId
+from ..segment.segment import Segment
+from .partition_log import PartitionLog
+from .producer_state import ProducerStateManager
+
+
+class IndexCheck:
+    """The indexes of one segment at one moment. Call ``note`` with each batch that it had then, and then ``finish``."""
+
+    def __init__(self, log: PartitionLog, segment: Segment) -> None:
+        """Call this on the event loop, as a read. Raises CorruptLog and OSError."""
+        self._path = segment.path
+        self._largest_ms = segment.largest_timestamp_ms or 0
+        self._aborted = {each.last_offset: each for each in segment.aborted.ended_from(Offset(0))}
+        self._producers = ProducerStateManager()
+        self._markers: dict[ProducerId, Offset] = {}  # the last one of each producer
+        self._read_to, self._end = segment.base_offset, segment.next_offset
+        offset, entries = log.producer_snapshot(segment.base_offset)
+        # In a compacted segment, the transactions that were open at its start have lost their aborted records.
+        if offset == segment.base_offset >= log.empty_batches_end:
+            self._producers.restore(entries, 0)
+
+    def note(self, batch: RecordBatch) -> None:
+        """Check the next batch. Raises CorruptBatch."""
+        self._read_to = batch.next_offset
+        if batch.max_timestamp > self._largest_ms:
+            raise CorruptBatch(f"{self._path}: its time index lacks the batch at offset {batch.base_offset}")
+        if batch.producer_id is None or not batch.is_transactional:
+            return
+        aborted = self._producers.update(batch, 0)
+        if aborted is not None:
+            stored, earlier = self._aborted.get(aborted.last_offset), self._markers.get(batch.producer_id, -1)
+            # The transaction may have begun in records that are deleted.
+            has_start = stored is not None and earlier < stored.first_offset <= aborted.first_offset
+            if stored is None or stored.producer_id != aborted.producer_id or not has_start:
+                raise CorruptBatch(f"{self._path}: its transaction index lacks the abort at offset {batch.base_offset}")
+        if batch.is_control:
+            self._markers[batch.producer_id] = batch.base_offset
+
+    def finish(self) -> None:
+        """Raise CorruptBatch unless all batches were noted. A file that is deleted while it is open gives none."""
+        if self._read_to != self._end:
+            raise CorruptBatch(f"{self._path} is missing")
