@@ -51,7 +51,7 @@ class Violation(AssertionError):
     """A broken promise of the product."""
 
 
-def _write_secret(storage: CrashingStorage) -> None:
+def write_secret(storage: CrashingStorage) -> None:
     storage.mkdir(SECRET_FILE.parent)
     file = storage.open(SECRET_FILE, create=True)
     file.append(SECRET)
@@ -124,7 +124,7 @@ class SimulatedCluster:
         self._settings = settings or {}
         for member in self.members.values():
             if secured:
-                _write_secret(member.storage)
+                write_secret(member.storage)
             loop.network.hosts[member.address.partition(":")[0]] = member.host
 
     @property

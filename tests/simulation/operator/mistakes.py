@@ -18,7 +18,7 @@ REPLACE_S, AWAY_S = 6.0, 8.0
 TIMERS = {"quorum.replace.ms": int(REPLACE_S * 1000), "auto.balance.away.ms": int(AWAY_S * 1000)}
 """These timers are short, so that a few seconds stand for a week."""
 WEEK_S = AWAY_S + 5 * DELETE_RETENTION_S
-CHANGES, CHANGE_ENTRIES = 40, 1_000
+CHANGES, CHANGE_ENTRIES = 40, 350
 """The changes of the metadata in a week fill several responses to a node that catches up."""
 SCRATCH = "scratch"
 
@@ -92,14 +92,14 @@ async def delete_file(terminal: Terminal, rng: Random, member: Member, kind: str
     await terminal.settled(member)
 
 
-async def leave_off(terminal: Terminal, rng: Random, member: Member) -> None:
+async def leave_off(terminal: Terminal, member: Member) -> None:
     """The node stays off for a week: tombstones and markers expire, and others take its vote and its replicas."""
 
     async def change_metadata(client: Client) -> None:
         if SCRATCH not in [topic.name for topic in await client.admin.list_topics()]:
             await client.admin.create_topic(SCRATCH, partitions=1, replication=2)
-        for number in range(rng.choice((2, CHANGES, CHANGES))):
-            replicas = ",".join(f"{entry}:{number}" for entry in range(CHANGE_ENTRIES))
+        for number in range(CHANGES):
+            replicas = ",".join(f"{10**9 + entry}:{10**9 + number}" for entry in range(CHANGE_ENTRIES))
             await client.admin.alter_topic_config(SCRATCH, {"leader.replication.throttled.replicas": replicas})
         await client.admin.delete_topic(SCRATCH)
 

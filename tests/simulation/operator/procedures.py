@@ -18,7 +18,7 @@ from ottla.raft.peers.feature_levels import KNOWN, SupportedLevels
 
 from ..loop import PROCESS
 from ..network import host_of
-from ..world import Member
+from ..world import SECRET, Member
 from .signals import SIGNAL_S, Terminal
 
 PREVIOUS = SupportedLevels(KNOWN.oldest, KNOWN.newest - 1)
@@ -111,11 +111,11 @@ async def recover_quorum(terminal: Terminal, rng: Random, lost: list[Member]) ->
     await asyncio.sleep(rng.uniform(2, 8))
     async with asyncio.timeout(SIGNAL_S):
         while True:
-            found = quorum.newest_generation(await quorum._probe_survivors(survivors, None))
+            found = quorum.newest_generation(await quorum._probe_survivors(survivors, SECRET))
             best = quorum.best_of(found)
             terminal.say("quorum recover --from", best.node_id)
             try:
-                await quorum._begin(next(address for address in found if found[address] is best), best, None)
+                await quorum._begin(next(address for address in found if found[address] is best), best, SECRET)
                 break
             except OttlaError as error:
                 terminal.say("quorum recover failed", str(error))

@@ -161,7 +161,7 @@ class Run:
             case "snapshot":
                 await mistakes.restore_snapshot(terminal, rng, member)
             case "week":
-                await mistakes.leave_off(terminal, rng, member)
+                await mistakes.leave_off(terminal, member)
             case _:
                 await mistakes.delete_file(terminal, rng, member, scene)
         if rng.random() < 0.5:  # otherwise the next scene begins at once
@@ -201,15 +201,13 @@ class Run:
     async def _check_the_end(self) -> None:
         """Check that consumers read the same from each node, and that all replicas are in sync and equal."""
         await self._until_whole()
+        await self.workload.write_to_all_partitions()
         views = {member.host: await self._read_from(member) for member in self.terminal.members}
         if any(view != next(iter(views.values())) for view in views.values()):
             raise Violation(f"consumers read different records: { {host: len(view) for host, view in views.items()} }")
         await self._until_whole()
         check_equal_logs(self.cluster, except_for=TABLE)  # its aborted records are cleaned at different times
         self._check()
-        counts = self.workload.counts()
-        if counts["acknowledged"] <= counts["unknown"]:
-            raise Violation(f"too few writes were acknowledged: {dict(counts)}")
 
     async def _read_from(self, member: Member) -> Records:
         """Let a node lead wherever it is in sync, by draining the others, and check what a consumer reads."""
@@ -265,4 +263,4 @@ def run_plan(seed: int, plan: Plan) -> Outcome:
         contextlib.redirect_stderr(io.StringIO()),  # the commands talk there
     ):
         founders, observers = (1, 0) if plan.is_grown else (3, plan.nodes - 3)
-        return simulate(seed, story, brokers=founders, observers=observers, settings=SETTINGS | snapshots)
+        return simulate(seed, story, brokers=founders, observers=observers, settings=SETTINGS | snapshots, secured=True)

@@ -18,7 +18,7 @@ from ottla.client.client import Client, connect
 from ottla.client.errors import OttlaError
 
 from ..crashing_storage import CrashingStorage
-from ..world import PORT, Member, SimulatedCluster, Violation
+from ..world import PORT, Member, SimulatedCluster, Violation, write_secret
 
 T = TypeVar("T")
 SIGNAL_S = 120.0
@@ -60,17 +60,22 @@ class Terminal:
     def empty_disk(self, member: Member) -> CrashingStorage:
         """Give a stopped node an empty disk, and return the one that it had."""
         self.say("empty disk", member.host)
-        old, member.storage = member.storage, CrashingStorage(self._rng.getrandbits(32))
+        old, member.storage = member.storage, self._new_disk()
         return old
 
     def add_machine(self) -> Member:
         """Return a new machine, whose --join names the present nodes."""
         self._machines += 1
         host, address = f"b{self._machines}", f"10.0.0.{self._machines}"
-        member = Member(host, f"{address}:{PORT}", CrashingStorage(self._rng.getrandbits(32)))
+        member = Member(host, f"{address}:{PORT}", self._new_disk())
         self.join_the_others(member)
         self.cluster.members[host], self.cluster.loop.network.hosts[address] = member, host
         return member
+
+    def _new_disk(self) -> CrashingStorage:
+        storage = CrashingStorage(self._rng.getrandbits(32))
+        write_secret(storage)
+        return storage
 
     def join_the_others(self, member: Member) -> None:
         """Let a node's --join name all other nodes from its next start on."""

@@ -7,6 +7,7 @@ marker shows that for ever, and the last acknowledged write of a key is the one 
 import asyncio
 import contextlib
 import itertools
+import logging
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
@@ -17,6 +18,8 @@ from ottla.client.client import Client
 from ottla.client.errors import OttlaError, TransactionAborted
 
 from ..world import Violation
+
+log = logging.getLogger(__name__)
 
 EVENTS, TABLE, SINGLE = "events", "table", "single"
 PARTITIONS = {EVENTS: 2, TABLE: 1, SINGLE: 6}
@@ -107,6 +110,15 @@ class Workload:
                 task.cancel()
         self._writers.clear()
 
+    async def write_to_all_partitions(self) -> None:
+        """Check that the same producers still work. Raises Violation."""
+        before = len(self._writes)
+        places = [(topic, number) for topic in self.topics for number in range(PARTITIONS[topic])]
+        await asyncio.gather(*(self._send(self._new(*place)) for place in places))
+        await self._transact(0, aborts=False)
+        if failed := [write for write in self._writes[before:] if write.outcome != "acknowledged"]:
+            raise Violation(f"a whole cluster does not acknowledge {failed[0]}")
+
     async def _create(self, topic: str, replication: int, config: dict[str, Any]) -> None:
         await self._client.admin.create_topic(
             topic, partitions=PARTITIONS[topic], replication=replication, config=config
@@ -141,9 +153,11 @@ class Workload:
         return write
 
     async def _send(self, write: Write) -> None:
-        with contextlib.suppress(OttlaError):
+        try:
             await _send_with(self._producer, write)
             write.outcome = "acknowledged"
+        except OttlaError as error:
+            log.warning("a write failed: %r", error)
 
     async def _transact(self, open_s: float, *, aborts: bool) -> None:
         writes = [self._new(TABLE), *(self._new(EVENTS, partition) for partition in range(PARTITIONS[EVENTS]))]
@@ -158,9 +172,11 @@ class Workload:
                 if aborts:
                     raise Abort
             outcome = "acknowledged"
-        except (Abort, TransactionAborted):
-            outcome = "aborted"
-        except OttlaError:
+        except Abort:
+            pass
+        except OttlaError as error:
+            log.warning("a transaction failed: %r", error)
+            outcome = "aborted" if isinstance(error, TransactionAborted) else outcome
             await asyncio.sleep(PAUSE_S)
         for write in writes:
             write.outcome = outcome

@@ -12,6 +12,7 @@ from .log import LOG
 from .membership import MEMBERSHIP
 from .metadata import METADATA
 from .moves import MOVES
+from .operations import OPERATIONS
 from .queues import QUEUES
 from .replication import REPLICATION
 from .security import SECURITY
@@ -24,6 +25,7 @@ BUGS: dict[str, Bug] = {
     **METADATA,
     **MOVES,
     **BALANCING,
+    **OPERATIONS,
     **LOG,
     **CLEANING,
     **GROUPS,
