@@ -80,6 +80,7 @@ def _state(node: "NodeDescription", behind: int) -> str | None:
 # --- The commands -----------------------------------------------------------------------------------------------------
 
 FENCE_WAIT_S = 30.0
+VOTE_WAIT_S = 15.0
 POLL_S = 0.1
 NAMES_MAX = 5
 
@@ -230,6 +231,17 @@ async def _retire(client: "Client", node: int) -> None:
             break
         await asyncio.sleep(POLL_S)
     await client.admin.retire_node(node)
+    await _until_vote_is_replaced(client, node)
+
+
+async def _until_vote_is_replaced(client: "Client", node: int) -> None:
+    """Wait until the quorum has an odd number of voters without this node. Before that, no other node may stop."""
+    for _ in range(round(VOTE_WAIT_S / POLL_S)):
+        voters = voters_of(await describe_cluster(client))
+        if node not in voters and len(voters) % 2:
+            return
+        await asyncio.sleep(POLL_S)
+    talk(f"Warning: the quorum may not have replaced the vote of n{node}. Before you stop a node: ottla quorum ls")
 
 
 async def _plan(client: "Client", where: str, by: int | None) -> DecommissionPlan:

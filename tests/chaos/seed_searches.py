@@ -57,6 +57,18 @@ SCRUB_TESTS = {
 }
 """The directed tests for bugs in the comparison of replicas."""
 
+OPERATOR_TESTS = {
+    "settled_without_replicas": "test_disks_are_replaced_in_turn",
+    "founder_begins_second_cluster": "test_a_founder_without_its_mount_begins_no_second_cluster",
+    "only_copy_moves_to_successor": "test_a_late_mount_hides_no_only_replica",
+    "log_starts_at_first_segment": "test_a_deleted_segment_is_fetched_again",
+    "missing_txn_index_means_no_aborts": "test_deleted_transaction_indexes_are_rebuilt",
+    "removal_searched_in_one_response": "test_a_voter_that_was_replaced_during_a_week_off_returns",
+    "learner_at_old_voter_record": "test_a_voter_that_was_replaced_during_a_week_off_returns",
+    "decommission_leaves_vote": "test_a_disk_is_replaced_right_after_a_voter_was_decommissioned",
+}
+"""The directed tests for bugs that need the procedures and mistakes of tests/simulation/operator."""
+
 SEARCHES: dict[str, SeedSearch] = {
     "deletion_told_before_written": SeedSearch(
         "kill-all,comeback",
@@ -217,6 +229,10 @@ SEARCHES: dict[str, SeedSearch] = {
     **{
         bug: SeedSearch("rot,kill", workload="compact", test=f"tests/simulation/test_scrub.py::{test}")
         for bug, test in SCRUB_TESTS.items()
+    },
+    **{
+        bug: SeedSearch("kill,member", test=f"tests/simulation/operator/test_operator.py::{test}")
+        for bug, test in OPERATOR_TESTS.items()
     },
     **TXN_SEARCHES,
     **QUEUE_SEARCHES,

@@ -14,10 +14,10 @@ from .procedures import restart
 from .signals import SIGNAL_S, Terminal
 from .workload import DELETE_RETENTION_S, EVENTS
 
-REPLACE_S, AWAY_S = 6.0, 8.0
+REPLACE_S, AWAY_S = 4.0, 6.0
 TIMERS = {"quorum.replace.ms": int(REPLACE_S * 1000), "auto.balance.away.ms": int(AWAY_S * 1000)}
 """These timers are short, so that a few seconds stand for a week."""
-WEEK_S = AWAY_S + 5 * DELETE_RETENTION_S
+WEEK_S = AWAY_S + 4 * DELETE_RETENTION_S
 CHANGES, CHANGE_ENTRIES = 40, 350
 """The changes of the metadata in a week fill several responses to a node that catches up."""
 SCRATCH = "scratch"
@@ -32,8 +32,8 @@ async def forget_mount(terminal: Terminal, rng: Random, member: Member) -> None:
     await terminal.stop(member)
     disk = terminal.empty_disk(member)
     terminal.start(member)
-    noticed = asyncio.create_task(asyncio.sleep(rng.uniform(3, 20)))
-    if await terminal.not_settled_within(member, rng.uniform(1, 15)) is None and rng.random() < 0.5:
+    noticed = asyncio.create_task(asyncio.sleep(rng.uniform(3, 15)))
+    if await terminal.not_settled_within(member, rng.uniform(1, 10)) is None and rng.random() < 0.5:
         await restart(terminal, rng.choice([each for each in terminal.members if each is not member]))
     await noticed
     await terminal.stop(member)

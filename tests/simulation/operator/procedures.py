@@ -54,7 +54,7 @@ async def drain_in_turn(terminal: Terminal, rng: Random) -> None:
         number = (await terminal.node_ids())[member.host]
         await terminal.command(f"node drain {number}", lambda client, node=number: client.admin.drain_node(node))
         await terminal.stop(member)
-        await asyncio.sleep(rng.uniform(0, 8))
+        await asyncio.sleep(rng.uniform(0, 5))
         terminal.start(member)
         await terminal.settled(member)
         await terminal.command(f"node undrain {number}", lambda client, node=number: client.admin.undrain_node(node))
@@ -108,7 +108,7 @@ async def recover_quorum(terminal: Terminal, rng: Random, lost: list[Member]) ->
     for member in lost:
         if rng.random() < 0.75:
             terminal.start(member)
-    await asyncio.sleep(rng.uniform(2, 8))
+    await asyncio.sleep(rng.uniform(2, 5))
     async with asyncio.timeout(SIGNAL_S):
         while True:
             found = quorum.newest_generation(await quorum._probe_survivors(survivors, SECRET))

@@ -1,4 +1,4 @@
-"""One run of the operator: a loaded cluster, two scenes of procedures and mistakes, and the checks.
+"""One run of the operator: a loaded cluster, one or two procedures, one mistake, and the checks.
 
 Only the checks and the choice of victims read the memory of nodes. To keep a run short, some waits are shorter than in
 the product, and heartbeats are rarer.
@@ -17,7 +17,7 @@ import aiohttp
 
 from ottla.broker.server.components import Components
 from ottla.client.client import Client, connect
-from ottla.raft.controller import balance_manager
+from ottla.raft.controller import balance_manager, log_elections
 
 from .. import balancing
 from ..invariants import Invariants, check_equal_logs, transactions_ended
@@ -37,12 +37,14 @@ SETTINGS = balancing.SETTINGS | {
     "replica_fetch_max_bytes": 2_000,  # a response may exceed a throttle
     "transaction_state_log_num_partitions": 1,
 }
-THROTTLES = {f"{side}.replication.throttled.rate": 6_000 for side in ("leader", "follower")}
-CHECK_EVERY_S = 0.25
-SECOND_CLUSTER_S = 10.0
+THROTTLES = {f"{side}.replication.throttled.rate": 10_000 for side in ("leader", "follower")}
+CHECK_EVERY_S = 0.5
+ELECTION_WAIT_S = 6.0
+SECOND_CLUSTER_S = 6.0
 """An empty founder may serve as a second cluster for this long, until the members of the real one reach it."""
-ROLE_CHANGES_MAX = 4
-"""In one scene, a process may leave the quorum and return, twice."""
+ROLE_CHANGES = ("this node gets the quorum's log, and may become a voter", "this node is an observer of the quorum now")
+ROLE_CHANGES_MAX = 2
+"""After the start of one node, each process may leave the quorum and return, or the other way round."""
 
 
 @dataclass(frozen=True)
@@ -58,10 +60,11 @@ class Plan:
     @classmethod
     def of(cls, seed: int, scenes: Sequence[str] = (), nodes: int | None = None) -> "Plan":
         rng = seeded(seed, "plan")
-        drawn = rng.sample([rng.choice(PROCEDURES), rng.choice(MISTAKES)], 2)
+        drawn = [*rng.sample(PROCEDURES, rng.choice((1, 1, 1, 1, 2))), rng.choice(MISTAKES)]
+        rng.shuffle(drawn)
         # The protections of the newest feature level begin with the upgrade, and the founder may be decommissioned.
         scenes = scenes or sorted(drawn, key=lambda scene: (scene != "upgrade", scene != "founder_mount"))
-        size = rng.choice((3, 3, 4, 4) if "recover" in scenes else (3, 3, 3, 4, 4, 4, 5))
+        size = rng.choice((3, 3, 4, 4) if "recover" in scenes else (3, 3, 3, 3, 3, 4, 4, 4, 4, 5))
         is_grown = rng.random() < 0.25 or "founder_mount" in scenes
         return cls(tuple(scenes), nodes or size, is_grown, rng.random() < 0.75, rng.random() < 0.3)
 
@@ -95,7 +98,7 @@ class Run:
         self._old_hosts = {f"b{n + 1}" for n in range(plan.nodes)} if "upgrade" in plan.scenes else set()
         self._quorums: dict[tuple[object, int], _OneQuorum] = {}
         self._foreign_since_s: dict[str | None, float] = {}  # by process
-        self._role_changes: Counter[str] = Counter()  # by process
+        self._role_changes: Counter[str] = Counter()  # by process, since the last start of any node
 
     async def run(self) -> Counter[str]:
         cluster, plan = self.cluster, self.plan
@@ -111,7 +114,6 @@ class Run:
                     await asyncio.sleep(self.rng.uniform(0, 2))
                     for scene in plan.scenes:
                         terminal.say("scene", scene)
-                        self._role_changes.clear()
                         await self._play(scene)
                     await workload.stop()
                     await self._check_the_end()
@@ -192,7 +194,9 @@ class Run:
         note = trace.note
 
         def counting(who: str, *fields: object) -> None:
-            if len(fields) > 1 and fields[1] in ROLE_CHANGES:
+            if who == "*" and fields[0] == "start":
+                self._role_changes.clear()
+            elif len(fields) > 1 and fields[1] in ROLE_CHANGES:
                 self._role_changes[who] += 1
             note(who, *fields)
 
@@ -248,9 +252,6 @@ class Run:
         )
 
 
-ROLE_CHANGES = ("this node gets the quorum's log, and may become a voter", "this node is an observer of the quorum now")
-
-
 def run_plan(seed: int, plan: Plan) -> Outcome:
     """Run one seed. The outcome contains any error."""
 
@@ -260,6 +261,7 @@ def run_plan(seed: int, plan: Plan) -> Outcome:
     snapshots = {"raft_snapshot_entries": 40, "raft_log_entries_kept": 5} if plan.has_snapshots else {}
     with (
         mock.patch.object(balance_manager, "SETTLE_S", balancing.SETTLE_S),
+        mock.patch.object(log_elections, "WAIT_S", ELECTION_WAIT_S),
         contextlib.redirect_stderr(io.StringIO()),  # the commands talk there
     ):
         founders, observers = (1, 0) if plan.is_grown else (3, plan.nodes - 3)

@@ -34,7 +34,7 @@ COMPACTION = {
 FIRST_ROUNDS, FIRST_BYTES = 8, 1_000
 """The first records fill several segments, so that throttled copying takes seconds."""
 TIMEOUT_S = 20.0
-PAUSE_S = 0.6
+PAUSE_S = 1.0
 
 Records = dict[tuple[str, int, int], tuple[bytes, bytes | None]]
 """Keys and values by topic, partition and offset."""
@@ -85,7 +85,7 @@ class Workload:
             if number % 3 == 0:
                 await self._transact(0, aborts=number != 3)
         self._repeat(lambda: asyncio.gather(self._send(self._new(EVENTS)), self._send(self._change_of_table())))
-        self._repeat(lambda: self._transact(self._rng.uniform(0, 2.5), aborts=self._rng.random() < 0.6), pause_s=0.1)
+        self._repeat(lambda: self._transact(self._rng.uniform(0, 4), aborts=self._rng.random() < 0.6), pause_s=0.1)
 
     async def add_single_replicas(self) -> None:
         """Also write to a topic whose partitions have one replica. No disk may be lost from now on."""

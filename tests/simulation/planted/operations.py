@@ -4,6 +4,7 @@ from dataclasses import replace
 from typing import Any
 
 from ottla.broker.server.readiness import Readiness
+from ottla.cli.manage import nodes
 from ottla.log.partition import partition_log, recovery
 from ottla.log.segment.segment_names import TXN_INDEX_SUFFIX
 from ottla.raft.controller import balance_planner
@@ -64,6 +65,11 @@ OPERATIONS = {
     "removal_searched_in_one_response": Bug(
         put(QuorumRole, "watch", _watch_one_response),
         "A replaced voter returns, however much metadata it has missed",
+        "docs/guides/operations.md",
+    ),
+    "decommission_leaves_vote": Bug(
+        put(nodes, "VOTE_WAIT_S", 0),
+        "`ottla node decommission` ends when the quorum has replaced the node's vote",
         "docs/guides/operations.md",
     ),
     "learner_at_old_voter_record": Bug(
