@@ -65,7 +65,7 @@ OPERATOR_TESTS = {
     "missing_txn_index_means_no_aborts": "test_deleted_transaction_indexes_are_rebuilt",
     "removal_searched_in_one_response": "test_a_voter_that_was_replaced_during_a_week_off_returns",
     "learner_at_old_voter_record": "test_a_voter_that_was_replaced_during_a_week_off_returns",
-    "decommission_leaves_vote": "test_a_disk_is_replaced_right_after_a_voter_was_decommissioned",
+    "decommission_leaves_vote": "test_a_decommissioned_voter_is_replaced_when_the_command_ends",
 }
 """The directed tests for bugs that need the procedures and mistakes of tests/simulation/operator."""
 

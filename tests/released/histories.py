@@ -1,11 +1,12 @@
-"""Random commands at level 2, with odd config values and commands of later levels. aedb104 has decided them once.
+"""Random commands at the level of a release, with odd config values and later commands. It has decided them once.
 
-    python -m tests.released.histories
+    python -m tests.released.histories COMMIT
 
 This runs the commands of each seed with that release's own code, from the project's history, and records its digests.
 That is needed only if the commands here change.
 """
 
+import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,15 +16,14 @@ from typing import Any
 from ottla.raft.metadata import commands as kinds
 from ottla.raft.metadata.commands import Command, ConfigChange, LongConfigChange, encode_command
 from ottla.raft.metadata.config_tables import tables_at
-from ottla.raft.metadata.group_configs import GROUP_CONFIGS
+from ottla.raft.metadata.group_configs import group_configs_at
 from ottla.raft.metadata.image import MetadataImage, empty_image
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from tests.raft.mixed_releases import random_command
 
 from .decisions import VALUES, digest_of
 
-RELEASE, LEVEL = "aedb104", 2
-RECORDED = Path(__file__).parent / RELEASE / "digests.txt"
+LEVELS = {"aedb104": 2, "6f1a666": 3}
 SEEDS, COMMANDS = 30, 300
 LATER_NAMES = ("remote.copy.lag.ms", "log.preallocate", "share.assignment.interval.ms")
 REPLAY = """
@@ -39,15 +39,20 @@ for line in open(sys.argv[1]):
 """
 
 
-def _config_command(rng: Random) -> Command:
+def recorded_by(release: str) -> Path:
+    """Return the file with a release's digests."""
+    return Path(__file__).parent / release / "digests.txt"
+
+
+def _config_command(rng: Random, level: int) -> Command:
     def change(rules: Any, kind: type[ConfigChange] = LongConfigChange) -> Any:
         lists = [name for name in sorted(rules) if rules[name].kind == "list"]
         name = rng.choice(lists if rng.random() < 0.3 else [*sorted(rules), *LATER_NAMES])
         return kind(name, rng.choice(("set", "set", "delete", "append", "subtract")), rng.choice(VALUES))
 
-    tables, name = tables_at(LEVEL), rng.choice("abc")
+    tables, name = tables_at(level), rng.choice("abc")
     topic: Any = name * 22
-    of_topic, of_group = change(tables.topic), change(GROUP_CONFIGS, ConfigChange)
+    of_topic, of_group = change(tables.topic), change(group_configs_at(level), ConfigChange)
     configs = {of_topic.key: of_topic.value}
     bodies: list[kinds.Body] = [
         kinds.CreateTopic3(name, topic, 1, 1, configs=configs),
@@ -55,41 +60,42 @@ def _config_command(rng: Random) -> Command:
         *[kinds.AlterConfigs2(topic, "", (of_topic,), rng.random() < 0.1)] * 4,
         kinds.AlterConfigs2(None, rng.choice(("", "1")), (change(tables.broker),)),
         kinds.AlterGroupConfigs(name, (of_group,)),
-        rng.choice(  # that release does not know these
-            (
-                kinds.CreateTopic4(name, topic, 1, 1, configs=configs),
-                kinds.AlterConfigs3(topic, "", (of_topic,)),
-                kinds.AlterGroupConfigs2(name, (of_group,)),
-            )
-        ),
     ]
+    of_level_3 = (
+        kinds.CreateTopic4(name, topic, 1, 1, configs=configs),
+        kinds.AlterConfigs3(topic, "", (of_topic,)),
+        kinds.AlterGroupConfigs2(name, (of_group,)),
+    )
+    bodies += [rng.choice(of_level_3)] if level == 2 else of_level_3 * 4
     return Command(0, None, rng.choice(bodies), rng.choice((None, f"change {rng.random()}")))
 
 
-def _history(seed: int) -> Iterator[tuple[bytes, bytes, MetadataImage]]:
+def _history(seed: int, level: int) -> Iterator[tuple[bytes, bytes, MetadataImage]]:
     """Yield each command of a seed, with this release's result and image."""
-    rng, machine = Random(seed), MetadataStateMachine(empty_image("c", LEVEL))
+    rng, machine = Random(seed), MetadataStateMachine(empty_image("c", level))
     for index in range(1, COMMANDS + 1):
         is_config = index > 30 and rng.random() < 0.6
-        command = encode_command(_config_command(rng) if is_config else random_command(rng, machine.image))
+        command = encode_command(_config_command(rng, level) if is_config else random_command(rng, machine.image))
         yield command, machine.apply(index, 1, command), machine.image
 
 
-def digest_of_history(seed: int) -> str:
+def digest_of_history(seed: int, level: int) -> str:
     """Return a digest of all results and of the last image."""
-    steps = list(_history(seed))
+    steps = list(_history(seed, level))
     return digest_of(" ".join([*(result.hex() for _, result, _ in steps), steps[-1][2].digest().hex()]))
 
 
-def _record() -> None:
+def _record(release: str) -> None:
     from tests.upgrade.releases import Release
 
+    level = LEVELS[release]
     with tempfile.TemporaryDirectory() as temporary:
         commands = Path(temporary) / "commands"
-        commands.write_text("".join(" ".join(c.hex() for c, *_ in _history(seed)) + "\n" for seed in range(SEEDS)))
-        reported = Release(RELEASE, Path(temporary)).run("-c", REPLAY, str(commands), str(LEVEL))
-    RECORDED.write_text("".join(f"{digest_of(line)}\n" for line in reported.splitlines()))
+        lines = (" ".join(command.hex() for command, *_ in _history(seed, level)) for seed in range(SEEDS))
+        commands.write_text("".join(f"{line}\n" for line in lines))
+        reported = Release(release, Path(temporary)).run("-c", REPLAY, str(commands), str(level))
+    recorded_by(release).write_text("".join(f"{digest_of(line)}\n" for line in reported.splitlines()))
 
 
 if __name__ == "__main__":
-    _record()
+    _record(sys.argv[1])

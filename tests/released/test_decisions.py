@@ -8,7 +8,7 @@ import pytest
 from tests.raft.metadata.test_transcripts import TRANSCRIPTS
 
 from .decisions import FILE, describe_tables, transcript_digest
-from .histories import RECORDED, SEEDS, digest_of_history
+from .histories import LEVELS, SEEDS, digest_of_history, recorded_by
 
 RELEASES = {path.parent.name: json.loads(path.read_text()) for path in sorted(Path(__file__).parent.glob(f"*/{FILE}"))}
 
@@ -27,5 +27,7 @@ def test_the_transcripts_of_a_release_are_unchanged(release: str) -> None:
 
 
 @pytest.mark.long
-def test_random_commands_at_level_2_are_decided_as_its_release_decided_them() -> None:
-    assert [digest_of_history(seed) for seed in range(SEEDS)] == RECORDED.read_text().split()
+@pytest.mark.parametrize("release", LEVELS)
+def test_random_commands_are_decided_as_a_release_decided_them(release: str) -> None:
+    digests = [digest_of_history(seed, LEVELS[release]) for seed in range(SEEDS)]
+    assert digests == recorded_by(release).read_text().split()

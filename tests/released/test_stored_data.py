@@ -10,6 +10,7 @@ The clean data is used at its own level. The killed data is first raised to the 
 
 import contextlib
 import fcntl
+import itertools
 import json
 import os
 import socket
@@ -90,10 +91,14 @@ def raise_to_the_newest_level(server: str, directory: Path) -> None:
         assert (done.returncode, level()) == (0, step), done.stdout
 
 
-@pytest.mark.parametrize("stopped", [pytest.param("clean", marks=pytest.mark.long), "killed"])
-@pytest.mark.parametrize(
-    "commit", [pytest.param(each, marks=() if each == "6f1a666" else pytest.mark.long) for each in COMMITS]
-)
+def cases() -> Iterator[object]:
+    """`make test` has one case. The program of 6f1a666 takes much longer than the others."""
+    marks = {("aedb104", "killed"): (), ("6f1a666", "clean"): pytest.mark.slow}
+    for case in itertools.product(COMMITS, ("clean", "killed")):
+        yield pytest.param(*case, marks=marks.get(case, pytest.mark.long))
+
+
+@pytest.mark.parametrize(("commit", "stopped"), list(cases()))
 def test_released_data_and_a_released_program_still_work(
     commit: str, stopped: str, tmp_path: Path, ports_of_the_data: None
 ) -> None:

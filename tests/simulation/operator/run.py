@@ -146,6 +146,8 @@ class Run:
                 await procedures.drain_in_turn(terminal, rng)
             case "decommission":
                 await procedures.decommission(terminal, rng)
+                if self._controller() is not None and len(self._voters()) < 3:
+                    raise Violation("`node decommission` has ended, and the quorum tolerates no failure")
             case "upgrade":
                 await procedures.upgrade(terminal, self._old_hosts)
             case "recover":  # only what the survivors have is promised, and each partition has three replicas
