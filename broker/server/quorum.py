@@ -167,14 +167,21 @@ class QuorumComponents(ABC):
         return _addresses([*self.machine.image.brokers.values(), *self.voters.values()])
 
     def silent_members(self) -> list[str]:
-        """Return the addresses of the members that the quorum does not hear, if this node leads it."""
+        """Return the addresses of the members that the quorum does not hear, if this node leads it.
+
+        Without a leader nobody knows them. Then the voters query all members, and the others query the voters.
+        """
         quorum = self.quorum
+        if quorum.leader_id is None:
+            return self.members() if self.node_id in self.voters else _addresses(self.voters.values())
         if not quorum.is_leader:
             return []
         voters = [
             at for number, at in self.voters.items() if number != self.node_id and not quorum.is_responsive(number)
         ]
-        return _addresses([*(each for each in self.machine.image.brokers.values() if each.fenced), *voters])
+        others = (each for each in self.machine.image.brokers.values() if each.broker_id != self.node_id)
+        brokers = [each for each in others if each.fenced or not self.controller.is_connected(each)]
+        return _addresses([*brokers, *voters])
 
     async def _find_voters(self) -> VoterRecord | None:
         return None if self.find_voters is None else await self.find_voters(self.members())

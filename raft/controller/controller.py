@@ -171,6 +171,10 @@ class Controller:
         self._streams[broker_id, broker_epoch] += 1
         self._sessions.mark_reachable(broker_id)
 
+    def is_connected(self, broker: Broker) -> bool:
+        """Return whether this run of a broker has a control stream. A killed one loses it before its session ends."""
+        return (broker.broker_id, broker.broker_epoch) in self._streams
+
     def stream_closed(self, broker_id: BrokerId, broker_epoch: BrokerEpoch) -> None:
         """Note that a control stream has ended.
 
@@ -347,7 +351,7 @@ class Controller:
         write(f"{body}: {submitted.outcome.name} {_describe(submitted)}")
 
     def _needs_probe(self, broker: Broker, now: float) -> bool:
-        if broker.fenced or (broker.broker_id, broker.broker_epoch) in self._streams:
+        if broker.fenced or self.is_connected(broker):
             return False
         last = self._probed_at.get(broker.broker_id)
         due = last is None or now - last >= self._settings.probe_interval_s
@@ -356,7 +360,7 @@ class Controller:
     async def _probe_one(self, broker: Broker) -> None:
         accepts = await self._probe(broker.host, broker.port)
         # the broker may have connected again during the probe
-        if not accepts and (broker.broker_id, broker.broker_epoch) not in self._streams:
+        if not accepts and not self.is_connected(broker):
             self._sessions.mark_unreachable(broker)
             self._wake.set()
 

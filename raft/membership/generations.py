@@ -24,7 +24,7 @@ log = structlog.get_logger(__name__)
 POLL_S = 5.0
 """Seconds between the queries of a node without a leader."""
 NOTIFY_S = 1.0
-"""Seconds between a leader's queries of silent members. One that has lost its disk may be about to found a cluster."""
+"""Seconds between the queries of silent members. One that has lost its disk may be about to found a cluster."""
 
 PAUSE_S = 1.0
 
@@ -125,7 +125,7 @@ class GenerationWatch:
     """A task that switches to a newer generation as soon as this node learns of it, and queries peers if one is likely.
 
     ``query_all`` queries all known nodes, and ``notify`` the given addresses. ``silent`` returns the addresses of
-    members that this node misses as the leader: they may follow an older quorum, or a second cluster. ``has_leader`` is
+    members that the quorum may miss: they may follow an older quorum, or a second cluster. ``has_leader`` is
     true if this node knows a leader. ``followed`` is called once, when the node must start again.
     """
 

@@ -177,7 +177,10 @@ class QuorumRole:
         A removed voter gets no messages from a leader, so it finds no controller that could notify it.
         """
         while True:
+            role = self._current
             await asyncio.sleep(ALONE_S)
+            if role is not self._current:  # a new learner has not heard from its leader yet
+                continue
             if not self.takes_part or self.leader_id is not None or self._is_busy:
                 continue
             if self._node_id not in self.voters:

@@ -206,7 +206,8 @@ class RecoveryRefused(Exception):
 
 def recovery_error(own: Survivor, others: Sequence[Survivor]) -> str | None:
     """Return why there is a quorum, or will be one without help. None: a majority of the voters does not respond."""
-    survivors = (own, *others)
+    # A founder that has lost its disk may have begun a second cluster, whose leader is of no use.
+    survivors = (own, *(each for each in others if each.cluster_id == own.cluster_id))
     for each in survivors:
         if each.generation.number > own.generation.number:
             return f"n{each.node_id} follows a newer quorum. This node will follow it, too"

@@ -8,7 +8,7 @@ import aiohttp
 from ottla.client.client import Client, connect
 
 from .crashing_storage import CrashingStorage
-from .world import CLIENT, SECRET_FILE, SimulatedCluster, Violation, _write_secret, simulate
+from .world import CLIENT, SECRET_FILE, SimulatedCluster, Violation, simulate, write_secret
 
 
 def check(story, seed=1, **options) -> None:
@@ -63,6 +63,6 @@ async def start_empty(cluster: SimulatedCluster, host: str) -> CrashingStorage:
     await cluster.stop(host)
     old, member.storage = member.storage, CrashingStorage(member.incarnation)
     if old.exists(SECRET_FILE):
-        _write_secret(member.storage)
+        write_secret(member.storage)
     cluster.start(host)
     return old

@@ -11,7 +11,7 @@ from ottla.raft.membership.unsafe_recovery import BeginRecovery, query_survivor
 
 from .crashing_storage import CrashingStorage, SeededRandomSource
 from .signals import as_client, check, image_of, node_id, start_empty, until_settled
-from .world import CLIENT, SECRET_FILE
+from .world import CLIENT, SECRET_FILE, write_secret
 
 GROWN = {"brokers": 1, "observers": 2}
 
@@ -40,6 +40,31 @@ def test_with_a_secret_it_waits_for_the_members_and_never_serves_alone() -> None
         assert image_of(cluster, "b1").cluster_id == original
 
     check(story, secured=True, **GROWN)
+
+
+@pytest.mark.parametrize("lost", ["an observer", "a majority"])
+def test_the_members_query_it_although_it_is_not_fenced(lost: str) -> None:
+    async def story(cluster) -> None:
+        cluster.members["b1"].settings["join"] = None
+        cluster.start_all()
+        await until_settled(cluster, *cluster.hosts)
+        original = image_of(cluster, "b1").cluster_id
+        if lost == "an observer":
+            await start_empty(cluster, "b1")
+            await until_settled(cluster, *cluster.hosts)
+            assert node_id(cluster, "b1") not in cluster.members["b1"].node.components.voters
+        else:
+            voters = cluster.members["b1"].node.components.voters
+            cluster.kill(next(host for host in cluster.hosts[1:] if node_id(cluster, host) in voters))
+        cluster.kill("b1")
+        cluster.members["b1"].storage = storage = CrashingStorage(1)
+        write_secret(storage)
+        cluster.start("b1")
+        for _ in range(60):
+            await asyncio.sleep(0.1)
+            assert not cluster.members["b1"].ready or image_of(cluster, "b1").cluster_id == original
+
+    check(story, secured=True, brokers=1, observers=3)
 
 
 def test_it_joins_if_it_has_stored_nothing_and_starts_again_as_a_member() -> None:

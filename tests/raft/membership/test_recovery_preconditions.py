@@ -57,6 +57,10 @@ def test_an_old_leader_does_not_hinder_a_second_recovery() -> None:
     assert recovery_error(recovered, [node(1, leader=1), node(3, leader=1)]) is None
 
 
+def test_the_leader_of_a_second_cluster_does_not_hinder_a_recovery() -> None:
+    assert recovery_error(node(2), [replace(node(1, leader=1), cluster_id="second")]) is None
+
+
 async def test_only_the_secret_and_a_fresh_challenge_begin_a_quorum() -> None:
     begun: list[BeginRecovery] = []
 
