@@ -15,6 +15,7 @@ from unittest import mock
 
 import aiohttp
 
+from ottla.broker import node
 from ottla.broker.server.components import Components
 from ottla.client.client import Client, connect
 from ottla.raft.controller import balance_manager, log_elections
@@ -40,6 +41,8 @@ SETTINGS = balancing.SETTINGS | {
 THROTTLES = {f"{side}.replication.throttled.rate": 10_000 for side in ("leader", "follower")}
 CHECK_EVERY_S = 0.5
 ELECTION_WAIT_S = 6.0
+FOUNDING_DELAY_S = 3.0
+"""Longer than in the product, since elections take longer here and a process starts in no time."""
 SECOND_CLUSTER_S = 6.0
 """An empty founder may serve as a second cluster for this long, until the members of the real one reach it."""
 ROLE_CHANGES = ("this node gets the quorum's log, and may become a voter", "this node is an observer of the quorum now")
@@ -264,6 +267,7 @@ def run_plan(seed: int, plan: Plan) -> Outcome:
     with (
         mock.patch.object(balance_manager, "SETTLE_S", balancing.SETTLE_S),
         mock.patch.object(log_elections, "WAIT_S", ELECTION_WAIT_S),
+        mock.patch.object(node, "FOUNDING_DELAY_S", FOUNDING_DELAY_S),
         contextlib.redirect_stderr(io.StringIO()),  # the commands talk there
     ):
         founders, observers = (1, 0) if plan.is_grown else (3, plan.nodes - 3)
