@@ -375,6 +375,8 @@ class HttpServer:
 
     async def _settled(self, request: web.Request) -> web.Response:
         components = self._node.components
+        if components is not None and (wait_s := components.readiness.founding_s):
+            await asyncio.sleep(wait_s)  # a refusal would fail the scripts that check a new cluster once
         if self._node.reported_state != "ready" or components is None:
             return self._not_ready()
         if (unsettled := components.readiness.unsettled()) is not None:

@@ -248,7 +248,7 @@ class Node:
         """Mark the node as ready, and follow each further change of users, permissions and mode."""
         components.on_security.append(http.security_changed)
         components.api.clients.ports.append(http.connections)
-        components.readiness.begin()
+        components.readiness.begin(is_sole_founder=components.founder_count == components.node_id == 1)
         self.state = "ready"
         await self._workers.run_for_logs(mode.follow)
         components.on_security.append(lambda: self._remember(mode))
@@ -303,7 +303,8 @@ class Node:
             ) from error
 
     async def _form(self, handler: BootstrapHandler, session: aiohttp.ClientSession) -> BootstrapResult:
-        is_deployed = handler.secret is not None and not is_loopback(self.settings.advertised_host)
+        may_be_member = handler.secret is not None or len(handler.local.join) <= 1
+        is_deployed = may_be_member and not is_loopback(self.settings.advertised_host)
         try:
             return await form(
                 handler,

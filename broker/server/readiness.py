@@ -15,6 +15,7 @@ The signal is also Kubernetes' readiness probe, so no single event may withdraw 
 works. That is why it ignores other nodes that are down, repairs that copy onto this node, and followers that only lag.
 """
 
+import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from ottla.log.environment.clock import Clock
@@ -31,6 +32,8 @@ from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ..replication.replica_manager import changed_topics, replaced_topics
 
 ISOLATED_SESSIONS = 2
+FOUNDED_S = 3.0
+"""Members query a silent one every second, also during the election that its loss may cause."""
 WAIT = "Wait, and stop no other node meanwhile."
 NO_CONTROLLER = "Check its network, and that a majority of the voters runs."
 
@@ -108,15 +111,19 @@ class Readiness:
         self._isolated_after_s = ISOLATED_SESSIONS * session_s
         self._replicas = IsrCatchUp(local)
         self._ready_at_s: float | None = None
+        self._founded_until_s = -math.inf
         # The absent members that a new node at a new address may be meant to replace, as a rebuilt machine is.
         self._absent: list[Broker] = []
 
-    def begin(self) -> None:
+    def begin(self, *, is_sole_founder: bool) -> None:
         """Note that the node has become ready."""
         image, self._ready_at_s = self._machine.image, self._clock.monotonic()
         self._replicas.begin(image.topics.values())
         own = image.brokers[self._local]
-        if not own.disk_epochs and not predecessors(image, own):  # the first run on its data directory
+        is_first_run = not own.disk_epochs
+        if is_first_run and is_sole_founder:
+            self._founded_until_s = self._ready_at_s + FOUNDED_S
+        if is_first_run and not predecessors(image, own):
             self._absent = [each for _, each in sorted(image.brokers.items()) if each.fenced]
 
     def follow(self, before: MetadataImage, image: MetadataImage, offline: Iterable[TopicIdPartition]) -> None:
@@ -143,6 +150,11 @@ class Readiness:
         if self._ready_at_s is None:
             return False
         return self._clock.monotonic() - max(self._ready_at_s, self._accepted_at_s()) > self._isolated_after_s
+
+    @property
+    def founding_s(self) -> float:
+        """The seconds for which a cluster that this node has just founded may still turn out to be a second one."""
+        return max(0.0, self._founded_until_s - self._clock.monotonic())
 
     def unsettled(self) -> Unsettled | None:
         """Return the first reason why the next node must not be stopped, or None. The node must be ready."""

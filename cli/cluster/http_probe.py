@@ -10,6 +10,8 @@ if TYPE_CHECKING:
     import ssl
 
 PROBE_TIMEOUT_S = 1.0
+SETTLED_TIMEOUT_S = 5.0
+"""A node that has just founded a cluster delays its response."""
 WRONG_PORT, TLS_REQUIRED = b"OTTLA-WRONG-PORT", b"OTTLA-TLS-REQUIRED"
 
 
@@ -66,7 +68,7 @@ def is_ready(host: str, port: int) -> bool:
 
 def why_unsettled(host: str, port: int) -> str | None:
     """Return the reason and the remedy that ``/health/settled`` gives, or None if the node is settled."""
-    response = get(host, port, "/health/settled")
+    response = get(host, port, "/health/settled", SETTLED_TIMEOUT_S)
     if response is None:
         return "it does not answer."
     if response[0] in (200, 404):  # the first release does not have the route

@@ -2,6 +2,7 @@
 
 import asyncio
 from pathlib import Path
+from unittest import mock
 
 import aiohttp
 import pytest
@@ -65,6 +66,17 @@ def test_the_members_query_it_although_it_is_not_fenced(lost: str) -> None:
             assert not cluster.members["b1"].ready or image_of(cluster, "b1").cluster_id == original
 
     check(story, secured=True, brokers=1, observers=3)
+
+
+def test_a_second_cluster_that_the_members_reach_is_never_settled() -> None:
+    async def story(cluster) -> None:
+        original = await grown(cluster)
+        await start_empty(cluster, "b1")
+        await until_settled(cluster, "b1")
+        assert image_of(cluster, "b1").cluster_id == original
+
+    with mock.patch("ottla.broker.node.FOUNDING_DELAY_S", 0.0):  # as on a loopback address
+        check(story, **GROWN)
 
 
 def test_it_joins_if_it_has_stored_nothing_and_starts_again_as_a_member() -> None:
