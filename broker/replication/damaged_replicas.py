@@ -21,7 +21,7 @@ from pathlib import Path
 import structlog
 
 from ottla.log.environment.scheduling import next_tick
-from ottla.log.errors import CorruptLog, LogError
+from ottla.log.errors import CorruptLog, DivergentLog, LogError
 from ottla.log.model import BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicIdPartition, TopicPartition
 from ottla.protocol.features import REPLICA_RETURN_LEVEL
 from ottla.protocol.offsets import EARLIEST, ListOffsetsRequest, ListOffsetsResponse, OffsetQuery
@@ -112,7 +112,8 @@ class DamagedReplicas:
             return
         if manager.local in state.offline:
             name = TopicPartition(topic.name, key.partition)
-            if state.leader is not None and (key in self._set_aside or self._may_set_aside(name)):
+            is_exempt = key in self._set_aside or isinstance(error, DivergentLog)  # which says nothing about the disk
+            if state.leader is not None and (is_exempt or self._may_set_aside(name)):
                 if key not in self._set_aside:
                     await manager.run_blocking(lambda: manager.logs.quarantine_log(name, key.topic_id, error))
                     self._set_aside.add(key)
