@@ -195,9 +195,10 @@ class Readiness:
         count, leaderless = self._held_by(number)
         if count:
             is_on = image.open_level >= AUTO_BALANCE_LEVEL and BalancePolicy.of(image).mode != "off"
-            remedy = f"They move only on request: ottla node replace {number} --by {self._local}"
+            command = f"ottla node replace {number} --by {self._local}"
+            remedy = f"They move only on request: {command}"
             if is_on and not other.drained:
-                remedy = f"{WAIT} To see the progress: ottla status"
+                remedy = f"{WAIT} If ottla status shows that none of them moves: {command}"
             yield Unsettled(f"it must still take over {count:,} replica{'s' * (count > 1)} of n{number}", remedy)
         if leaderless:
             more = f" and {len(leaderless) - 1:,} more" if len(leaderless) > 1 else ""

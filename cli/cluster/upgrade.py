@@ -74,9 +74,14 @@ def next_level(cluster: "ClusterDescription") -> int | None:
     return level + 1 if any(details.levels[1] > level for _, details in responses_of(cluster)) else None
 
 
+def superseded_nodes(cluster: "ClusterDescription") -> list[int]:
+    """Return the absent nodes whose successors have all their replicas. Finalizing removes them from the cluster."""
+    return [int(each.node) for each in (cluster.balance.replaced if cluster.balance else ()) if not each.replicas]
+
+
 def hindrances(cluster: "ClusterDescription", level: int, without: Collection[int] = ()) -> list[str]:
     """Return a sentence for each node that prevents ``level``. Nodes in ``without`` never come back."""
-    found = []
+    found, without = [], {*without, *superseded_nodes(cluster)}
     for node in cluster.nodes:
         number, details = int(node.endpoint.broker_id), response_of(node)
         if number in without:

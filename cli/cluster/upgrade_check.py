@@ -18,7 +18,7 @@ from ..problems import EXIT_DONE, EXIT_FAILED, NotFound
 from ..sdk import describe_cluster, require_permission, with_client
 from .start import CONFIG_FILE, read_config
 from .status import idle_voters, summarize, voters_of
-from .upgrade import hindrances, is_usable, level_of, next_level, responses_of
+from .upgrade import hindrances, is_usable, level_of, next_level, responses_of, superseded_nodes
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription
@@ -72,7 +72,7 @@ def examine(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") 
     unfit = KNOWN.compatibility_error(level)
     known = f"this release knows levels {KNOWN}, and the cluster is at level {level}"
     yield UpgradeCheck("levels", unfit is None, known if unfit is None else f"This release does not fit: {unfit}.")
-    silent = [f"n{node.endpoint.broker_id}" for node in cluster.nodes if node.endpoint.broker_id not in responses]
+    silent = [f"n{number}" for number in sorted(order_of(cluster)) if number not in responses]
     then = "Start them, or finish the upgrade with --without if they are gone for good"
     yield UpgradeCheck("nodes", not silent, f"{', '.join(silent)} do not answer. {then}." if silent else "all answer")
     behind = sum(row["under_replicated"] + row["leaderless"] for row in map(summarize, topics))
@@ -129,7 +129,7 @@ def _settings(nodes: "Mapping[int, Collection[ConfigEntry]]", here: Collection[s
 def order_of(cluster: "ClusterDescription") -> list[int]:
     """Return the order in which to upgrade the nodes: observers, voters, and the quorum's leader last."""
     voters = voters_of(cluster)
-    numbers = [int(node.endpoint.broker_id) for node in cluster.nodes]
+    numbers = {int(node.endpoint.broker_id) for node in cluster.nodes} - {*superseded_nodes(cluster)}
     return sorted(numbers, key=lambda number: (number == cluster.quorum_leader, number in voters, number))
 
 
@@ -150,6 +150,7 @@ def finalize(servers: str, without: Sequence[int], yes: bool) -> None:
     if target is None:
         talk(f"Nothing changed: the cluster is at level {level_of(cluster)}, and no node knows a higher one.")
         return
+    without = sorted({*without, *superseded_nodes(cluster)})
     check(cluster, target, without)
     gone = f" The cluster forgets {_named(without)}: they can never come back." if without else ""
     confirm(f"Raise the cluster to level {target}? No node can go back to the old release then.{gone}", yes)

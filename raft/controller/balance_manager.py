@@ -10,6 +10,7 @@ when a broker or a setting changes. The state machine checks each move again whe
 
 import asyncio
 import contextlib
+import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from functools import partial
@@ -156,9 +157,10 @@ class BalanceManager:
         conditions = (self._present, policy, paused, facts.is_settled)
         self._drop_plan_unless((*conditions, lost_brokers(image, facts, policy), full_brokers(facts, policy)))
         is_on = policy.mode != "off" and not paused
-        if is_on and self._is_plan_due(image, index, now):
+        if policy.mode != "off" and paused in ("", "upgrade") and self._is_plan_due(image, index, now):
             self._planned_s, self._planned_topics = now, image.topics
-            self._planning = asyncio.create_task(self._make_plan(facts, policy), name="controller-plan")
+            scope = _only_replacements(facts, policy) if paused else (facts, policy)
+            self._planning = asyncio.create_task(self._make_plan(*scope), name="controller-plan")
         if paused != "quorum" and (self._proposing is None or self._proposing.done()):
             body = self._next_command(image, facts, policy, now) or (
                 _retirement(image, index, away_s, policy) if is_on else None
@@ -282,6 +284,11 @@ class BalanceManager:
         if status.paused and (self.status is None or self.status.paused != status.paused) and paused != "quorum":
             log.warning("balance.paused", reason=status.paused)
         self.status = status
+
+
+def _only_replacements(facts: ClusterFacts, policy: BalancePolicy) -> tuple[ClusterFacts, BalancePolicy]:
+    """Return the input of a plan during an upgrade. An upgrade waits for each successor, so these must go on."""
+    return facts._replace(grown_topics=()), policy._replace(mode="repair", away_s=math.inf)
 
 
 def _by_reason(moves: Sequence[PlannedMove]) -> dict[str, int]:

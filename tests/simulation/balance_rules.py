@@ -123,7 +123,8 @@ class BalanceRules:
         led_s = now - self._elected_s.get(controller._quorum.term, now)
         self._hold(led_s >= self._session_s - SLACK_S, "nothing starts while the quorum is in doubt", led_s)
         present = {_address(image, n) for n, broker in image.brokers.items() if not broker.fenced}
-        self._hold(not present & self.upgraded, "nothing starts during an upgrade", starting)
+        others = [move for move in starting if move.reason != "replace"]
+        self._hold(not (others and present & self.upgraded), "only replacements start during an upgrade", others)
         holders = {n for state in states.values() for n in state.replicas if not image.brokers[n].drained}
         away = {_address(image, n) for n in holders} - present
         self._hold(len(away) < 2 or 2 * len(away) <= len(present), "nothing starts with many nodes away", away)

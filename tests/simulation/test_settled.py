@@ -1,10 +1,12 @@
 """``/health/settled`` permits to stop the next node only when that is safe, and a working cluster reaches it."""
 
 import asyncio
+from unittest import mock
 
 import pytest
 
-from ottla.cli.cluster import doctor, status, upgrade_check
+from ottla.cli.cluster import doctor, status, upgrade, upgrade_check
+from ottla.raft.controller.member_levels import MemberLevels
 
 from .signals import as_client, check, health, image_of, node_id, start_empty, until_settled
 
@@ -88,6 +90,22 @@ def test_without_automatic_moves_it_names_the_command_and_so_do_the_commands() -
         await until_settled(cluster, "b3")
 
     check(story)
+
+
+def test_a_disk_is_replaced_during_an_upgrade_which_then_ignores_the_old_node() -> None:
+    async def story(cluster) -> None:
+        await loaded(cluster)
+        await start_empty(cluster, "b3")
+        await until_settled(cluster, "b3")
+        described = await as_client(cluster, lambda client: client.admin.describe_cluster())
+        topics = await as_client(cluster, lambda client: client.admin.list_topics())
+        assert described.balance.paused == "upgrade"
+        assert [each.check for each in upgrade_check.examine(described, topics) if not each.ok] == []
+        assert sorted(upgrade_check.order_of(described)) == [1, 2, 4]
+        assert upgrade.hindrances(described, 4) == []
+
+    with mock.patch.object(MemberLevels, "is_upgrading", return_value=True):
+        check(story)
 
 
 def test_a_missing_mount_is_not_settled_while_it_hides_an_only_replica() -> None:
