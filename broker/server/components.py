@@ -79,7 +79,7 @@ from ..resources.environment import Environment
 from ..security.audit import SecurityLog
 from ..settings import Settings
 from .coordinators import SchemaComponents, ShareComponents, TransactionComponents, make_coordinator
-from .quorum import QuorumComponents
+from .quorum import QuorumComponents, grown_topics
 from .readiness import Readiness
 
 if TYPE_CHECKING:
@@ -157,6 +157,7 @@ class Components(QuorumComponents):
             environment.clock,
             lambda: self.channel.accepted_at_s,
             settings.broker_session_timeout_ms / 1000,
+            grown_topics(settings),
         )
         self.logs = self._open_directories(formed)
         for directory in self.logs.managers:

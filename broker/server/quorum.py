@@ -63,7 +63,7 @@ LONG_WAIT_S = 60.0
 RETRY_S = 0.05
 
 
-def _grown_topics(settings: Settings) -> frozenset[str]:
+def grown_topics(settings: Settings) -> frozenset[str]:
     """Return the internal topics whose number of replicas the operator has not chosen."""
     chosen = set()
     if settings.offsets_topic_replication_factor is not None:
@@ -284,7 +284,7 @@ class QuorumComponents(ABC):
             settings=ControllerSettings(
                 session_s=settings.broker_session_timeout_ms / 1000,
                 balance_s=balance_s if settings.auto_leader_rebalance_enable else None,
-                grown_topics=_grown_topics(settings),
+                grown_topics=grown_topics(settings),
             ),
             probe=probe,
             voters=lambda: self.voters.keys(),

@@ -10,13 +10,14 @@ A node is *settled* if an operator who has just started it may stop the next one
 - Each of its replicas has been in sync since the node was last unfenced, and since that replica was last offline.
 - Its predecessors have neither replicas nor a vote any more.
 - It has the vote that the quorum is about to give it.
+- If it is new, the internal topics of a cluster that has grown to three machines no longer depend on one node.
 
 The signal is also Kubernetes' readiness probe, so no single event may withdraw it from all nodes while the cluster
 works. That is why it ignores other nodes that are down, repairs that copy onto this node, and followers that only lag.
 """
 
 import math
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
 from ottla.log.environment.clock import Clock
 from ottla.log.model import BrokerId, TopicIdPartition
@@ -24,6 +25,7 @@ from ottla.protocol.features import AUTO_BALANCE_LEVEL, VOTER_CHANGES_LEVEL
 from ottla.protocol.nodes import Unsettled
 from ottla.raft.consensus.voter_set import VoterSet
 from ottla.raft.controller.balance_planner import BalancePolicy
+from ottla.raft.controller.maintenance import awaiting_replicas
 from ottla.raft.controller.voter_manager import expected_step
 from ottla.raft.membership.quorum_role import QuorumRole
 from ottla.raft.metadata.image import Broker, MetadataImage, Topic
@@ -102,6 +104,7 @@ class Readiness:
         clock: Clock,
         accepted_at_s: Callable[[], float],
         session_s: float,
+        grown_topics: Collection[str],
     ) -> None:
         self._local = local
         self._machine = machine
@@ -109,6 +112,7 @@ class Readiness:
         self._clock = clock
         self._accepted_at_s = accepted_at_s
         self._isolated_after_s = ISOLATED_SESSIONS * session_s
+        self._grown_topics = grown_topics
         self._replicas = IsrCatchUp(local)
         self._ready_at_s: float | None = None
         self._founded_until_s = -math.inf
@@ -171,6 +175,9 @@ class Readiness:
         if (missing := self._replicas.missing) is not None:
             yield Unsettled(missing, f"{WAIT} If this lasts: ottla doctor")
         yield from self._votes(image, replaced)
+        for name, leader in () if own.disk_epochs else awaiting_replicas(image, self._grown_topics):
+            if leader != self._local:
+                yield Unsettled(f"only n{leader} has {name} so far", f"{WAIT} To see the progress: ottla status")
         for other in self._absent:
             if self._held_by(other.broker_id)[0]:
                 number = other.broker_id

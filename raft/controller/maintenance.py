@@ -7,7 +7,7 @@ gets no leadership, and short enough that the load is soon even again after a ro
 """
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 
 from ottla.log.model import BrokerEpoch, BrokerId
 
@@ -118,6 +118,17 @@ def next_replicas(image: MetadataImage, names: Collection[str]) -> AlterPartitio
                 load.update(replicas[1:])
                 changes.append(Reassignment(topic.topic_id, number, replicas))
     return AlterPartitionReassignments(tuple(changes)) if changes else None
+
+
+def awaiting_replicas(image: MetadataImage, names: Collection[str]) -> Iterator[tuple[str, BrokerId]]:
+    """Yield the partitions of these topics that get more replicas but still depend on one, each with its leader."""
+    if count_machines({number: broker for number, broker in image.brokers.items() if broker.willing}) < REPLICAS:
+        return
+    for name in sorted(image.topics.keys() & names):
+        for number, partition in enumerate(image.topics[name].partitions):
+            is_single = len(partition.replicas) - len(partition.adding) == 1
+            if is_single and not partition.pinned and partition.leader is not None:
+                yield f"{name}-{number}", partition.leader
 
 
 def _extended(image: MetadataImage, replicas: tuple[BrokerId, ...], able: list[BrokerId]) -> tuple[BrokerId, ...]:

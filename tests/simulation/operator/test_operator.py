@@ -34,6 +34,11 @@ def test_a_founder_without_its_mount_begins_no_second_cluster() -> None:
 
 
 @pytest.mark.long
+def test_the_founder_loses_its_disk_right_after_the_cluster_has_grown() -> None:
+    run(84, Plan(("replace_disks",), nodes=3, is_grown=True, is_throttled=False, has_snapshots=False))
+
+
+@pytest.mark.long
 def test_a_late_mount_hides_no_only_replica() -> None:
     play("mount")
 

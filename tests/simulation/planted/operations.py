@@ -3,7 +3,7 @@
 from dataclasses import replace
 from typing import Any
 
-from ottla.broker.server.readiness import Readiness
+from ottla.broker.server import readiness
 from ottla.cli.manage import nodes
 from ottla.log.partition import partition_log, recovery
 from ottla.log.segment.segment_names import TXN_INDEX_SUFFIX
@@ -38,8 +38,13 @@ def _follow_any_record(role: QuorumRole) -> None:
 
 OPERATIONS = {
     "settled_without_replicas": Bug(
-        put(Readiness, "_replicas_of_predecessor", lambda *_: iter(())),
+        put(readiness.Readiness, "_replicas_of_predecessor", lambda *_: iter(())),
         "A successor is not settled until it has its predecessor's replicas",
+        "docs/reference/http.md",
+    ),
+    "settled_with_single_internal_replica": Bug(
+        put(readiness, "awaiting_replicas", lambda *_: iter(())),
+        "The new nodes of a grown cluster are not settled until the internal topics have more replicas",
         "docs/reference/http.md",
     ),
     "founder_begins_second_cluster": Bug(
