@@ -59,7 +59,7 @@ SCRUB_TESTS = {
 
 OPERATOR_TESTS = {
     "settled_without_replicas": "test_disks_are_replaced_in_turn",
-    "settled_with_single_internal_replica": "test_the_founder_loses_its_disk_right_after_the_cluster_has_grown",
+    "settled_with_single_internal_replica": "test_a_grown_cluster_is_settled_when_its_internal_topics_are_replicated",
     "founder_begins_second_cluster": "test_a_founder_without_its_mount_begins_no_second_cluster",
     "only_copy_moves_to_successor": "test_a_late_mount_hides_no_only_replica",
     "log_starts_at_first_segment": "test_a_deleted_segment_is_fetched_again",

@@ -60,13 +60,17 @@ async def drain_in_turn(terminal: Terminal, rng: Random) -> None:
         await terminal.command(f"node undrain {number}", lambda client, node=number: client.admin.undrain_node(node))
 
 
-async def grow(terminal: Terminal, size: int, topics: list[str]) -> None:
-    """Section "Add a node" until there are ``size``, and give the topics three replicas."""
+async def grow(terminal: Terminal, size: int) -> None:
+    """Section "Add a node" until there are ``size``."""
     added = [terminal.add_machine() for _ in range(size - len(terminal.members))]
     for member in added:
         terminal.start(member)
     for member in added:
         await terminal.settled(member)
+
+
+async def replicate(terminal: Terminal, topics: list[str]) -> None:
+    """Give the topics of a grown cluster three replicas."""
     for topic in topics:
 
         async def add_replicas(client: Client, topic: str = topic) -> None:
@@ -81,7 +85,7 @@ async def grow(terminal: Terminal, size: int, topics: list[str]) -> None:
 async def decommission(terminal: Terminal, rng: Random) -> None:
     """Section "Remove or replace a node": add a new one, move all replicas off an old one, stop it and remove it."""
     old = rng.choice(terminal.members)
-    await grow(terminal, len(terminal.members) + 1, [])
+    await grow(terminal, len(terminal.members) + 1)
     number = (await terminal.node_ids())[old.host]
 
     async def vacate(client: Client) -> None:

@@ -134,7 +134,11 @@ class Run:
     async def _load(self) -> None:
         await self.workload.start(replication=1 if self.plan.is_grown else 3)
         if self.plan.is_grown:
-            await procedures.grow(self.terminal, self.plan.nodes, self.workload.topics)
+            await procedures.grow(self.terminal, self.plan.nodes)
+            image = max((_parts(each).machine.image for each in self.terminal.members), key=lambda each: each.index)
+            if len(image.topics["__transaction_state"].partitions[0].isr) == 1:
+                raise Violation("the grown cluster is settled, and only its founder has the state of transactions")
+            await procedures.replicate(self.terminal, self.workload.topics)
         if DESTRUCTIVE.isdisjoint(self.plan.scenes):
             await self.workload.add_single_replicas()
 

@@ -34,8 +34,8 @@ def test_a_founder_without_its_mount_begins_no_second_cluster() -> None:
 
 
 @pytest.mark.long
-def test_the_founder_loses_its_disk_right_after_the_cluster_has_grown() -> None:
-    run(84, Plan(("replace_disks",), nodes=3, is_grown=True, is_throttled=False, has_snapshots=False))
+def test_a_grown_cluster_is_settled_when_its_internal_topics_are_replicated() -> None:
+    run(0, Plan((), nodes=3, is_grown=True, is_throttled=False, has_snapshots=False))
 
 
 @pytest.mark.long
