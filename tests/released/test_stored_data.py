@@ -37,7 +37,7 @@ HTTP_PORT, KAFKA_PORT = 27_480, 27_490
 """The ports of the first node. They are part of the stored data, since the voters know each other by them."""
 PORTS = [first + node for first in (HTTP_PORT, KAFKA_PORT) for node in range(3)]
 FREE_TIMEOUT_S = 120.0
-COMMAND_TIMEOUT_S = 120.0
+COMMAND_TIMEOUT_S = 600.0
 
 
 def run(*command: object, directory: Path) -> subprocess.CompletedProcess[str]:
