@@ -381,7 +381,11 @@ class HttpServer:
             return self._not_ready()
         if (unsettled := components.readiness.unsettled()) is not None:
             return problem(503, "OTTLA-NOT-SETTLED", unsettled.reason, hint=unsettled.remedy, retriable=True)
-        return web.json_response({"status": "settled", "state": "ready"})
+        body = {"status": "settled", "state": "ready"}
+        if absent := components.readiness.absent_members():
+            names = ", ".join(f"n{number}" for number in absent)
+            body["warning"] = f"Other nodes are down: {names}. Stopping one more may stop the cluster."
+        return web.json_response(body)
 
     async def _ca(self, request: web.Request) -> web.Response:
         certificates = self._node.certificates

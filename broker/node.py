@@ -427,6 +427,9 @@ class Node:
             clock=self.clock,
             path=self.path,
             version=self.version,
+            # The further processes of a machine are not eligible, and join the first one.
+            founds_alone=self.settings.quorum_eligible
+            and {*self.settings.join_addresses} <= {(local.host, local.port)},
             describe_tls=self._describe_tls,
         )
         self.metrics.add_gauges(report)

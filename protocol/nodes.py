@@ -89,7 +89,7 @@ class DescribeNodeResponse(Message, tag="describe_node"):
     current one. ``sealed`` means that the downgrade guard is set: no release without this level starts on its data
     directory. ``open_level`` is the level whose features the node can use; it rises to the cluster's when all nodes
     have set the guard. ``tls`` is None for releases without TLS, and ``balance`` below level 3. ``members`` are
-    the nodes that run or have replicas. Releases before 0.3.0 report neither these nor ``unsettled``.
+    the nodes that run or have replicas. Releases before 0.3.0 report no fields from ``unsettled`` on.
     """
 
     node_id: BrokerId
@@ -118,6 +118,7 @@ class DescribeNodeResponse(Message, tag="describe_node"):
     remote: RemoteStoreDescription | None = None  # None: neither the node nor its cluster has a store
     unsettled: Unsettled | None = None  # of a node that serves clients
     members: tuple[tuple[int, str, int], ...] = ()
+    founds_alone: bool = False  # on an empty directory, it would found a cluster without asking another node
     differing: tuple[str, ...] = ()  # some partitions whose replicas differed without a majority
 
 

@@ -46,6 +46,7 @@ class NodeReporter:
         clock: Clock,
         path: Path,
         version: str,
+        founds_alone: bool = False,
         describe_tls: Callable[[], TlsDescription | None] = lambda: None,
     ) -> None:
         self._components = components
@@ -54,6 +55,7 @@ class NodeReporter:
         self._clock = clock
         self._path = path
         self._version = version
+        self._founds_alone = founds_alone
         self._started_s = clock.monotonic()
         self._tally = PartitionTotals()
 
@@ -104,6 +106,7 @@ class NodeReporter:
             remote=None if components.remote is None else components.remote.describe(),
             unsettled=components.readiness.unsettled() if state in ("ready", "isolated") else None,
             members=tuple((n, each.host, each.port) for n, each in brokers if not each.fenced or replicas[n]),
+            founds_alone=self._founds_alone,
         )
 
     def _balance(self) -> BalanceDescription | None:

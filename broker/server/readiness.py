@@ -28,7 +28,7 @@ from ottla.raft.controller.balance_planner import BalancePolicy
 from ottla.raft.controller.maintenance import awaiting_replicas
 from ottla.raft.controller.voter_manager import expected_step
 from ottla.raft.membership.quorum_role import QuorumRole
-from ottla.raft.metadata.image import Broker, MetadataImage, Topic
+from ottla.raft.metadata.image import ANY_REPLICA, Broker, MetadataImage, Partition, Topic
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 
 from ..replication.replica_manager import changed_topics, replaced_topics
@@ -91,6 +91,11 @@ def predecessors(image: MetadataImage, own: Broker) -> list[Broker]:
         if number != own.broker_id and (other.host, other.port) == (own.host, own.port)
         if number in image.successors or image.open_level < AUTO_BALANCE_LEVEL
     ]
+
+
+def _awaits_election(image: MetadataImage, state: Partition) -> bool:
+    """Return whether a recovered quorum is about to elect one of the partition's running replicas."""
+    return state.last_known_leader == ANY_REPLICA and any(image.brokers[each].active for each in state.replicas)
 
 
 class Readiness:
@@ -164,6 +169,12 @@ class Readiness:
         """Return the first reason why the next node must not be stopped, or None. The node must be ready."""
         return next(self._reasons(self._machine.image), None)
 
+    def absent_members(self) -> list[BrokerId]:
+        """Return the other nodes that are down and have replicas or a vote. They do not keep this one from settling."""
+        voters, replicas = self._quorum.voters, self._machine.replicas.load.replicas
+        brokers = sorted(self._machine.image.brokers.items())
+        return [number for number, each in brokers if each.fenced and (replicas[number] or number in voters)]
+
     def _reasons(self, image: MetadataImage) -> Iterator[Unsettled]:
         own = image.brokers.get(self._local)
         if own is None or own.fenced or self.is_isolated or self._quorum.leader_id is None:
@@ -187,13 +198,13 @@ class Readiness:
                 )
 
     def _held_by(self, broker: BrokerId) -> tuple[int, list[str]]:
-        """Return how many of a broker's partitions have a leader, and the names of the others."""
+        """Return how many of a broker's partitions have a leader or are about to, and the names of the others."""
         total = self._machine.replicas.load.replicas[broker]
         leaderless = [
             f"{topic.name}-{number}"
             for topic in (self._machine.replicas.topics_of(broker) if total else ())
             for number, state in enumerate(topic.partitions)
-            if state.leader is None and broker in state.replicas
+            if state.leader is None and broker in state.replicas and not _awaits_election(self._machine.image, state)
         ]
         return total - len(leaderless), leaderless
 
@@ -204,7 +215,9 @@ class Readiness:
             is_on = image.open_level >= AUTO_BALANCE_LEVEL and BalancePolicy.of(image).mode != "off"
             command = f"ottla node replace {number} --by {self._local}"
             remedy = f"They move only on request: {command}"
-            if is_on and not other.drained:
+            if is_on and other.drained:
+                remedy = f"n{number} is drained, so no move starts by itself: ottla node undrain {number}"
+            elif is_on:
                 remedy = f"{WAIT} If ottla status shows that none of them moves: {command}"
             yield Unsettled(f"it must still take over {count:,} replica{'s' * (count > 1)} of n{number}", remedy)
         if leaderless:

@@ -385,7 +385,9 @@ def _node(
     if details is None:
         reason = f": {node.problem.rstrip('.')}" if node.problem else ""
         then = "Start it, or read its log."
-        if endpoint.drained:
+        if cluster.quorum_leader is None:
+            then += " If it runs on an empty directory, it waits for a quorum: check that its disk is mounted."
+        elif endpoint.drained:
             then = f"Start it. If it is not to come back, move its replicas away: ottla node decommission {name[1:]}"
         elif cluster.balance is not None and cluster.balance.mode != "off":
             replicas = _describe_repair(endpoint.broker_id, cluster, topics)
@@ -402,6 +404,9 @@ def _node(
         )
     if details is not None:
         yield from _disk(name, details.free_bytes if details.room_bytes is None else details.room_bytes)
+        if details.founds_alone and any(each.endpoint.host != endpoint.host for each in cluster.nodes):
+            what = f"{name} has no other nodes in --join. Without its disk, it could found a second cluster."
+            yield DoctorFinding(ADVICE, what, "Name the other nodes in its setting join, for its next start.")
         if details.files_problem:
             then = "Raise its hard limit (ulimit -Hn, or LimitNOFILE of systemd) and restart it, or delete topics."
             yield DoctorFinding(ERROR, f"{name}: {details.files_problem}.", then)
@@ -457,7 +462,10 @@ def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
         yield DoctorFinding(ERROR, what, then)
     leaderless = [name for name, _, p in partitions if p.leader is None and not running.issuperset(p.replicas)]
     if leaderless:
-        then = "Start the nodes of the replicas. If these are lost for good: ottla partition elect TOPIC --unclean"
+        then = (
+            "Start the nodes of the replicas, and check their mounts and their network. If these disks are lost for "
+            "good, give up their records: ottla node decommission N, then ottla partition elect TOPIC --unclean"
+        )
         yield DoctorFinding(ERROR, f"{_few_have(leaderless)} no leader.", then)
     starved = [name for name, topic, p in partitions if p.leader is not None and len(p.isr) < _min_insync(topic, p)]
     if starved:

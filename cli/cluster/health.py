@@ -61,11 +61,13 @@ def observe(
 ) -> dict[str, Any]:
     """Query the voters, and all nodes that run or have replicas. Before a cluster is bootstrapped, query ``seeds``.
 
-    The members are taken from the first of these nodes that knows them. If the nodes belong to several clusters, this
-    is not healthy, and ``clusters`` has the addresses of each.
+    If the nodes belong to several clusters, this is not healthy, and ``clusters`` has the addresses of each.
     """
     accounts = [(address, account) for address in seeds if (account := probe(*address)) is not None]
-    account = _first_account([account for _, account in accounts])
+    account = _best_account([account for _, account in accounts])
+    if account.get("quorum_leader") is None:  # the named nodes may be isolated
+        others = [(str(host), int(port)) for _, host, port in account.get("voters", ())]
+        account = _best_account([account, *filter(None, (probe(*each) for each in others if each not in seeds))])
     listed = (*account.get("voters", ()), *account.get("members", ()))
     members = {int(number): (str(host), int(port)) for number, host, port in listed}
     nodes: list[tuple[int | None, HostAndPort]] = [*sorted(members.items())] or [(None, seed) for seed in seeds]
@@ -84,9 +86,12 @@ def observe(
     }
 
 
-def _first_account(accounts: list[dict[str, Any]]) -> dict[str, Any]:
+def _best_account(accounts: list[dict[str, Any]]) -> dict[str, Any]:
+    """Return the newest view of the first cluster. An isolated node knows neither the leader nor the latest members."""
     informed = [account for account in accounts if account.get("voters")]
-    return next(iter(informed or accounts), {})
+    same = [each for each in informed if each.get("cluster_id") == informed[0].get("cluster_id")]
+    newest = max(same, key=lambda each: (bool(each.get("quorum_leader")), each.get("applied_index", 0)), default=None)
+    return newest or next(iter(accounts), {})
 
 
 def _row(

@@ -58,6 +58,11 @@ def test_an_observer_that_is_not_settled_makes_the_cluster_unhealthy(capsys: pyt
     assert "n4 is not settled: it must still take over 3 replicas of n5." in capsys.readouterr().err
 
 
+def test_the_leader_is_known_although_the_named_node_is_isolated() -> None:
+    seen = observe([("a", 1)], lambda host, port: account(None if host == "a" else 2), lambda host, port: host != "a")
+    assert (seen["healthy"], seen["quorum_leader"]) == (False, 2)
+
+
 def test_a_voter_that_nobody_named_counts_too() -> None:
     health = observe([("a", 1)], lambda host, port: None if host == "b" else account(1), lambda host, port: True)
     assert not health["healthy"]

@@ -8,6 +8,7 @@ import aiohttp
 import pytest
 
 from ottla.broker.server.second_cluster import CODE, FILE_NAME
+from ottla.cli.cluster import doctor
 from ottla.raft.membership.unsafe_recovery import BeginRecovery, query_survivor
 
 from .crashing_storage import CrashingStorage, SeededRandomSource
@@ -31,6 +32,15 @@ async def found_second_cluster(cluster) -> CrashingStorage:
     disk = await start_empty(cluster, "b1")
     await until_settled(cluster, "b1")
     return disk
+
+
+def test_the_doctor_names_a_node_that_would_found_a_second_cluster() -> None:
+    async def story(cluster) -> None:
+        await grown(cluster)
+        described = await as_client(cluster, lambda client: client.admin.describe_cluster())
+        assert [each.what[:2] for each in doctor.examine(described, (), {}) if "--join" in each.what] == ["n1"]
+
+    check(story, **GROWN)
 
 
 def test_with_a_secret_it_waits_for_the_members_and_never_serves_alone() -> None:

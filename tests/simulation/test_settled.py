@@ -155,6 +155,7 @@ def test_nodes_settle_after_all_restart_and_while_another_is_gone_for_good() -> 
         cluster.kill("b4")
         await asyncio.sleep(5)
         assert [await health(cluster, host) for host in ("b1", "b2", "b3")] == [""] * 3
+        assert cluster.members["b1"].node.components.readiness.absent_members() == [4]
         await cluster.stop("b1")
         cluster.start("b1")
         await until_settled(cluster, "b1")
