@@ -84,6 +84,23 @@ def recover(servers: str, output: Output, chosen: int | None, cluster_id: str | 
     run_async(_begin(address, node, secret))
 
 
+def without_second_clusters(found: Survivors) -> Survivors:
+    """Return a problem in place of each node that began its own cluster at the address of another one's member."""
+    responses = {address: each for address, each in found.items() if not isinstance(each, str)}
+    originals = {
+        responses[member].cluster_id: each.cluster_id
+        for each in responses.values()
+        for member in each.members
+        if member in responses and responses[member].cluster_id != each.cluster_id
+    }
+    problems = {
+        address: f"it is in a second cluster, {each.cluster_id}, not in {originals[each.cluster_id]}"
+        for address, each in responses.items()
+        if each.cluster_id in originals
+    }
+    return {**found, **problems}
+
+
 def newest_generation(found: Survivors) -> "dict[str, Survivor]":
     """Return the nodes that responded, without those that still follow an older quorum, each once."""
     responses = {address: each for address, each in found.items() if not isinstance(each, str)}
@@ -176,7 +193,7 @@ async def _probe_survivors(servers: str, secret: bytes | None) -> Survivors:
             found.update(zip(left, responses, strict=True))
             known = [member for each in responses if not isinstance(each, str) for member in each.members]
             left = [member for member in dict.fromkeys(known) if member not in found]
-    return found
+    return without_second_clusters(found)
 
 
 async def _probe_node(session: "aiohttp.ClientSession", address: str, secret: bytes | None) -> "Survivor | str":

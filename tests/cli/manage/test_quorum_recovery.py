@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from ottla.cli.main import run
-from ottla.cli.manage.quorum import advice, best_of, newest_generation, survivor_rows
+from ottla.cli.manage.quorum import advice, best_of, newest_generation, survivor_rows, without_second_clusters
 from ottla.client import sync
 from ottla.client.testing import cluster
 from ottla.raft.peers.identity import Generation
@@ -49,6 +49,13 @@ def test_nodes_of_an_older_quorum_are_shown_and_not_chosen() -> None:
         (2, None),
         (None, "no answer"),
     ]
+
+
+def test_a_founder_in_a_second_cluster_is_no_survivor() -> None:
+    founder = replace(node(1, leader=1, voters=(1,)), cluster_id="second", members=(A,))
+    found = without_second_clusters({"other-name:1": founder, A: founder, B: replace(node(2), members=(A, B, C))})
+    assert "ottla quorum recover --from 2" in advice(newest_generation(found))
+    assert ["second cluster" in str(row["problem"]) for row in survivor_rows(found)] == [True, True, False]
 
 
 @pytest.mark.long
