@@ -54,6 +54,7 @@ from .replica import Replica
 from .replica_roles import FollowerStep, PartitionFollower
 from .replica_session import HELD_BACK_S_MAX, RESPONSE_BYTES_MAX
 from .throttle import TokenBucket
+from .truncation_guard import TruncationGuard, committed_above
 
 log = structlog.get_logger(__name__)
 
@@ -82,9 +83,11 @@ class ReplicaFetcher:
         on_bug: OnBug,
         follower_throttle: TokenBucket | None = None,
         absent: AbsentReplicas | None = None,
+        guard: TruncationGuard | None = None,
     ) -> None:
         self.leader = leader
         self._absent = absent
+        self._guard = guard
         self._follower_throttle = follower_throttle
         self._connect = connect
         self._wait_ms_max = int(wait_s_max * 1000)
@@ -338,11 +341,27 @@ class ReplicaFetcher:
             self._take_notice(key, replica, follower, result.removed, result.log_start_offset or Offset(0))
             return
         step = follower.handle_response(result, replica.log.log_end_offset, replica.log.end_offset_for_epoch)
-        if step.truncate_to is not None and _cuts_into_compacted(replica, step.truncate_to):
-            step = FollowerStep(reset_to=result.log_start_offset or Offset(0))
+        if step.truncate_to is not None:
+            self._truncate(key, replica, follower, step.truncate_to, result)
+            return
         if step.wait:
             log.debug("replica.waits", partition=str(replica.name), error=result.error.name, why=result.message)
         self._take_step(key, replica, follower, step, batches)
+
+    def _truncate(
+        self, key: TopicIdPartition, replica: Replica, follower: PartitionFollower, offset: Offset, result: FetchResult
+    ) -> None:
+        guard, committed = self._guard, committed_above(replica, offset)
+        if guard is not None and guard.refuses(replica, offset, result.high_watermark):
+            self._tasks.begin(guard.depose(replica, follower, offset), f"depose-leader-{replica.name}")
+            self._later(key, DAMAGED_RETRY_S)
+            return
+        step = FollowerStep(truncate_to=offset)
+        if _cuts_into_compacted(replica, offset):
+            step = FollowerStep(reset_to=result.log_start_offset or Offset(0))
+        self._take_step(key, replica, follower, step, memoryview(b""))
+        if guard is not None and committed and not committed_above(replica, offset):  # otherwise it was postponed
+            guard.note_dropped(replica, offset, committed)
 
     def _take_notice(
         self, key: TopicIdPartition, replica: Replica, follower: PartitionFollower, notice: RemovalNotice, start: Offset

@@ -75,6 +75,7 @@ from ..replication.replica_fetcher import ReplicaFetcher, ReplicaFetcherManager
 from ..replication.replica_manager import ReplicaManager
 from ..replication.scrub_steps import ScrubSteps
 from ..replication.scrubber import Scrubber
+from ..replication.truncation_guard import TruncationGuard
 from ..resources.environment import Environment
 from ..security.audit import SecurityLog
 from ..settings import Settings
@@ -188,6 +189,8 @@ class Components(QuorumComponents):
         metrics.add_gauges(self.log_cleaner)
         metrics.add_gauges(self.scrubber)
         metrics.add_gauges(self.manager.loader)
+        self.truncation_guard = TruncationGuard(lambda: self.manager.image, lambda *call: self.sdk_handlers.ask(*call))
+        metrics.add_gauges(self.truncation_guard)
         self.fetchers = ReplicaFetcherManager(self._make_fetcher)
         self.offline_reporter = OfflineReporter(self.manager, self.channel)
         self.damaged_replicas = DamagedReplicas(self.manager, self.channel, lambda *call: self.sdk_handlers.ask(*call))
@@ -600,6 +603,7 @@ class Components(QuorumComponents):
             on_bug=self.manager.on_bug,
             follower_throttle=self.manager.follower_throttle,
             absent=self.manager.absent,
+            guard=self.truncation_guard,
         )
 
     def _directory_failed(self, failed: LogManager) -> None:

@@ -1,14 +1,17 @@
 """A voter starts on an old copy of its disk, as after the return to a snapshot of a virtual machine."""
 
 import asyncio
+from pathlib import Path
 from unittest import mock
 
 import pytest
 
 from ottla.broker.server.registration import RunRegistration
-from ottla.broker.server.startup import OLD_COPY_NAME
+from ottla.broker.server.startup import FILE_NAME, OLD_COPY_NAME
 from ottla.client.client import connect
+from ottla.log.partition.checkpoint import write_atomically
 
+from .damage.files import read_files
 from .world import CLIENT, Member, SimulatedCluster, simulate
 
 
@@ -73,4 +76,76 @@ def test_the_node_votes_again_and_does_not_lead_with_its_old_records(is_interrup
         assert await cluster.loop.spawn(CLIENT, read(cluster)) == b"not in the copy"
 
     outcome = simulate(1, story, observers=1)
+    assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
+
+
+async def values(cluster: SimulatedCluster, count: int) -> list[bytes]:
+    async with connect(cluster.servers) as client, client.consumer("t", start="earliest") as consumer:
+        records = aiter(consumer)
+        async with asyncio.timeout(30):
+            return [(await anext(records)).value for _ in range(count)]
+
+
+async def stopped_in_turn(cluster: SimulatedCluster):
+    """Stop the whole cluster. The logs of the last node return to a snapshot from before the second record."""
+
+    async def write(value: bytes) -> None:
+        async with connect(cluster.servers) as client, client.producer() as producer:
+            if value == b"old":
+                await client.admin.create_topic("t", partitions=1, replication=3)
+            await producer.send("t", value)
+        await asyncio.sleep(6)  # the followers store the high watermark
+
+    cluster.start_all()
+    await cluster.until_ready()
+    first, second, last = cluster.members.values()
+    await cluster.loop.spawn(CLIENT, write(b"old"))
+    logs = last.node.path / "logs"
+    snapshot = read_files(last.storage, logs)
+    await cluster.loop.spawn(CLIENT, write(b"new"))
+    for member in (first, second, last):
+        cluster.kill(member.host)
+        await asyncio.sleep(6)
+    for name in read_files(last.storage, logs):
+        last.storage.remove(logs / name)
+    for name, data in snapshot.items():
+        write_atomically(last.storage, logs / name, data)
+    return first, second, last
+
+
+def test_a_follower_deposes_a_leader_that_cannot_know_that_it_is_an_old_copy() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        first, second, last = await stopped_in_turn(cluster)
+        cluster.start(last.host)
+        cluster.start(first.host)
+        await asyncio.sleep(20)
+        cluster.start(second.host)
+        await cluster.until_ready()
+        await cluster.until(cluster.in_sync, "in sync")
+        assert [each.node.components.truncation_guard.dropped for each in (first, second, last)] == [0, 0, 0]
+        assert await cluster.loop.spawn(CLIENT, values(cluster, 2)) == [b"old", b"new"]
+
+    outcome = simulate(1, story)
+    assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
+
+
+def test_a_follower_reports_the_committed_records_that_an_unclean_election_removes() -> None:
+    async def elect(cluster: SimulatedCluster, node: int) -> None:
+        async with connect(cluster.servers) as client:
+            await client.admin.elect_leaders([("t", 0)], unclean=True, leader=node)
+
+    async def story(cluster: SimulatedCluster) -> None:
+        first, second, last = await stopped_in_turn(cluster)
+        last.storage.remove(Path(f"/{last.host}/{FILE_NAME}"))  # so the quorum does not trust its replicas
+        cluster.start(last.host)
+        cluster.start(first.host)
+        await asyncio.sleep(20)
+        await cluster.loop.spawn(CLIENT, elect(cluster, last.node.components.node_id))
+        await asyncio.sleep(5)
+        cluster.start(second.host)
+        await cluster.until_ready()
+        await cluster.until(cluster.in_sync, "in sync")
+        assert [each.node.components.truncation_guard.dropped for each in (first, second, last)] == [1, 1, 0]
+
+    outcome = simulate(1, story)
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"

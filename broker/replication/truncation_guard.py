@@ -1,0 +1,64 @@
+"""Keeps a leader that has lost committed records from removing them on its followers, too.
+
+A disk can return to a snapshot of the node's last run without a trace: the node then seems to have been killed, and
+stays in the ELR. Only a follower notices it, when it is told to truncate below its high watermark.
+
+That is also the intended result of an unclean election. But such an election empties the ELR. So a follower objects
+only while the ELR has another candidate, and the leader has committed nothing in place of these records. The leader
+then gives up its replica, as after a scrub. Each objection uses up a member of the ELR, so they cannot repeat forever.
+"""
+
+from collections.abc import Callable, Iterable
+
+import structlog
+
+from ottla.log.model import Offset
+from ottla.protocol.features import REPLICA_COMPARISON_LEVEL
+from ottla.protocol.scrub import ScrubReplicaRequest
+from ottla.raft.metadata.feature_levels import level_to_use
+from ottla.raft.metadata.image import MetadataImage
+
+from .damaged_replicas import ASK_S, Ask
+from .replica import Replica
+from .replica_roles import PartitionFollower
+
+log = structlog.get_logger(__name__)
+
+
+class TruncationGuard:
+    """Judges the truncations of one broker's followers that would remove committed records."""
+
+    def __init__(self, image: Callable[[], MetadataImage], ask: Ask) -> None:
+        self.dropped = 0
+        self._image = image
+        self._ask = ask
+
+    def gauges(self) -> Iterable[tuple[str, str, float]]:
+        """Yield the gauges for `/metrics`."""
+        yield "ottla_log_committed_dropped", "Committed offsets that followers dropped for a new leader", self.dropped
+
+    def refuses(self, replica: Replica, truncate_to: Offset, leader_high_watermark: Offset | None) -> bool:
+        """Return whether the follower must keep its records, and call ``depose``."""
+        image = self._image()
+        state = image.partition(replica.topic_id, replica.partition)
+        if state is None or not state.elr or level_to_use(image) < REPLICA_COMPARISON_LEVEL:
+            return False
+        return committed_above(replica, truncate_to) > 0 and (leader_high_watermark or 0) <= truncate_to
+
+    async def depose(self, replica: Replica, follower: PartitionFollower, truncate_to: Offset) -> None:
+        """Tell the leader to give up its replica. If it does not, its next response causes another call."""
+        problem = f"it lacks the committed offsets {truncate_to} to {replica.high_watermark - 1}, which a follower has"
+        log.error("replica.leader_lacks_records", partition=str(replica.name), leader=follower.leader, problem=problem)
+        position = replica.topic_id, replica.partition, follower.leader_epoch
+        await self._ask(follower.leader, ScrubReplicaRequest("follower", *position, "condemn", problem=problem), ASK_S)
+
+    def note_dropped(self, replica: Replica, truncate_to: Offset, count: int) -> None:
+        """Report that a follower has dropped ``count`` committed offsets."""
+        self.dropped += count
+        hint = "The leader lacks them, as after an unclean election."
+        log.error("log.committed_dropped", partition=str(replica.name), first=truncate_to, count=count, hint=hint)
+
+
+def committed_above(replica: Replica, offset: Offset) -> int:
+    """Return how many offsets of the replica's log, from ``offset`` on, it knows to be committed."""
+    return max(0, replica.high_watermark - max(offset, replica.log.log_start_offset))
