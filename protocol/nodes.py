@@ -120,6 +120,7 @@ class DescribeNodeResponse(Message, tag="describe_node"):
     members: tuple[tuple[int, str, int], ...] = ()
     founds_alone: bool = False  # on an empty directory, it would found a cluster without asking another node
     differing: tuple[str, ...] = ()  # some partitions whose replicas differed without a majority
+    replaced_directories: tuple[str, ...] = ()  # log directories that were found empty in the last day
 
 
 # --- clients ----------------------------------------------------------------------------------------------------------

@@ -75,7 +75,7 @@ class NodeReporter:
     async def describe(self, state: str) -> DescribeNodeResponse:
         """Return the node's current description. ``state`` is its stage, such as ``ready``."""
         await self.renew()
-        components, quorum = self._components, self._components.quorum
+        components, quorum, logs = self._components, self._components.quorum, self._components.logs
         leader, replicas = quorum.leader_id, components.machine.replicas.load.replicas
         brokers = sorted(components.machine.image.brokers.items())
         return DescribeNodeResponse(
@@ -107,6 +107,7 @@ class NodeReporter:
             unsettled=components.readiness.unsettled() if state in ("ready", "isolated") else None,
             members=tuple((n, each.host, each.port) for n, each in brokers if not each.fenced or replicas[n]),
             founds_alone=self._founds_alone,
+            replaced_directories=tuple(str(each.path) for each in logs.managers if logs.on_probation(each)),
         )
 
     def _balance(self) -> BalanceDescription | None:

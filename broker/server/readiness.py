@@ -37,6 +37,7 @@ ISOLATED_SESSIONS = 2
 FOUNDED_S = 3.0
 """Members query a silent one every second, also during the election that its loss may cause."""
 WAIT = "Wait, and stop no other node meanwhile."
+NO_LEADER = 'There is no leader to copy from. Start the other nodes, or see "No leader" in the operations guide.'
 NO_CONTROLLER = "Check its network, and that a majority of the voters runs."
 
 
@@ -81,6 +82,15 @@ class IsrCatchUp:
         if count == 1:
             return f"its replica of {name}-{min(numbers)} is not in sync yet"
         return f"{count:,} of its replicas are not in sync yet, such as {name}-{min(numbers)}"
+
+    def has_leaders(self, image: MetadataImage) -> bool:
+        """Return whether any of these replicas has a leader with which it can catch up."""
+        return any(
+            state.leader is not None
+            for name, numbers in self._waiting.items()
+            for number, state in enumerate(image.topics[name].partitions if name in image.topics else ())
+            if number in numbers
+        )
 
 
 def predecessors(image: MetadataImage, own: Broker) -> list[Broker]:
@@ -184,7 +194,8 @@ class Readiness:
         for other in replaced:
             yield from self._replicas_of_predecessor(image, other)
         if (missing := self._replicas.missing) is not None:
-            yield Unsettled(missing, f"{WAIT} If this lasts: ottla doctor")
+            remedy = f"{WAIT} If this lasts: ottla doctor" if self._replicas.has_leaders(image) else NO_LEADER
+            yield Unsettled(missing, remedy)
         yield from self._votes(image, replaced)
         for name, leader in () if own.disk_epochs else awaiting_replicas(image, self._grown_topics):
             if leader != self._local:

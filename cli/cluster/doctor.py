@@ -22,6 +22,7 @@ from ..sdk import advise, describe_cluster, missing_permission, with_client
 from .kafka_probe import kafka_addresses, probe_kafka
 from .status import (
     automatic_replacement,
+    awaits_upgrade,
     describe_stranger,
     describe_takeover,
     is_behind,
@@ -323,7 +324,7 @@ def _nodes(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -
             old = node.endpoint.broker_id
             then = f"Move the replicas of n{old} to other nodes, and remove it: ottla node decommission {old}"
             if (automatic := automatic_replacement(cluster, old)) is not None:
-                then = describe_takeover(automatic)
+                then = describe_takeover(automatic, cluster)
             yield DoctorFinding(
                 WARNING, f"n{old} is gone: n{new} runs at its address, with another data directory.", then
             )
@@ -407,6 +408,9 @@ def _node(
         if details.founds_alone and any(each.endpoint.host != endpoint.host for each in cluster.nodes):
             what = f"{name} has no other nodes in --join. Without its disk, it could found a second cluster."
             yield DoctorFinding(ADVICE, what, "Name the other nodes in its setting join, for its next start.")
+        for path in details.replaced_directories:
+            what = f"{name} found {path} empty in the last day, and copies its replicas there."
+            yield DoctorFinding(ADVICE, what, "Unless that is a new disk, mount the old one and restart the node.")
         if details.files_problem:
             then = "Raise its hard limit (ulimit -Hn, or LimitNOFILE of systemd) and restart it, or delete topics."
             yield DoctorFinding(ERROR, f"{name}: {details.files_problem}.", then)
@@ -493,7 +497,7 @@ def _remedy_for_missing(cluster: "ClusterDescription", partitions: "list[Partiti
     missing = {replica for p in partitions for replica in p.replicas if replica not in (*p.isr, *p.adding)}
     rebuilt = {replica for p in partitions if p.move == "repair" for replica in p.removing}
     is_automatic = all(replica in rebuilt or automatic_replacement(cluster, replica) for replica in missing)
-    if is_automatic and not _is_repair_held_back(cluster, ignored=["no_leader"]):
+    if is_automatic and not _is_repair_held_back(cluster, ignored=["no_leader"]) and not awaits_upgrade(cluster):
         return "They are repaired automatically. To watch this: ottla partition ls --reassigning"
     if missing <= replaced_nodes(cluster).keys():
         return "Their nodes are gone: see the warnings about these. To see which are missing: ottla partition ls"

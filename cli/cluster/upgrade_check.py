@@ -17,7 +17,7 @@ from ..output import Output, counted, show_document, show_table, talk
 from ..problems import EXIT_DONE, EXIT_FAILED, NotFound
 from ..sdk import describe_cluster, require_permission, with_client
 from .start import CONFIG_FILE, read_config
-from .status import idle_voters, summarize, voters_of
+from .status import idle_voters, replaced_nodes, summarize, voters_of
 from .upgrade import hindrances, is_usable, level_of, next_level, responses_of, superseded_nodes
 
 if TYPE_CHECKING:
@@ -129,7 +129,10 @@ def _settings(nodes: "Mapping[int, Collection[ConfigEntry]]", here: Collection[s
 def order_of(cluster: "ClusterDescription") -> list[int]:
     """Return the order in which to upgrade the nodes: observers, voters, and the quorum's leader last."""
     voters = voters_of(cluster)
-    numbers = {int(node.endpoint.broker_id) for node in cluster.nodes} - {*superseded_nodes(cluster)}
+    numbers = {int(node.endpoint.broker_id) for node in cluster.nodes} - {
+        *superseded_nodes(cluster),
+        *replaced_nodes(cluster),
+    }
     return sorted(numbers, key=lambda number: (number == cluster.quorum_leader, number in voters, number))
 
 

@@ -4,8 +4,10 @@ import json
 import time
 import urllib.error
 import urllib.request
+from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 import ottla.client.sync as ottla
 from ottla.broker.server.readiness import IsrCatchUp
@@ -41,6 +43,14 @@ def test_all_replicas_must_have_been_in_sync_but_not_at_the_same_time() -> None:
     assert node.missing is None
     node.follow(last, {"b": topic("b", (OTHER,)), "new": topic("new", (OTHER,))})
     assert node.missing is None
+
+
+def test_waiting_is_advised_only_if_there_is_a_leader() -> None:
+    node, topics = settling(topic("a", (OTHER,), (ME,)))
+    first, second = topics["a"].partitions
+    leaderless = replace(topics["a"], partitions=(replace(first, leader=None, isr=()), second))
+    assert node.has_leaders(SimpleNamespace(topics=topics))
+    assert not node.has_leaders(SimpleNamespace(topics={"a": leaderless}))
 
 
 @pytest.mark.parametrize(

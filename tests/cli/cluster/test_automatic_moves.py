@@ -16,6 +16,7 @@ from ottla.broker.security.audit import Audit
 from ottla.broker.server.node_report import describe_balance
 from ottla.cli.cluster import status
 from ottla.cli.cluster.doctor import ADVICE, WARNING, examine
+from ottla.cli.cluster.upgrade_check import order_of
 from ottla.cli.main import run
 from ottla.client.admin import ClusterDescription
 from ottla.client.testing import cluster
@@ -32,11 +33,10 @@ from .test_doctor import node, three, topic
 DEADLINE_S = 60.0
 
 
-def reporting(balance: BalanceDescription, known: ClusterDescription | None = None) -> ClusterDescription:
-    known = known or three()
+def reporting(balance: BalanceDescription, known: ClusterDescription | None = None, **more) -> ClusterDescription:
+    known, fields = known or three(), {"balance": balance, "open_level": 3, **more}
     nodes = (
-        replace(each, details=each.details and msgspec.structs.replace(each.details, balance=balance, open_level=3))
-        for each in known.nodes
+        replace(each, details=each.details and msgspec.structs.replace(each.details, **fields)) for each in known.nodes
     )
     return replace(known, nodes=tuple(nodes))
 
@@ -81,6 +81,21 @@ def test_a_replacement_needs_a_command_only_if_it_is_not_automatic() -> None:
     assert status.describe_all(replaced(0, is_automatic=True), ())["problems"] == []
     (finding,) = examine(replaced(0, is_automatic=False), (), {})
     assert (finding.severity, finding.then) == (ADVICE, "To remove it: ottla node decommission 1")
+
+
+@pytest.mark.parametrize(("level", "advice"), [(3, "ottla node replace 1 --by 3"), (4, "automatically")])
+def test_a_takeover_during_an_upgrade_is_promised_only_under_a_new_leader(level: int, advice: str) -> None:
+    known = replaced(1, is_automatic=True)
+    known = reporting(msgspec.structs.replace(known.balance, paused="upgrade"), known, levels=(1, level))
+    takeover, *_, behind = examine(known, (topic((2,), replicas=(2, 1), leader=2),), {})
+    assert advice in takeover.then
+    assert ("automatically" in behind.then) == (level == 4)
+    assert order_of(known) == [3, 2]
+
+
+def test_doctor_names_a_log_directory_that_may_be_a_mount_point() -> None:
+    findings = examine(reporting(BalanceDescription("balance"), replaced_directories=("/disk2",)), (), {})
+    assert findings[0].what == "n1 found /disk2 empty in the last day, and copies its replicas there."
 
 
 def test_a_takeover_is_not_promised_for_partitions_without_a_leader() -> None:
