@@ -8,6 +8,7 @@ from ottla.client.errors import NotAuthorized
 
 from ..output import Output, show_document, show_table, talk
 from ..problems import EXIT_DONE, EXIT_FAILED
+from .doctor import FREE_BYTES_FULL
 from .http_probe import describe, is_ready, why_unsettled
 
 POLL_S = 0.1
@@ -113,6 +114,7 @@ def _row(
         replaced, state = True, "in another cluster"
     serves = account is not None and not replaced and ready(*address)
     problem = unsettled(*address) if serves else None
+    room_bytes = account.get("room_bytes") if account is not None and serves else None
     return {
         "node": number,
         "address": f"{address[0]}:{address[1]}",
@@ -120,6 +122,7 @@ def _row(
         "settled": serves and problem is None,
         "state": state,
         "problem": problem,
+        "disk_full": room_bytes is not None and room_bytes < FREE_BYTES_FULL,
     }
 
 
@@ -136,6 +139,8 @@ def _show(health: dict[str, Any], output: Output) -> None:
     for row in health["nodes"]:
         if row["problem"]:
             talk(f"n{row['node']} is not settled: {row['problem']}")
+        if row["disk_full"]:  # the exit code ignores this, because a restart may be part of the remedy
+            talk(f"But n{row['node']} refuses records, because its disk is full: ottla doctor")
     if len(health["clusters"]) > 1:
         members = "; ".join(f"{name} ({', '.join(addresses)})" for name, addresses in health["clusters"].items())
         talk(f"These addresses belong to {len(health['clusters'])} clusters: {members}.")
