@@ -138,6 +138,10 @@ class DivergentLog(CorruptLog):
     """A majority of the replicas contradicts a log whose files are intact. That says nothing about its disk."""
 
 
+class FirstSegmentMissing(CorruptLog):
+    """The first segment of an open log was deleted. The next start opens the rest, as a log that is incomplete."""
+
+
 class CorruptCheckpoint(CorruptLog):
     """A checkpoint or another small file is not what Ottla wrote."""
 

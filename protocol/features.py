@@ -61,6 +61,8 @@ REPLICA_COMPARISON_LEVEL = 4
 """All nodes know the requests of a scrub."""
 LOG_STARTS_LEVEL = 4
 """Each log directory has a checkpoint of log start offsets, even an empty one. So a missing one was lost."""
+CLOSED_LOGS_LEVEL = 4
+"""The clean-shutdown file has the topic id of each log, from which a missing ``partition.metadata`` is restored."""
 WAL_END_LEVEL = 4
 """``wal.made`` names the newest file of the Raft log, and its size."""
 IDENTITY_CRC_LEVEL = 4

@@ -11,7 +11,8 @@ broker follows again. Then an empty log takes its place, and gets everything fro
 A replica whose first segments were missing at the start is *incomplete*. The registration has taken it out of ISR and
 ELR, and it does not fetch. It keeps its records until a leader responds, because they may be the last ones: an operator
 can still elect it. Then it fetches everything again, unless the leader's log starts no earlier. Its old files are
-deleted, since a full disk is the usual reason for missing ones.
+deleted, since a full disk is the usual reason for missing ones. So are those of an offline replica whose first
+segment the scrub has found missing.
 """
 
 from collections import defaultdict
@@ -21,7 +22,7 @@ from pathlib import Path
 import structlog
 
 from ottla.log.environment.scheduling import next_tick
-from ottla.log.errors import CorruptLog, DivergentLog, LogError
+from ottla.log.errors import CorruptLog, DivergentLog, FirstSegmentMissing, LogError
 from ottla.log.model import BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicIdPartition, TopicPartition
 from ottla.protocol.features import REPLICA_RETURN_LEVEL
 from ottla.protocol.offsets import EARLIEST, ListOffsetsRequest, ListOffsetsResponse, OffsetQuery
@@ -29,7 +30,7 @@ from ottla.protocol.requests import Request, Response
 from ottla.raft.controller.log_elections import LogEnd
 from ottla.raft.metadata.commands import ReplicasReturn
 from ottla.raft.metadata.feature_levels import level_to_use
-from ottla.raft.metadata.image import ANY_REPLICA
+from ottla.raft.metadata.image import ANY_REPLICA, Partition
 
 from ..peers.controller_channel import ControllerChannel, ControllerUnavailable
 from .replica import Replica
@@ -112,6 +113,8 @@ class DamagedReplicas:
             return
         if manager.local in state.offline:
             name = TopicPartition(topic.name, key.partition)
+            if isinstance(error, FirstSegmentMissing) and not await self._has_leader(key, state):
+                return  # its records may be the last ones
             is_exempt = key in self._set_aside or isinstance(error, DivergentLog)  # which says nothing about the disk
             if state.leader is not None and (is_exempt or self._may_set_aside(name)):
                 if key not in self._set_aside:
@@ -123,6 +126,14 @@ class DamagedReplicas:
             self._set_aside.discard(key)
             await manager.run_blocking(manager.logs.damage_reported)
             manager.reopen(key)
+
+    async def _has_leader(self, key: TopicIdPartition, state: Partition) -> bool:
+        """Return whether another replica leads, and responds."""
+        if state.leader is None:
+            return False
+        request = ListOffsetsRequest((OffsetQuery(*key, EARLIEST, state.leader_epoch),))
+        response = await self._ask(state.leader, request, ASK_S)
+        return isinstance(response, ListOffsetsResponse) and response.partitions[0].offset is not None
 
     def _may_set_aside(self, name: TopicPartition) -> bool:
         """Return whether the log is worth another copy on its disk, and count this one.

@@ -19,7 +19,7 @@ from ottla.log.cleaning.scrub import check_read, scrub
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.scheduling import RunBlocking, in_turns
 from ottla.log.environment.storage import Storage
-from ottla.log.errors import CorruptBatch, CorruptLog, DivergentLog, LogError
+from ottla.log.errors import CorruptBatch, CorruptLog, DivergentLog, FirstSegmentMissing, LogError
 from ottla.log.model import Offset, TopicPartition
 from ottla.log.partition.index_check import IndexCheck
 from ottla.log.partition.leader_epochs import LeaderEpochCache
@@ -178,7 +178,11 @@ class Scrubber:
             if partition_log.moves == moves:
                 indexes.finish()
         except (CorruptBatch, CorruptLog) as error:
-            if segment in partition_log.segments:
+            is_missing = not await self._run_blocking(lambda: self._storage.exists(segment.path))
+            if is_missing and segment in partition_log.segments[:-1][:1]:
+                remedy = "If no other replica leads, restart the node: the log then opens with its newer records"
+                await self._give_up(replica, cuts, FirstSegmentMissing(f"{segment.path} is missing. {remedy}"))
+            elif segment in partition_log.segments:
                 await self._give_up(replica, cuts, error)
         except OSError as error:
             if partition_log.moves == moves:  # otherwise the error is of a disk that the log has left
@@ -196,6 +200,9 @@ class Scrubber:
             return
         self.found += 1
         log.error("log.damaged", partition=str(replica.name), problem=str(error))
+        if isinstance(error, FirstSegmentMissing):  # recovery notices that without a mark, and keeps the rest
+            self._fail(replica, error)
+            return
         self._fail(
             replica, error if isinstance(error, DivergentLog) else CorruptLog(f"{replica.log.directory}: {error}")
         )

@@ -12,7 +12,9 @@ from ottla.log.environment.failpoints import failpoint
 from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.errors import LogError
 from ottla.log.model import BrokerEpoch
+from ottla.protocol.features import CLOSED_LOGS_LEVEL
 from ottla.raft.metadata.commands import DrainBroker
+from ottla.raft.metadata.feature_levels import level_to_use
 
 from ..peers.controller_channel import ControllerUnavailable
 from .components import Components
@@ -116,7 +118,8 @@ class ControlledShutdown:
             # Each log waits for the disk a few times, so they are settled in parallel. This leaves little to do for the
             # next step.
             await asyncio.gather(*(self._run_blocking(each.settle) for each in logs.logs()))
-            await self._run_blocking(lambda: logs.write_clean_shutdown(self._epoch))
+            with_ids = level_to_use(self._components.machine.image) >= CLOSED_LOGS_LEVEL
+            await self._run_blocking(lambda: logs.write_clean_shutdown(self._epoch, with_topic_ids=with_ids))
         except (LogError, OSError) as error:
             log.warning("node.stopped", clean=False, problem=str(error))
         else:

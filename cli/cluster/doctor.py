@@ -423,7 +423,10 @@ def _node(
 
 
 def _disk(name: str, free_bytes: int) -> Iterator[DoctorFinding]:
-    then = "Shorten retention.ms or retention.bytes, delete topics, or add disk."
+    then = (
+        "Shorten retention.ms or retention.bytes, delete topics, or add disk. In log.dirs, delete nothing but "
+        "*-quarantined directories, and only those of partitions that another node leads."
+    )
     if free_bytes < FREE_BYTES_FULL:
         yield DoctorFinding(ERROR, f"{name} refuses records, because its disk is full up to the reserve.", then)
     elif free_bytes < FREE_BYTES_LOW:
@@ -460,8 +463,10 @@ def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
         then = (
             "If a disk of log.dirs is not mounted or has failed, repair that and restart its node. If a disk was "
             "mounted late, records that were written before are below its mount point: save them first (see 'One "
-            "disk of several' in the operations guide). Otherwise let a replica lead with the records that it has, "
-            "and lose the rest: ottla partition elect TOPIC --unclean"
+            "disk of several' in the operations guide). Restart a node that has an offline replica. A log that was "
+            "renamed to TOPIC-N.*-quarantined in log.dirs is replaced by an EMPTY one, whose offsets begin at 0: put "
+            "it back first (see 'A damaged log' there). Then let a replica lead with the records that it has, and "
+            "lose the rest: ottla partition elect TOPIC --unclean"
         )
         yield DoctorFinding(ERROR, what, then)
     leaderless = [name for name, _, p in partitions if p.leader is None and not running.issuperset(p.replicas)]
@@ -501,6 +506,8 @@ def _remedy_for_missing(cluster: "ClusterDescription", partitions: "list[Partiti
         return "They are repaired automatically. To watch this: ottla partition ls --reassigning"
     if missing <= replaced_nodes(cluster).keys():
         return "Their nodes are gone: see the warnings about these. To see which are missing: ottla partition ls"
+    if missing <= {node.endpoint.broker_id for node in cluster.nodes if node.details and not node.endpoint.fenced}:
+        return "Their nodes run, so they catch up unless a disk is full or has failed. See which: ottla partition ls"
     return "Start their nodes: replicas then catch up automatically. To see which are missing: ottla partition ls"
 
 

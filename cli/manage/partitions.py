@@ -320,7 +320,7 @@ def elect(
     if unclean:
         confirm(
             f"{names}: the new leader may lack acknowledged records. Those that only other replicas have will be LOST "
-            "for ever. Continue?",
+            "for ever. If its log was quarantined, it leads with an EMPTY one. Continue?",
             yes,
         )
     changed = with_client(
@@ -349,6 +349,9 @@ def report(changed: "Changed") -> None:
     from ottla.client.administration.reassignment import failure_of
 
     problems = [failure_of(failure) for failure in changed.failed]
+    for problem in problems:
+        if problem.code == "OTTLA-ELIGIBLE-LEADERS-NOT-AVAILABLE":
+            problem.hint = "A replica cannot lead while its node is down or its log is offline. See why: ottla doctor"
     for problem in problems[:-1]:
         talk(str(problem))
     if problems:

@@ -429,10 +429,10 @@ class LogDirectories:
         epochs = {manager.read_clean_shutdown() for manager in self.managers}
         return epochs.pop() if len(epochs) == 1 and not self.broken and not self.lost else None
 
-    def write_clean_shutdown(self, broker_epoch: BrokerEpoch) -> None:
+    def write_clean_shutdown(self, broker_epoch: BrokerEpoch, *, with_topic_ids: bool = False) -> None:
         """Close all logs and write the clean-shutdown files. Raises StorageFailed if a directory fails meanwhile."""
         for manager in self.healthy:
-            manager.write_clean_shutdown(broker_epoch)
+            manager.write_clean_shutdown(broker_epoch, with_topic_ids=with_topic_ids)
 
     def close(self) -> None:
         """Close all files without syncing them."""

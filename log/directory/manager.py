@@ -38,7 +38,7 @@ from ..environment.failpoints import failpoint
 from ..environment.randomness import RandomSource
 from ..environment.scheduling import RunBlocking, until_tick_s
 from ..environment.storage import File, Storage
-from ..errors import CorruptCheckpoint, CorruptLog, InconsistentTopicId, LogError, StorageFailed
+from ..errors import CorruptCheckpoint, CorruptLog, FirstSegmentMissing, InconsistentTopicId, LogError, StorageFailed
 from ..model import BrokerEpoch, Offset, TopicId, TopicPartition
 from ..partition.checkpoint import (
     CLEAN_SHUTDOWN_FILE,
@@ -49,6 +49,7 @@ from ..partition.checkpoint import (
     write_atomically,
     write_clean_shutdown,
 )
+from ..partition.damage import restore_topic_id
 from ..partition.durability import NO_SPACE, UNSYNCED_BYTES_MAX, DataDirectory
 from ..partition.partition_log import LogConfig, PartitionLog
 from ..partition.producer_state import EXPIRATION_MS
@@ -237,6 +238,7 @@ class LogManager:
         self._shared.on_flush_wanted = self._flusher.wanted.set
         self._shared.before_recovery_point_falls = self._checkpoints.write_recovery_points
         self._closed_cleanly: set[TopicPartition] = set()
+        self._ids_at_stop: dict[str, TopicId] = {}  # from the clean-shutdown file, until each log is opened
         self.power_was_lost = True  # whether unsynced data of the last run may be lost; set before logs are opened
         self.quarantined: list[Quarantined] = []  # since the node started
         self.damaged_files = self._checkpoints.damaged  # the problem of each one that is written anew
@@ -292,6 +294,9 @@ class LogManager:
                 self._note_loss(Quarantined(topic_partition, topic_id, directory, f"{directory} is gone"))
             elif topic_partition not in self._checkpoints.unreported:
                 self.forget(topic_partition)
+        is_identified = self._ids_at_stop.pop(directory.name, None) == topic_id
+        if is_identified and restore_topic_id(self._storage, directory, topic_id, compacts=config.compacts):
+            self.damaged_files.append(f"{directory / METADATA_FILE}: the file is missing")
         try:
             log = self._open_as_it_is(directory, topic_partition, topic_id, config)
         except CorruptLog as error:
@@ -432,15 +437,20 @@ class LogManager:
         return self.path
 
     def quarantine_log(self, topic_partition: TopicPartition, topic_id: TopicId, error: LogError) -> None:
-        """Quarantine a damaged log while the node runs. Its next ``get_or_create`` creates an empty one. Blocks."""
+        """Quarantine a damaged log while the node runs. Its next ``get_or_create`` creates an empty one. Blocks.
+
+        One that only lacks its first segment is deleted: it shows nothing, and its disk may have no space for two.
+        """
         self._close_log(topic_partition)
         if self._storage.exists(self.path / str(topic_partition)):
-            self._quarantine(topic_partition, topic_id, error)
+            target = self._quarantine(topic_partition, topic_id, error)
             self._checkpoints.recovery_points.pop(topic_partition, None)  # the file has it until the loss is reported
+            if isinstance(error, FirstSegmentMissing):
+                self._storage.remove_tree(target)
 
     @failpoint("log.quarantine")
-    def _quarantine(self, topic_partition: TopicPartition, topic_id: TopicId, error: LogError) -> None:
-        """Rename a damaged log's directory.
+    def _quarantine(self, topic_partition: TopicPartition, topic_id: TopicId, error: LogError) -> Path:
+        """Rename a damaged log's directory, and return its new path.
 
         Its bytes stay for inspection; the replica is copied from the leader again.
         """
@@ -448,6 +458,7 @@ class LogManager:
         self._note_loss(Quarantined(topic_partition, topic_id, target, str(error)))
         self._storage.replace(self.path / str(topic_partition), target)
         self._storage.sync_directory(self.path)
+        return target
 
     def _note_loss(self, lost: Quarantined) -> None:
         self.quarantined.append(lost)
@@ -535,15 +546,16 @@ class LogManager:
 
         Call it before logs are opened. It removes the clean-shutdown file, so that the next stop must write it again.
         """
-        broker_epoch = read_clean_shutdown(self._storage, self.path)
+        marker = read_clean_shutdown(self._storage, self.path)
         self._storage.remove(self.path / CLEAN_SHUTDOWN_FILE)
         self._storage.sync_directory(self.path)
-        if broker_epoch is not None:
-            self._closed_cleanly = set(self.on_disk())
-        return broker_epoch
+        if marker is None:
+            return None
+        self._closed_cleanly, self._ids_at_stop = set(self.on_disk()), marker.topic_ids
+        return marker.broker_epoch
 
     @failpoint("log.clean_shutdown")
-    def write_clean_shutdown(self, broker_epoch: BrokerEpoch) -> None:
+    def write_clean_shutdown(self, broker_epoch: BrokerEpoch, *, with_topic_ids: bool = False) -> None:
         """Sync and close every log, then write the clean-shutdown file. This is the last step of a run.
 
         If the directory has failed, this raises StorageFailed and writes no file.
@@ -554,8 +566,9 @@ class LogManager:
             raise StorageFailed(f"{self.path}: this stop is not clean, because the directory has failed: {self.failed}")
         self._checkpoints.write_recovery_points()
         self.checkpoint_log_starts()
+        topic_ids = {log.directory.name: log.topic_id for log in self.logs() if with_topic_ids}
         self.close()
-        write_clean_shutdown(self._storage, self.path, broker_epoch)
+        write_clean_shutdown(self._storage, self.path, broker_epoch, topic_ids)
 
     def close(self) -> None:
         """Close all files without syncing them."""

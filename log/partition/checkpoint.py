@@ -194,24 +194,29 @@ def bind_to_topic(storage: Storage, directory: Path, topic_id: TopicId) -> None:
     write_partition_metadata(storage, directory, topic_id)
 
 
-class _CleanShutdown(msgspec.Struct, rename="camel"):
+class CleanShutdown(msgspec.Struct, rename="camel", omit_defaults=True):
+    """The clean-shutdown file. It has the broker epoch (KIP-966). Only Ottla writes ``topic_ids``."""
+
     version: int
-    broker_epoch: int
+    broker_epoch: BrokerEpoch
+    topic_ids: dict[str, TopicId] = {}  # of the logs that were closed, by the names of their directories
 
 
-def read_clean_shutdown(storage: Storage, data_directory: Path) -> BrokerEpoch | None:
-    """Return the broker epoch of the last run if it stopped cleanly; None without a valid clean-shutdown file."""
+def read_clean_shutdown(storage: Storage, data_directory: Path) -> CleanShutdown | None:
+    """Return the clean-shutdown file of the last run; None without a valid one."""
     data = _read(storage, data_directory / CLEAN_SHUTDOWN_FILE)
     if data is None:
         return None
     try:
-        marker = msgspec.json.decode(data, type=_CleanShutdown)
+        marker = msgspec.json.decode(data, type=CleanShutdown)
     except (msgspec.DecodeError, UnicodeDecodeError):
         return None
-    return BrokerEpoch(marker.broker_epoch) if marker.version == 0 else None
+    return marker if marker.version == 0 else None
 
 
-def write_clean_shutdown(storage: Storage, data_directory: Path, broker_epoch: BrokerEpoch) -> None:
-    """Write the clean-shutdown file, after everything is synced. It has the broker epoch (KIP-966)."""
-    data = msgspec.json.encode(_CleanShutdown(version=0, broker_epoch=broker_epoch))
+def write_clean_shutdown(
+    storage: Storage, data_directory: Path, broker_epoch: BrokerEpoch, topic_ids: dict[str, TopicId] | None = None
+) -> None:
+    """Write the clean-shutdown file, after everything is synced."""
+    data = msgspec.json.encode(CleanShutdown(0, broker_epoch, topic_ids or {}))
     write_atomically(storage, data_directory / CLEAN_SHUTDOWN_FILE, data)

@@ -7,9 +7,11 @@ from ..batch.batch_format import HEADER_SIZE, MAGIC
 from ..batch.records import RecordBatch
 from ..environment.storage import Storage
 from ..errors import CorruptBatch, CorruptLog
-from ..model import Offset
+from ..model import Offset, TopicId
 from ..segment.segment import VERIFY_BYTES, Segment
-from .checkpoint import write_atomically
+from ..segment.segment_names import INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX
+from .checkpoint import METADATA_FILE, write_atomically, write_partition_metadata
+from .swap import mark_compacted
 
 MAGIC_POSITION = 16
 OFFSETS_AHEAD_MAX = 1 << 31
@@ -69,6 +71,30 @@ def _is_batch(segment: Segment, window: bytes, window_start: int, at: int) -> bo
         RecordBatch.parse(segment.read_range(window_start + at, header.size_bytes)).verify_crc()
     except CorruptBatch:
         return False
+    return True
+
+
+# --- lost topic id ----------------------------------------------------------------------------------------------------
+
+
+def restore_topic_id(storage: Storage, directory: Path, topic_id: TopicId, *, compacts: bool) -> bool:
+    """Write the missing ``partition.metadata`` of a log that is known to be this topic's. Returns whether it did.
+
+    It is the oldest file of a log, so whatever deletes files by age has taken others too. Recovery notices missing
+    segments, but not a transaction index that is gone together with its CRC. So it must rebuild all indexes.
+    """
+    if not storage.exists(directory) or storage.exists(directory / METADATA_FILE):
+        return False
+    names = storage.listdir(directory)
+    if not any(name.endswith(LOG_SUFFIX) for name in names):
+        return False
+    for name in names:
+        if name.endswith((INDEX_SUFFIX, TIME_INDEX_SUFFIX)):
+            storage.remove(directory / name)
+    if compacts:
+        mark_compacted(storage, directory)
+    storage.sync_directory(directory)
+    write_partition_metadata(storage, directory, topic_id)
     return True
 
 

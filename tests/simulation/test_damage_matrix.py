@@ -22,7 +22,7 @@ LONG = (
     Run("clean", "logs/meta.properties", "flip"),
     Run("clean", "identity.json", "flip"),
     Run("last", "logs/P/N.log first", "delete"),
-    Run("last", "logs/P/partition.metadata", "delete"),
+    Run("last", "logs/P/partition.metadata", "empty"),
     Run("last", "logs/log-start-offset-checkpoint", "delete"),
     Run("last", "raft/wal/N.wal last", "delete"),
     Run("last", "raft/*", "delete"),

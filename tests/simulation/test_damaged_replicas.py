@@ -118,6 +118,36 @@ def test_if_no_replica_has_its_first_segment_the_rest_waits_for_an_operator(brok
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
 
 
+@pytest.mark.parametrize("brokers", [1, pytest.param(3, marks=pytest.mark.long)])
+@pytest.mark.parametrize("is_running", [False, True])
+def test_deleting_old_files_leaves_nothing_in_quarantine(brokers: int, is_running: bool) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        cluster.start_all()
+        await cluster.until_ready()
+        await as_client(cluster, partial(write_segments, replication=brokers))
+        member = cluster.members["b1"]
+        if not is_running:
+            await cluster.stop("b1")
+        for name in (f"{0:020}.log", "partition.metadata", "leader-epoch-checkpoint"):
+            member.storage.remove(Path("/b1/logs/t-0") / name)
+        if is_running:
+            await as_client(cluster, lambda client: client.admin.scrub_topic("t"))
+            await asyncio.sleep(5)
+        if is_running and brokers == 1:
+            await cluster.stop("b1")
+        if member.process is None:
+            cluster.start("b1")
+        await cluster.until_ready()
+        if brokers == 1:
+            assert await as_client(cluster, elect_and_read) == [2, 3, 4, 5]
+        await cluster.until(cluster.in_sync, "whole")
+        assert member.storage.exists(Path(f"/b1/logs/t-0/{0:020}.log")) == (brokers > 1)
+        assert not [name for name in member.storage.listdir(Path("/b1/logs")) if name.endswith("-quarantined")]
+
+    outcome = simulate(1, story, brokers=brokers)
+    assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
+
+
 @pytest.mark.parametrize("lost", ["raft", "raft/wal"])
 def test_the_only_voter_does_not_start_without_its_log(lost: str) -> None:
     async def story(cluster: SimulatedCluster) -> str:

@@ -11,8 +11,8 @@ from ottla.log.cleaning.scrub import scrub
 from ottla.log.config import LogConfig
 from ottla.log.directory.manager import LogManager
 from ottla.log.errors import CorruptBatch
-from ottla.log.model import BrokerEpoch, Offset
-from ottla.log.partition.checkpoint import EPOCHS_FILE, LOG_START_FILE, write_atomically
+from ottla.log.model import BrokerEpoch, Offset, TopicId
+from ottla.log.partition.checkpoint import EPOCHS_FILE, LOG_START_FILE, METADATA_FILE, write_atomically
 from ottla.log.partition.index_check import IndexCheck
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.partition.swap import mark_compacted
@@ -116,6 +116,40 @@ def test_a_missing_segment_is_not_taken_for_a_gap_of_compaction() -> None:
     storage = stop(manager, storage, True)
     storage.remove(log.segments[1].path)
     assert start(storage)[0].quarantined
+
+
+@pytest.mark.parametrize("lost_segments", [0, 1])
+def test_a_log_outlasts_the_deletion_of_its_old_files(lost_segments: int) -> None:
+    storage = CrashingStorage()
+    manager, log = filled(storage)
+    kept = log.segments[lost_segments]
+    aborted = log.aborted_transactions(kept.next_offset, log.log_end_offset)
+    manager.write_clean_shutdown(BrokerEpoch(1), with_topic_ids=True)
+    for name in storage.listdir(DIRECTORY):
+        if name < kept.path.stem or name.endswith((METADATA_FILE, EPOCHS_FILE, ".txnindex", ".txncrc")):
+            storage.remove(DIRECTORY / name)
+    manager, log = start(storage.kill())
+    assert not manager.quarantined
+    assert manager.damaged_files
+    assert (log.missing_from, log.log_start_offset) == (0 if lost_segments else None, kept.base_offset)
+    assert log.aborted_transactions(kept.next_offset, log.log_end_offset) == aborted
+
+
+def test_a_compacted_log_gets_its_mark_back_with_its_topic_id() -> None:
+    storage = CrashingStorage()
+    filled(storage)[0].write_clean_shutdown(BrokerEpoch(1), with_topic_ids=True)
+    storage.remove(DIRECTORY / METADATA_FILE)
+    assert start(storage.kill(), LogConfig(cleanup_policy=frozenset({"compact"})))[1].has_gaps
+
+
+def test_a_log_without_its_topic_id_is_not_given_to_a_later_topic() -> None:
+    storage = CrashingStorage()
+    filled(storage)[0].write_clean_shutdown(BrokerEpoch(1), with_topic_ids=True)
+    storage.remove(DIRECTORY / METADATA_FILE)
+    manager = LogManager(storage.kill(), DATA, HandClock(), SeededRandomSource(), reserve_bytes=0)
+    manager.read_clean_shutdown()
+    assert manager.get_or_create(PARTITION, TopicId("B" * 22), CONFIG).log_end_offset == 0
+    assert manager.quarantined
 
 
 HARMS: dict[str, Callable[[CrashingStorage, Path], None]] = {

@@ -55,7 +55,7 @@ PLANTED: dict[str, tuple[Callable[[], AbstractContextManager[Any]], Run]] = {
     ),
     "lost_id_makes_a_stray": (
         put_at("ottla.log.directory.manager.is_of_another_topic", lambda found, topic_id: found != topic_id),
-        Run("last", "logs/P/partition.metadata", "delete"),
+        Run("last", "logs/P/partition.metadata", "empty"),
     ),
     "lost_log_starts_ignored": (
         put(LogManager, "lacks_log_starts", False),
