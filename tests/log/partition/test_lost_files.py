@@ -148,6 +148,7 @@ def test_a_log_without_its_topic_id_is_not_given_to_a_later_topic() -> None:
     storage.remove(DIRECTORY / METADATA_FILE)
     manager = LogManager(storage.kill(), DATA, HandClock(), SeededRandomSource(), reserve_bytes=0)
     manager.read_clean_shutdown()
+    assert not manager.rename_strays({PARTITION: TopicId("B" * 22)})  # the loss of a stray would not be reported
     assert manager.get_or_create(PARTITION, TopicId("B" * 22), CONFIG).log_end_offset == 0
     assert manager.quarantined
 

@@ -53,10 +53,6 @@ PLANTED: dict[str, tuple[Callable[[], AbstractContextManager[Any]], Run]] = {
         put(DamagedReplicas, "_may_set_aside", _three_for_a_disk),
         Run("clean", "logs/P/N.log middle", "flip"),
     ),
-    "lost_id_makes_a_stray": (
-        put_at("ottla.log.directory.manager.is_of_another_topic", lambda found, topic_id: found != topic_id),
-        Run("last", "logs/P/partition.metadata", "empty"),
-    ),
     "lost_log_starts_ignored": (
         put(LogManager, "lacks_log_starts", False),
         Run("last", "logs/log-start-offset-checkpoint", "delete"),
