@@ -121,6 +121,8 @@ class DescribeNodeResponse(Message, tag="describe_node"):
     founds_alone: bool = False  # on an empty directory, it would found a cluster without asking another node
     differing: tuple[str, ...] = ()  # some partitions whose replicas differed without a majority
     replaced_directories: tuple[str, ...] = ()  # log directories that were found empty in the last day
+    quarantined: tuple[str, ...] = ()  # some directories with damaged logs that this run has set aside
+    dropped: tuple[str, ...] = ()  # the same with committed records that a new leader lacked
 
 
 # --- clients ----------------------------------------------------------------------------------------------------------

@@ -356,6 +356,9 @@ class ReplicaFetcher:
             self._tasks.begin(guard.depose(replica, follower, offset), f"depose-leader-{replica.name}")
             self._later(key, DAMAGED_RETRY_S)
             return
+        if guard is not None and committed and replica.run_blocking and (save := guard.saving(replica, offset)):
+            self._write_first(key, replica, save)
+            return
         step = FollowerStep(truncate_to=offset)
         if _cuts_into_compacted(replica, offset):
             step = FollowerStep(reset_to=result.log_start_offset or Offset(0))

@@ -6,13 +6,17 @@ stays in the ELR. Only a follower notices it, when it is told to truncate below 
 That is also the intended result of an unclean election. But such an election empties the ELR. So a follower objects
 only while the ELR has another candidate, and the leader has committed nothing in place of these records. The leader
 then gives up its replica, as after a scrub. Each objection uses up a member of the ELR, so they cannot repeat forever.
+
+Otherwise the follower truncates, but first copies these segments: it may have the last copy of their records.
 """
 
 from collections.abc import Callable, Iterable
+from pathlib import Path
 
 import structlog
 
-from ottla.log.model import Offset
+from ottla.log.directory.directories import Logs
+from ottla.log.model import Offset, TopicPartition
 from ottla.protocol.features import REPLICA_COMPARISON_LEVEL
 from ottla.protocol.scrub import ScrubReplicaRequest
 from ottla.raft.metadata.feature_levels import level_to_use
@@ -28,8 +32,11 @@ log = structlog.get_logger(__name__)
 class TruncationGuard:
     """Judges the truncations of one broker's followers that would remove committed records."""
 
-    def __init__(self, image: Callable[[], MetadataImage], ask: Ask) -> None:
+    def __init__(self, image: Callable[[], MetadataImage], ask: Ask, logs: Logs) -> None:
         self.dropped = 0
+        self.copies: list[Path] = []  # directories with dropped records, since the start
+        self._logs = logs
+        self._saved: dict[TopicPartition, str] = {}  # until the truncation: where its records are, or why nowhere
         self._image = image
         self._ask = ask
 
@@ -52,10 +59,26 @@ class TruncationGuard:
         position = replica.topic_id, replica.partition, follower.leader_epoch
         await self._ask(follower.leader, ScrubReplicaRequest("follower", *position, "condemn", problem=problem), ASK_S)
 
+    def saving(self, replica: Replica, truncate_to: Offset) -> Callable[[], None] | None:
+        """Return the blocking work that must precede the truncation, or None if there is none left."""
+        name = replica.name
+        if name in self._saved or level_to_use(self._image()) < REPLICA_COMPARISON_LEVEL:
+            return None
+        segments = [each.path for each in replica.log.segments if each.next_offset > truncate_to]
+
+        def save() -> None:
+            try:
+                self.copies.append(path := self._logs.keep_segments(name, segments))
+                self._saved[name] = f"A copy is in {path}."
+            except OSError as error:  # the replica must follow nevertheless
+                self._saved[name] = f"They were not copied: {error}."
+
+        return save
+
     def note_dropped(self, replica: Replica, truncate_to: Offset, count: int) -> None:
         """Report that a follower has dropped ``count`` committed offsets."""
         self.dropped += count
-        hint = "The leader lacks them, as after an unclean election."
+        hint = f"The leader lacks them, as after an unclean election. {self._saved.pop(replica.name, '')}".rstrip()
         log.error("log.committed_dropped", partition=str(replica.name), first=truncate_to, count=count, hint=hint)
 
 

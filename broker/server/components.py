@@ -189,7 +189,9 @@ class Components(QuorumComponents):
         metrics.add_gauges(self.log_cleaner)
         metrics.add_gauges(self.scrubber)
         metrics.add_gauges(self.manager.loader)
-        self.truncation_guard = TruncationGuard(lambda: self.manager.image, lambda *call: self.sdk_handlers.ask(*call))
+        self.truncation_guard = TruncationGuard(
+            lambda: self.manager.image, lambda *call: self.sdk_handlers.ask(*call), self.logs
+        )
         metrics.add_gauges(self.truncation_guard)
         self.fetchers = ReplicaFetcherManager(self._make_fetcher)
         self.offline_reporter = OfflineReporter(self.manager, self.channel)

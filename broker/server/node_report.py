@@ -2,9 +2,11 @@
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from ottla.log.directory.manager import QUARANTINE_SUFFIX
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.scheduling import in_turns
 from ottla.log.environment.storage import Storage
@@ -108,7 +110,18 @@ class NodeReporter:
             members=tuple((n, each.host, each.port) for n, each in brokers if not each.fenced or replicas[n]),
             founds_alone=self._founds_alone,
             replaced_directories=tuple(str(each.path) for each in logs.managers if logs.on_probation(each)),
+            quarantined=self._existing(
+                each.path for each in logs.quarantined if each.path.name.endswith(QUARANTINE_SUFFIX)
+            ),
+            dropped=self._existing(components.truncation_guard.copies),
         )
+
+    def _existing(self, paths: Iterable[Path]) -> tuple[str, ...]:
+        """Return some of these quarantined directories that the operator has not deleted yet."""
+        found: list[str] = []
+        with suppress(OSError):
+            found += (str(each) for each in list(paths)[-100:] if self._storage.exists(each))
+        return tuple(found)
 
     def _balance(self) -> BalanceDescription | None:
         components = self._components

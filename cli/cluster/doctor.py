@@ -411,6 +411,13 @@ def _node(
         for path in details.replaced_directories:
             what = f"{name} found {path} empty in the last day, and copies its replicas there."
             yield DoctorFinding(ADVICE, what, "Unless that is a new disk, mount the old one and restart the node.")
+        if details.dropped:
+            what = f"{name} has dropped committed records that a new leader lacked: {_few(list(details.dropped))}."
+            then = "Print the files there with ottla log dump -r, write the records again, and delete the directories."
+            yield DoctorFinding(WARNING, what, then)
+        if details.quarantined:
+            what = f"{name} has quarantined damaged logs: {_few(list(details.quarantined))}."
+            yield DoctorFinding(ADVICE, what, "Check the disk. Delete them once another replica leads.")
         if details.files_problem:
             then = "Raise its hard limit (ulimit -Hn, or LimitNOFILE of systemd) and restart it, or delete topics."
             yield DoctorFinding(ERROR, f"{name}: {details.files_problem}.", then)
@@ -473,7 +480,8 @@ def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
     if leaderless:
         then = (
             "Start the nodes of the replicas, and check their mounts and their network. If these disks are lost for "
-            "good, give up their records: ottla node decommission N, then ottla partition elect TOPIC --unclean"
+            "good, give up their records: ottla node decommission N, then ottla partition elect TOPIC --unclean. "
+            "But after ottla quorum recover, wait 30 s first: the most complete replicas are elected automatically."
         )
         yield DoctorFinding(ERROR, f"{_few_have(leaderless)} no leader.", then)
     starved = [name for name, topic, p in partitions if p.leader is not None and len(p.isr) < _min_insync(topic, p)]

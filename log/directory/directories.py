@@ -349,6 +349,12 @@ class LogDirectories:
             self._held[target] += 1
             self._homes[log.topic_partition] = target
 
+    def keep_segments(self, name: TopicPartition, segments: Sequence[Path]) -> Path:
+        """Copy segment files of a log into a quarantined directory, and return that. Blocks. Raises OSError."""
+        if (home := self._homes.get(name)) is None:
+            raise FileNotFoundError(f"{name} was removed")
+        return home.keep_segments(name, segments)
+
     def quarantine_log(self, topic_partition: TopicPartition, topic_id: TopicId, error: LogError) -> None:
         """Quarantine a damaged log, so that an empty one can replace it. Blocks."""
         self._homes[topic_partition].quarantine_log(topic_partition, topic_id, error)

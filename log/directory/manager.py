@@ -5,6 +5,7 @@ directories.py combines several of them. Each partition has a subdirectory, whos
     topic-0                      a log; ``get_or_create`` opens and recovers it
     topic-0.<id>-stray           the topic was deleted or the replica reassigned; ``delete_stray`` deletes it later
     topic-0.<hex>-quarantined    a corrupt log, kept for inspection; an empty log replaces it
+    topic-0.dropped-quarantined  segments with committed records that a new leader lacks
 
 A quarantined or missing log counts as lost until ``damage_reported`` confirms that the quorum knows of the loss.
 
@@ -23,6 +24,7 @@ Invariants:
 """
 
 import asyncio
+import errno
 import hashlib
 import math
 import re
@@ -164,6 +166,7 @@ RESERVE_BYTES = 128 << 20
 NAME_BYTES_MAX = 255
 STRAY_SUFFIX = "-stray"
 QUARANTINE_SUFFIX = "-quarantined"
+COPY_BYTES = 4 << 20
 PARTITION_NAME = re.compile(r"(?P<topic>[a-zA-Z0-9._-]+)-(?P<partition>\d+)")
 
 
@@ -458,6 +461,22 @@ class LogManager:
         self._note_loss(Quarantined(topic_partition, topic_id, target, str(error)))
         self._storage.replace(self.path / str(topic_partition), target)
         self._storage.sync_directory(self.path)
+        return target
+
+    def keep_segments(self, name: TopicPartition, segments: Sequence[Path]) -> Path:
+        """Copy segment files of a log into a quarantined directory, and return that. Blocks. Raises OSError."""
+        storage = self._storage
+        if sum(storage.file_size(path) or 0 for path in segments) > self.usable_bytes():
+            raise OSError(errno.ENOSPC, "there is no space for a copy")
+        target = self._free_path(name, "dropped", QUARANTINE_SUFFIX)
+        storage.mkdir(target)
+        for path in segments:
+            with closing(storage.open(target / path.name, create=True)) as copy:
+                for position in range(0, storage.file_size(path) or 0, COPY_BYTES):
+                    copy.append(storage.read_range(path, position, COPY_BYTES))
+                copy.sync()
+        storage.sync_directory(target)
+        storage.sync_directory(self.path)
         return target
 
     def _note_loss(self, lost: Quarantined) -> None:

@@ -134,6 +134,10 @@ def test_a_follower_reports_the_committed_records_that_an_unclean_election_remov
         async with connect(cluster.servers) as client:
             await client.admin.elect_leaders([("t", 0)], unclean=True, leader=node)
 
+    async def describe(cluster: SimulatedCluster):
+        async with connect(cluster.servers) as client:
+            return await client.admin.describe_cluster()
+
     async def story(cluster: SimulatedCluster) -> None:
         first, second, last = await stopped_in_turn(cluster)
         last.storage.remove(Path(f"/{last.host}/{FILE_NAME}"))  # so the quorum does not trust its replicas
@@ -146,6 +150,10 @@ def test_a_follower_reports_the_committed_records_that_an_unclean_election_remov
         await cluster.until_ready()
         await cluster.until(cluster.in_sync, "in sync")
         assert [each.node.components.truncation_guard.dropped for each in (first, second, last)] == [1, 1, 0]
+        described = await cluster.loop.spawn(CLIENT, describe(cluster))
+        dropped = {each.details.node_id: each.details.dropped for each in described.nodes}
+        (copy,) = dropped[second.node.components.node_id]
+        assert b"new" in b"".join(read_files(second.storage, Path(copy)).values())
 
     outcome = simulate(1, story)
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"

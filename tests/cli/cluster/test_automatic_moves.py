@@ -98,6 +98,12 @@ def test_doctor_names_a_log_directory_that_may_be_a_mount_point() -> None:
     assert findings[0].what == "n1 found /disk2 empty in the last day, and copies its replicas there."
 
 
+def test_doctor_names_quarantined_directories() -> None:
+    first, second, *_ = examine(reporting(BalanceDescription("balance"), dropped=("/a",), quarantined=("/b",)), (), {})
+    assert (first.severity, first.what) == (WARNING, "n1 has dropped committed records that a new leader lacked: /a.")
+    assert (second.severity, second.what) == (ADVICE, "n1 has quarantined damaged logs: /b.")
+
+
 def test_a_takeover_is_not_promised_for_partitions_without_a_leader() -> None:
     known = Cluster(2)
     known.place("alone", (1,))
