@@ -141,6 +141,9 @@ def _show(health: dict[str, Any], output: Output) -> None:
             talk(f"n{row['node']} is not settled: {row['problem']}")
         if row["disk_full"]:  # the exit code ignores this, because a restart may be part of the remedy
             talk(f"But n{row['node']} refuses records, because its disk is full: ottla doctor")
+    empty = [row["address"] for row in health["nodes"] if row["state"] == "forming" and row["node"] is not None]
+    if empty:
+        talk(f"In no cluster yet: {', '.join(empty)}. Unless these nodes are new, check that their disks are mounted.")
     if len(health["clusters"]) > 1:
         members = "; ".join(f"{name} ({', '.join(addresses)})" for name, addresses in health["clusters"].items())
         talk(f"These addresses belong to {len(health['clusters'])} clusters: {members}.")

@@ -202,7 +202,7 @@ def _leaderless_warning(names: list[str]) -> str:
     more = f" and {len(names) - NAMES_MAX:,} more" if len(names) > NAMES_MAX else ""
     return (
         f"Warning: {', '.join(names[:NAMES_MAX])}{more} {'has' if len(names) == 1 else 'have'} no leader, so nothing "
-        "can be copied and the move waits. Start the nodes of the replicas.\n"
+        "can be copied and the move waits. Start the nodes of the replicas, or after a recovery wait 30 s.\n"
         "If their disks are lost, give up the records while the move waits: ottla partition elect TOPIC --unclean"
     )
 

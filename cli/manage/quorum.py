@@ -143,7 +143,7 @@ def advice(survivors: "Mapping[str, Survivor]") -> str:
         return "A majority of the voters answers. They elect a leader automatically: ottla health -w"
     return (
         f"Missing of {counted(len(voters), 'voter')}: {', '.join(silent)}.\n"
-        "If their disks still exist, start these nodes instead: then nothing is lost.\n"
+        "If their disks still exist, mount them and start these nodes instead: then nothing is lost.\n"
         f"Otherwise n{best.node_id} has the newest metadata, up to entry {best.index}: "
         f"ottla quorum recover --from {best.node_id}\n"
         "What only the missing nodes have is lost then: later changes of topics, users and settings, and records that "

@@ -7,7 +7,9 @@ from pathlib import Path
 import pytest
 
 from ottla.broker.config import load_settings
+from ottla.cli.cluster import health
 from ottla.cli.main import run
+from ottla.cli.output import Output
 from ottla.client.test_cluster.node_thread import NodeThread
 from ottla.client.testing import QUICK, LocalCluster, cluster
 
@@ -69,3 +71,10 @@ def test_health_names_both_clusters(divided: LocalCluster, capfd: pytest.Capture
         assert f"({divided.servers[0]})" in output, "this address is the only one of its cluster"
     assert run(["health", "--servers", divided.servers[1]]) == 1
     assert "in another cluster" in capfd.readouterr().out
+
+
+def test_health_asks_for_the_mounts_of_members_that_are_in_no_cluster(capsys: pytest.CaptureFixture[str]) -> None:
+    voters = [(1, "a", 1), (2, "b", 1)]
+    accounts = {"a": {"state": "forming"}, "b": {"state": "recovering", "node_id": 2, "voters": voters}}
+    health._show(health.observe([("b", 1)], lambda host, _: accounts[host], lambda *_: False), Output.table)
+    assert "In no cluster yet: a:1. Unless these nodes are new, check that" in capsys.readouterr().err
