@@ -47,7 +47,7 @@ SECOND_CLUSTER_S = 6.0
 """An empty founder may serve as a second cluster for this long, until the members of the real one reach it."""
 ROLE_CHANGES = ("this node gets the quorum's log, and may become a voter", "this node is an observer of the quorum now")
 ROLE_CHANGES_MAX = 2
-"""After the start of one node, each process may leave the quorum and return, or the other way round."""
+"""After one node starts or stops, each process may leave the quorum and return, or the other way round."""
 
 
 @dataclass(frozen=True)
@@ -101,7 +101,7 @@ class Run:
         self._old_hosts = {f"b{n + 1}" for n in range(plan.nodes)} if "upgrade" in plan.scenes else set()
         self._quorums: dict[tuple[object, int], _OneQuorum] = {}
         self._foreign_since_s: dict[str | None, float] = {}  # by process
-        self._role_changes: Counter[str] = Counter()  # by process, since the last start of any node
+        self._role_changes: Counter[str] = Counter()  # by process, since a node last started or stopped
 
     async def run(self) -> Counter[str]:
         cluster, plan = self.cluster, self.plan
@@ -203,7 +203,7 @@ class Run:
         note = trace.note
 
         def counting(who: str, *fields: object) -> None:
-            if who == "*" and fields[0] == "start":
+            if who == "*" and fields[0] in ("start", "exit", "kill"):
                 self._role_changes.clear()
             elif len(fields) > 1 and fields[1] in ROLE_CHANGES:
                 self._role_changes[who] += 1
