@@ -250,6 +250,6 @@ BUGS: dict[str, Bug] = {
     "old_disk_unnoticed": Bug(
         lambda: _patched(SafeSyncObj, "has_forgotten", lambda core, acknowledged: False), 10, True
     ),
-    "any_disk_votes": Bug(lambda: _patched(handshake, "_check_directory", lambda *_, **__: None), 12, True),
+    "any_disk_votes": Bug(lambda: _patched(handshake, "_check_directory", lambda *_, **__: None), 41, True),
     "barrier_without_commit": Bug(lambda: _patched(MetadataQuorum, "read_barrier", _barrier_without_commit), 1),
 }
