@@ -417,7 +417,8 @@ def _node(
             yield DoctorFinding(WARNING, what, then)
         if details.quarantined:
             what = f"{name} has quarantined damaged logs: {_few(list(details.quarantined))}."
-            yield DoctorFinding(ADVICE, what, "Check the disk. Delete them once another replica leads.")
+            then = "Check the disk. Keep them unless another replica has their records: an unclean election loses some."
+            yield DoctorFinding(ADVICE, what, then)
         if details.files_problem:
             then = "Raise its hard limit (ulimit -Hn, or LimitNOFILE of systemd) and restart it, or delete topics."
             yield DoctorFinding(ERROR, f"{name}: {details.files_problem}.", then)
