@@ -94,6 +94,26 @@ async def plan_parts(
     return plan
 
 
+class LatestParts(NamedTuple):
+    """A pointer with origins, or None if no part is usable. The other fields are as in ``PartsPlan``."""
+
+    pointer: RemotePointer | None
+    warnings: list[str]
+    problems: list[str]
+
+
+async def latest_parts(name: str, parts: PartitionParts, configs: Mapping[str, str], now_ms: int) -> LatestParts:
+    """Return the longest intact chain of parts that continues ``parts.pointer``, which may be NO_POINTER.
+
+    ``name`` is that of the partition. The retention in the topic's ``configs`` may explain missing parts. Raises
+    OttlaError.
+    """
+    plan, known = PartsPlan(), parts.pointer
+    planner = _LogPlanner(name, parts, configs, now_ms, plan)
+    pointer = await planner.pointer(max(known.start_offset, known.end_offset), is_latest=True)
+    return LatestParts(pointer, plan.warnings, plan.problems)
+
+
 def _is_untiered(configs: Mapping[str, str]) -> bool:
     return configs.get(REMOTE_ENABLE, "").lower() == "false" or "compact" in elements(configs.get(POLICY, ""))
 
@@ -182,7 +202,7 @@ class _LogPlanner:
         last = await self._listed_footer(max(self._parts.sizes)) if self._parts.sizes else None
         if last is not None and last.log_start_offset >= start:
             return True
-        if "delete" not in elements(self._configs[POLICY]):
+        if "delete" not in elements(self._configs.get(POLICY, "delete")):
             return False
         age_ms, kept_ms = max(self._old.age_ms, missing.age_ms), int(self._configs.get(BY_AGE, -1))
         if chain.pointer is not None and chain.pointer.oldest is not None:

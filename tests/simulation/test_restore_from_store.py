@@ -18,16 +18,17 @@ from ottla.cli.backup.create import BackupSelection, make_backup
 from ottla.cli.backup.in_store import RetryingStore, StoreLocation, choose_location, own_location
 from ottla.cli.backup.locations import read_backup, read_stored
 from ottla.cli.backup.nodes import Nodes
+from ottla.cli.backup.remote_parts import PartitionParts
 from ottla.cli.backup.restore import RestoreSelection, restore
-from ottla.cli.backup.restored_parts import PartsPlan, plan_parts, take_over
+from ottla.cli.backup.restored_parts import PartsPlan, latest_parts, plan_parts, take_over
 from ottla.cli.backup.restored_topics import RestoreTarget
 from ottla.cli.problems import UsageProblem
-from ottla.cli.remote.check import check_store
+from ottla.cli.remote.check import StoreThroughNodes, check_store
 from ottla.client.client import connect
 from ottla.client.errors import OttlaError
 from ottla.log.remote import ownership
 from ottla.log.remote.part import PartName, decode_footer, footer_size, topic_folder
-from ottla.log.remote_pointer import RemotePointer
+from ottla.log.remote_pointer import NO_POINTER, RemotePointer
 from ottla.log.segment.producer_snapshot import decode_snapshot
 
 from .recovery import Operator
@@ -450,5 +451,23 @@ def test_latest_finds_the_parts_of_a_log_that_had_none_at_the_backup_if_it_is_ti
         await asyncio.sleep(3)
         await restore_into(t, t.image().cluster_id, prefix="copy.", is_latest=True)
         assert list(await t.read(topic="copy.t")) == list(range(t.pointer.end_offset if is_enabled else 2))
+
+    run_tiered(story)
+
+
+def test_the_latest_parts_are_found_through_the_nodes_with_any_known_pointer() -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(20)
+        await t.until_offloaded()
+        earlier = t.pointer
+        await t.write(20)
+        await t.until_offloaded()
+        await asyncio.sleep(3)
+        store = StoreThroughNodes(Nodes(t.client), t.image())
+        for known in (NO_POINTER, earlier, t.pointer):
+            found = await latest_parts("t-0", PartitionParts(store, f"{folder_of(t)}0/", known), {}, 0)
+            assert (found.pointer.start_offset, found.pointer.newest) == (0, t.pointer.newest)
+            assert found.pointer.origins[-1].folder == f"{folder_of(t)}0/"
+            assert not found.warnings + found.problems
 
     run_tiered(story)
