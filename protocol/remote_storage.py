@@ -8,6 +8,31 @@ import msgspec
 from ottla.log.model import BrokerId, Offset
 
 UPLOAD_LATE_S = 900.0
+FAILING = {
+    "read": (
+        "cannot read from the remote store",
+        "Consumers of old records wait. The keys must be allowed to read, and no object may be archived.",
+    ),
+    "list": ("cannot list the remote store", "The keys must be allowed to list. Uploads may wait until then."),
+    "write": (
+        "cannot write to the remote store",
+        "The keys must be allowed to write, and the store needs space. Meanwhile the disks keep all new records.",
+    ),
+    "delete": (
+        "cannot delete in the remote store",
+        "The keys must be allowed to delete. Meanwhile uploads continue, and the store grows.",
+    ),
+    "keys": ("still uses its earlier keys for the remote store", "Correct the file. The node needs no restart."),
+    "backup": (
+        "cannot create the periodic backup in the remote store",
+        "The node tries again. Until then, a restore has only the state of the last backup.",
+    ),
+    "prune": (
+        "cannot remove old backups from the remote store",
+        "The keys must be allowed to delete. New backups are still created, and the next one tries again.",
+    ),
+}
+"""By activity: what a node cannot do, and the remedy."""
 
 
 class RemoteExtent(msgspec.Struct, array_like=True, frozen=True):
@@ -20,6 +45,14 @@ class RemoteExtent(msgspec.Struct, array_like=True, frozen=True):
     local_start_offset: Offset
     end_offset: Offset
     size_bytes: int
+
+
+class RemoteFailure(msgspec.Struct, array_like=True, frozen=True):
+    """The last error of an ``activity`` that fails at present: a key of FAILING. ``code`` is the store's, or empty."""
+
+    activity: str
+    code: str
+    problem: str
 
 
 class RemoteStoreDescription(msgspec.Struct, array_like=True, frozen=True):
@@ -35,6 +68,7 @@ class RemoteStoreDescription(msgspec.Struct, array_like=True, frozen=True):
     upload_age_s: float
     waiting_leaders: int
     damaged_reads: int
+    failures: tuple[RemoteFailure, ...] = ()
 
 
 class RemoteProblem(NamedTuple):
@@ -52,6 +86,7 @@ def remote_problems(nodes: Mapping[BrokerId, RemoteStoreDescription | None]) -> 
     for number, store in stores.items():
         if problem := _node_problem(f"n{number}", store):
             yield problem
+        yield from _failures(f"n{number}", store)
     if not stores or any(each.is_in_use or not each.is_available for each in stores.values()):
         return
     if without := [f"n{number}" for number in sorted(nodes) if number not in stores]:
@@ -62,6 +97,14 @@ def remote_problems(nodes: Mapping[BrokerId, RemoteStoreDescription | None]) -> 
     else:
         cause, remedy = "it needs level 3, and every node must run", "To see what is missing: ottla upgrade status"
     yield RemoteProblem("remote store", f"Tiered storage has not begun: {cause}.", remedy, is_urgent=False)
+
+
+def _failures(name: str, store: RemoteStoreDescription) -> Iterator[RemoteProblem]:
+    for each in store.failures:
+        if store.is_available or each.activity == "keys":  # otherwise everything fails, for the reported reason
+            what, remedy = FAILING.get(each.activity, (f"fails at {each.activity} in the remote store", "See its log."))
+            text = f"{name} {what}: {each.problem.rstrip('.')}."
+            yield RemoteProblem(name, text, remedy, is_urgent=each.activity == "read")
 
 
 def _node_problem(name: str, store: RemoteStoreDescription) -> RemoteProblem | None:

@@ -479,6 +479,7 @@ class RemoteLogManager:
             self.upload_age_s,
             len(self._elected),
             store.damaged,
+            store.failures.current(),
         )
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:

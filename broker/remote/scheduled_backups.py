@@ -33,7 +33,15 @@ PROBLEM_MAX = 1_000
 
 
 class BackupFailed(Exception):
-    """No backup was created, or the old ones were not removed."""
+    """No backup was created, or only the removal of old ones has failed after the backup ``created``.
+
+    ``code`` is that of the store's error, if there was one.
+    """
+
+    def __init__(self, problem: str, code: str = "", created: str = "") -> None:
+        super().__init__(problem)
+        self.code = code
+        self.created = created
 
 
 class BackupScheduler:
@@ -66,6 +74,8 @@ class BackupScheduler:
                 await self._until_leading(is_leading=False)
                 work.cancel()
             self._newest_s = None
+            for activity in ("backup", "prune"):  # the next leader reports its own
+                self._store.failures.clear(activity)
 
     async def _until_leading(self, *, is_leading: bool) -> None:
         while (self._leads_quorum() and bool(self._manager.image.remote.store_id)) != is_leading:  # noqa: ASYNC110
@@ -82,16 +92,29 @@ class BackupScheduler:
                 wait_s = self._newest_s + (first_s if newest_s is None else self._interval_s) - self._now_s()
                 await asyncio.sleep(max(0.0, wait_s))
                 started_s = self._now_s()
-                name = await self._run_backup()
+                name = await self._back_up()
             except Exception as error:  # also a bug: the node can do without a backup
                 self.failures += 1
-                is_bug = not isinstance(error, BackupFailed | StoreError)
-                log.error("remote.backup_failed", problem=str(error), exc_info=is_bug)
+                code = error.code if isinstance(error, BackupFailed | StoreError) else None
+                log.error("remote.backup_failed", problem=str(error), exc_info=code is None)
+                self._store.failures.note("backup", code or "", str(error))
                 await asyncio.sleep(backoff.next_s())
             else:
                 log.info("remote.backup_created", name=name, seconds=round(self._now_s() - started_s, 3))
+                self._store.failures.clear("backup")
                 self._newest_s, backoff = started_s, Backoff(first_s, self._interval_s)
                 await asyncio.sleep(first_s)  # also after a backup that took longer than the interval
+
+    async def _back_up(self) -> str:
+        try:
+            name = await self._run_backup()
+        except BackupFailed as error:
+            if not error.created:
+                raise
+            self._store.failures.note("prune", error.code, str(error))
+            return error.created
+        self._store.failures.clear("prune")
+        return name
 
     async def _read_newest(self) -> float | None:
         """Return when the newest backup began, as a monotonic time, or None if there is none."""
@@ -150,6 +173,8 @@ async def run_process(job: BackupJob) -> str:
     lines = ran.stderr.decode(errors="replace").strip().splitlines()
     for line in lines if ran.returncode == 0 else lines[-20:-1]:
         log.warning("remote.backup_warning", problem=line[:PROBLEM_MAX])
+    name, _, code = ran.stdout.decode().partition("\n")
     if ran.returncode != 0:
-        raise BackupFailed(lines[-1][:PROBLEM_MAX] if lines else f"its process has ended with {ran.returncode}")
-    return ran.stdout.decode().strip()
+        problem = lines[-1][:PROBLEM_MAX] if lines else f"its process has ended with {ran.returncode}"
+        raise BackupFailed(problem, code.strip(), name)
+    return name

@@ -1,14 +1,18 @@
-"""A node's access to the remote store: timeouts, rate limits, the store's identity, and its last error.
+"""A node's access to the remote store: timeouts, rate limits, the store's identity, and what fails.
 
 The object ``store-id`` identifies a store. It is created once, and tiering begins when all nodes have read the same id.
 A node uses no store with another id, or without one: that is a directory that is not shared or not mounted, or a wrong
 bucket. After a failed request the id is read again, and no background work begins until that succeeds.
+
+A store may also refuse only one kind of request, or only some objects. A failed read or listing is repeated here until
+it succeeds, since its reader may have left. Jobs repeat their own writes and deletions.
 """
 
 import asyncio
 import os
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -22,7 +26,8 @@ from ottla.log.errors import RemotePartLost, RemoteUnavailable
 from ottla.log.remote.access import BadAccess, StoreThreads, read_keys
 from ottla.log.remote.directory_store import DirectoryStore
 from ottla.log.remote.ownership import is_ownership_file, read_owner, topic_folder_of
-from ottla.log.remote.store import PAGE, ObjectExists, ObjectMissing, RemoteStore, StoredObject, StoreError
+from ottla.log.remote.store import PAGE, STORE_ID, ObjectExists, ObjectMissing, RemoteStore, StoredObject, StoreError
+from ottla.log.remote.watchdog import Watchdog
 from ottla.protocol.errors import ConfigError
 from ottla.protocol.extras import missing_extra
 from ottla.raft.metadata.config_tables import COPY_RATE, FETCH_RATE
@@ -30,14 +35,17 @@ from ottla.raft.metadata.config_tables import COPY_RATE, FETCH_RATE
 from ..replication.replica_manager import ReplicaManager
 from ..replication.throttle import TokenBucket, rate_of
 from ..settings import Settings
+from .store_failures import StoreFailures
 
 log = structlog.get_logger(__name__)
 
 T = TypeVar("T")
 
-STORE_ID = "store-id"
 REQUEST_S, WRITE_S = 20.0, 120.0
 FIRST_RETRY_S, RETRY_S_MAX = 0.5, 8.0
+FORGET_S = 900.0
+"""A failed write or deletion is reported for so long if none follows, as when its partition has another leader."""
+ACTIVITIES = {"read": "read", "list": "list", "create": "write", "delete": "delete"}
 RATE_CHECK_S, WAIT_S_MIN = 1.0, 0.001
 NO_STORE = "this node has no remote store: start it with --remote URL"
 
@@ -98,35 +106,59 @@ class StoreClient:
         self.requests = dict.fromkeys(("read", "create", "list", "delete"), 0)
         self.errors = self.damaged = self.uploaded_bytes = self.downloaded_bytes = 0
         self.lost_folders: set[str] = set()  # of this cluster's topics, which a restore has taken over
+        self.failures = StoreFailures(manager.clock.monotonic)
+        self._failed_names: dict[str, str] = {}  # by kind of request, while it fails
+        self._unavailable_code: str | None = None  # as last logged
         self._store = store
         self._manager = manager
         self._rng = rng
         self._failed = asyncio.Event()
+        self._downloads = Watchdog(REQUEST_S, self._probe)
+        self._uploads = Watchdog(WRITE_S, self._probe)
         self._copy = _RateLimit(manager, COPY_RATE)
         self._fetch = _RateLimit(manager, FETCH_RATE)
 
     async def run(self) -> None:
-        """Check the store's id at the start and after each failure, until cancelled."""
+        """Check the store at the start and after each failure, until cancelled."""
+        backoff = Backoff(FIRST_RETRY_S, RETRY_S_MAX)
         while self._store is not None:
-            backoff = Backoff(FIRST_RETRY_S, RETRY_S_MAX)
-            while not await self._is_verified():  # noqa: ASYNC110 - nothing announces that the store is back
-                await asyncio.sleep(backoff.next_s())
             self._failed.clear()
-            await self._failed.wait()
+            if await self._is_verified():
+                await self._repeat_failed()
+            # If a store ignores the condition of a write, another node may still replace the id that this one has read.
+            if not self.is_healthy or not self._manager.image.remote.store_id or self._needs_repeats():
+                await asyncio.sleep(backoff.next_s())
+                continue
+            backoff.reset()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(FORGET_S if self._failed_names else None):
+                    await self._failed.wait()
         log.error("remote.unavailable", problem=NO_STORE)
 
+    def _needs_repeats(self) -> bool:
+        return any(each.activity in ("read", "list", "keys") for each in self.failures.current())
+
+    async def _repeat_failed(self) -> None:
+        for kind, name in tuple(self._failed_names.items()):
+            with suppress(StoreError):
+                if kind == "read":
+                    await self.read(name, 0, 1)
+                elif kind == "list":
+                    await self.list(name, limit=1)
+                elif self.failures.clear(ACTIVITIES[kind], older_than_s=FORGET_S):
+                    self._failed_names.pop(kind, None)
+
     async def _is_verified(self) -> bool:
-        was_healthy, problem = self.is_healthy, self.last_error
         try:
             await self.verify()
         except StoreError as error:
-            self.is_healthy = False
-            if was_healthy or problem != self.last_error:
-                log.error("remote.unavailable", problem=str(error))
+            if error.code != self._unavailable_code:  # the text differs with each request
+                log.error("remote.unavailable", code=error.code, problem=str(error))
+            self.is_healthy, self._unavailable_code = False, error.code
             return False
-        if not was_healthy:
+        if not self.is_healthy:
             log.info("remote.available", store_id=self.store_id)
-        self.is_healthy = True
+        self.is_healthy, self._unavailable_code = True, None
         return True
 
     async def verify(self) -> None:
@@ -136,15 +168,14 @@ class StoreClient:
             found = await self.read(STORE_ID, 0, 100)
         except ObjectMissing as error:
             if expected:
-                raise self._note(
-                    f"the remote store has no object {STORE_ID}, so it is the wrong one, or is not mounted"
-                ) from error
+                problem = f"the remote store has no object {STORE_ID}, so it is the wrong one, or is not mounted"
+                raise self._wrong_store(f"{problem} ({error.code})" if error.code else problem) from error
             with suppress(ObjectExists):
                 await self.create(STORE_ID, [f"{new_id(self._rng)}\n".encode()])
             found = await self.read(STORE_ID, 0, 100)
         self.store_id = found.decode("ascii", "replace").strip()
         if not self.store_id or self.store_id != (expected or self.store_id):
-            raise self._note(f"the remote store has the id {self.store_id!r}, but the cluster uses {expected!r}")
+            raise self._wrong_store(f"the remote store has the id {self.store_id!r}, but the cluster uses {expected!r}")
 
     async def is_owner(self, own: str, folder: str) -> bool:
         """Return whether the topic with the folder ``own`` may delete in ``folder``. This verifies the store, too."""
@@ -173,7 +204,7 @@ class StoreClient:
 
     async def read(self, name: str, position: int = 0, size: int | None = None) -> bytes:
         """See RemoteStore."""
-        data = await self._request("read", name, self._require().read(name, position, size), REQUEST_S)
+        data = await self._request("read", name, partial(self._require().read, name, position, size), size or 0)
         self.downloaded_bytes += len(data)
         return data
 
@@ -206,40 +237,62 @@ class StoreClient:
         size = sum(map(len, parts))
         if not _is_control_object(name):
             await self._copy.acquire(size)
-        await self._request("create", name, self._require().create(name, parts), WRITE_S)
+        await self._request("create", name, partial(self._require().create, name, parts), size)
         self.uploaded_bytes += size
 
     async def list(self, folder: str, after: str = "", limit: int = PAGE) -> Sequence[StoredObject]:
         """See RemoteStore."""
-        return await self._request("list", folder, self._require().list(folder, after, limit), REQUEST_S)
+        return await self._request("list", folder, partial(self._require().list, folder, after, limit))
 
     async def delete(self, names: Sequence[str]) -> None:
         """See RemoteStore."""
         for first in range(0, len(names), PAGE):
-            await self._request("delete", names[first], self._require().delete(names[first : first + PAGE]), WRITE_S)
+            await self._request("delete", names[first], partial(self._require().delete, names[first : first + PAGE]))
 
     def _require(self) -> RemoteStore:
         if self._store is None:
             raise StoreError(NO_STORE)
         return self._store
 
-    async def _request(self, kind: str, name: str, response: Awaitable[T], timeout_s: float) -> T:
+    async def _probe(self) -> None:
+        self.requests["read"] += 1
+        await self._require().read(STORE_ID, 0, 1)
+
+    async def _request(self, kind: str, name: str, send: Callable[[], Awaitable[T]], size: int = 0) -> T:
         self.requests[kind] += 1
         try:
-            async with asyncio.timeout(timeout_s):
-                return await response
-        except TimeoutError:
-            raise self._note(f"{kind} of {name}: no response within {timeout_s:g} s") from None
+            result = await (self._uploads if kind in ("create", "delete") else self._downloads).limit(send(), size)
         except StoreError as error:
+            is_response = isinstance(error, {"read": ObjectMissing, "create": ObjectExists}.get(kind, ()))
             if not _is_control_object(name) or not isinstance(error, ObjectMissing | ObjectExists):
                 self._note(f"{kind} of {name}: {error}")
+            if is_response:
+                self._note_success(kind, name)
+            else:
+                self._note_failure(kind, name, error)
             raise
+        self._note_success(kind, name)
+        return result
 
-    def _note(self, problem: str) -> StoreError:
+    def _note_failure(self, kind: str, name: str, error: StoreError) -> None:
+        if name != STORE_ID or kind not in self._failed_names:  # the part that failed may outlast an outage
+            self._failed_names[kind] = name
+        self.failures.note(ACTIVITIES[kind], error.code, f"{kind} of {name}: {error}")
+
+    def _note_success(self, kind: str, name: str) -> None:
+        """End the failure of a kind of request. A store may refuse to read some objects and return others."""
+        if kind in self._failed_names and (kind != "read" or name == self._failed_names[kind]):
+            del self._failed_names[kind]
+            self.failures.clear(ACTIVITIES[kind])
+
+    def _wrong_store(self, problem: str) -> StoreError:
+        self._note(problem)
+        return StoreError(problem, "WrongStore")
+
+    def _note(self, problem: str) -> None:
         self.errors += 1
         self.last_error = problem
         self._failed.set()
-        return StoreError(problem)
 
 
 def _is_control_object(name: str) -> bool:

@@ -230,7 +230,7 @@ class Components(QuorumComponents):
         self._store_handler: StoreHandler | None = None
         self._backup_login = own.address, None if secret is None else bytes(secret)
         self._has_remote = asyncio.Event()
-        self._add_gauges = metrics.add_gauges
+        self._add_gauges, self._add_collector = metrics.add_gauges, metrics.registry.register
         if environment.remote_store is not None:
             self._make_remote()
         self._connect(on_fatal)
@@ -320,6 +320,7 @@ class Components(QuorumComponents):
             delete_local=lambda replica: self.log_cleaner.offload(replica.log),
         )
         self._add_gauges(self.remote)
+        self._add_collector(self.remote.store.failures)
         self._store_handler = StoreApi(self.manager, self.remote.store).handle
         self._has_remote.set()
 

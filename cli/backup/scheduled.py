@@ -1,7 +1,8 @@
 """The process in which the quorum's leader runs its periodic backup (broker/remote/scheduled_backups.py).
 
-It reads a BackupJob from standard input and prints the backup's name. The last line on standard error is the reason of
-a failure. Its argument is the descriptor of a pipe, at whose end it exits.
+It reads a BackupJob from standard input and prints the name of the backup, if it has created one. After a failure, a
+second line has the store's error code, and the last line on standard error the reason. Its argument is the descriptor
+of a pipe, at whose end it exits.
 """
 
 import os
@@ -11,7 +12,7 @@ from contextlib import ExitStack
 
 import msgspec
 
-from ottla.broker.remote.scheduled_backups import BackupJob
+from ottla.broker.remote.scheduled_backups import BackupFailed, BackupJob
 from ottla.broker.remote.store_client import open_store
 from ottla.broker.tls.between_nodes import trusting_context
 from ottla.client.client import Client
@@ -23,6 +24,7 @@ from ottla.client.errors import OttlaError
 from ottla.log.environment.clock import SystemClock
 from ottla.log.environment.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
+from ottla.log.remote.store import StoreError
 from ottla.protocol.security.scram import SECRET_OWNER, password_of_secret
 
 from ..output import talk
@@ -37,13 +39,26 @@ KEPT = 3
 
 
 async def back_up_and_prune(client: Client, store: RetryingStore) -> str:
-    """Create a backup in the cluster's store, remove the old ones, and return its name. Raises OttlaError."""
+    """Create a backup in the cluster's store, remove the old ones, and return its name.
+
+    Raises OttlaError, and BackupFailed if only the removal fails.
+    """
     location = await own_location(client, store)
     earlier = await location.sizes(DATA)  # later files may belong to a backup that has no manifest yet
     name, backup, _ = await backup_with_retries(client, location, BackupSelection())
-    needed = await _remove_manifests(location, name, backup)
-    await location.store.delete([location.folder + file for file in earlier if file not in needed])
+    try:
+        needed = await _remove_manifests(location, name, backup)
+        await location.store.delete([location.folder + file for file in earlier if file not in needed])
+    except OttlaError as error:
+        raise _failure(error, name) from error
     return name
+
+
+def _failure(error: OttlaError, created: str = "") -> BackupFailed:
+    cause: BaseException | None = error
+    while cause is not None and not isinstance(cause, StoreError):
+        cause = cause.__cause__
+    return BackupFailed(" ".join(str(error).splitlines()), "" if cause is None else cause.code, created)
 
 
 async def _remove_manifests(location: StoreLocation, name: str, backup: Backup) -> set[str]:
@@ -84,8 +99,10 @@ def main() -> int:
     threading.Thread(target=_exit_at_end_of, args=(int(sys.argv[1]),), daemon=True).start()
     try:
         print(run_async(_run(msgspec.json.decode(sys.stdin.buffer.read(), type=BackupJob))))
-    except OttlaError as error:
-        talk(" ".join(str(error).splitlines()))
+    except (OttlaError, BackupFailed) as error:
+        failure = error if isinstance(error, BackupFailed) else _failure(error)
+        print(failure.created, failure.code, sep="\n")
+        talk(str(failure))
         return 1
     return 0
 

@@ -66,6 +66,9 @@ groups:
       - alert: OttlaRemoteStoreUnavailable
         expr: ottla_remote_available == 0
         for: 5m
+      - alert: OttlaRemoteStoreFailing
+        expr: ottla_remote_failing > 0
+        for: 5m
       - alert: OttlaUploadsLate
         expr: ottla_remote_upload_age_seconds > 600
         for: 5m

@@ -5,6 +5,7 @@ exists, also on NFS, so of several writers exactly one succeeds. What a crash le
 later writer after a day. Deleting such a file too early only makes its write fail.
 """
 
+import errno
 import heapq
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
@@ -72,7 +73,8 @@ class DirectoryStore:
         try:
             return await self._run_blocking(call)
         except OSError as error:
-            raise StoreError(f"{error.filename or self._root}: {error.strerror or error}") from error
+            code = errno.errorcode.get(error.errno or 0, "")
+            raise StoreError(f"{error.filename or self._root}: {error.strerror or error}", code) from error
 
     async def _clean_up(self) -> None:
         if self._clock.monotonic() >= self._clean_up_s:

@@ -6,10 +6,19 @@ from typing import NamedTuple, Protocol
 from ..environment.storage import Buffer
 
 PAGE = 1_000
+STORE_ID = "store-id"
+"""The object that identifies the store of a cluster."""
 
 
 class StoreError(Exception):
-    """A request has failed. A write or a deletion may take effect nevertheless, also later."""
+    """A request has failed. A write or a deletion may take effect nevertheless, also later.
+
+    ``code`` is the store's own name of the error, such as ExpiredToken or EACCES, if it has given one.
+    """
+
+    def __init__(self, message: str, code: str = "") -> None:
+        super().__init__(message)
+        self.code = code
 
 
 class ObjectMissing(StoreError):
