@@ -146,7 +146,7 @@ class CorruptCheckpoint(CorruptLog):
     """A checkpoint or another small file is not what Ottla wrote."""
 
     def __init__(self, path: Path, reason: str) -> None:
-        super().__init__(f"{path}: {reason}; restore the file, or remove it to let the replica be rebuilt")
+        super().__init__(f"{path}: {reason}; restore the file, or move it aside to let the replica be rebuilt")
         self.path = path
         self.reason = reason
 

@@ -34,8 +34,8 @@ PAUSES: Mapping[str, tuple[str, str]] = {
 OBSTACLES: Mapping[str, tuple[str, str]] = {
     "no_leader": (
         "{partitions} of a lost node cannot be repaired without a leader.",
-        "Start a node that has the records. If these are lost for good: ottla node decommission N, then "
-        "ottla partition elect TOPIC --unclean",
+        "Start a node that has the records. If their disks are lost for good, give up the records: "
+        "ottla node decommission N, then ottla partition elect TOPIC --unclean",
     ),
     "pinned": (
         "{partitions} of a lost node cannot be repaired because of a pin.",
@@ -55,15 +55,15 @@ OBSTACLES: Mapping[str, tuple[str, str]] = {
     ),
     "no_space": (
         "{partitions} of a lost node cannot be repaired: the nodes that could take over lack the disk space.",
-        "Add a node or a disk, or shorten retention.ms.",
+        "Add a node or a disk.",
     ),
     "disk_full": (
         "The disks of {nodes} stay fuller than auto.balance.disk.percent: no replica can move to another node.",
-        "Add a node or a disk, shorten retention.ms, or unpin partitions: ottla partition move TOPIC --unpin",
+        "Add a node or a disk, or unpin partitions: ottla partition move TOPIC --unpin",
     ),
     "directory_full": (
         "A log directory of {nodes} stays fuller than auto.balance.disk.percent: no replica can move to another one.",
-        "Add a disk, shorten retention.ms, or move replicas: ottla partition move TOPIC --node N --dir DIR",
+        "Add a disk, or move replicas: ottla partition move TOPIC --node N --dir DIR",
     ),
 }
 """What holds moves back, and the remedy."""

@@ -8,6 +8,11 @@ from ottla.client.durations import Duration, seconds_of
 
 from .rows import InputRecordOrigin
 
+START_OVER = (
+    "Or start over, which deletes all stores, rebuilds only what the inputs still have, and repeats the outputs: "
+    "ottla streams reset"
+)
+
 ACTIONS = ("stop", "skip", "dead_letter")
 
 OnError = str | Callable[[Exception, InputRecordOrigin], str]
@@ -52,7 +57,7 @@ class StoreUnreadable(OttlaError):
     def __init__(self, store: str, what: str, error: Exception) -> None:
         super().__init__(
             f"{what} in the store {store} cannot be decoded: {error}".rstrip(".: ") + ".",
-            hint="Go back to the type that wrote it, give the store a new name, or start over: ottla streams reset",
+            hint=f"Go back to the type that wrote it, or give the store a new name. {START_OVER}",
         )
         self.store = store
 

@@ -72,8 +72,8 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "OTHER-GENERATION": (
         "Two nodes follow different quorums, because one was [recovered](../guides/operations.md#a-majority-is-lost).",
-        "The node with the older quorum follows automatically. If the quorum was recovered twice, empty the "
-        "directories on one side.",
+        "The node with the older quorum follows automatically. If the quorum was recovered twice, move aside the "
+        "data directories of one side. What was written only there is lost to the cluster.",
     ),
     "QUERY-FAILED": ("DuckDB has refused the query of `ottla sql`, or could not complete it.", "Read the message."),
     "QUORUM-RECOVERED": (
@@ -112,7 +112,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     "CANNOT-LISTEN": ("The node cannot listen on this address.", "Use an address of this machine."),
     "CHECKPOINT-DAMAGED": (
         "The note of a move between log directories is damaged.",
-        "Restore or remove it, as the message says.",
+        "Restore it or move it aside, as the message says.",
     ),
     "CLIENTS-NOT-READY": (
         "Mode on would refuse clients that are served now.",
@@ -136,7 +136,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     "DATA-UNUSABLE": ("The data directory cannot be written to.", "Change its permissions, or `--data`."),
     "DECOMMISSIONED": (
         "This data directory's node was removed from the cluster.",
-        "Start it with an empty data directory.",
+        "Move the directory aside, and start the node.",
     ),
     "DELIVERY-TIMEOUT": ("A record was not acknowledged in time. It may be stored.", "`ottla doctor`"),
     "DEMO-FAILED SEND-FAILED UNKNOWN-SERVER-ERROR": (
@@ -146,7 +146,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     "DEV-NOT-RUNNING": ("This node of `ottla dev` is not running.", "`ottla dev restart N`"),
     "DEV-OTHER-CLUSTER": (
         "The directory's `ottla dev` cluster has another size or port.",
-        "Use those, another `--data`, or `ottla dev wipe`.",
+        "Use those, or another `--data`. `ottla dev wipe` deletes all its data.",
     ),
     "DEV-RUNNING": ("The directory's `ottla dev` cluster is already running.", "Use it, or `ottla dev stop`."),
     "DEV-STATE": ("The file that describes an `ottla dev` cluster is damaged.", "Remove it if no node runs."),
@@ -176,7 +176,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "The node has no such log directory or replica, or cannot read its remote store.",
         "`ottla partition show`.",
     ),
-    "LOG-TRUNCATED": ("An unclean election lost records that were read.", "`seek`, or `ottla group seek`."),
+    "LOG-TRUNCATED": (
+        "An unclean election lost records that were read.",
+        "`seek`, or `ottla group seek`, to the offset in the message. A later one skips records.",
+    ),
     "METADATA-DIVERGED METADATA-STOPPED RAFT-STOPPED": (
         "The node has stopped, because its metadata may be inconsistent.",
         "Restart it. If it stops again, test its disk and memory.",
@@ -201,7 +204,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "This node still lacks replicas or a vote that it should have.",
         "Stop no other node yet. The message says whether waiting is enough.",
     ),
-    "NOTHING-CAME NOTHING-LEFT": ("`ottla bench` had nothing to read.", "`ottla group seek`, or stop other members."),
+    "NOTHING-CAME NOTHING-LEFT": (
+        "`ottla bench` had nothing to read.",
+        "Read it again with `ottla group seek`, or stop other members.",
+    ),
     "PORT-IN-USE": ("Another process has the port.", "Stop it, or use `--http`, `--kafka` (`--base-...` for `dev`)."),
     "PROGRAM-FAILED": (
         "A streams application or a job's module raised an error.",
@@ -252,7 +258,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     "STORAGE-FAILED": ("A write or sync failed, and the node stopped.", "Check the disk, then start it."),
     "STORE-UNREADABLE": (
         "A store has a key or value that its present type cannot decode.",
-        "Go back to the old type, rename the store, or `ottla streams reset`.",
+        "Go back to the old type, or rename the store. `ottla streams reset` deletes all stores.",
     ),
     "TRANSACTION-ABORTED": ("The transaction was aborted, for the reason in the message.", "Run its block again."),
     "TXN-BUSY": ("The client has an open transaction with this id.", "Leave its block, or use another id."),
@@ -431,7 +437,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Start the missing nodes.",
     ),
     "OFFSET-METADATA-TOO-LARGE": ("The metadata of an offset commit is too long.", "See `offset.metadata.max.bytes`."),
-    "OFFSET-OUT-OF-RANGE": ("The log does not have this offset.", "`ottla group seek`, or set `auto_offset_reset`."),
+    "OFFSET-OUT-OF-RANGE": (
+        "The log does not have this offset.",
+        "`ottla group seek`, or set `auto_offset_reset`. The start repeats records, and the end skips them.",
+    ),
     "OUT-OF-ORDER-SEQUENCE-NUMBER UNKNOWN-PRODUCER-ID": (
         "Earlier records of this producer are missing.",
         "The SDK recovers automatically. With other clients, create a new producer.",

@@ -300,7 +300,7 @@ def _decommissioned() -> NodeStopped:
         "the node of this data directory was removed from the cluster.",
         code="OTTLA-DECOMMISSIONED",
         hint=(
-            "To add this machine again, start it with an empty data directory. If this disk was mounted late, the "
-            "node's current directory is below the mount point: copy that onto the disk instead."
+            "To add this machine again, move its data directory aside, and start it. If this disk was mounted late, "
+            "the node's current directory is below the mount point: copy that onto the disk instead."
         ),
     )

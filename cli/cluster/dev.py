@@ -144,7 +144,8 @@ def prepare(directory: Path, nodes: int | None, base_http: int | None, base_kafk
             f"{directory} has a cluster of {counted(len(known.nodes), 'node')}, whose first ports are {first} and, for "
             f"Kafka, {first_kafka}.",
             code="OTTLA-DEV-OTHER-CLUSTER",
-            hint="Start it with the same options, choose another --data, or delete it: ottla dev wipe",
+            hint="Start it with the same options, or choose another --data. To delete all its topics for good: "
+            "ottla dev wipe",
         )
     return known
 

@@ -98,7 +98,7 @@ def _wipe(context: typer.Context, data: DevDirectory = None, yes: Yes = False) -
 
     directory = _chosen(context, data)
     require_state(directory)
-    confirm(f"Stop the cluster in {directory} and delete its data?", yes)
+    confirm(f"Stop the cluster in {directory} and delete all its topics, groups and users for good?", yes)
     wipe(directory)
 
 

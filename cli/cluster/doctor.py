@@ -146,7 +146,8 @@ def _problems(queue: "QueueDescription", configs: Mapping[str, str], now_ms: int
         )
     if queue.waiting and not queue.held and age_s > IDLE_S:
         what = f"No worker consumes {name}: {counted(queue.waiting, 'job')} wait, one for {age_s / 3600:.0f} hours."
-        yield False, what, f"Start a worker, or remove the group: ottla group rm {visible(quote(queue.group))}"
+        group = visible(quote(queue.group))
+        yield False, what, f"Start a worker. If nobody needs the jobs, delete the progress: ottla group rm {group}"
     if any(each.delayed >= DELAYED_MAX for each in queue.partitions):
         yield True, f"{name} has so many delayed jobs that later ones wait behind them.", "Use more partitions."
 
@@ -278,7 +279,10 @@ def _hanging(transactions: "Iterable[HangingTransaction]") -> Iterator[DoctorFin
         what = (
             f"No coordinator knows a transaction in {partition_name}. Readers stop at its offset {each.first_offset}."
         )
-        then = f"Its node will abort it. To do it now: ottla txn abort {partition_name} --producer {each.producer_id}"
+        then = (
+            "Its node will abort it, which discards its records. To do it now: "
+            f"ottla txn abort {partition_name} --producer {each.producer_id}"
+        )
         yield DoctorFinding(ERROR, what, then)
 
 
@@ -316,8 +320,9 @@ def _nodes(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -
     for node in cluster.nodes:
         if node.other_cluster is not None:
             then = (
-                "The node there has lost its disk, and formed a cluster of its own. Stop it, empty its data directory, "
-                f"and start it with the cluster's secret and --join {','.join(there)}"
+                "The node there has lost its disk, and formed a cluster of its own. Stop it, and move its data "
+                "directory aside: it has the only copy of what clients wrote there. "
+                f"Then start it with the cluster's secret and --join {','.join(there)}"
             )
             yield DoctorFinding(ERROR, describe_stranger(node), then)
         elif new := replaced.get(node.endpoint.broker_id):
@@ -413,14 +418,17 @@ def _node(
             yield DoctorFinding(ADVICE, what, "Unless that is a new disk, mount the old one and restart the node.")
         if details.dropped:
             what = f"{name} has dropped committed records that a new leader lacked: {_few(list(details.dropped))}."
-            then = "Print the files there with ottla log dump -r, write the records again, and delete the directories."
+            then = (
+                "These directories may have the last copy. Print their files with ottla log dump -r, write the "
+                "records again, and then move the directories out of log.dirs."
+            )
             yield DoctorFinding(WARNING, what, then)
         if details.quarantined:
             what = f"{name} has quarantined damaged logs: {_few(list(details.quarantined))}."
             then = "Check the disk. Keep them unless another replica has their records: an unclean election loses some."
             yield DoctorFinding(ADVICE, what, then)
         if details.files_problem:
-            then = "Raise its hard limit (ulimit -Hn, or LimitNOFILE of systemd) and restart it, or delete topics."
+            then = "Raise its hard limit (ulimit -Hn, or LimitNOFILE of systemd) and restart it, or add nodes."
             yield DoctorFinding(ERROR, f"{name}: {details.files_problem}.", then)
         if details.differing:
             what = f"{name} has other records than another replica of {_few(list(details.differing))}."
@@ -432,8 +440,9 @@ def _node(
 
 def _disk(name: str, free_bytes: int) -> Iterator[DoctorFinding]:
     then = (
-        "Shorten retention.ms or retention.bytes, delete topics, or add disk. In log.dirs, delete nothing but "
-        "*-quarantined directories, and only those of partitions that another node leads."
+        "Add a disk or a node, or move replicas: ottla rebalance. Otherwise shorten retention.ms or retention.bytes, "
+        "which deletes the oldest records for good. Delete nothing in log.dirs. Move *-quarantined directories to "
+        "another disk: they may have the last copy of records."
     )
     if free_bytes < FREE_BYTES_FULL:
         yield DoctorFinding(ERROR, f"{name} refuses records, because its disk is full up to the reserve.", then)
@@ -445,7 +454,8 @@ def _quorum(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
     if cluster.quorum_leader is None:
         then = (
             "Start the voters: a majority must run and reach each other. Until then no topic can be created or moved. "
-            "If a majority is lost for good: ottla quorum recover"
+            "If a majority is lost for good, a recovery gives up the changes and records that only those nodes have. "
+            "This shows what is left, and changes nothing: ottla quorum recover"
         )
         yield DoctorFinding(ERROR, "The metadata quorum has no leader.", then)
     for problem in lost_voters(cluster):
@@ -482,7 +492,7 @@ def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
         then = (
             "Start the nodes of the replicas, and check their mounts and their network. If these disks are lost for "
             "good, give up their records: ottla node decommission N, then ottla partition elect TOPIC --unclean. "
-            "But after ottla quorum recover, wait 30 s first: the most complete replicas are elected automatically."
+            "But after a recovery of the quorum, wait 30 s first: the most complete replicas are elected automatically."
         )
         yield DoctorFinding(ERROR, f"{_few_have(leaderless)} no leader.", then)
     starved = [name for name, topic, p in partitions if p.leader is not None and len(p.isr) < _min_insync(topic, p)]

@@ -250,6 +250,10 @@ def restart(name: str, servers: str, group: str) -> None:
 
 def remove(name: str, servers: str, group: str, *, yes: bool) -> None:
     """Remove a connector."""
-    confirm(f"Remove the connector {name}?", yes)
+    confirm(
+        f"Remove the connector {name} with its settings? What it has written stays. A replication slot or MQTT session "
+        "is dropped, and what waits there is lost; ottla connect stop keeps it.",
+        yes,
+    )
     _change(name, lambda configs: removed(name, configs.connectors[name]), servers, group)
     talk(f"Removed {name}. If it is added again, it resumes, unless it had a replication slot or MQTT session.")

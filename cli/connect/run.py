@@ -72,7 +72,7 @@ def show_offsets(name: str, servers: str, group: str, output: Output) -> None:
 def reset_offsets(name: str, servers: str, group: str, *, yes: bool) -> None:
     """Delete the positions of a source, so that it starts from the beginning. Raises NotFound."""
     found = counted(len(_found(name, servers, group)), "position")
-    confirm(f"Forget {found} of {name}, so that it writes everything again?", yes)
+    confirm(f"Delete {found} of {name} for good? It then writes again all that its origin still has.", yes)
     worker_group = group_of(group)
     with_client(servers, lambda client: forget_positions(client, name, worker_group.name, worker_group.offsets))
 
@@ -97,7 +97,8 @@ def _found(name: str, servers: str, group: str) -> list[tuple[Any, Any]]:
         hint = (
             f"The position of a sink is that of its group: ottla group show connect-{name}. postgres-sink, "
             "sqlite-sink, files-sink for lines, and redis-sink follow a position in their destination instead. To move "
-            f"one, stop it, remove that position, and then run: ottla group seek connect-{name}"
+            "one, which skips or repeats records, stop it, remove that position, and then run: "
+            f"ottla group seek connect-{name}"
         )
         raise NotFound(f"no source {name} has stored a position", hint=hint)
     return found

@@ -11,6 +11,7 @@ from ..cluster.start import CONFIG_FILE, read_config
 from ..output import Output, show_rows, talk
 from ..problems import NotFound, UsageProblem
 from ..sdk import with_client
+from .losses import describe_if_possible, setting_losses, tiering_loss, values_if_allowed
 
 if TYPE_CHECKING:
     from ottla.client.client import Client
@@ -46,15 +47,28 @@ def change_broker_configs(servers: str, node: int | None, changes: Mapping[str, 
 
     changes = without_units(changes)
     broker = None if node is None else BrokerId(node)
-    with_client(servers, lambda client: client.admin.alter_broker_config(broker, dict(changes), validate_only=dry_run))
-    _report(changes, "the cluster" if node is None else f"node {node}", dry_run)
+
+    async def change(client: "Client") -> list[str]:
+        before = await values_if_allowed(client.admin.broker_config(broker))
+        await client.admin.alter_broker_config(broker, dict(changes), validate_only=dry_run)
+        return setting_losses(before, changes, "log.")
+
+    losses = with_client(servers, change)
+    _report(changes, "the cluster" if node is None else f"node {node}", dry_run, losses)
 
 
 def change_topic_configs(servers: str, name: str, changes: Mapping[str, str | None], dry_run: bool) -> None:
     """Change settings of a topic. None returns a setting to its default."""
     changes = without_units(changes)
-    with_client(servers, lambda client: client.admin.alter_topic_config(name, dict(changes), validate_only=dry_run))
-    _report(changes, name, dry_run)
+
+    async def change(client: "Client") -> list[str]:
+        before = await values_if_allowed(client.admin.topic_config(name))
+        ends_tiering = (changes.get("remote.storage.enable") or "").strip().lower() == "false"
+        topic = await describe_if_possible(client, name) if ends_tiering else None
+        await client.admin.alter_topic_config(name, dict(changes), validate_only=dry_run)
+        return setting_losses(before, changes) + (tiering_loss(name, topic) if ends_tiering else [])
+
+    _report(changes, name, dry_run, with_client(servers, change))
 
 
 def without_units(changes: Mapping[str, T]) -> dict[str, T | str]:
@@ -104,9 +118,11 @@ def config_row(entry: "ConfigEntry") -> dict[str, Any]:
     }
 
 
-def _report(changes: Mapping[str, str | None], what: str, dry_run: bool) -> None:
+def _report(changes: Mapping[str, str | None], what: str, dry_run: bool, losses: list[str]) -> None:
     summary = ", ".join(f"{key} unset" if value is None else f"{key}={value}" for key, value in changes.items())
     talk(f"{'Would change' if dry_run else 'Changed'} the settings of {what}: {summary}.")
+    for loss in losses:
+        talk(loss)
     for key in ("cleanup.policy", "log.cleanup.policy"):
         if changes.get(key, "") is None:
             talk(f"{key} returns to its default, which may delete old records. For the empty policy, give '{key}= '.")

@@ -28,6 +28,7 @@ LIST_COLUMNS = ("group", "type", "state", "members")
 PARTITION_COLUMNS = ("topic", "partition", "committed", "end", "lag", "member")
 MEMBER_COLUMNS = ("member", "client", "host", "partitions")
 SPARE_COLUMNS = ("committed", "end")
+NO_OFFSETS = "Its next consumers then skip or repeat records."
 SEEK_COLUMNS = ("topic", "partition", "committed", "new", "lag")
 FORGET_COLUMNS = ("topic", "partition", "committed")
 _EXACT = re.compile(r"(?P<topic>[a-zA-Z0-9._-]{1,249}):(?P<partition>[0-9]{1,9}):(?P<offset>[0-9]{1,19})")
@@ -75,10 +76,18 @@ def seek(
         hint="Name its topics with -t TOPIC, or use --to TOPIC:PARTITION:OFFSET.",
     )
     if not dry_run:
-        confirm(f"Change the offsets of {name} for {counted(len(plan), 'partition')}?", yes)
+        confirm(f"Change the offsets of {name} for {counted(len(plan), 'partition')}?{_effect(plan)}", yes)
         exact = {(change.topic, change.partition): change.after for change in plan}
         plan = _of_group(servers, name, lambda client: client.admin.set_offsets(name, exact))
     show_rows([_change(change) for change in plan], SEEK_COLUMNS, output)
+
+
+def _effect(plan: "Sequence[OffsetChange]") -> str:
+    """Return how many records a reset skips and repeats. Without an offset, all from the log's start are unread."""
+    moves = [each.after - min(max(each.before or 0, each.start), each.end) for each in plan]
+    skipped, repeated = sum(move for move in moves if move > 0), -sum(move for move in moves if move < 0)
+    skips = f" It skips {counted(skipped, 'unread record')}." if skipped else ""
+    return skips + (f" It reads {counted(repeated, 'record')} again." if repeated else "")
 
 
 def forget(servers: str, name: str, what: Sequence[str], *, dry_run: bool, yes: bool, output: Output) -> None:
@@ -91,7 +100,7 @@ def forget(servers: str, name: str, what: Sequence[str], *, dry_run: bool, yes: 
             hint=f"See its offsets: ottla group show {name}",
         )
     if not dry_run:
-        confirm(f"Delete the committed offsets of {name} for {counted(len(found), 'partition')}?", yes)
+        confirm(f"Delete the committed offsets of {name} for {counted(len(found), 'partition')}? {NO_OFFSETS}", yes)
         exact = list(found)
         found = _of_group(servers, name, lambda client: client.admin.delete_offsets(name, exact))
     rows = [{"topic": topic, "partition": number, "committed": at} for (topic, number), at in found.items()]
@@ -108,7 +117,7 @@ def remove(servers: str, name: str, *, dry_run: bool, yes: bool, output: Output)
     if dry_run:
         show_description(_of_group(servers, name, fetch), output)
         return
-    confirm(f"Delete group {name} with all its committed offsets?", yes)
+    confirm(f"Delete group {name} with all its committed offsets, or its progress in queues? {NO_OFFSETS}", yes)
     _of_group(servers, name, lambda client: client.admin.delete_group(name))
     talk(f"Removed {name}.")
 

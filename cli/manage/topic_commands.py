@@ -41,7 +41,7 @@ def topic_app() -> typer.Typer:
     )(_grow)
     app.command(
         "trim",
-        help="Delete the records before an offset or a time.",
+        help="Delete the records before an offset or a time for good, also from the remote store.",
         epilog=examples("ottla topic trim orders --to @-7d --dry-run", "ottla topic trim orders -p 0 --to 1700"),
     )(_trim)
     app.command(
@@ -137,7 +137,7 @@ def _trim(
     elif dry_run:
         trim(servers, plan, dry_run=True)
     else:
-        confirm(f"Delete {counted(plan.records, 'record')} of {name} permanently?", yes)
+        confirm(f"Delete {counted(plan.records, 'record')} of {name} permanently, also from a remote store?", yes)
         trim(servers, plan)
     plan.show(output)
 
@@ -160,5 +160,4 @@ def _rm(
     if dry_run:
         preview_removal(servers, name, output)
         return
-    confirm(f"Delete topic {name} with all its records?", yes)
-    remove(servers, name)
+    remove(servers, name, yes=yes)

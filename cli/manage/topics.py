@@ -8,9 +8,11 @@ from ottla.client.errors import NotAuthorized
 from ..cluster.start import parse_pairs
 from ..cluster.status import summarize
 from ..incomplete import check_partitions
+from ..options import confirm
 from ..output import Output, counted, show_bytes, show_document, show_rows, show_table, talk
 from ..sdk import with_client
 from .configs import COLUMNS as CONFIG_COLUMNS, config_row, without_units
+from .losses import describe_if_possible, removal_loss, uploaded_records
 
 if TYPE_CHECKING:
     from ottla.client.admin import PartitionDescription, TopicDescription
@@ -38,10 +40,12 @@ def grow(servers: str, name: str, partitions: int) -> None:
     talk(f"Grew {name}: {_shape(grown)}. Keys map to other partitions from now on.")
 
 
-def remove(servers: str, name: str) -> None:
-    """Delete a topic with its records."""
+def remove(servers: str, name: str, *, yes: bool) -> None:
+    """Delete a topic with its records, after saying what that loses."""
+    topic = with_client(servers, lambda client: describe_if_possible(client, name), is_removal=True)
+    confirm(f"{removal_loss(name, topic)}\nDelete topic {name} with all its records?", yes)
     with_client(servers, lambda client: client.admin.delete_topic(name), is_removal=True)
-    talk(f"Removed {name}.")
+    talk(f"Removed {name}. {uploaded_records(name, topic)}".rstrip())
 
 
 def preview_removal(servers: str, name: str, output: Output) -> None:

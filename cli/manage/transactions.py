@@ -57,7 +57,7 @@ def show(servers: str, name: str, output: Output) -> None:
 def abort(servers: str, name: str, *, dry_run: bool, yes: bool, output: Output) -> None:
     """Abort an open transaction, or with ``dry_run`` only show it. Raises NotFound, or OttlaError if it is not open."""
     if not dry_run:
-        confirm(f"Abort the transaction of {name}, and stop its producer?", yes)
+        confirm(f"Abort the transaction of {name}, discard its records for good, and stop its producer?", yes)
     try:
         with_client(servers, lambda client: client.admin.abort_transaction(name, validate_only=dry_run))
     except OttlaError as error:
@@ -95,7 +95,7 @@ def abort_hanging(servers: str, target: str, producer: int, *, dry_run: bool, ye
         raise UsageProblem(f"{target!r} is not TOPIC:PARTITION", hint="Without --producer, give a transactional id.")
     topic, partition = parsed["topic"], int(parsed["partition"])
     if not dry_run:
-        confirm(f"Abort the transaction of producer {producer} in {topic}-{partition}?", yes)
+        confirm(f"Abort the transaction of producer {producer} in {topic}-{partition}, and discard its records?", yes)
     try:
         found = with_client(
             servers,

@@ -259,7 +259,7 @@ async def _bounds(client: "Client", topic: str, group: str | None) -> tuple[dict
         if known.topic == topic and known.committed is not None:
             begins[known.partition] = known.committed
     if all(begins[number] >= end for number, end in ends.items()):
-        hint = f"Reset its offsets: ottla group seek {group} -t {topic} --to start"
+        hint = f"Let it read everything again: ottla group seek {group} -t {topic} --to start"
         raise OttlaError(f"group {group} has read all of {topic}.", code="OTTLA-NOTHING-LEFT", hint=hint)
     return begins, ends
 

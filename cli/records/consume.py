@@ -78,7 +78,10 @@ async def read_as_member(
                 task.result()
         except RequestFailed as error:
             if error.error is ErrorCode.OFFSET_OUT_OF_RANGE:
-                error.hint = f"Stop all members, and set the group's offsets: ottla group seek {group} --to start|end"
+                error.hint = (
+                    "Stop all members, and set the group's offsets. start reads all that is left again, and end skips "
+                    f"it: ottla group seek {group} --to start|end"
+                )
             raise
         finally:
             for task in (reading, advancing, drained, explaining):
@@ -289,7 +292,7 @@ def _check_group(options: ConsumeOptions, start: StartPosition) -> None:
     if not isinstance(start, str):
         raise UsageProblem(
             "with --group, --from can only be start or end, for partitions without a committed offset",
-            hint="To change the group's offsets, use ottla group seek.",
+            hint="To let the group skip or repeat records, use ottla group seek.",
         )
     if options.partitions or options.end is not None:
         raise UsageProblem(

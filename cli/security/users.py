@@ -158,7 +158,7 @@ def _row(user: "UserDescription") -> dict[str, Any]:
 
 def remove(servers: str, name: str, *, yes: bool) -> None:
     """Remove a user. Raises NotFound."""
-    confirm(f"Remove the user {name}?", yes)
+    confirm(f"Remove the user {name} with its password, and end its connections?", yes)
 
     async def remove_user(admin: "Admin") -> int:
         await admin.remove_user(name)

@@ -132,7 +132,11 @@ def reset(program: str, servers: str, to: str, *, dry_run: bool, yes: bool) -> N
     if dry_run:
         talk(f"Would delete {names}, and let {app.name} read its inputs from {to}.")
         return
-    confirm(f"Delete {names}, and let {app.name} read its inputs from {to}?", yes)
+    confirm(
+        f"Delete {names}, and let {app.name} read its inputs from {to}? State from earlier records, or from those that "
+        "the inputs no longer have, is lost. Outputs are written again.",
+        yes,
+    )
     with_client(servers, lambda client: reset_application(client, app, target))
     talk(f"Reset {app.name}. Its outputs are still there, and new ones are appended.")
 

@@ -103,7 +103,10 @@ class FetchBuffer:
 
 METADATA_AGE_S = 30.0
 BEYOND_END_PAUSE_S = 0.5
-OUT_OF_RANGE_HINT = "Seek to another offset, set auto_offset_reset, or move the group's offsets: ottla group seek."
+OUT_OF_RANGE_HINT = (
+    "Seek to another offset, set auto_offset_reset, or move the group's offsets: ottla group seek. "
+    "The start repeats records, and the end skips all that are unread."
+)
 
 
 class FetchTarget(NamedTuple):

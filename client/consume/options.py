@@ -79,7 +79,9 @@ class LogTruncated(OttlaError):
 
     def __init__(self, message: str, offset: int) -> None:
         super().__init__(
-            message, hint="To continue with the current log, seek to that offset or move the group: ottla group seek."
+            message,
+            hint="To continue with the current log, seek to that offset or move the group: ottla group seek. "
+            "A later offset skips records.",
         )
         self.offset = offset
 

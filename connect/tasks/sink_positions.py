@@ -32,6 +32,11 @@ from .encoding import position_value, unit_key
 from .offset_store import OFFSETS, OFFSETS_PARTITIONS, create_compacted, read_positions
 from .sink_task import stores_offsets
 
+OTHER_DESTINATION = (
+    "Give the sink another destination. Or remove the sink's offsets from the destination: it then writes the topic "
+    "from its start, which may overwrite what is there."
+)
+
 log = logging.getLogger("ottla.connect")
 
 PASSED = "the sink could not write it, but wrote later records, and was interrupted before it stored the cause"
@@ -69,7 +74,7 @@ def first_offset(
         raise ConfigError(
             f"the destination is at offset {stored} of {partition}, which ends at {end}. The topic was created again, "
             "or has lost records.",
-            hint="Remove the sink's offsets from the destination, or give it another destination.",
+            hint=OTHER_DESTINATION,
         )
     offset = committed if stored is None else stored
     if stored is not None and committed is not None and committed > stored:
@@ -89,7 +94,7 @@ def first_offset(
     if offset > end:
         raise ConfigError(
             f"the sink is at offset {offset} of {partition}, which ends at {end}. The topic has lost records.",
-            hint=f"To write what it has now, run: ottla group seek {group} --to start -t {topic}",
+            hint=f"To write all that it has now again, run: ottla group seek {group} --to start -t {topic}",
         )
     if offset < start:
         raise ConfigError(
@@ -99,7 +104,7 @@ def first_offset(
     if committed is not None and offset == stored != committed and note == CommitMetadata():
         log.warning(
             "%s ignores the offset %d of its group in %s, because the destination is at %d. To move the sink, stop it, "
-            "remove its position from the destination, and then run: ottla group seek %s",
+            "remove its position from the destination, and then skip or repeat records with: ottla group seek %s",
             *(name, committed, partition, offset, group),
         )
     return offset
@@ -156,7 +161,10 @@ class TopicIds:
 
     async def _check_unused(self, topic: str) -> None:
         if self._sink.identifies_by_offset:
-            hint = f"Empty the destination or give it another one. Then run: ottla connect offsets {self._name} --reset"
+            hint = (
+                "Give the sink another destination, or move the old records out of this one: they may be the last "
+                f"copy. Then let it write the topic again: ottla connect offsets {self._name} --reset"
+            )
         else:
             topic_partitions = [
                 (topic, each.partition) for each in (await self._client.cluster.topic(topic)).partitions
@@ -164,7 +172,7 @@ class TopicIds:
             stored = await call(self._sink.offsets, topic_partitions)
             if not any(stored.get(topic_partition) for topic_partition in topic_partitions):
                 return
-            hint = "Remove the sink's offsets from the destination, or give it another destination."
+            hint = OTHER_DESTINATION
         raise ConfigError(
             f"the topic {topic} was deleted and created again, and the destination has offsets of the old one, so new "
             "records would count as written.",

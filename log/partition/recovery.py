@@ -34,6 +34,8 @@ from .epoch_file import EpochFile
 from .leader_epochs import EpochStart, LeaderEpochCache
 from .producer_state import ProducerStateManager
 
+REFETCH = "move the directory aside to refetch the replica. Keep it: it may have the last copy of records"
+
 BASE_OFFSET_DIGITS = 20
 BESIDE_A_SEGMENT = (INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, TXN_CRC_SUFFIX)
 OFFSET_MAX = Offset((1 << 63) - 1)
@@ -224,7 +226,7 @@ class _Recovery:
         if end < durable:
             raise CorruptLog(
                 f"{self._segments[-1].path}: the log ends at offset {end}, but it was durable up to "
-                f"{durable}; restore the file, or remove the directory to refetch the replica"
+                f"{durable}; restore the file, or {REFETCH}"
             )
 
     def _settle(self) -> None:
@@ -358,7 +360,7 @@ class _Recovery:
         if reason is not None:
             raise CorruptLog(
                 f"{segment.path}: damaged at byte {position} ({error}), and {reason}; the log is valid up to offset "
-                f"{segment.next_offset}. Restore the file, or remove the directory to refetch the replica"
+                f"{segment.next_offset}. Restore the file, or {REFETCH}"
             ) from error
         cut_bytes = segment.size_bytes - position + sum(other.size_bytes for other in later)
         for other in reversed(later):

@@ -213,7 +213,7 @@ def _check_identities(local: LocalState, responses: Mapping[str, BootstrapRespon
     if len(set(directories)) < len(directories):
         return Refuse(
             JOIN_MISMATCH,
-            "two nodes have the same directory id, because a data directory was copied. Empty one of the two.",
+            "two nodes have the same directory id, because a data directory was copied. Move the copy aside.",
         )
     return None
 

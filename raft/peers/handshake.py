@@ -225,7 +225,7 @@ def _check_directory(
     if peer.node_id not in directories:
         raise HandshakeRefused(
             WRONG_DIRECTORY,
-            f"the cluster has no node {peer.node_id}. If it was removed, start it with an empty data directory.",
+            f"the cluster has no node {peer.node_id}. If it was removed, move its data directory aside.",
         )
     if directories[peer.node_id] != peer.directory_id:
         raise HandshakeRefused(

@@ -61,8 +61,8 @@ def cluster_mismatch(one: str, other: str) -> str | None:
         return None
     if mine.partition("-")[0] == theirs.partition("-")[0]:
         return (
-            "the quorum was recovered twice, and the two nodes follow different ones. Keep one: empty the data "
-            "directories of all nodes that follow the other"
+            "the quorum was recovered twice, and the two nodes follow different ones. Keep one: move aside the "
+            "data directories of all nodes that follow the other. What was written only there is lost to the cluster"
         )
     return "the quorum was recovered, and only one of the two nodes follows the new one. The other joins it by itself"
 

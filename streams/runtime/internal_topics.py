@@ -15,6 +15,7 @@ from ottla.client import Client, ConfigError, OttlaError, TopicExists
 from ottla.client.records import TopicPartitionKey
 
 from ..dsl.topology import Topology
+from ..errors import START_OVER
 from ..steps.topic_limits import NO_LIMIT_MS
 
 log = logging.getLogger("ottla.streams")
@@ -82,8 +83,7 @@ def _conflict(graph: Topology, known: Mapping[str, int]) -> tuple[str, ConfigErr
                     f"{topic} has {count} partitions, but the store {store} was built with {store_count}. "
                     "Its keys are in other partitions now, so the results would be wrong.",
                     hint=f"To keep the store, put .repartition() behind app.stream({topic!r}, ...); for a table, "
-                    f"write app.stream({topic!r}, ...).repartition().table({topic!r}). Or start over with: "
-                    "ottla streams reset",
+                    f"write app.stream({topic!r}, ...).repartition().table({topic!r}). {START_OVER}",
                 )
     if len(set(inputs.values())) > 1:
         return next(iter(inputs)), ConfigError(
@@ -92,7 +92,7 @@ def _conflict(graph: Topology, known: Mapping[str, int]) -> tuple[str, ConfigErr
         )
     return next(topic for topic in known if topic not in inputs), ConfigError(
         f"the topics of one task have different numbers of partitions: {each}.",
-        hint="Give a store or join a new name, so that it is rebuilt. Or start over with: ottla streams reset",
+        hint=f"Give a store or join a new name, so that it is rebuilt. {START_OVER}",
     )
 
 

@@ -16,6 +16,7 @@ from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, TopicEx
 from ottla.client.administration.permissions import check_permission
 
 from ..dsl.topology import REPARTITION_SUFFIX, Topology
+from ..errors import START_OVER
 from ..registry.entries import STORE, SUFFIX
 from ..registry.reader import WorkerRegistry, read_snapshot
 from ..registry.topologies import Program, check_program
@@ -96,8 +97,9 @@ class StartRefusal(NamedTuple):
 def trimmed_hint(app: AppDefinition) -> str:
     """Return the remedy for a position whose records were deleted."""
     return (
-        "Records were deleted before they were handled. Continue with the next ones: "
-        f"ottla group seek {app.name} --to start. Or start over: ottla streams reset."
+        "Records were deleted before they were handled. Continue without them: "
+        f"ottla group seek {app.name} --to TOPIC:PARTITION:OFFSET, with the start that ottla topic show lists. "
+        f"{START_OVER}"
     )
 
 
@@ -282,7 +284,7 @@ class StartChecks:
             if known != spec.meaning and spec.changelog in self.present:
                 error = ConfigError(
                     f"the store {name} has {known}, but this release needs {spec.meaning}.",
-                    hint="Give the new store another name, or start over with: ottla streams reset",
+                    hint=f"Give the new store another name. {START_OVER}",
                 )
                 self._refuse("store", name, error, CHANGED)
 
@@ -293,7 +295,7 @@ class StartChecks:
         ).items():
             change = changed_format(self._graph, self.registry, topic)
             if change and topic in self.present and not self._is_refused((what, name)):
-                hint = "Keep the type, give its store or step another name, or start over with: ottla streams reset"
+                hint = f"Keep the type, or give its store or step another name. {START_OVER}"
                 self._refuse(what, name, ConfigError(f"the {what} {name} {change}", hint=hint), CHANGED)
 
     async def _check_records(self) -> None:
@@ -414,7 +416,8 @@ def _stores(graph: Topology, checks: StartChecks) -> list[PlannedChange]:
     for name in sorted(checks.registry.stores.keys() - graph.stores.keys()):
         topic = f"{graph.app}-{name}-changelog"
         if topic in checks.present:
-            changes.append(PlannedChange("store", name, UNUSED, f"Once no old worker runs: ottla topic rm {topic}"))
+            then = f"Once no old worker runs and you will not roll back, delete its state: ottla topic rm {topic}"
+            changes.append(PlannedChange("store", name, UNUSED, then))
     return changes
 
 

@@ -154,14 +154,6 @@ def test_settings_are_checked_before_anything_starts(capsys: pytest.CaptureFixtu
     assert capsys.readouterr().err.rstrip().endswith("Did you mean num.partitions?")
 
 
-def test_destroying_asks_first(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    asked: list[str] = []
-    monkeypatch.setattr("typer.confirm", lambda question, err: asked.append(question))
-    assert run(["topic", "rm", "t", "--servers", NOBODY]) == 1
-    assert asked == ["Delete topic t with all its records?"]
-    assert "OTTLA-" not in capsys.readouterr().err
-
-
 @pytest.mark.parametrize(
     ("error", "line", "code"),
     [
@@ -196,7 +188,7 @@ def test_no_answer_and_a_no_change_nothing(capsys: pytest.CaptureFixture[str], m
         ("\n", "Nothing changed."),
     ):
         monkeypatch.setattr("sys.stdin", io.StringIO(typed))
-        assert run(["topic", "rm", "t", "--servers", NOBODY]) == 1
+        assert run(["group", "rm", "g", "--servers", NOBODY]) == 1
         assert output in capsys.readouterr().err
 
 

@@ -343,7 +343,8 @@ def delete_context(table: SchemaTable, name: str) -> RegistryResult:
     scope = in_context(f".{name.strip(':').removeprefix('.')}", "")
     if not scope or (found := _subject_in(table, scope)):
         what = f"has subjects, such as {found}" if scope else "is the default one"
-        raise RegistryError(42211, f"the context {name[:100]} {what}", "Delete its subjects for good first.")
+        hint = "Delete its subjects for good first. Records with their schemas cannot be decoded then."
+        raise RegistryError(42211, f"the context {name[:100]} {what}", hint)
     kinds = {"CONFIG": table.own_config(scope), "MODE": table.own_mode(scope)}
     return RegistryResult(None, [RegistryRecord(kind, scope) for kind, value in kinds.items() if value is not None])
 

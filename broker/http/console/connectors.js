@@ -89,6 +89,6 @@ export function Connector({ name, query }) {
       <h2>Settings</h2><table class="words"><tbody>${Object.entries(found.config).map(([key, value]) => html`<tr class="row" key=${key}><td>${key}</td><td class="mono">${value}</td></tr>`)}</tbody></table>
       <p class="soft">To change them, edit the file and run: <code>ottla connect apply FILE${option(group)}</code>. To see and retry dead letters: <code>ottla connect dead ${name}</code></p>`}<//>
     ${verb === 'rm' ? html`<${Confirm} title=${`Remove ${name}?`} name=${name} action="Remove the connector" command=${`ottla connect rm ${name}${option(group)}`} close=${close}
-        run=${async () => { await send('DELETE', `v1/connectors/${encodeURIComponent(name)}?${of(group)}`); go('connectors'); }}><p>What it has written stays. A replication slot that it has in a database is dropped.</p><//>`
+        run=${async () => { await send('DELETE', `v1/connectors/${encodeURIComponent(name)}?${of(group)}`); go('connectors'); }}><p>What it has written stays. A replication slot or MQTT session is dropped, and what waits there is lost. To keep it, stop the connector instead.</p><//>`
       : verb && html`<${Change} name=${name} verb=${verb} group=${group} close=${close} done=${poll.refresh} />`}`;
 }

@@ -41,6 +41,7 @@ function Seek({ group, topics, close, done }) {
     <label>Reset to<select value=${to} onChange=${change(setTo)}><option value="start">earliest</option><option value="end">latest: skip existing records</option><option value="time">a time before now</option></select></label>
     ${to === 'time' && html`<label>Time before now, such as 30m, 2h or 1d<input value=${ago} onInput=${change(setAgo)} /></label>`}
     ${changes && html`<table><thead><tr><th class="number">Partition</th><th class="number">Current offset</th><th class="number">New offset</th></tr></thead><tbody>${changes.map((each) => html`<tr key=${each.partition}><td class="number">${each.partition}</td><td class="number">${each.before ?? 'none'}</td><td class="number">${each.after}</td></tr>`)}</tbody></table>`}
+    <p class="soft">A later offset skips unread records, and an earlier one repeats records. The current offsets are not kept.</p>
     <${Command}>ottla group seek ${group} --topic ${topic} --to ${body.to}<//>
     <menu><button type="button" onClick=${close}>Cancel</button><button class="main">${changes === null ? 'Preview' : 'Apply'}</button></menu></form><//>`;
 }
@@ -77,5 +78,5 @@ export function Group({ name }) {
       ${group.type === 'share' && [...new Set(group.partitions.map((row) => row.topic))].slice(0, 5).map((topic) => html`<${Jobs} key=${topic} topic=${topic} group=${name} />`)}
       ${dialog === 'seek' && html`<${Seek} group=${name} topics=${[...new Set(group.partitions.map((row) => row.topic))]} close=${() => setDialog(null)} done=${poll.refresh} />`}`; }}<//>
     ${dialog === 'delete' && html`<${Confirm} title=${`Delete ${name}?`} name=${name} action="Delete the group" command=${`ottla group rm ${name}`} close=${() => setDialog(null)}
-      run=${async () => { await send('DELETE', `v1/groups/${encodeURIComponent(name)}`); go('groups'); }}><p>Its committed offsets are deleted. Records are not affected.</p><//>`}`;
+      run=${async () => { await send('DELETE', `v1/groups/${encodeURIComponent(name)}`); go('groups'); }}><p>Its committed offsets, or its progress in queues, are deleted for good. Its next consumers then skip or repeat records. The topics keep their records.</p><//>`}`;
 }

@@ -40,6 +40,6 @@ export function Application({ name }) {
         <thead><tr><th>Partition</th><th>State</th><th>Worker</th><th class="number">Lag</th></tr></thead>
         <tbody>${tasks.map((task) => html`<tr class="row" key=${`${task.worker.worker} ${task.topic} ${task.partition}`}><td>${task.topic}-${task.partition}</td><td class=${TONES[task.state] || 'soft'}>${task.state}</td>
           <td class="mono" title=${task.worker.worker}>${task.worker.host} <span class="soft small">${task.worker.address}</span></td><td class="number">${whole(task.lag)}</td></tr>`)}</tbody></table>`}
-      <p class="soft">To see and retry dead letters: <code>ottla streams dead FILE</code>. To reset it, stop it and run: <code>ottla streams reset FILE</code></p>`;
+      <p class="soft">To see and retry dead letters: <code>ottla streams dead FILE</code>. To delete its stores and rebuild them from what the inputs still have, stop it and run: <code>ottla streams reset FILE</code></p>`;
   }}<//>`;
 }

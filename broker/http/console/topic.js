@@ -4,6 +4,13 @@ import { send } from './api.js';
 import { byteRate, bytes, countRate, rate, whole } from './text.js';
 
 const TABS = { records: 'Records', partitions: 'Partitions', groups: 'Groups', settings: 'Settings' };
+const SHORTER = 'A lower limit deletes the oldest records for good, also in the remote store.';
+const LOSSES = {
+  'retention.ms': SHORTER,
+  'retention.bytes': SHORTER,
+  'cleanup.policy': 'Adding delete removes records beyond the retention for good, and adding compact all but the newest of each key.',
+  'remote.storage.enable': 'With false, records that are only in the remote store leave the topic, and are deleted after the grace period. To keep them and stop uploads, set remote.log.copy.disable instead.',
+};
 
 function Partitions({ partitions }) {
   const tiered = partitions.some((row) => row.remote);
@@ -25,7 +32,8 @@ function Change({ topic, setting, close, done }) {
   return html`<${Dialog} title=${setting.name} close=${close}><form onSubmit=${(event) => { event.preventDefault(); apply(value); }}>
     <p class="soft">${setting.doc}</p><${Problem} error=${error} />
     <label>Value<input value=${value} onInput=${(event) => setValue(event.target.value)} autocomplete="off" /></label>
-    <${Command}>ottla config set --topic ${topic} ${setting.name}=${value}<//>
+    ${LOSSES[setting.name] && html`<p class="note">${LOSSES[setting.name]}</p>`}
+    <${Command}>ottla topic set ${topic} ${setting.name}=${value}<//>
     <menu>${setting.source === 'topic' && html`<button type="button" onClick=${() => apply(null)}>Reset to default</button>`}
     <button type="button" onClick=${close}>Cancel</button><button class="main">Apply</button></menu></form><//>`;
 }
@@ -54,6 +62,7 @@ export function Topic({ name, tab = 'records', query, setQuery }) {
   const poll = usePoll(`v1/topics/${encodeURIComponent(name)}`, tab === 'records' ? 10000 : 2000);
   const [deleting, setDeleting] = useState(false);
   const refusal = useRefusal('delete', `topic:${name}`);
+  const uploaded = (poll.data?.partitions ?? []).reduce((sum, each) => sum + (each.remote?.bytes ?? 0), 0);
   return html`<div class="head"><h1>${name}</h1><${Action} refusal=${refusal} class="danger" onClick=${() => setDeleting(true)}>Delete<//></div>
     <${Traffic} topic=${name} />
     <nav class="tabs" aria-label="Topic sections">${Object.entries(TABS).map(([key, title]) => html`<a key=${key} href=${link('topics', name, key)} aria-current=${key === tab ? 'page' : null}>${title}</a>`)}</nav>
@@ -65,5 +74,6 @@ export function Topic({ name, tab = 'records', query, setQuery }) {
       : html`<${Records} topic=${name} partitions=${topic.partitions.length} key=${name} query=${query} setQuery=${setQuery} />`}<//>
     ${deleting && html`<${Confirm} title=${`Delete ${name}?`} name=${name} action="Delete the topic" command=${`ottla topic rm ${name}`} close=${() => setDeleting(false)}
       run=${async () => { await send('DELETE', `v1/topics/${encodeURIComponent(name)}`); go('topics'); }}>
-      <p>This permanently deletes the topic and its records${poll.data ? ` (about ${whole(poll.data.partitions.reduce((sum, each) => sum + (each.end - each.start), 0))})` : ''}.</p><//>`}`;
+      <p>This deletes the topic and its records${poll.data ? ` (about ${whole(poll.data.partitions.reduce((sum, each) => sum + (each.end - each.start), 0))})` : ''}. Those on the disks are gone for good.</p>
+      ${uploaded > 0 && html`<p>The uploaded records (${bytes(uploaded)}) are deleted after the grace period, three days by default. From feature level 4 on, <code>ottla remote undelete ${name}</code> brings them back until then.</p>`}<//>`}`;
 }

@@ -186,7 +186,8 @@ class _Translation:
         if not is_equal:
             raise ConfigError(
                 f"the copy of {at} differs from Kafka's records after offset {offset}, where {group} is.",
-                hint="It lacks records, or has those of another producer. Set the offset with: ottla group seek",
+                hint="It lacks records, or has those of another producer. Choose an offset that skips nothing unread, "
+                "and set it with: ottla group seek",
             )
         return found
 

@@ -297,7 +297,8 @@ class _Reading:
                 raise ConfigError(
                     f"{here} was deleted and created again, or `topic` has changed, "
                     f"so it lacks the earlier records of {name}.",
-                    hint=f"Delete {here} while the source is stopped. It is then copied again from its start.",
+                    hint=f"Set `topic` to a name that is not in use. Or delete {here} with its records while the "
+                    "source is stopped. Only what Kafka still has is then copied again.",
                 )
         return True
 
@@ -308,7 +309,8 @@ class _Reading:
         if offset > offsets.stop:
             raise ConfigError(
                 f"{name}-{number} ends at offset {offsets.stop} in Kafka, but was copied up to {offset}.",
-                hint=f"It was truncated or recreated. Delete the copies, and {again}",
+                hint="It was truncated or recreated, so the copies may have records that Kafka has lost. Keep them: "
+                f"set `topic` to new names, and {again}",
             )
         if offset < offsets.start:
             gap = f"Kafka has deleted the offsets {offset} to {offsets.start - 1} of {name}-{number} before the copy"

@@ -21,6 +21,11 @@ from ...model import SplitPosition
 from .messages import as_lsn, position_of
 from .selection import Publication, SourceTable
 
+RESET = (
+    "A new copy skips the unread changes, and sinks then delete the rows that the tables no longer have. "
+    "Copy the tables again: ottla connect offsets NAME --reset"
+)
+
 WHOLE = 0
 """In ``TableState.copies``: all rows, as opposed to those of one partition."""
 INLINE_MAX, PARTS = 20, 64
@@ -151,7 +156,7 @@ def joined(position: Mapping[str, Any], stored: Iterable[Mapping[str, Any]]) -> 
         return position
     parts = [each for each in stored if "lsn" not in each]
     if len(parts) != position["parts"]:
-        raise ConfigError("parts of the position are missing.", hint="Run: ottla connect offsets NAME --reset")
+        raise ConfigError("parts of the position are missing.", hint=RESET)
     return {**position, **{key: dict(ChainMap(*(part[key] for part in parts))) for key in ("copied", "tables")}}
 
 

@@ -17,7 +17,7 @@ from ottla.client import ConfigError, OttlaError
 
 from .connection import SourceConnection
 from .messages import as_lsn, position_of
-from .position import SlotIdentity
+from .position import RESET, SlotIdentity
 from .replication import Replication, Server
 from .selection import Publication, SourceTable
 
@@ -27,7 +27,6 @@ FREE_S = 5.0
 SHARED = "ottla"
 """The default name of the slot and the publication. The source that creates this publication has both."""
 COMMENT = "Maintained by Ottla for the source "
-RESET = "Copy the tables again: ottla connect offsets NAME --reset"
 OPERATIONS = "insert", "update", "delete", "truncate"
 
 
@@ -176,7 +175,8 @@ async def check_free_slots(session: SourceConnection) -> None:
     """Check that the server can have another slot. Raises ConfigError."""
     statement = "SELECT current_setting('max_replication_slots')::int - count(*) FROM pg_replication_slots"
     if await session.value(statement) <= 0:
-        raise ConfigError("all replication slots are in use.", hint="Drop one, or raise max_replication_slots.")
+        hint = "Raise max_replication_slots. Or drop a slot that nobody needs: its reader loses all unread changes."
+        raise ConfigError("all replication slots are in use.", hint=hint)
 
 
 async def drop_slot(session: SourceConnection, name: str) -> None:

@@ -13,6 +13,7 @@ from ottla.client import ConfigError
 from ...secrets import Secret
 from .connection import OPTIONS, SourceConnection, connected
 from .messages import EPOCH_US, as_lsn, position_of
+from .position import RESET
 
 _KEEPALIVE, _STATUS = struct.Struct(">cqqb"), struct.Struct(">cqqqqb")
 DATA_AT = 25
@@ -174,6 +175,6 @@ def _error_of(result: Any) -> Exception:
     if state == b"42704" and "publication" in message:
         return ConfigError(
             f"the server's WAL has changes from a time without the publication: {message.splitlines()[0]}",
-            hint="Copy the tables again: ottla connect offsets NAME --reset",
+            hint=RESET,
         )
     return psycopg.OperationalError(message or "PostgreSQL has ended the replication")

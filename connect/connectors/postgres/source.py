@@ -346,7 +346,8 @@ class PostgresSource(Source):
         ):
             raise refusal(
                 f"the slot {origin.slot} exists, and another source or program may need it.",
-                hint=f"Set another slot, or run: SELECT pg_drop_replication_slot('{origin.slot}')",
+                hint="Set another slot. If you drop this one instead, its reader loses all unread changes: "
+                f"SELECT pg_drop_replication_slot('{origin.slot}')",
             )
         if not found.exists and not await session.value("SELECT has_database_privilege(current_database(), 'CREATE')"):
             raise ConfigError(

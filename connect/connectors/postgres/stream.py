@@ -30,6 +30,7 @@ from .changes import ChangeDecoder, Incomplete, OutputSettings, TableWriter
 from .connection import Blocked, SourceConnection
 from .messages import Relation
 from .position import (
+    RESET,
     Checkpoint,
     PositionCodec,
     SnapshotPolicy,
@@ -39,7 +40,7 @@ from .position import (
     reconcile,
     renamed_exclusion,
 )
-from .publication import RESET, publish, read_publication
+from .publication import publish, read_publication
 from .replication import Replication
 from .selection import Publication, SourceTable, TableProblem, TableSelection, problem_of
 from .snapshot import SnapshotReader, TableChanged, TransactionSnapshot, read_status, watermark

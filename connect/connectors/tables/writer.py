@@ -530,7 +530,7 @@ class _TableWrite:
             hint = "Give the columns the types of the source" + ("." if self._sink.add_columns else f", {ADD_COLUMNS}")
             raise TableError(f"{self.name} cannot store a row of the source: {error}.", hint=hint) from error
         if failed.identity not in changes.origins:
-            hint = f"Change the table, or delete the row {failed.identity} from {PENDING}."
+            hint = f"Change the table. Or delete the row {failed.identity} from {PENDING}, which loses that change."
             raise TableError(f"{self.name} refuses a pending change: {error}.", hint=hint) from error
         shown = self.name if PLACEHOLDER.search(self._sink.table) else self._sink.table
         raise RecordError(*changes.origins[failed.identity], f"{shown} cannot have it: {error}") from error

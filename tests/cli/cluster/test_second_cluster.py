@@ -58,7 +58,7 @@ def test_the_doctor_explains_how_the_node_comes_back(divided: LocalCluster, capf
     (about,) = found
     assert about["what"].startswith(f"Another cluster answers at {first}, the address of n1: ")
     assert about["then"].endswith(
-        f"empty its data directory, and start it with the cluster's secret and --join {','.join(others)}"
+        f"what clients wrote there. Then start it with the cluster's secret and --join {','.join(others)}"
     )
 
 

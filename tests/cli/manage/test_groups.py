@@ -146,7 +146,8 @@ def test_questions_and_totals_count_in_english(shell: Shell, monkeypatch: pytest
     monkeypatch.setattr("typer.confirm", lambda question, err: asked.append(question))
     for words in ("--to orders:0:1", "-t orders --to end"):
         assert shell(f"group seek {GROUP} {words}")[0] == EXIT_FAILED
-    assert asked == [f"Change the offsets of {GROUP} for {number}?" for number in ("1 partition", "2 partitions")]
+    assert asked[0] == f"Change the offsets of {GROUP} for 1 partition? It skips 1 unread record."
+    assert asked[1].startswith(f"Change the offsets of {GROUP} for 2 partitions? It skips ")
     with sync.connect(shell.servers) as client, client.consumer("orders", group=GROUP) as member:
         next(member)
         assert "  1 member  consumer" in shell(f"group show {GROUP}")[1]
@@ -168,7 +169,8 @@ def test_a_member_behind_a_commit_outside_of_the_log_hears_what_to_do(shell: She
     assert (code, err) == (
         EXIT_FAILED,
         "OTTLA-OFFSET-OUT-OF-RANGE: trimmed-0 has offsets 1 to 1, not 0. "
-        f"Stop all members, and set the group's offsets: ottla group seek {GROUP} --to start|end\n",
+        "Stop all members, and set the group's offsets. start reads all that is left again, and end skips it: "
+        f"ottla group seek {GROUP} --to start|end\n",
     )
 
 

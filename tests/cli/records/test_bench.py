@@ -88,7 +88,7 @@ def test_a_group_reads_what_it_has_left(bench: Callable[[str], tuple[int, str, s
         1,
         "",
         "OTTLA-NOTHING-LEFT: group readers has read all of orders. "
-        "Reset its offsets: ottla group seek readers -t orders --to start\n",
+        "Let it read everything again: ottla group seek readers -t orders --to start\n",
     )
 
 

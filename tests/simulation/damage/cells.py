@@ -30,7 +30,7 @@ from .scene import (
 
 REMEDIES = {
     "move the directory away and let the node start empty": ROOT,
-    "empty this one, meta.properties included": ROOT / "logs",
+    "its files aside, meta.properties included": ROOT / "logs",
 }
 """The words of the refusals that are accepted, and the directory that the run then removes."""
 

@@ -209,7 +209,7 @@ class ShareProtocol:
             kind = self._table.listed(group_id).group_type
             raise ApiError(
                 of_another_type,
-                f"{group_id} is a {kind} group, not a share group: use another name, or delete it first",
+                f"{group_id} is a {kind} group, not a share group: use another name",
             )
         return None
 

@@ -1,0 +1,89 @@
+"""Says which records the deletion of a topic, or a change of its settings, loses."""
+
+from collections.abc import Awaitable, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from ottla.client.errors import NotAuthorized, OttlaError
+
+from ..output import counted, show_bytes
+
+if TYPE_CHECKING:
+    from ottla.client.admin import TopicDescription
+    from ottla.client.client import Client
+    from ottla.protocol.admin import ConfigEntry
+
+POLICIES = {"delete": "records beyond the retention", "compact": "all but the newest record of each key"}
+
+
+async def describe_if_possible(client: "Client", name: str) -> "TopicDescription | None":
+    """Describe a topic, or return None. The figures must not prevent the change, which reports its own errors."""
+    try:
+        return await client.admin.describe_topic(name)
+    except OttlaError:
+        return None
+
+
+async def values_if_allowed(entries: "Awaitable[Sequence[ConfigEntry]]") -> dict[str, str]:
+    """Return the values of settings, or none for a user who may change but not read them."""
+    try:
+        return {entry.name: entry.value for entry in await entries}
+    except NotAuthorized:
+        return {}
+
+
+def removal_loss(name: str, topic: "TopicDescription | None") -> str:
+    """Return what the deletion of a topic loses."""
+    size = ""
+    if topic is not None and not any(each.problem for each in topic.partitions):
+        records = sum((each.end_offset or 0) - (each.start_offset or 0) for each in topic.partitions)
+        local_bytes = sum(each.size_bytes or 0 for each in topic.partitions)
+        size = f"{name} has up to {counted(records, 'record')}, with {show_bytes(local_bytes)} on its leaders' disks. "
+    return f"{size}The records on the disks are deleted for good. {uploaded_records(name, topic)}".rstrip()
+
+
+def uploaded_records(name: str, topic: "TopicDescription | None") -> str:
+    """Return what becomes of the uploaded records of a deleted topic. It is empty if there are none."""
+    if topic is None or any(each.problem for each in topic.partitions):
+        which = "Uploaded records, if it has any,"
+    elif size := sum(each.remote.size_bytes for each in topic.partitions if each.remote is not None):
+        which = f"The uploaded records ({show_bytes(size)})"
+    else:
+        return ""
+    return (
+        f"{which} are deleted after the grace period, three days by default. From feature level 4 on, this brings "
+        f"them back until then: ottla remote undelete {name}"
+    )
+
+
+def tiering_loss(name: str, topic: "TopicDescription | None") -> list[str]:
+    """Return what turning tiering off loses, if anything."""
+    uploaded = uploaded_records(name, topic)
+    return [f"Records that are only in the remote store leave the topic. {uploaded}"] if uploaded else []
+
+
+def setting_losses(before: Mapping[str, str], changes: Mapping[str, str | None], prefix: str = "") -> list[str]:
+    """Return a warning for each valid change that deletes more records. The cluster's settings have a ``prefix``."""
+    losses = []
+    policy = f"{prefix}cleanup.policy"
+    old_policy, new_policy = before.get(policy, ""), changes.get(policy, before.get(policy))
+    for word, what in POLICIES.items():
+        if word in (new_policy or "") and word not in old_policy:
+            losses.append(f"Warning: {policy} with {word} deletes {what} for good.")
+    if not prefix and new_policy is not None and "delete" not in new_policy:
+        return losses
+    for key in (f"{prefix}retention.ms", f"{prefix}retention.bytes"):
+        if key in changes and _may_be_lower(old := before.get(key), new := changes[key]):
+            which = f"the lower {key}" if old and new else f"if it is lower now, {key}"
+            undo = f" To keep them, set {key}={old} again before that." if old else ""
+            losses.append(
+                f"Warning: {which} deletes the oldest records for good at the next cleanup, also in the remote "
+                f"store.{undo}"
+            )
+    return losses
+
+
+def _may_be_lower(old: str | None, new: str | None) -> bool:
+    """Compare two limits. None is unknown, and a negative one is no limit."""
+    if new is not None and int(new) < 0:
+        return False
+    return old is None or new is None or int(old) < 0 or int(new) < int(old)
