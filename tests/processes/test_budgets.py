@@ -101,7 +101,8 @@ async def test_clients_and_partitions_beyond_the_limit_of_files_are_refused(tmp_
         with pytest.raises(OttlaError, match="limit of 256 open files"):
             await admin.grow_topic(SINK, 200)
         async with client.producer(wait_for_space=False) as producer, contextlib.AsyncExitStack() as clients:
-            await producer.send(SINK, b"first", partition=0)
+            # Logs are opened in the background. One that opens after the clients takes a file of the later segments.
+            await asyncio.gather(*(producer.send(SINK, b"first", partition=number) for number in range(50)))
             served = Counter()
             for _ in range(300):
                 reader, writer = await asyncio.open_connection("127.0.0.1", node.kafka_port)
