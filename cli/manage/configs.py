@@ -11,7 +11,7 @@ from ..cluster.start import CONFIG_FILE, read_config
 from ..output import Output, show_rows, talk
 from ..problems import NotFound, UsageProblem
 from ..sdk import with_client
-from .losses import describe_if_possible, setting_losses, tiering_loss, values_if_allowed
+from .losses import describe_if_possible, setting_losses, tiering_loss, values_if_possible
 
 if TYPE_CHECKING:
     from ottla.client.client import Client
@@ -49,7 +49,7 @@ def change_broker_configs(servers: str, node: int | None, changes: Mapping[str, 
     broker = None if node is None else BrokerId(node)
 
     async def change(client: "Client") -> list[str]:
-        before = await values_if_allowed(client.admin.broker_config(broker))
+        before = await values_if_possible(client.admin.broker_config(broker))
         await client.admin.alter_broker_config(broker, dict(changes), validate_only=dry_run)
         return setting_losses(before, changes, "log.")
 
@@ -62,7 +62,7 @@ def change_topic_configs(servers: str, name: str, changes: Mapping[str, str | No
     changes = without_units(changes)
 
     async def change(client: "Client") -> list[str]:
-        before = await values_if_allowed(client.admin.topic_config(name))
+        before = await values_if_possible(client.admin.topic_config(name))
         ends_tiering = (changes.get("remote.storage.enable") or "").strip().lower() == "false"
         topic = await describe_if_possible(client, name) if ends_tiering else None
         await client.admin.alter_topic_config(name, dict(changes), validate_only=dry_run)

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from ottla.client.errors import NotAuthorized, OttlaError
+from ottla.client.errors import OttlaError
 
 from ..output import counted, show_bytes
 
@@ -23,11 +23,11 @@ async def describe_if_possible(client: "Client", name: str) -> "TopicDescription
         return None
 
 
-async def values_if_allowed(entries: "Awaitable[Sequence[ConfigEntry]]") -> dict[str, str]:
-    """Return the values of settings, or none for a user who may change but not read them."""
+async def values_if_possible(entries: "Awaitable[Sequence[ConfigEntry]]") -> dict[str, str]:
+    """Return the values of settings, or none. A change needs neither the right to read them, nor a running node."""
     try:
         return {entry.name: entry.value for entry in await entries}
-    except NotAuthorized:
+    except OttlaError:
         return {}
 
 
