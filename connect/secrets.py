@@ -19,14 +19,19 @@ _known: set[str] = set()
 
 
 class Secret:
-    """A secret string. It prints as asterisks."""
+    """A secret string. It prints as asterisks. ``source`` is the setting's name and its text with the references."""
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, source: tuple[str, str] | None = None) -> None:
         self._text = text
+        self._source = source
 
     def reveal(self) -> str:
         """Return the text."""
         return self._text
+
+    def reread(self) -> str:
+        """Return the text with the present values of its references. Raises ConfigError."""
+        return self._text if self._source is None else resolve(*self._source)
 
     def __repr__(self) -> str:
         return "***"

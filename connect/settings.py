@@ -80,7 +80,7 @@ def _value(setting: ConnectorSetting, given: Any, resolves: bool) -> Any:
         if not isinstance(given, str):
             raise ConfigError(f"{setting.name} must be text.")
         check_reference(setting.name, given)
-        return Secret(resolve(setting.name, given) if resolves else given)
+        return Secret(resolve(setting.name, given), (setting.name, given)) if resolves else Secret(given)
     if resolves:
         given = _resolved(setting.name, given)
     if isinstance(given, str) and _is_list(setting.type):

@@ -26,7 +26,16 @@ from ottla.log.errors import RemotePartLost, RemoteUnavailable
 from ottla.log.remote.access import BadAccess, StoreThreads, read_keys
 from ottla.log.remote.directory_store import DirectoryStore
 from ottla.log.remote.ownership import is_ownership_file, read_owner, topic_folder_of
-from ottla.log.remote.store import PAGE, STORE_ID, ObjectExists, ObjectMissing, RemoteStore, StoredObject, StoreError
+from ottla.log.remote.store import (
+    PAGE,
+    STORE_ID,
+    ObjectExists,
+    ObjectMissing,
+    RemoteStore,
+    StoredObject,
+    StoreError,
+    StoreWithKeys,
+)
 from ottla.log.remote.watchdog import Watchdog
 from ottla.protocol.errors import ConfigError
 from ottla.protocol.extras import missing_extra
@@ -62,18 +71,22 @@ def open_store(stack: ExitStack, settings: Settings, storage: Storage, clock: Cl
     hint = "Set them, or remote.storage.key.file, or remote.storage.cloud.login on a machine of the cloud."
     is_cloud_login = settings.remote_storage_cloud_login
     try:
-        keys = {} if is_cloud_login else read_keys(Path(key_file) if key_file else None, os.environ, hint)
+        from ottla.log.remote.bucket_store import Bucket, BucketStore
+    except ImportError as error:
+        raise missing_extra("obstore", "objects") from error
+
+    def keys() -> dict[str, str]:
+        return {} if is_cloud_login else read_keys(Path(key_file) if key_file else None, os.environ, hint)
+
+    try:
+        keys()
     except BadAccess as error:
         raise ConfigError(f"remote.storage.url needs keys, but {error.message}", hint=error.hint) from None
     except OSError as error:
         raise ConfigError(f"remote.storage.key.file {key_file}: {error.strerror}.") from error
-    try:
-        from ottla.log.remote.bucket_store import BucketStore
-    except ImportError as error:
-        raise missing_extra("obstore", "objects") from error
     endpoint, region = settings.remote_storage_endpoint or "", settings.remote_storage_region or ""
     try:
-        return BucketStore(url, keys, threads, endpoint=endpoint, region=region, is_cloud_login=is_cloud_login)
+        return BucketStore(Bucket(url, keys, endpoint=endpoint, region=region, is_cloud_login=is_cloud_login), threads)
     except BadAccess as error:
         raise ConfigError(
             f"remote.storage.url: {error.message}", hint="Check it, the endpoint and the region."
@@ -110,6 +123,7 @@ class StoreClient:
         self._failed_names: dict[str, str] = {}  # by kind of request, while it fails
         self._unavailable_code: str | None = None  # as last logged
         self._store = store
+        self._keys: StoreWithKeys | None = store if isinstance(store, StoreWithKeys) else None
         self._manager = manager
         self._rng = rng
         self._failed = asyncio.Event()
@@ -271,8 +285,17 @@ class StoreClient:
             else:
                 self._note_failure(kind, name, error)
             raise
+        finally:
+            self._note_keys()
         self._note_success(kind, name)
         return result
+
+    def _note_keys(self) -> None:
+        if self._keys is not None and (problem := self._keys.key_problem):
+            self.failures.note("keys", "", problem)
+            self._failed.set()
+        else:
+            self.failures.clear("keys")
 
     def _note_failure(self, kind: str, name: str, error: StoreError) -> None:
         if name != STORE_ID or kind not in self._failed_names:  # the part that failed may outlast an outage

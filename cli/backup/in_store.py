@@ -27,11 +27,13 @@ from ottla.log.remote.store import (
     StoreError,
     list_all,
 )
+from ottla.log.remote.watchdog import Watchdog
 
 from ..output import talk
 from ..problems import NotFound, UsageProblem
 from .contents import BackupDamaged
 from .locations import BackupLocation, names_of
+from .log_copier import PART_BYTES
 from .nodes import Nodes
 from .object_store import BucketLocation
 
@@ -52,15 +54,16 @@ class RetryingStore:
     def __init__(self, store: RemoteStore, url: str) -> None:
         self._store = store
         self._url = url.rstrip("/")
+        self._watchdog = Watchdog(REQUEST_S, lambda: store.read(STORE_ID, 0, 1))
 
     def __str__(self) -> str:
         return self._url
 
     async def read(self, name: str, position: int = 0, size: int | None = None) -> bytes:
-        return await self._retried(name, lambda: self._store.read(name, position, size))
+        return await self._retried(name, lambda: self._store.read(name, position, size), size=size or PART_BYTES)
 
     async def create(self, name: str, parts: Sequence[Buffer]) -> None:
-        await self._retried(name, lambda: self._store.create(name, parts), ObjectExists)
+        await self._retried(name, lambda: self._store.create(name, parts), ObjectExists, sum(map(len, parts)))
 
     async def list(self, folder: str, after: str = "", limit: int = PAGE) -> Sequence[StoredObject]:
         return await self._retried(folder, lambda: self._store.list(folder, after, limit), ObjectExists)
@@ -70,20 +73,18 @@ class RetryingStore:
             await self._retried(names[first], partial(self._store.delete, names[first : first + PAGE]), ObjectExists)
 
     async def _retried(
-        self, name: str, call: Callable[[], Awaitable[T]], expected: type[StoreError] = ObjectMissing
+        self, name: str, call: Callable[[], Awaitable[T]], expected: type[StoreError] = ObjectMissing, size: int = 0
     ) -> T:
         attempt = 0
         while True:
             attempt += 1
             try:
-                async with asyncio.timeout(REQUEST_S):
-                    return await call()
+                return await self._watchdog.limit(call(), size)
             except expected:
                 raise
-            except (StoreError, TimeoutError) as error:
+            except StoreError as error:
                 if attempt == ATTEMPTS or isinstance(error, AccessDenied):
-                    problem = str(error) or f"no response within {REQUEST_S:g} s"
-                    raise OttlaError(f"{self}/{name}: {problem}", code="OTTLA-UNREADABLE") from error
+                    raise OttlaError(f"{self}/{name}: {error}", code="OTTLA-UNREADABLE") from error
             await asyncio.sleep(PAUSE_S * attempt)
 
 

@@ -8,6 +8,7 @@ import asyncio
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
@@ -41,19 +42,20 @@ class StoreAccess(NamedTuple):
 
 def open_store(url: str, access: StoreAccess) -> "BucketLocation":
     """Return the location of backups at ``s3://BUCKET/PREFIX``. Raises OttlaError."""
+    keys = partial(read_keys, access.key_file, os.environ, "Set them, or use a file that has them: --key-file FILE")
     try:
-        keys = read_keys(access.key_file, os.environ, "Set them, or use a file that has them: --key-file FILE")
+        keys()
     except BadAccess as error:
         raise UsageProblem(error.message, hint=error.hint) from None
     except OSError as error:
         raise OttlaError(f"{access.key_file} cannot be read: {error.strerror}.", code="OTTLA-UNREADABLE") from error
     try:
-        from ottla.log.remote.bucket_store import BucketStore
+        from ottla.log.remote.bucket_store import Bucket, BucketStore
     except ImportError as error:
         raise UsageProblem("obstore is not installed.", hint=f"Install it: {install_command('objects')}") from error
     try:
         return BucketLocation(
-            url, BucketStore(url, keys, StoreThreads(), endpoint=access.endpoint, region=access.region)
+            url, BucketStore(Bucket(url, keys, endpoint=access.endpoint, region=access.region), StoreThreads())
         )
     except BadAccess as error:
         raise ConfigError(error.message, hint="Check the URL, --endpoint and --region.") from None
@@ -96,6 +98,8 @@ class BucketLocation:
             try:
                 return await call()
             except ObjectMissing as error:
+                if error.code == "NoSuchBucket":
+                    raise OttlaError(f"{self}: {error}", code="OTTLA-UNREADABLE") from error
                 raise BackupDamaged(f"{self}/{name} is missing.") from error
             except StoreError as error:
                 if attempt == ATTEMPTS or isinstance(error, AccessDenied):

@@ -1,7 +1,7 @@
 """The interface of a store of objects: a bucket, or a directory."""
 
 from collections.abc import AsyncGenerator, Sequence
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, runtime_checkable
 
 from ..environment.storage import Buffer
 
@@ -54,6 +54,15 @@ class RemoteStore(Protocol):
 
     async def delete(self, names: Sequence[str]) -> None:
         """Delete objects. A missing one is no error."""
+
+
+@runtime_checkable
+class StoreWithKeys(Protocol):
+    """A store that reads its keys again for each request."""
+
+    @property
+    def key_problem(self) -> str:
+        """Why the last request had to use earlier keys, or ""."""
 
 
 def check_name(name: str) -> str:

@@ -203,8 +203,8 @@ async def test_azure_gets_each_record_once(monkeypatch: pytest.MonkeyPatch) -> N
         given = {"url": "az://archive/all", "credentials": "account_name=devstoreaccount1 account_key=${env:KEY}"}
         second = await opened(given | {"endpoint": address})
         assert await second.write(Batch(records)) == {("t", 0): 4}
-        names = [each["path"] for each in await obstore.list(first._store).collect_async()]
-        found = [bytes(await (await obstore.get_async(first._store, name)).bytes_async()) for name in names]
+        names = [each["path"] for each in await obstore.list(first._bucket.client()).collect_async()]
+        found = [bytes(await (await obstore.get_async(first._bucket.client(), name)).bytes_async()) for name in names]
     assert found == [b"0\n1\n2\n", b"3\n"]
 
 
@@ -333,7 +333,7 @@ async def test_a_deeply_nested_value_is_text_or_a_dead_letter(store: Any, settin
 async def test_an_ignored_part_of_url_is_logged(settings: dict[str, Any], caplog: pytest.LogCaptureFixture) -> None:
     for folder in ("a#b", "a?b", "a%23b"):
         sink = await opened(settings | {"url": f"s3://archive/{folder}"})
-    assert (caplog.text.count("so the folder is 'a'"), sink._store.prefix) == (2, "a#b")
+    assert (caplog.text.count("so the folder is 'a'"), sink._bucket.client().prefix) == (2, "a#b")
 
 
 def routed(begin: int, end: int) -> Batch:

@@ -14,13 +14,13 @@ from urllib.parse import quote
 
 import msgspec
 import obstore
-from obstore.exceptions import AlreadyExistsError, BaseError, PermissionDeniedError
-from obstore.store import ObjectStore
+from obstore.exceptions import AlreadyExistsError
 
 from ottla.client import ConfigError
 from ottla.client.records import TopicPartitionKey
-from ottla.log.remote import bucket_store
 from ottla.log.remote.access import BadAccess
+from ottla.log.remote.bucket_store import EXAMPLES, LIBRARY_ERRORS, Bucket, kind_of
+from ottla.log.remote.store import AccessDenied
 
 from ...connector import Sink
 from ...model import Bad, Batch, Columns, DestinationError, Record
@@ -28,7 +28,7 @@ from ...secrets import Secret
 from ..days import TIMES_MS, end_of_day
 from ..parquet.options import COLUMN_SETTINGS, NAME, Headers, Keys, ParquetOptions, Values, refuse_settings
 from ..rows import line_of
-from .folder import ObjectFolder, error_line
+from .folder import ObjectFolder
 
 log = logging.getLogger("ottla.connect")
 
@@ -38,11 +38,17 @@ log = logging.getLogger("ottla.connect")
 PAIR = re.compile(r"([^\s=]+)=(\S*)\s*")
 
 
-def connected(url: str, credentials: Secret, endpoint: str, region: str, *, is_cloud_login: bool) -> ObjectStore:
-    """Return a store. Raises ConfigError."""
+def connected(url: str, credentials: Secret, endpoint: str, region: str, *, is_cloud_login: bool) -> Bucket:
+    """Return a bucket that follows changes of the files in ``credentials``. Raises ConfigError."""
+
+    def keys() -> dict[str, Any]:
+        try:
+            return _parsed(credentials.reread(), EXAMPLES[kind_of(url)])
+        except ConfigError as error:
+            raise BadAccess(str(error)) from None
+
     try:
-        given = _parsed(credentials.reveal(), bucket_store.EXAMPLES[bucket_store.kind_of(url)])
-        return bucket_store.connected(url, given, endpoint, region, is_cloud_login=is_cloud_login)
+        return Bucket(url, keys, endpoint=endpoint, region=region, is_cloud_login=is_cloud_login)
     except BadAccess as error:
         raise ConfigError(error.message, hint=error.hint) from None
 
@@ -134,14 +140,16 @@ class ObjectSink(Sink):
 
         def open_folder(connector_name: str) -> ObjectFolder:
             self._connect(connector_name)
-            return ObjectFolder(self._store, self._name_bytes_max)
+            return ObjectFolder(self._bucket, self._name_bytes_max)
 
         name = NAME if self.name == ObjectSink.name else self.name
         return ParquetSink(ParquetOptions.of(self)._replace(name=name), open_folder)
 
     def _connect(self, connector_name: str) -> None:
-        self._store = connected(self.url, self.credentials, self.endpoint, self.region, is_cloud_login=self.cloud_login)
-        folder = getattr(self._store, "prefix", None)
+        self._bucket = connected(
+            self.url, self.credentials, self.endpoint, self.region, is_cloud_login=self.cloud_login
+        )
+        folder = getattr(self._bucket.client(), "prefix", None)
         if "?" in self.url or "#" in self.url:
             text = "%s: url is ignored from ? or # on, so the folder is %r. In a folder's name, write %%3F or %%23."
             log.warning(text, connector_name, str(folder or ""))
@@ -185,16 +193,15 @@ class ObjectSink(Sink):
         pattern = re.compile("".join(re.escape(each) if each else "[0-9]" for each in same))
         folder, last = lowest[: same.index(None)].rpartition("/")[0], ""
         try:
-            async for found in obstore.list(self._store, folder or None):
+            async for found in obstore.list(self._bucket.client(), folder or None):
                 paths = (each["path"] for each in found)
                 last = max([last, *(path for path in paths if path < name and pattern.fullmatch(path))])
             end = await self._end_of(last, origin) if last else 0
-        except (BaseError, FileNotFoundError, ValueError) as error:
-            # The library has no type for a refused listing.
-            if not isinstance(error, PermissionDeniedError) and "403 Forbidden" not in str(error):
-                raise DestinationError(f"the object before {name} cannot be looked up: {error_line(error)}") from error
-            text = "%s may not list or read the objects before %s, so after crashes records may be written twice."
-            log.warning(text, self.connector_name, name)
+        except LIBRARY_ERRORS as error:
+            if not isinstance(failure := self._bucket.failure(error), AccessDenied):
+                raise DestinationError(f"the object before {name} cannot be looked up: {failure}") from error
+            text = "%s may not list or read the objects before %s, so after crashes records may be written twice: %s"
+            log.warning(text, self.connector_name, name, failure)
             return 0
         if end > offset:
             log.info("%s: %s already has the offsets %d to %d.", self.connector_name, last, offset, end - 1)
@@ -234,11 +241,11 @@ class ObjectSink(Sink):
     async def _put(self, name: str, data: bytes, origin: str, end: int) -> int:
         """Write an object. Returns the offset after its last record, or after that of the object that exists."""
         # Some stores ignore the condition of a write. If the lookup fails, as without the right to list, that decides.
-        with suppress(BaseError, FileNotFoundError, ValueError):
+        with suppress(*LIBRARY_ERRORS):
             return await self._end_of(name, origin)
         try:
             await obstore.put_async(
-                self._store,
+                self._bucket.client(len(data)),
                 name,
                 gzip.compress(data, mtime=0) if name.endswith(".gz") else data,
                 attributes={"Content-Type": "application/x-ndjson", self._end_name: str(end), ORIGIN: origin},
@@ -250,19 +257,15 @@ class ObjectSink(Sink):
                 return await self._end_of(name, origin)
             except FileNotFoundError as error:  # S3 also reports a conflict with a write that then fails
                 raise DestinationError(f"{name} conflicts with another write, and does not exist yet") from error
-            except BaseError as error:
-                raise DestinationError(f"{name} exists, and cannot be read: {error_line(error)}") from error
-        except (
-            BaseError,
-            FileNotFoundError,
-            ValueError,
-        ) as error:  # a store never refuses an object for one of its lines
-            raise DestinationError(f"{name} cannot be written: {error_line(error)}") from error
+            except LIBRARY_ERRORS as error:
+                raise DestinationError(f"{name} exists, and cannot be read: {self._bucket.failure(error)}") from error
+        except LIBRARY_ERRORS as error:  # a store never refuses an object for one of its lines
+            raise DestinationError(f"{name} cannot be written: {self._bucket.failure(error)}") from error
         return end
 
     async def _end_of(self, name: str, origin: str) -> int:
         """Return the offset after the last record of an object. Raises DestinationError if it is a foreign one."""
-        found = await obstore.get_async(self._store, name, options={"head": True})
+        found = await obstore.get_async(self._bucket.client(), name, options={"head": True})
         known = found.attributes.get(self._end_name, "")
         if not known.isdecimal():
             raise DestinationError(f"{name} is the object of another program")

@@ -53,7 +53,9 @@ def on_disk(storage, clock=None):
 
 def in_bucket(endpoint, threads, bucket=servers.BUCKET, keys=servers.KEYS):
     module = pytest.importorskip("ottla.log.remote.bucket_store", reason="obstore is not installed")
-    return module.BucketStore(f"s3://{bucket}/{uuid.uuid4()}", keys, threads, endpoint=endpoint, region=servers.REGION)
+    return module.BucketStore(
+        module.Bucket(f"s3://{bucket}/{uuid.uuid4()}", lambda: keys, endpoint=endpoint, region=servers.REGION), threads
+    )
 
 
 @pytest.fixture(params=["directory", "simulated disk", "simulated", *BUCKETS])
