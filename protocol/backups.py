@@ -203,8 +203,12 @@ class RestorePointersRequest(Message, tag="restore_pointers"):
     next_producer_id: int
 
 
+class AdvancePointersRequest(RestorePointersRequest, tag="advance_pointers"):
+    """The same, also for partitions whose parts end earlier. Their logs are dropped. It needs feature level 4."""
+
+
 class PointersRestored(Message, tag="pointers_restored"):
-    """Response to RestorePointersRequest."""
+    """Response to RestorePointersRequest and AdvancePointersRequest."""
 
 
 class TakeOverRequest(Message, tag="take_over"):
@@ -259,6 +263,7 @@ BackupRequest = (
     | RestoreQueueRequest
     | ListAbortedRequest
     | RestorePointersRequest
+    | AdvancePointersRequest
     | StoreRequest
 )
 BackupResponse = (

@@ -67,3 +67,5 @@ WAL_END_LEVEL = 4
 """``wal.made`` names the newest file of the Raft log, and its size."""
 IDENTITY_CRC_LEVEL = 4
 """``identity.json`` has a CRC."""
+REPEATED_RESTORE_LEVEL = 4
+"""A restore can advance the pointer of a partition that was restored before."""

@@ -12,6 +12,7 @@ from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.txn_index import AbortedTransaction
 from ottla.protocol.backups import (
     AbortedListed,
+    AdvancePointersRequest,
     BackupMadeRequest,
     BackupRequest,
     BackupResponse,
@@ -37,7 +38,7 @@ from ottla.protocol.backups import (
     TakeOverRequest,
 )
 from ottla.protocol.error_codes import ErrorCode
-from ottla.raft.metadata.commands import RestoreRemotePointers
+from ottla.raft.metadata.commands import RestoreRemotePointers, RestoreRemotePointers2
 
 from ..coordinator.runtime import BackupHold
 from ..coordinator.share.persister import RemotePersister, restore_progress
@@ -217,8 +218,8 @@ class BackupApi:
             case ListAbortedRequest():
                 return await list_aborted(self._manager, request), []
             case RestorePointersRequest():
-                body = RestoreRemotePointers(request.topic_id, request.pointers, request.next_producer_id)
-                await self._controller.decide(body, "")
+                kind = RestoreRemotePointers2 if isinstance(request, AdvancePointersRequest) else RestoreRemotePointers
+                await self._controller.decide(kind(request.topic_id, request.pointers, request.next_producer_id), "")
                 return PointersRestored(), []
             case _:
                 if (handler := self._store_handler()) is None:

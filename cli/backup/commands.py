@@ -68,7 +68,7 @@ def backup_app() -> typer.Typer:
     )(_restore)
     app.command(
         "rm",
-        help="Remove old backups, and files that no other one uses. Do not create a backup there meanwhile.",
+        help="Delete old backups for good, and files that no other one uses. Do not create a backup there meanwhile.",
         epilog=examples("ottla backup rm /backups/ottla --keep 30"),
     )(_rm)
     return app
@@ -166,10 +166,16 @@ def _restore(
     cluster: ClusterId = None,
     latest: Annotated[
         bool,
-        typer.Option("--latest", help="From a remote store: also the records that were uploaded after the backup."),
+        typer.Option(
+            "--latest",
+            help="From a remote store: also the records uploaded after the backup. Works after a restore, too.",
+        ),
     ] = False,
     take_over: Annotated[
-        bool, typer.Option("--take-over", help="From a remote store: this cluster owns the old parts from now on.")
+        bool,
+        typer.Option(
+            "--take-over", help="From a remote store: this cluster owns the old parts, and deletes them as its own."
+        ),
     ] = False,
     skip_missing: Annotated[
         bool, typer.Option("--skip-missing", help="From a remote store: begin each log after its last lost part.")
@@ -239,7 +245,10 @@ def _rm(
     where: Where,
     names: Annotated[list[str] | None, typer.Argument(metavar="[NAME...]", help="Names that `ls` shows.")] = None,
     keep: Annotated[
-        int | None, typer.Option(min=0, metavar="N", help="Remove all but the newest N, and the newest full backup.")
+        int | None,
+        typer.Option(
+            min=0, metavar="N", help="Delete all but the newest N, and the newest full backup. 0 deletes every backup."
+        ),
     ] = None,
     cluster: ClusterId = None,
     endpoint: Endpoint = "",
@@ -249,14 +258,16 @@ def _rm(
     yes: Yes = False,
 ) -> None:
     from ..sdk import run_async
-    from .show import chosen, needed_files, remove
+    from .show import chosen, loss_of, remove
 
     location = run_async(_resolved(_location(where, endpoint, region, key_file), cluster, names[0] if names else None))
     old = run_async(chosen(location, names or [], keep))
-    if dry_run and old:
-        run_async(needed_files(location, old))
-    if dry_run or not old:
-        talk(f"Would remove {', '.join(old)}." if old else "There is nothing to remove.")
+    if not old:
+        talk("There is nothing to remove.")
         return
-    confirm(f"Remove {counted(len(old), 'backup')} from {location}?", yes)
+    loss = run_async(loss_of(location, old))
+    if dry_run:
+        talk(f"Would remove {', '.join(old)}. {loss}")
+        return
+    confirm(f"{loss} Remove {counted(len(old), 'backup')} from {location}?", yes)
     run_async(remove(location, old))

@@ -84,6 +84,11 @@ class LogManifest(msgspec.Struct, frozen=True, omit_defaults=True):
         """The first offset of the whole log."""
         return self.start if self.remote is None else self.remote.start_offset
 
+    @property
+    def log_end(self) -> Offset:
+        """The offset after the whole log. Parts that were uploaded after the backup may end above ``end``."""
+        return self.end if self.remote is None else max(self.end, self.remote.end_offset)
+
 
 class TopicCopy(msgspec.Struct, frozen=True):
     """The records of one topic. Its settings are in the metadata."""

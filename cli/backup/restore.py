@@ -23,8 +23,20 @@ from .contents import DATA, Backup, BackupDamaged, image_in
 from .in_store import StoreLocation
 from .locations import BackupLocation, newest_complete, newest_with_records, read_backup, read_stored
 from .nodes import Nodes, bounded_gather
+from .repeated_restore import add_later_parts
 from .restored_groups import read_progress, restore_offsets, restore_queues
-from .restored_parts import check_cluster, describe_parts, plan_parts, report, restore_pointers, take_over, with_parts
+from .restored_parts import (
+    PartsPlan,
+    check_cluster,
+    describe_parts,
+    names_with_parts,
+    plan_parts,
+    report,
+    restore_pointers,
+    take_over,
+    warn_of_later_records,
+    with_parts,
+)
 from .restored_schemas import check_subjects, check_without_registry, compare_registries, has_registry, registry_in
 from .restored_security import restore_security
 from .restored_settings import (
@@ -87,7 +99,12 @@ async def _after_damage(client: "Client", location: BackupLocation, name: str) -
     hint = f"Find an intact backup with: ottla backup verify {location} --backup NAME. Restore it with --backup NAME."
     with suppress(OttlaError):  # the damage is the error to report
         if unfinished := await unfinished_topics(client, name):
-            return f"{hint} Before that, remove the unfinished topics with ottla topic rm: {' '.join(unfinished)}"
+            if set(unfinished) & set(await names_with_parts(Nodes(client))):  # they may own the only copy of these
+                return f"{hint} Add --as PREFIX, because the unfinished topics have their names: {' '.join(unfinished)}"
+            return (
+                f"{hint} Before that, remove the unfinished topics. That deletes only the copies that this restore has "
+                f"written. Use ottla topic rm: {' '.join(unfinished)}"
+            )
     return hint
 
 
@@ -102,9 +119,15 @@ async def _restore(
     await _check_files(location, backup, chosen)
     nodes = Nodes(client)
     await require_permission(client, "cluster-action", "cluster")  # before the first topic is created
-    chosen = await _with_checked_parts(nodes, location, image, chosen, wanted)
-    chosen = await _without_tiering(nodes, chosen)
+    plan = await _checked_plan(nodes, location, image, chosen, wanted)
+    chosen = await _without_tiering(nodes, plan.topics)
     await nodes.refresh()
+    if wanted.is_latest and await add_later_parts(client, nodes, location, name, image, chosen, wanted.configs):
+        if tiered := with_parts(chosen):
+            describe_parts(tiered, is_latest=True, takes_over=wanted.takes_over)
+        if wanted.takes_over and (refused := await take_over(nodes, [each.name for each in tiered])):
+            raise refused
+        return
     has_schemas = registry is not None and not has_registry(nodes)
     topics = [*chosen, registry] if registry is not None and has_schemas else chosen
     schema_error = await _check_schemas(nodes, location, image, registry, chosen, wanted)
@@ -142,13 +165,14 @@ async def _restore(
             f"Warning: this cluster is open (mode {mode}): every client may read and change everything. The backup is "
             "of a cluster in mode on, and the mode is not restored. To set it: ottla secure trial, then ottla secure on"
         )
+    warn_of_later_records(plan, chosen)
     if error := schema_error or owner_error:
         raise error
 
 
-async def _with_checked_parts(
+async def _checked_plan(
     nodes: Nodes, location: BackupLocation, image: MetadataImage, chosen: list[RestoreTarget], wanted: RestoreSelection
-) -> list[RestoreTarget]:
+) -> PartsPlan:
     """Return the topics with the pointers that they get. Raises OttlaError if the restore cannot be complete."""
     if not isinstance(location, StoreLocation):
         if wanted.is_latest or wanted.takes_over or wanted.skips_missing or with_parts(chosen):
@@ -157,12 +181,12 @@ async def _with_checked_parts(
                 f"{problem} a remote store, and {location} is none.",
                 hint="Name the URL that the nodes had as --remote.",
             )
-        return chosen
+        return PartsPlan(chosen)
     plan = await plan_parts(location, image, chosen, nodes.clock.now_ms(), is_latest=wanted.is_latest)
     if tiered := with_parts(plan.topics):
         await check_cluster(nodes, location, tiered, wanted.configs, takes_over=wanted.takes_over)
     report(plan, skips_missing=wanted.skips_missing)
-    return plan.topics
+    return plan
 
 
 async def _without_tiering(nodes: Nodes, chosen: list[RestoreTarget]) -> list[RestoreTarget]:

@@ -11,6 +11,7 @@ Invariants:
 
 * A restored log has no hole: its pointer covers only the parts after the last missing one.
 * The records in the backup continue a pointer, or begin below its end.
+* A restore names the uploaded records that it leaves out.
 * A restore deletes and overwrites nothing in the store. Only a take-over lets the new topic delete there later.
 """
 
@@ -30,7 +31,13 @@ from ottla.log.remote.builder import end_epoch
 from ottla.log.remote.ownership import read_owner
 from ottla.log.remote.part import PART_BYTES, Footer, PartName, partition_folder, topic_folder
 from ottla.log.remote_pointer import PartsOrigin, RemotePart, RemotePointer
-from ottla.protocol.backups import PointersRestored, RestorePointersRequest, TakenOver, TakeOverRequest
+from ottla.protocol.backups import (
+    AdvancePointersRequest,
+    PointersRestored,
+    RestorePointersRequest,
+    TakenOver,
+    TakeOverRequest,
+)
 from ottla.raft.metadata.commands import MAX_PARTITIONS_AT_ONCE
 from ottla.raft.metadata.config_rules import elements
 from ottla.raft.metadata.config_tables import REMOTE_ENABLE, RETENTION_GROUPS
@@ -62,11 +69,12 @@ class _Chain(NamedTuple):
 
 @dataclass
 class PartsPlan:
-    """The topics of a backup, with the pointers that their partitions get. The other fields have a sentence each."""
+    """The topics of a backup, with the pointers that their partitions get. The other lists have a sentence each."""
 
     topics: list[RestoreTarget] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)  # of parts that are lost; the logs begin after them
+    latest_ends: dict[str, Offset] = field(default_factory=dict)  # of the partitions with parts after the backup's
 
 
 async def plan_parts(
@@ -76,8 +84,6 @@ async def plan_parts(
     plan = PartsPlan()
 
     async def plan_log(topic: Topic, log: LogManifest) -> LogManifest:
-        if log.remote is None and not is_latest:
-            return log
         configs = {**inherited(image, topic, topic.configs), **topic.configs}
         if log.remote is None and _is_untiered(configs):  # it cannot have a pointer, even if it was tiered later
             return log
@@ -86,6 +92,9 @@ async def plan_parts(
             location.store, partition_folder(location.cluster_id, topic.topic_id, log.partition), pointer
         )
         planner = _LogPlanner(f"{topic.name}-{log.partition}", parts, configs, now_ms, plan)
+        if log.remote is None and not is_latest:  # the backup has all its records
+            await planner.later_parts(log.start)
+            return log
         return replace(log, remote=await planner.pointer(log.start, is_latest=is_latest))
 
     calls = (partial(plan_log, each.topic, log) for each in topics for log in each.logs)
@@ -133,8 +142,8 @@ class _LogPlanner:
 
     async def pointer(self, tail_start: Offset, *, is_latest: bool) -> RemotePointer | None:
         """Return the pointer, or None if the log begins with the records in the backup, at ``tail_start``."""
-        await self._parts.list_all()
-        chain = await self._latest(tail_start) if is_latest else None
+        latest = await self.later_parts(tail_start)
+        chain = latest if is_latest else None
         if chain is None and self._old.newest is not None and self._old.has_records:
             chain = await self._chain(self._old.newest, self._old.start_offset)
         if chain is None:
@@ -149,8 +158,9 @@ class _LogPlanner:
                 self._plan.problems.append(f"{lacks}, because the part {name} cannot be used: {problem}.")
         return chain.pointer
 
-    async def _latest(self, tail_start: Offset) -> _Chain | None:
+    async def later_parts(self, tail_start: Offset) -> _Chain | None:
         """Return the longest chain that continues the pointer of the backup. Failed uploads may have left others."""
+        await self._parts.list_all()
         later = sorted((each for each in self._parts.sizes if each.number >= self._old.next_number), reverse=True)
         found = None
         for name in later:
@@ -158,11 +168,15 @@ class _LogPlanner:
             if footer is not None and footer.part.end_offset > tail_start:
                 chain = await self._chain(footer.part, max(self._old.start_offset, footer.log_start_offset))
                 if chain.pointer is not None and self._continues(chain):
-                    found = chain
+                    found, self._plan.latest_ends[self._name] = chain, chain.pointer.end_offset
                     break
         end = self._old.next_number if found is None or found.pointer is None else found.pointer.next_number
-        if unused := [self._parts.name_of(each) for each in later if each.number >= end]:
-            self._plan.warnings.append(f"{self._name} has later parts that do not continue it: {some_of(unused)}.")
+        if unused := [each for each in later if each.number >= end]:
+            size = show_bytes(sum(self._parts.sizes[each] for each in unused))
+            names = some_of([self._parts.name_of(each) for each in unused])
+            self._plan.warnings.append(
+                f"{self._name} has {size} in later parts that do not continue it, and are left out: {names}."
+            )
         return found
 
     def _continues(self, chain: _Chain) -> bool:
@@ -283,7 +297,8 @@ async def check_cluster(
         if owner != source and (resumed is None or owner != topic_folder(present.cluster_id or "", resumed.topic_id)):
             raise _not_taken(
                 f"the parts of {each.topic.name} were taken over by {owner} already.",
-                f" Or restore a backup of that cluster. If it is gone for good, delete {location.store}/{source}owner/",
+                " Or restore a backup of that cluster. Only if it is gone for good, delete the files that name it as "
+                f"the owner, and no part: {location.store}/{source}owner/",
             )
 
     await bounded_gather(CONCURRENCY, (partial(check, each) for each in topics))
@@ -295,15 +310,24 @@ def _not_taken(problem: str, remedy: str = "") -> OttlaError:
 
 
 async def restore_pointers(
-    nodes: Nodes, image: MetadataImage, topics: Sequence[RestoreTarget], ids: Mapping[str, TopicId]
+    nodes: Nodes,
+    image: MetadataImage,
+    topics: Sequence[RestoreTarget],
+    ids: Mapping[str, TopicId],
+    *,
+    advances: bool = False,
 ) -> list[RestoreTarget]:
-    """Give the new topics their pointers. Returns them with the actual ones: an earlier attempt's stay."""
+    """Give the new topics their pointers. Returns them with the actual ones: an earlier attempt's stay.
+
+    With ``advances``, those that end earlier are replaced, and their logs dropped: see repeated_restore.py.
+    """
+    kind = AdvancePointersRequest if advances else RestorePointersRequest
     next_producer_id = image.next_producer_id + PRODUCER_IDS_LEAP  # the old cluster has assigned more since
     for each in topics:
         pointers = [(log.partition, log.remote) for log in each.logs if log.remote is not None]
         for first in range(0, len(pointers), MAX_PARTITIONS_AT_ONCE):
             some = tuple(pointers[first : first + MAX_PARTITIONS_AT_ONCE])
-            await nodes.send_to_any(RestorePointersRequest(ids[each.name], some, next_producer_id), PointersRestored)
+            await nodes.send_to_any(kind(ids[each.name], some, next_producer_id), PointersRestored)
     remote = (await nodes.read_metadata())[1].remote
 
     def with_present(name: str, log: LogManifest) -> LogManifest:
@@ -314,11 +338,16 @@ async def restore_pointers(
     return [each._replace(logs=tuple(with_present(each.name, log) for log in each.logs)) for each in topics]
 
 
-async def restored_names(nodes: Nodes, wanted: Collection[str]) -> list[str]:
-    """Return these topics, or all that were restored from the store. Raises NotFound if one was not, or none."""
+async def names_with_parts(nodes: Nodes) -> list[str]:
+    """Return the topics of this cluster that were restored from parts in the store."""
     _, image = await nodes.read_metadata()
     pointers = image.remote.pointers.items()
-    found = sorted(image.topic_names[topic] for topic, each in pointers if any(one.origins for one in each.values()))
+    return sorted(image.topic_names[topic] for topic, each in pointers if any(one.origins for one in each.values()))
+
+
+async def restored_names(nodes: Nodes, wanted: Collection[str]) -> list[str]:
+    """Return these topics, or all that were restored from the store. Raises NotFound if one was not, or none."""
+    found = await names_with_parts(nodes)
     if unknown := [name for name in wanted if name not in found]:
         raise NotFound(f"no topic {unknown[0]} was restored from parts in the remote store.")
     if not found:
@@ -345,10 +374,29 @@ async def take_over(nodes: Nodes, names: Collection[str]) -> OttlaError | None:
                 if owner != own:
                     talk(f"Warning: {name} also has parts in {folder}, which stay with {owner} and may be deleted.")
     if taken:
-        talk(f"Took over the parts of {some_of(taken)}. The old cluster no longer uploads or deletes any of them.")
+        talk(
+            f"Took over the parts of {some_of(taken)}. The old cluster no longer uploads or deletes any of them. "
+            "This cluster's retention, trims and removal of a topic now delete them in the remote store."
+        )
         talk("Do not wait for this cluster's next backup into the store: ottla backup create URL")
     problems = [f"the parts of {some_of(topics)} belong to {owner}" for owner, topics in refused.items()]
     return incomplete(f"{'; '.join(problems)}, so they were not taken over.") if problems else None
+
+
+def warn_of_later_records(plan: PartsPlan, topics: Collection[RestoreTarget]) -> None:
+    """Print how many uploaded records these restored topics lack, and how to add them."""
+    lacking = {
+        f"{each.name}-{log.partition}": count
+        for each in topics
+        for log in each.logs
+        if (count := plan.latest_ends.get(f"{each.topic.name}-{log.partition}", 0) - log.log_end) > 0
+    }
+    if lacking:  # "up to": markers and aborted records have offsets, too
+        talk(
+            f"Warning: up to {counted(sum(lacking.values()), 'record')} of {some_of(sorted(lacking))} were left out: "
+            "they are in the remote store, but were uploaded after the backup. To add them, run this command again "
+            "with --latest, before any producer writes to these partitions."
+        )
 
 
 def describe_parts(topics: Collection[RestoreTarget], *, is_latest: bool, takes_over: bool) -> None:

@@ -26,9 +26,11 @@ from ..output import talk
 from ..progress import Bar
 from .contents import BackupDamaged, LogManifest
 from .locations import BackupLocation, read_stored
-from .nodes import PAUSE_S, Nodes, bounded_gather
+from .nodes import LEADER_TIMEOUT_S, PAUSE_S, Nodes, bounded_gather
 
 RESTORING, RESTORED = "restoring:", "restored:"
+REPEATED = "-add"
+"""Follows the backup's name in these marks while a repeated restore adds later parts. Marks have only hex digits."""
 OF_OLD_NODES = ("follower.replication.throttled.replicas", "leader.replication.throttled.replicas")
 """Configs that name nodes of the cluster that was backed up."""
 CONCURRENCY = 8
@@ -66,12 +68,7 @@ async def begin_topics(
         await configure_found()
         return None
     if taken := sorted(name for name, mark in found.items() if mark != RESTORING + backup):
-        _, is_unfinished, other = marks[taken[0]].partition(":")
-        half = f" The backup {other} was not restored completely." if is_unfinished else ""
-        hint = "Restore beside it with --as PREFIX. Or remove it first: ottla topic rm " + taken[0]
-        if taken[0] == SCHEMA_TOPIC and is_unfinished:  # it can be neither renamed nor removed
-            hint = f"Finish that restore first, with --backup {other}"
-        raise TopicExists(f"there is a topic {taken[0]} already, so nothing was restored.{half}", hint=hint)
+        raise _exists(taken[0], marks[taken[0]])
     await configure_found()
     machines = count_machines(client)
 
@@ -97,9 +94,27 @@ async def begin_topics(
     return ids
 
 
+def _exists(name: str, mark: str) -> TopicExists:
+    """Return the error for a name that is taken. It never advises a removal: the topic may own the only parts."""
+    problem = f"there is a topic {name} already, so nothing was restored."
+    if not mark:
+        return TopicExists(problem, hint="Restore beside it with --as PREFIX, or choose other topics with --topic.")
+    other = mark.partition(":")[2].removesuffix(REPEATED)
+    hint = f"Finish that restore first, with --backup {other}" + (" --latest" if mark.endswith(REPEATED) else "")
+    if name != SCHEMA_TOPIC:  # it cannot be renamed
+        hint = f"Restore beside it with --as PREFIX. Or: {hint}"
+    return TopicExists(f"{problem} The backup {other} was not restored completely.", hint=hint)
+
+
 def count_machines(client: Client) -> int:
     """Return how many replicas a new partition can have: one on each machine."""
     return len({node.machine or node.broker_id for node in client.cluster.brokers.values()})
+
+
+async def pause_topics(client: Client, backup: str, names: Iterable[str]) -> None:
+    """Let existing topics take no other records until ``finish_topics``."""
+    calls = (partial(client.admin.alter_topic_config, name, {RESTORE_BACKUP: RESTORING + backup}) for name in names)
+    await bounded_gather(CONCURRENCY, calls)
 
 
 async def finish_topics(client: Client, backup: str, names: Iterable[str]) -> None:
@@ -129,6 +144,7 @@ async def _marks(client: Client) -> dict[str, str]:
 CHUNK_BYTES = 256 << 10
 """The leader checks each batch in its event loop, so that much at a time."""
 ENDS_ELSEWHERE = "OTTLA-OFFSET-OUT-OF-RANGE"
+NOT_PAUSED = "OTTLA-POLICY-VIOLATION"
 REPORT_S = 10.0
 
 
@@ -164,6 +180,22 @@ class LogRestorer:
                     raise
                 await asyncio.sleep(PAUSE_S)
                 await self._nodes.refresh()
+
+    async def has_final_end(self, location: TopicIdPartition, end: Offset) -> bool:
+        """Wait until the leader of a paused log takes no other records, and return whether the log ends at ``end``."""
+        until_s = self._nodes.clock.monotonic() + LEADER_TIMEOUT_S
+        while True:
+            try:
+                await self._append(location, end, Offset(0))
+            except OttlaError as error:
+                if error.code == ENDS_ELSEWHERE:
+                    return False
+                if not (error.retriable or error.code == NOT_PAUSED) or self._nodes.clock.monotonic() > until_s:
+                    raise
+                await asyncio.sleep(PAUSE_S)
+                await self._nodes.refresh()
+            else:
+                return True
 
     async def _described(self, location: TopicIdPartition) -> DescribedLog:
         found = (await self._nodes.describe_logs([location])).get(location)
@@ -214,7 +246,7 @@ class LogRestorer:
             behind = await self._nodes.behind(left.keys())
             for location, log in list(left.items()):
                 present = described[location]
-                if present.end >= log.end and not behind[location]:
+                if present.end >= log.log_end and not behind[location]:
                     if present.start < log.log_start:  # the log begins in the middle of a batch
                         await self._append(location, present.log_end, log.log_start)
                     del left[location]

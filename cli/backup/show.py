@@ -108,7 +108,10 @@ async def _mark(location: BackupLocation, damaged: Collection[str], intact: set[
         await location.settle()
     except OttlaError as error:
         if damaged:
-            talk(f"The damaged files cannot be marked: {error} Delete them, or the next backup may reuse them.")
+            talk(
+                f"The damaged files cannot be marked: {error} The next backup may reuse them, so run this command "
+                "again with permission to write there."
+            )
         return
     if damaged:
         talk(
@@ -179,6 +182,20 @@ async def needed_files(location: BackupLocation, names: Sequence[str]) -> set[st
         if name not in names:
             needed |= (await read_backup(location, name))[1].files().keys()
     return needed
+
+
+async def loss_of(location: BackupLocation, names: Sequence[str]) -> str:
+    """Return the sentences that say what ``remove`` would delete. Raises BackupDamaged as it does."""
+    needed = await needed_files(location, names)
+    size = sum(size or 0 for file, size in (await location.sizes(DATA)).items() if file not in needed)
+    loss = f"This deletes {show_bytes(size)} of records, offsets and settings that no other backup has, for good."
+    is_last = set(await existing_names(location)) <= set(names)
+    if is_last:
+        loss += " No backup will be left there."
+    if isinstance(location, StoreLocation):
+        loss += " The uploaded parts of tiered topics stay in the remote store"
+        loss += ", but no restore can use them without a backup." if is_last else "."
+    return loss
 
 
 async def remove(location: BackupLocation, names: Sequence[str]) -> None:

@@ -437,6 +437,13 @@ class RestoreRemotePointers(msgspec.Struct, frozen=True, forbid_unknown_fields=T
     next_producer_id: Annotated[int, msgspec.Meta(ge=0, le=_INDEX_MAX)]
 
 
+class RestoreRemotePointers2(RestoreRemotePointers, frozen=True, tag="RestoreRemotePointers/2"):
+    """The same, but it also replaces a pointer that ends earlier. All replicas then drop their logs.
+
+    The sender must know that these logs have only records that the new pointer has, too.
+    """
+
+
 class NoteRemoteDeletion(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="NoteRemoteDeletion/1"):
     """Note when the folder of a deleted topic was emptied, or without a time, forget the topic."""
 
@@ -481,6 +488,7 @@ Body = (
     | ReportRemoteStore
     | UpdateRemotePointers
     | RestoreRemotePointers
+    | RestoreRemotePointers2
     | NoteRemoteDeletion
     | SecurityCommand
 )

@@ -27,6 +27,7 @@ from .commands import (
     ReplicasReturn,
     ReportRemoteStore,
     RestoreRemotePointers,
+    RestoreRemotePointers2,
     RetireNode,
     UpdateRemotePointers,
 )
@@ -35,32 +36,36 @@ from .security.commands import SecurityCommand
 
 OLDEST, NEWEST = KNOWN
 
-_COMMANDS: Mapping[type, int] = dict.fromkeys(
-    (
-        AlterConfigs2,
-        AlterGroupConfigs,
-        CreateTopic3,
-        OpenLevel,
-        RegisterBroker4,
-        ReplicasReturn,
-        RetireNode,
-        *get_args(SecurityCommand),
-    ),
-    2,
-) | dict.fromkeys(
-    (
-        AlterConfigs3,
-        AlterGroupConfigs2,
-        AlterPartitionReassignments2,
-        CreatePartitions3,
-        CreateTopic4,
-        MoveReplicas,
-        NoteRemoteDeletion,
-        ReportRemoteStore,
-        RestoreRemotePointers,
-        UpdateRemotePointers,
-    ),
-    3,
+_COMMANDS: Mapping[type, int] = (
+    dict.fromkeys(
+        (
+            AlterConfigs2,
+            AlterGroupConfigs,
+            CreateTopic3,
+            OpenLevel,
+            RegisterBroker4,
+            ReplicasReturn,
+            RetireNode,
+            *get_args(SecurityCommand),
+        ),
+        2,
+    )
+    | dict.fromkeys(
+        (
+            AlterConfigs3,
+            AlterGroupConfigs2,
+            AlterPartitionReassignments2,
+            CreatePartitions3,
+            CreateTopic4,
+            MoveReplicas,
+            NoteRemoteDeletion,
+            ReportRemoteStore,
+            RestoreRemotePointers,
+            UpdateRemotePointers,
+        ),
+        3,
+    )
+    | dict.fromkeys((RestoreRemotePointers2,), 4)
 )
 
 

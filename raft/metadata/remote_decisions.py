@@ -1,7 +1,8 @@
 """Decisions about tiered storage: when it begins, the pointers to remote records, and deleted topics.
 
 A pointer is changed only by the partition's leader in its current epoch. Elections are in the same log, so this fences
-former leaders without a clock and without any feature of the store. Every field of a pointer only rises.
+former leaders without a clock and without any feature of the store. Every field of a pointer only rises,
+unless a restore replaces it.
 """
 
 import re
@@ -13,7 +14,14 @@ from ottla.log.model import LeaderEpoch, PartitionEpoch, TopicId
 from ottla.log.remote_pointer import RemotePointer
 from ottla.protocol.message import INTERNAL_TOPICS
 
-from .commands import NoteRemoteDeletion, PointerUpdate, ReportRemoteStore, RestoreRemotePointers, UpdateRemotePointers
+from .commands import (
+    NoteRemoteDeletion,
+    PointerUpdate,
+    ReportRemoteStore,
+    RestoreRemotePointers,
+    RestoreRemotePointers2,
+    UpdateRemotePointers,
+)
 from .config_rules import elements
 from .config_tables import DELETE_ON_DISABLE, REMOTE_ENABLE, RESTORE_BACKUP
 from .decision import Decision, DecisionContext, refuse
@@ -114,7 +122,10 @@ def _normal(pointer: RemotePointer) -> RemotePointer:
 
 
 def restore_pointers(context: DecisionContext, body: RestoreRemotePointers) -> Decision:
-    """Give pointers to the partitions that have no parts yet, so a repeated command changes nothing."""
+    """Give pointers to the partitions that have no parts yet, so a repeated command changes nothing.
+
+    The second version also gives them to those whose parts end earlier.
+    """
     image = context.image
     topic = image.topic_by_id(body.topic_id)
     if topic is None:
@@ -128,10 +139,17 @@ def restore_pointers(context: DecisionContext, body: RestoreRemotePointers) -> D
         state = image.partition(topic.topic_id, number)
         if state is None or pointer.newest is None or not _is_restorable(pointer):
             return refuse("INVALID_REQUEST", f"the pointer for partition {number} is invalid")
-        if image.remote.pointer(topic.topic_id, number).newest is None:
+        present = image.remote.pointer(topic.topic_id, number)
+        advances = isinstance(body, RestoreRemotePointers2)
+        if advances and present.is_unverified:
+            return refuse("POLICY_VIOLATION", f"partition {number} has not found its latest parts after a recovery")
+        if present.newest is None or (advances and present.end_offset < pointer.end_offset):
             epoch = LeaderEpoch(max(state.leader_epoch, pointer.newest.leader_epoch) + 1)
             state = replace(state, leader_epoch=epoch, partition_epoch=PartitionEpoch(state.partition_epoch + 1))
             pointer = replace(pointer, deleted_number=0, swept_number=pointer.next_number, is_unverified=False)
+            if advances:  # a trim stays in effect, and the topic's own folder may have parts that no index has now
+                start = max(pointer.start_offset, present.start_offset)
+                pointer = _normal(replace(pointer, start_offset=start, swept_number=0))
             events.append(RemotePointerChanged(topic.topic_id, number, pointer))
             events.append(PartitionChanged(topic.topic_id, number, state, None))
     if body.next_producer_id > image.next_producer_id:

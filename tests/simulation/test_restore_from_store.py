@@ -5,27 +5,31 @@ Each cluster has a simulation, and they share objects.
 
 import asyncio
 import contextlib
+import re
 from collections.abc import Awaitable, Callable
 from functools import cache
 from random import Random
 from typing import Any, NamedTuple
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
 
+from ottla.cli.backup import repeated_restore
 from ottla.cli.backup.contents import BackupDamaged, image_in
 from ottla.cli.backup.create import BackupSelection, make_backup
 from ottla.cli.backup.in_store import RetryingStore, StoreLocation, choose_location, own_location
-from ottla.cli.backup.locations import read_backup, read_stored
+from ottla.cli.backup.locations import existing_names, read_backup, read_stored
 from ottla.cli.backup.nodes import Nodes
 from ottla.cli.backup.remote_parts import PartitionParts
 from ottla.cli.backup.restore import RestoreSelection, restore
 from ottla.cli.backup.restored_parts import PartsPlan, latest_parts, plan_parts, take_over
 from ottla.cli.backup.restored_topics import RestoreTarget
+from ottla.cli.backup.show import loss_of
 from ottla.cli.problems import UsageProblem
 from ottla.cli.remote.check import StoreThroughNodes, check_store
 from ottla.client.client import connect
-from ottla.client.errors import OttlaError
+from ottla.client.errors import OttlaError, TopicExists
 from ottla.log.remote import ownership
 from ottla.log.remote.part import PartName, decode_footer, footer_size, topic_folder
 from ottla.log.remote_pointer import NO_POINTER, RemotePointer
@@ -372,6 +376,139 @@ def test_a_restore_that_cannot_be_complete_changes_nothing() -> None:
         assert await t.read() == {offset: value for offset, value in old.backed_up.items() if offset >= start}
 
     run_new(story, {name: data for name, data in old.objects.items() if name != gone})
+
+
+# --- repeating a restore ----------------------------------------------------------------------------------------------
+
+
+def marks_of(t: Tiered) -> list[str]:
+    return [each.configs["restore.backup"] for each in t.image().topics.values() if "restore.backup" in each.configs]
+
+
+@pytest.mark.parametrize("uploads_tail", [False, True])
+def test_a_restore_counts_what_it_leaves_out_and_latest_adds_it_in_place(uploads_tail: bool, capsys: Any) -> None:
+    old = lost()
+    left_out = plan_for(old.objects, is_latest=True)[0].end_offset - old.end
+
+    async def story(t: Tiered) -> None:
+        await restore_into(t, takes_over=True, configs={"segment.ms": "1000"} if uploads_tail else {})
+        assert re.search(f"up to {left_out} records of t-0 were left out.*--latest", capsys.readouterr().err)
+        if uploads_tail:
+            await t.cluster.until(lambda: t.pointer.end_offset == old.end, "the tail is uploaded")
+        with pytest.raises(TopicExists) as refused:
+            await restore_into(t, takes_over=True)
+        assert "topic rm" not in refused.value.hint
+        async with t.client.consumer("t", group="readers") as consumer:
+            await anext(aiter(consumer))
+            await consumer.commit()
+        await t.client.admin.delete_records("t", {0: 3})
+        topic_id = t.image().topics["t"].topic_id
+        for said in (f"Added up to {left_out} records to t-0", "no later records"):
+            await restore_into(t, is_latest=True, takes_over=True)
+            assert said in capsys.readouterr().err
+        t.written = {offset: value for offset, value in old.uploaded.items() if offset >= 3}
+        assert (await t.read(), t.image().topics["t"].topic_id) == (t.written, topic_id)
+        assert (await t.client.admin.describe_group("readers")).partitions[0].committed == 2
+        await t.write(30)
+        await t.until_offloaded()
+        t.cluster.kill(t.leader())
+        t.cluster.start_all()
+        await t.cluster.until(t.cluster.in_sync, "in sync")
+        assert await t.read() == t.written
+
+    run_new(story, old.objects)
+
+
+@pytest.mark.parametrize("is_racing", [False, True])
+def test_latest_is_refused_for_a_partition_with_new_records(is_racing: bool, monkeypatch: Any) -> None:
+    old, pause = lost(), repeated_restore.pause_topics
+
+    async def story(t: Tiered) -> None:
+        async def write_and_pause(*arguments: Any) -> None:
+            await t.write(1)
+            await pause(*arguments)
+
+        t.written = dict(old.backed_up)
+        await restore_into(t, takes_over=True)
+        if is_racing:
+            monkeypatch.setattr(repeated_restore, "pause_topics", write_and_pause)
+        else:
+            await t.write(1)
+        with pytest.raises(TopicExists, match="records were written to t-0") as refused:
+            await restore_into(t, is_latest=True, takes_over=True)
+        assert "--as PREFIX" in refused.value.hint
+        await t.write(1)
+        assert await t.read() == t.written
+        await restore_into(t, is_latest=True, prefix="old.", pattern="t")
+        assert await t.read(topic="old.t") == old.uploaded
+
+    run_new(story, old.objects)
+
+
+def test_an_interrupted_repetition_is_resumed(monkeypatch: Any) -> None:
+    old = lost()
+
+    async def story(t: Tiered) -> None:
+        await restore_into(t)
+        with monkeypatch.context() as patched:
+            patched.setattr(repeated_restore, "restore_pointers", mock.AsyncMock(side_effect=Abort))
+            with pytest.raises(Abort):
+                await restore_into(t, is_latest=True)
+        with pytest.raises(TopicExists):
+            await restore_into(t)
+        await restore_into(t, is_latest=True)
+        assert await t.read() == old.uploaded
+        await t.cluster.until(lambda: not marks_of(t), "finished")
+
+    run_new(story, old.objects)
+
+
+def test_latest_tells_an_earlier_restore_without_parts_from_another_topic_with_as_many_records(capsys: Any) -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(2)
+        await back_up(t)
+        await t.write(30)
+        await t.until_offloaded()
+        await asyncio.sleep(3)
+        cluster_id = t.image().cluster_id
+        await t.client.admin.create_topic("other.t", partitions=1)
+        async with t.client.producer() as producer:
+            for _ in range(2):
+                await producer.send("other.t", b"mine")
+        for prefix in ("other.", ""):
+            with pytest.raises(TopicExists, match=f"there is a topic {prefix}t already"):
+                await restore_into(t, cluster_id, prefix=prefix, is_latest=True)
+        assert list((await t.read(topic="other.t")).values()) == [b"mine"] * 2
+        await restore_into(t, cluster_id, prefix="copy.")
+        assert f"up to {t.pointer.end_offset - 2} records of copy.t-0 were left out" in capsys.readouterr().err
+        await restore_into(t, cluster_id, prefix="copy.", is_latest=True)
+        assert list(await t.read(topic="copy.t")) == list(range(t.pointer.end_offset))
+
+    run_tiered(story)
+
+
+def test_damage_never_leads_to_the_removal_of_a_topic_with_restored_parts() -> None:
+    old, objects = lost(), dict(lost().objects)
+    location = StoreLocation(RetryingStore(store := SimulatedStore(), "store"), old.cluster_id)
+    store.objects = objects
+    (log,) = next(each.logs for each in asyncio.run(read_backup(location))[1].topics if each.name == "t")
+    name = location.folder + log.parts[0].name
+    objects[name] = bytes(len(objects[name]))
+
+    async def story(t: Tiered) -> None:
+        with pytest.raises(BackupDamaged) as refused:
+            await restore_into(t)
+        assert "--as PREFIX" in refused.value.hint
+        assert "topic rm" not in refused.value.hint
+
+    run_new(story, objects)
+
+
+def test_removing_the_last_backup_says_that_the_parts_need_one() -> None:
+    location = StoreLocation(RetryingStore(store := SimulatedStore(), "store"), lost().cluster_id)
+    store.objects = dict(lost().objects)
+    loss = asyncio.run(loss_of(location, asyncio.run(existing_names(location))))
+    assert re.search("deletes [1-9].* for good. No backup will be left .* no restore can use them", loss)
 
 
 # --- which parts a restore takes --------------------------------------------------------------------------------------

@@ -23,6 +23,7 @@ from ottla.protocol.admin import (
     SetLevelRequest,
 )
 from ottla.protocol.backups import (
+    AdvancePointersRequest,
     BackupMadeRequest,
     BackupRequest,
     RestoreLogRequest,
@@ -349,6 +350,7 @@ _CHANGES = frozenset(
         *(OffsetCommitRequest, LeaveGroupRequest, AlterShareOffsetsRequest),
         *(jobs.OpenQueueRequest, jobs.SettleJobsRequest, jobs.ReviveJobsRequest),
         *(BackupMadeRequest, RestoreLogRequest, RestorePointersRequest, RestoreQueueRequest, TakeOverRequest),
+        AdvancePointersRequest,
         *(kind for kind, row in PERMISSIONS.items() if any(getattr(need, "operation", "") in CHANGING for need in row)),
     }
 )

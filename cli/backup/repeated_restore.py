@@ -1,0 +1,189 @@
+"""Repeats a finished restore with ``--latest``: its topics get the parts that were uploaded after the backup.
+
+Such a partition gets a new pointer, and its replicas drop their logs and begin at the pointer's end. That loses nothing
+only if the log has no record of its own. So the topic is paused as during any restore, and the leader then confirms
+that the log still ends where the earlier restore left it. Groups, settings and users stay as they are by now.
+
+Invariants:
+
+* No record that was written after the earlier restore is dropped, and no offset gets another record.
+* If one partition cannot get its later parts for that reason, none gets them.
+"""
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
+
+from ottla.client.client import Client
+from ottla.client.errors import OttlaError, TopicExists
+from ottla.log.batch.batch_format import CRC_START
+from ottla.log.batch.records import batches_in
+from ottla.log.model import Offset, TopicIdPartition
+from ottla.log.remote.part import partition_folder
+from ottla.protocol.backups import DescribedLog, LogRead, ReadLogRequest
+from ottla.protocol.features import REPEATED_RESTORE_LEVEL
+from ottla.raft.metadata.config_tables import RESTORE_BACKUP
+from ottla.raft.metadata.image import MetadataImage
+
+from ..incomplete import some_of
+from ..output import counted, talk
+from ..progress import progress
+from .contents import LogManifest
+from .locations import BackupLocation, read_stored
+from .nodes import Nodes, bounded_gather
+from .restored_parts import restore_pointers
+from .restored_topics import (
+    CONCURRENCY,
+    REPEATED,
+    LogRestorer,
+    RestoreTarget,
+    chunks,
+    finish_topics,
+    pause_topics,
+)
+
+BESIDE = "Restore beside the existing topics with --as PREFIX and without --take-over."
+
+
+class _Partition(NamedTuple):
+    """A partition of the backup with its latest parts, and the one with its name in this cluster."""
+
+    topic: str
+    key: TopicIdPartition
+    log: LogManifest
+    present: DescribedLog
+    restored_end: Offset | None  # of the parts that it has from the backup's partition
+
+    @property
+    def name(self) -> str:
+        return f"{self.topic}-{self.log.partition}"
+
+    @property
+    def gain(self) -> int:
+        """The number of offsets in the store that an earlier restore of this backup has left out."""
+        return max(0, self.log.log_end - max(self.log.end, self.restored_end or 0))
+
+
+async def add_later_parts(
+    client: Client,
+    nodes: Nodes,
+    location: BackupLocation,
+    backup: str,
+    image: MetadataImage,
+    topics: Sequence[RestoreTarget],
+    configs: Mapping[str, str],
+) -> bool:
+    """Give the topics their later parts and ``configs``. False: they are no earlier restore, and nothing has changed.
+
+    Raises TopicExists if a partition with later parts has got other records, and OttlaError.
+    """
+    _, cluster = await nodes.read_metadata()
+    partitions = await _partitions(nodes, cluster, image, backup, topics)
+    gaining = [each for each in partitions if each.gain]
+    unchanged = await bounded_gather(CONCURRENCY, (partial(_is_unchanged, nodes, location, each) for each in gaining))
+    if not any(unchanged) and all(each.restored_end is None for each in partitions):
+        return False
+    if short := [each.name for each in partitions if each.present.log_end < each.log.end]:
+        raise TopicExists(
+            f"nothing was restored, because {some_of(short)} came from another backup than {backup}.",
+            hint=f"Name that one with --backup NAME. Or: {BESIDE}",
+        )
+    names = [each.name for each in topics]
+    try:
+        _refuse_written(gaining, unchanged)
+        if gaining and cluster.open_level < REPEATED_RESTORE_LEVEL:
+            raise TopicExists(
+                f"nothing was restored, because repeating a restore needs level {REPEATED_RESTORE_LEVEL}.",
+                hint=f"Type: ottla upgrade finalize. Or: {BESIDE}",
+            )
+        await pause_topics(client, backup + REPEATED, sorted({each.topic for each in gaining}))
+        await _advance(nodes, location, image, topics, gaining)
+    except OttlaError:
+        with suppress(OttlaError):  # the first error is the one to report
+            await finish_topics(client, backup + REPEATED, names)
+        raise
+    if configs:
+        await bounded_gather(CONCURRENCY, (partial(client.admin.alter_topic_config, n, dict(configs)) for n in names))
+    await finish_topics(client, backup + REPEATED, names)
+    if gaining:
+        count = counted(sum(each.gain for each in gaining), "record")
+        talk(f"Added up to {count} to {some_of([each.name for each in gaining])}, uploaded after the backup {backup}.")
+    else:
+        talk(f"The store has no later records for the topics that were restored from {backup}.")
+    talk("All other partitions, and groups, schemas and users, stay as they are in this cluster.")
+    return True
+
+
+async def _partitions(
+    nodes: Nodes, cluster: MetadataImage, image: MetadataImage, backup: str, topics: Sequence[RestoreTarget]
+) -> list[_Partition]:
+    """Return all partitions, or none if a topic cannot be the result of a finished restore."""
+    logs: dict[TopicIdPartition, tuple[RestoreTarget, LogManifest]] = {}
+    for each in topics:
+        found = cluster.topics.get(each.name)
+        if found is None or found.topic_id == each.topic.topic_id or len(found.partitions) < len(each.logs):
+            return []
+        if found.configs.get(RESTORE_BACKUP, "").partition(":")[2] not in ("", backup + REPEATED):
+            return []
+        logs |= {TopicIdPartition(found.topic_id, log.partition): (each, log) for log in each.logs}
+    await nodes.refresh()
+    described = await nodes.describe_logs(logs.keys())
+    if len(described) < len(logs):
+        raise OttlaError("a topic was deleted while it was restored.")
+    partitions = []
+    for key, (each, log) in logs.items():
+        pointer = cluster.remote.pointer(*key)
+        source = partition_folder(image.cluster_id or "", each.topic.topic_id, log.partition)
+        end = pointer.restored_end if pointer.origins and pointer.origins[-1].folder == source else None
+        partitions.append(_Partition(each.name, key, log, described[key], end))
+    return partitions
+
+
+async def _is_unchanged(nodes: Nodes, location: BackupLocation, partition: _Partition) -> bool:
+    """Return whether a log ends with what the earlier restore has put there."""
+    log, present = partition.log, partition.present
+    if present.log_end == partition.restored_end:
+        return True
+    if present.log_end != log.end:
+        return False
+    if present.start >= log.end:  # it has no record
+        return True
+    leader = nodes.leader(partition.key)
+    if not log.parts or leader is None:
+        return False
+    # The end alone proves nothing: another topic of this name may have as many records.
+    last = Offset(log.end - 1)
+    expected = b"".join(chunks(await read_stored(location, log.parts[-1]), log, last))
+    _, data = await nodes.ask(leader, ReadLogRequest(*partition.key, last, log.end, len(expected)), LogRead)
+    return [bytes(batch.buffer[CRC_START:]) for batch in batches_in(data)] == [expected[CRC_START:]]
+
+
+def _refuse_written(partitions: Sequence[_Partition], unchanged: Sequence[bool]) -> None:
+    if written := [each.name for each, is_same in zip(partitions, unchanged, strict=True) if not is_same]:
+        raise TopicExists(
+            f"nothing was restored, because records were written to {some_of(written)} after the earlier restore. "
+            "They have the offsets of the later records in the store.",
+            hint=f"{BESIDE} Or choose only other topics with --topic.",
+        )
+
+
+async def _advance(
+    nodes: Nodes,
+    location: BackupLocation,
+    image: MetadataImage,
+    topics: Sequence[RestoreTarget],
+    gaining: Sequence[_Partition],
+) -> None:
+    """Replace the pointers of paused partitions, and wait for their replicas. Raises TopicExists and OttlaError."""
+    logs: dict[str, list[LogManifest]] = {}
+    for each in gaining:
+        logs.setdefault(each.topic, []).append(each.log)
+    advanced = [each._replace(logs=tuple(logs[each.name])) for each in topics if each.name in logs]
+    with progress("Restoring", 0, in_bytes=True) as bar:
+        restorer = LogRestorer(nodes, location, bar)
+        calls = (partial(restorer.has_final_end, each.key, each.present.log_end) for each in gaining)
+        _refuse_written(gaining, await bounded_gather(CONCURRENCY, calls))
+        ids = {each.topic: each.key.topic_id for each in gaining}
+        await restore_pointers(nodes, image, advanced, ids, advances=True)
+        await restorer.until_whole([(each.key, each.log) for each in gaining])
