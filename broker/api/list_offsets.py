@@ -87,9 +87,7 @@ async def newest_time(replica: Replica, limit: Offset, run_blocking: RunBlocking
     offset = await replica.loader.read(lambda: log.largest_timestamp_offset)
     if offset is None or offset >= limit:
         return None
-    batch = next(batches_in(await _read(replica, offset, 1, limit)), None)
-    if batch is None or not batch.record_count or min(offset, batch.base_offset) < log.log_start_offset:
-        # The record may be gone.
+    if (batch := await _intact_batch(replica, offset, limit)) is None:
         newest_ms = await _largest_time_left(replica, limit, run_blocking)
         return None if newest_ms < 0 else await first_at_time(replica, limit, newest_ms, run_blocking)
     newest = batch.max_timestamp
@@ -99,21 +97,47 @@ async def newest_time(replica: Replica, limit: Offset, run_blocking: RunBlocking
 async def _largest_time_left(replica: Replica, limit: Offset, run_blocking: RunBlocking) -> int:
     """Return the largest timestamp from the log start offset on, or -1.
 
-    This reads the segments whose indexes may have the times of removed records: the first one, and the compacted ones.
-    Of remote records it reads the first block.
+    A segment's index may have the time of a record that a trim, compaction or a restore has removed. Such a segment is
+    read if it may have the result. Of remote records this reads the first block.
     """
     log = replica.log
-    offset = log.log_start_offset
 
-    def of_whole_segments() -> tuple[int, Offset]:
-        if log.remote is not None and offset < log.local_start_offset:
-            remote_ms, end = log.remote.largest_timestamp_after(offset)
-            return max(remote_ms, *(segment.largest_timestamp_ms or -1 for segment in log.segments)), min(limit, end)
-        whole = [segment for segment in log.segments if segment.base_offset >= max(offset, log.empty_batches_end)]
-        largest_ms = max((segment.largest_timestamp_ms or -1 for segment in whole), default=-1)
-        return largest_ms, min(limit, whole[0].base_offset) if whole else limit
+    def of_indexes() -> tuple[int, Offset, list[tuple[int, Offset, Offset, Offset]]]:
+        start, local = log.log_start_offset, []
+        for segment in log.segments:
+            largest_ms, offset = segment.largest_timestamp_ms, segment.largest_timestamp_offset
+            if largest_ms is not None and offset is not None and segment.next_offset > start:
+                local.append((largest_ms, offset, segment.base_offset, segment.next_offset))
+        if log.remote is not None and start < log.local_start_offset:
+            return *log.remote.largest_timestamp_after(start), local
+        return -1, start, local
 
-    newest_ms, end = await replica.loader.read(of_whole_segments)
+    newest_ms, block_end, segments = await replica.loader.read(of_indexes)
+    first_ms = await _largest_time_in(replica, log.log_start_offset, block_end, limit, run_blocking)
+    newest_ms = max(newest_ms, first_ms)
+    for largest_ms, offset, start, end in sorted(segments, reverse=True):
+        if largest_ms <= newest_ms:
+            break
+        if offset >= limit or await _intact_batch(replica, offset, limit) is not None:
+            return largest_ms
+        newest_ms = max(newest_ms, await _largest_time_in(replica, start, end, limit, run_blocking))
+    return newest_ms
+
+
+async def _intact_batch(replica: Replica, last_offset: Offset, limit: Offset) -> RecordBatch | None:
+    """Return the batch that ends with this offset, or None if its records may be gone."""
+    batch = next(batches_in(await _read(replica, last_offset, 1, limit)), None)
+    if batch is None or not batch.record_count or not replica.log.log_start_offset <= batch.base_offset <= last_offset:
+        return None
+    return batch
+
+
+async def _largest_time_in(
+    replica: Replica, offset: Offset, end: Offset, limit: Offset, run_blocking: RunBlocking
+) -> int:
+    """Read from ``offset`` to ``end`` or a little further, and return the largest timestamp of a record, or -1."""
+    log, newest_ms, end = replica.log, -1, min(end, limit)
+    offset = max(offset, log.log_start_offset)
     while offset < end and (data := await _read(replica, offset, READ_BYTES, limit)):
         offset = max(offset, log.log_start_offset)
         for batch in batches_in(data):
