@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 
+from ottla.log.remote.access import LIKE_URL, BadAccess, is_bucket_url
 from ottla.protocol.errors import ConfigError
 from ottla.protocol.text_files import one_line_end, read_text
 from ottla.protocol.units import plain_setting
@@ -135,14 +136,15 @@ def _check_issuer(settings: Settings) -> None:
 def _check_remote(settings: Settings) -> None:
     """Check the settings of the remote store. Clients can read them, so none may contain a key. Raises ConfigError."""
     url, endpoint = settings.remote_storage_url, settings.remote_storage_endpoint
-    is_bucket = url is not None and "://" in url
     for field in ("remote_storage_url", "remote_storage_endpoint"):
-        if "://" in (text := getattr(settings, field) or "") and set(text) & set("@?#"):
+        if LIKE_URL.match(text := getattr(settings, field) or "") and set(text) & set("@?#"):
             raise ConfigError(
                 f"{setting_name(field)} has a login or a query.", hint="Keys belong in remote.storage.key.file."
             )
-    if url is not None and (not url.strip() or (is_bucket and not re.match(r"s3://[^/]", url))):
-        raise ConfigError(f"remote.storage.url is {url!r}, neither a directory nor s3://BUCKET/PREFIX.")
+    try:
+        is_bucket = url is not None and is_bucket_url(url)
+    except BadAccess as error:
+        raise ConfigError(f"remote.storage.url: {error.message}", hint=error.hint) from None
     for name in ("endpoint", "region", "key_file", "cloud_login"):
         if getattr(settings, f"remote_storage_{name}") and not is_bucket:
             raise ConfigError(

@@ -23,7 +23,7 @@ from ottla.log.environment.clock import Clock
 from ottla.log.environment.randomness import RandomSource, new_id
 from ottla.log.environment.storage import Buffer, Storage
 from ottla.log.errors import RemotePartLost, RemoteUnavailable
-from ottla.log.remote.access import BadAccess, StoreThreads, read_keys
+from ottla.log.remote.access import BadAccess, StoreThreads, is_bucket_url, read_keys
 from ottla.log.remote.directory_store import DirectoryStore
 from ottla.log.remote.ownership import is_ownership_file, read_owner, topic_folder_of
 from ottla.log.remote.store import (
@@ -66,7 +66,7 @@ def open_store(stack: ExitStack, settings: Settings, storage: Storage, clock: Cl
     """
     url, key_file, threads = settings.remote_storage_url or "", settings.remote_storage_key_file, StoreThreads()
     stack.callback(threads.stop)
-    if "://" not in url:
+    if not is_bucket_url(url):
         return DirectoryStore(Path(url), storage, threads, clock, rng)
     hint = "Set them, or remote.storage.key.file, or remote.storage.cloud.login on a machine of the cloud."
     is_cloud_login = settings.remote_storage_cloud_login

@@ -75,13 +75,16 @@ def backup_app() -> typer.Typer:
 
 
 def _location(where: str, endpoint: str, region: str, key_file: Path | None) -> "BackupLocation":
-    scheme, is_url, _ = where.partition("://")
-    if not is_url:
+    from ottla.log.remote.access import BadAccess, is_bucket_url
+
+    try:
+        is_bucket = is_bucket_url(where)
+    except BadAccess as error:
+        raise UsageProblem(error.message, hint=error.hint) from None
+    if not is_bucket:
         from .locations import DirectoryLocation
 
         return DirectoryLocation(Path(where))
-    if scheme != "s3":
-        raise UsageProblem(f"{where} is neither a directory nor s3://BUCKET/PREFIX.")
     from .object_store import StoreAccess, open_store
 
     return open_store(where, StoreAccess(endpoint, region, key_file))
@@ -215,9 +218,9 @@ def _ls(
     from .in_store import locations_in, store_at
     from .show import list_backups
 
+    location = _location(where, endpoint, region, key_file)
     if "://" not in where and not os.path.lexists(where):
         raise NotFound(f"there is no directory {where}.", hint=f"Create a backup: ottla backup create {where}")
-    location = _location(where, endpoint, region, key_file)
 
     async def run() -> None:
         store = await store_at(location)

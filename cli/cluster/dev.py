@@ -11,6 +11,7 @@ from pathlib import Path
 import msgspec
 
 from ottla.client.errors import OttlaError
+from ottla.log.remote.access import LIKE_URL
 
 from ..output import counted, talk
 from ..problems import EXIT_DONE, EXIT_INTERRUPTED, UsageProblem
@@ -47,7 +48,7 @@ def run_dev(
     logs: bool,
     connect: bool = False,
     secure: bool = False,
-    remote: Path | None = None,
+    remote: str | None = None,
 ) -> int:
     """Start the cluster, with ``connect`` also a worker for connectors. With ``secure``, clients must log in.
 
@@ -59,7 +60,7 @@ def run_dev(
             "--ephemeral works with neither --detach nor --data, because its cluster ends with this command",
             hint="Leave --ephemeral out, or the others.",
         )
-    if remote is not None and ":/" in str(remote):
+    if remote is not None and LIKE_URL.match(remote):
         raise UsageProblem("--remote takes a directory here.", hint="For a bucket, use: ottla start --remote URL")
     end_on_signals()
     with _directory(data, ephemeral) as directory:
@@ -69,7 +70,7 @@ def run_dev(
             state = msgspec.structs.replace(state, is_secure=True)
             write_secret(directory)
         if remote is not None:
-            state = msgspec.structs.replace(state, remote=str(remote.expanduser().absolute()))
+            state = msgspec.structs.replace(state, remote=str(Path(remote).expanduser().absolute()))
         check_ports(state, is_new=is_new)
         write_state(directory, state)
         cluster = DevNodes(directory)

@@ -3,6 +3,7 @@
 import asyncio
 import configparser
 import queue
+import re
 import threading
 from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Future
@@ -16,6 +17,8 @@ KEYS = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN")
 THREADS_MAX = 48
 """Enough for 32 downloads and a node's background jobs."""
 IDLE_S = 60.0
+LIKE_URL = re.compile(r".*://|[\s'\"]*[a-z][\w+.-]*:[/\\]|\s*(s3[an]?|gcs|gs|az|https?)\s*([:;\\]|//)", re.IGNORECASE)
+"""A URL, or one with a typo: s3:/bucket, s3//bucket, s3:bucket."""
 
 
 class BadAccess(Exception):
@@ -25,6 +28,19 @@ class BadAccess(Exception):
         super().__init__(message)
         self.message = message
         self.hint = hint
+
+
+# --- URLs -------------------------------------------------------------------------------------------------------------
+
+
+def is_bucket_url(text: str) -> bool:
+    """Tell a bucket from a directory. Raises BadAccess for a mistyped URL, which must not become a local directory."""
+    if re.match(r"s3://[^/\s]+(/|$)", text):
+        return True
+    if not text.strip() or LIKE_URL.match(text):
+        hint = f"For a directory of this name, write ./{text}" if text.strip() and "://" not in text else ""
+        raise BadAccess(f"{text!r} is neither a directory nor s3://BUCKET/PREFIX.", hint)
+    return False
 
 
 # --- keys -------------------------------------------------------------------------------------------------------------

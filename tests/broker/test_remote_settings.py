@@ -12,6 +12,19 @@ from ottla.log.environment.storage import SystemStorage
 from ottla.protocol.errors import ConfigError
 
 BUCKET = {"url": "s3://events/ottla", "endpoint": "http://127.0.0.1:1"}
+TYPOS = [
+    "s3:/a/b",
+    "S3://a",
+    "s3//a",
+    "s3:a",
+    "s3;//a",
+    "s3:///a",
+    " s3://a",
+    "s3:// a",
+    "s3:\\\\a",
+    "file:/a",
+    "'s3:/a'",
+]
 
 
 def settings_of(given):
@@ -24,6 +37,8 @@ def settings_of(given):
         ({"url": "gs://events"}, "neither a directory nor s3"),
         ({"url": "s3://"}, "neither a directory nor s3"),
         ({"url": ""}, "neither a directory nor s3"),
+        *(({"url": url}, "neither a directory nor s3") for url in TYPOS),
+        ({"url": "s3:/id:hidden@events"}, "has a login"),
         ({"url": "s3://id:hidden@events"}, "has a login"),
         (BUCKET | {"endpoint": "http://id:hidden@127.0.0.1:1"}, "has a login"),
         (BUCKET | {"endpoint": "127.0.0.1:1"}, "is no URL"),
@@ -36,6 +51,11 @@ def test_bad_settings_are_refused(given, message):
     with pytest.raises(ConfigError, match=message) as refused:
         settings_of(given)
     assert "hidden" not in str(refused.value)
+
+
+@pytest.mark.parametrize("path", ["s3", "s3/events", "./s3:/events", "/mnt/s3:/a", "store-12:30", "gs-store", "../a@b"])
+def test_a_directory_may_resemble_a_url(path):
+    assert settings_of({"url": path}).remote_storage_url == path
 
 
 def test_the_library_gets_no_store_without_keys_unless_a_setting_allows_it(tmp_path, monkeypatch):

@@ -278,6 +278,12 @@ async def test_without_credentials_nobody_asks_the_machines_cloud(
     assert made == [], "a store without credentials would ask for some"
 
 
+@pytest.mark.parametrize("url", ["s3:/archive", "s3:archive", "s3//archive", "s3:///archive"])
+async def test_a_mistyped_url_is_refused(settings: dict[str, Any], url: str) -> None:
+    with pytest.raises(ConfigError, match=r"two slashes|begins with nothing"):
+        await opened(settings | {"url": url})
+
+
 async def test_the_limit_of_a_name_includes_the_folder(settings: dict[str, Any]) -> None:
     with pytest.raises(ConfigError, match="1024 bytes"):
         await opened(settings | {"url": f"s3://archive/{'é' * 500}"})

@@ -186,6 +186,8 @@ def test_keys_come_from_a_file(content: str, tmp_path: Path, monkeypatch: pytest
     assert (given["access_key_id"], given["secret_access_key"], given["region"]) == ("a", "b=", "here")
 
 
-def test_other_locations_are_refused(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(["backup", "ls", "gs://backups"]) == 2
+@pytest.mark.parametrize("url", ["gs://backups", "s3:/backups", "s3//backups", "S3://backups"])
+@pytest.mark.parametrize("command", ["ls", "verify", "create --servers 127.0.0.1:1"])
+def test_other_locations_are_refused(url: str, command: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["backup", *command.split(), url, "--endpoint", "http://127.0.0.1:1"]) == 2
     assert "neither a directory nor s3://" in capsys.readouterr().err
