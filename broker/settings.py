@@ -181,6 +181,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     remote_storage_cloud_login: bool = False  # the machine's cloud is asked for keys
     remote_part_bytes: Annotated[int, msgspec.Meta(ge=1, le=32 << 20)] = 32 << 20  # of an object in the remote store
     remote_backup_interval_ms: Annotated[int, msgspec.Meta(ge=0, le=1 << 40)] = 3_600_000  # into the store; 0: never
+    remote_delete_grace_ms: Annotated[int, msgspec.Meta(ge=0, le=1 << 40)] | None = None  # None: three days
 
     producer_id_expiration_ms: _LongMilliseconds = 86_400_000  # forget idempotent producers that were silent this long
     log_retention_check_interval_ms: _Milliseconds = 300_000  # interval of deleting expired segments

@@ -62,7 +62,23 @@ class RemotePointer(msgspec.Struct, frozen=True, array_like=True, gc=False):
     @property
     def has_records(self) -> bool:
         """Whether the store has records from the log start offset on."""
-        return self.start_offset < self.end_offset
+        return self.start_offset < self.end_offset and self.oldest is not None
+
+    @property
+    def is_detached(self) -> bool:
+        """Whether tiering was turned off, and the log may still have records of the parts that it has given up."""
+        return self.start_offset < self.end_offset and self.oldest is None
+
+    @property
+    def uploaded_end(self) -> Offset:
+        """The offset from which on the disks must keep the records: the others are in the store, or have expired."""
+        return self.end_offset if self.has_records else self.start_offset
+
+    def is_continued_at(self, offset: Offset) -> bool:
+        """Return whether the next part may begin at this offset."""
+        if self.has_records:
+            return offset == self.end_offset
+        return offset <= self.start_offset and (self.is_detached or self.end_offset <= offset)
 
     @property
     def next_number(self) -> int:

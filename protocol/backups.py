@@ -8,6 +8,7 @@ from typing import Annotated
 import msgspec
 
 from ottla.log.model import LeaderEpoch, Offset, ProducerId, TopicId
+from ottla.log.remote.note import DeletionNote
 from ottla.log.remote_pointer import RemotePointer
 
 from .error_codes import ErrorCode
@@ -238,7 +239,7 @@ class StoreListed(Message, tag="store_listed"):
 
 
 class ReadStoreRequest(Message, tag="read_store"):
-    """Read bytes of a part, or of an owner file, in the receiving node's remote store."""
+    """Read bytes of a part, an owner file or a deletion note in the receiving node's remote store."""
 
     name: _ObjectName
     position: FetchOffset
@@ -251,8 +252,52 @@ class StoreRead(Message, tag="store_read"):
     is_missing: bool
 
 
-StoreRequest = TakeOverRequest | ListStoreRequest | ReadStoreRequest
-StoreResponse = TakenOver | StoreListed | StoreRead
+class ListDeletionsRequest(Message, tag="list_deletions"):
+    """List the objects of this cluster that wait for the end of their grace period."""
+
+
+class PendingDeletion(msgspec.Struct, frozen=True):
+    """A note without its list of objects, with the name of its own object, and the parts that still exist."""
+
+    name: str
+    note: DeletionNote
+    parts: int
+    size_bytes: int
+    user: str  # a topic of this cluster that uses them
+    doubt: str  # another reason why they are not deleted
+
+
+class DeletionsListed(Message, tag="deletions_listed"):
+    """Response to ListDeletionsRequest."""
+
+    deletions: tuple[PendingDeletion, ...]
+
+
+class PurgeRequest(Message, tag="purge"):
+    """Delete the objects of a note now. ``is_forced`` overrides its ``doubt``, but never its ``user``."""
+
+    name: _ObjectName
+    is_forced: bool
+
+
+class Purged(Message, tag="purged"):
+    """Response to PurgeRequest."""
+
+
+class ResumeRequest(Message, tag="resume_remote"):
+    """Let the diverged partitions of a topic that the receiving node leads go on with their own records."""
+
+    topic_id: TopicId
+
+
+class Resumed(Message, tag="remote_resumed"):
+    """Response to ResumeRequest."""
+
+
+StoreRequest = (
+    TakeOverRequest | ListStoreRequest | ReadStoreRequest | ListDeletionsRequest | PurgeRequest | ResumeRequest
+)
+StoreResponse = TakenOver | StoreListed | StoreRead | DeletionsListed | Purged | Resumed
 BackupRequest = (
     HoldForBackupRequest
     | BackupMadeRequest

@@ -65,6 +65,10 @@ CLOSED_LOGS_LEVEL = 4
 """The clean-shutdown file has the topic id of each log, from which a missing ``partition.metadata`` is restored."""
 WAL_END_LEVEL = 4
 """``wal.made`` names the newest file of the Raft log, and its size."""
+DELETED_TOPICS_LEVEL = 4
+"""The metadata keeps the name, the configs and the pointers of a deleted topic until the remote store has them."""
+DETACHED_POINTERS_LEVEL = 4
+"""Turning tiering off keeps the records that are on the disks."""
 IDENTITY_CRC_LEVEL = 4
 """``identity.json`` has a CRC."""
 REPEATED_RESTORE_LEVEL = 4

@@ -1,6 +1,6 @@
 """What nodes report about tiered storage, and the problems that `ottla doctor` and the console derive from it."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple
 
 import msgspec
@@ -69,6 +69,9 @@ class RemoteStoreDescription(msgspec.Struct, array_like=True, frozen=True):
     waiting_leaders: int
     damaged_reads: int
     failures: tuple[RemoteFailure, ...] = ()
+    diverged: tuple[tuple[str, bool], ...] = ()  # topics that it leads, and whether this cluster is out of date
+    held: tuple[tuple[str, str], ...] = ()  # topics, and why their delayed deletions are held
+    unchecked: int = 0  # partitions that it leads, and has not compared with the store yet
 
 
 class RemoteProblem(NamedTuple):
@@ -87,6 +90,7 @@ def remote_problems(nodes: Mapping[BrokerId, RemoteStoreDescription | None]) -> 
         if problem := _node_problem(f"n{number}", store):
             yield problem
         yield from _failures(f"n{number}", store)
+    yield from _other_histories(stores.values())
     if not stores or any(each.is_in_use or not each.is_available for each in stores.values()):
         return
     if without := [f"n{number}" for number in sorted(nodes) if number not in stores]:
@@ -97,6 +101,26 @@ def remote_problems(nodes: Mapping[BrokerId, RemoteStoreDescription | None]) -> 
     else:
         cause, remedy = "it needs level 3, and every node must run", "To see what is missing: ottla upgrade status"
     yield RemoteProblem("remote store", f"Tiered storage has not begun: {cause}.", remedy, is_urgent=False)
+
+
+def _other_histories(stores: Collection[RemoteStoreDescription]) -> Iterator[RemoteProblem]:
+    diverged = dict(sorted(each for store in stores for each in store.diverged))  # True sorts last
+    for topic, is_out_of_date in diverged.items():
+        stops = "uploads and deletes" if is_out_of_date else "deletes"
+        text = (
+            f"The remote store has parts of {topic} with records that its log lacks, so it {stops} no parts. This "
+            "cluster was rolled back or has lost records, or a copy of it uses the same store."
+        )
+        remedy = (
+            "If one of two clusters is a copy, stop that one. To go on with this cluster's records, and keep the "
+            f"others for the grace period: ottla remote resume {topic}"
+        )
+        yield RemoteProblem(topic, text, remedy, is_urgent=is_out_of_date)
+    for topic, problem in sorted(dict(each for store in stores for each in store.held).items()):
+        if topic not in diverged:
+            text = f"Parts of {topic} in the remote store are not deleted, because {problem}."
+            remedy = "Stop any copy of this cluster. To see the parts and what can be done: ottla remote deleted"
+            yield RemoteProblem(topic, text, remedy, is_urgent=False)
 
 
 def _failures(name: str, store: RemoteStoreDescription) -> Iterator[RemoteProblem]:

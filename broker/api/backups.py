@@ -22,6 +22,7 @@ from ottla.protocol.backups import (
     HeldForBackup,
     HoldForBackupRequest,
     ListAbortedRequest,
+    ListStoreRequest,
     LogRead,
     LogRestored,
     MadeNoted,
@@ -30,12 +31,12 @@ from ottla.protocol.backups import (
     QueueRestored,
     ReadLogRequest,
     ReadMetadataRequest,
+    ReadStoreRequest,
     RestoreLogRequest,
     RestorePointersRequest,
     RestoreQueueRequest,
     StoreRequest,
     StoreResponse,
-    TakeOverRequest,
 )
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.commands import RestoreRemotePointers, RestoreRemotePointers2
@@ -224,7 +225,7 @@ class BackupApi:
             case _:
                 if (handler := self._store_handler()) is None:
                     raise ApiError(ErrorCode.POLICY_VIOLATION, "this node has no remote store")
-                if isinstance(request, TakeOverRequest):
+                if not isinstance(request, ListStoreRequest | ReadStoreRequest):
                     await self._controller.catch_up()
                 return await handler(request)
 

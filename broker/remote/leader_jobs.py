@@ -1,24 +1,34 @@
 """What the leader of a tiered partition does in the store: it uploads, expires, deletes, and adopts parts.
 
-A partition has one job at a time (manager.py), and a job ends only when the outcome of its updates is known. So a
-leader never takes its own upload for a leftover. Each job raises StoreError or LogError, and is then repeated later.
+A partition has one deletion and one other job at a time (manager.py), and a job ends only when the outcome of its
+updates is known. Each job raises StoreError or LogError, and is then repeated later.
+
+A leader may be a node that was rolled back, or a copy of the cluster. So it does not trust its pointer alone. A sweep
+looks at each object that the index lacks:
+
+    it continues the pointer, and the log has its batches   the pointer takes it
+    the log has its batches, or they have expired           a leftover: it is noted for deletion (deletions.py)
+    it has other records                                    the partition has diverged, and nothing is deleted
 
 Invariants:
 
 * A part is written before the pointer names it, and the pointer has passed a part before it is deleted.
 * Only checked batches below the last stable offset are uploaded.
 * Only the owner of a folder deletes parts there, or commits new ones (log/remote/ownership.py).
+* Uploads and deletions begin with a listing, and wait for a sweep if that has unknown parts.
 * After an error nothing is deleted that a pointer may name.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Sequence
-from contextlib import aclosing
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from functools import partial
 
 import structlog
 from msgspec.structs import replace
 
+from ottla.log.batch.checksum import crc32c
+from ottla.log.batch.records import batches_in
 from ottla.log.environment.randomness import RandomSource
 from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.environment.storage import Storage
@@ -26,9 +36,12 @@ from ottla.log.errors import CorruptBatch, CorruptLog, RemoteUnavailable
 from ottla.log.model import LeaderEpoch, Offset
 from ottla.log.partition.leader_epochs import decode_epochs
 from ottla.log.remote.builder import BuiltPart, DamagedSource, build_part, end_epoch, next_source
-from ottla.log.remote.lifecycle import Retention, unused_parts
+from ottla.log.remote.deletion_notes import set_diverged
+from ottla.log.remote.lifecycle import PARTS_AT_ONCE, Retention, is_next_part, is_out_of_date, unindexed_parts
+from ottla.log.remote.note import Reason
 from ottla.log.remote.ownership import topic_folder_of
 from ottla.log.remote.part import (
+    Block,
     DamagedPart,
     Footer,
     PartName,
@@ -36,18 +49,23 @@ from ottla.log.remote.part import (
     folder_of,
 )
 from ottla.log.remote.reader import RemoteAccess, RemoteLog, read_footer
-from ottla.log.remote.store import StoreError, list_all
+from ottla.log.remote.store import ObjectMissing, StoreError, list_all
 from ottla.log.remote_pointer import RemotePart, RemotePointer
 from ottla.raft.metadata.commands import AppendedParts, PointerUpdate
 
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
+from .deletions import DelayedDeletions
 from .store_client import StoreClient
 
 log = structlog.get_logger(__name__)
 
-PARTS_AT_ONCE = 8
-"""So many parts of a partition may be written before its pointer is updated."""
+FOOTER_READS = 3
+"""The footer of an unknown object counts as damaged if so many reads in a row return wrong bytes."""
+
+
+class SweepNeeded(StoreError):
+    """The store has parts beyond the pointer that this leader has neither written nor examined."""
 
 
 class UpdateRefused(StoreError):
@@ -60,6 +78,7 @@ class JobContext:
 
     manager: ReplicaManager
     store: StoreClient
+    deletions: DelayedDeletions
     access: RemoteAccess
     storage: Storage
     rng: RandomSource
@@ -75,12 +94,21 @@ class LeaderJobs:
         self._context = context
         self._replica = replica
         self._folder = folder
+        self._known: set[PartName] = set()  # beyond the pointer: being uploaded, or examined by a sweep
+        self.has_swept = False
         self.epoch = epoch
+        self.foreign: list[PartName] = []  # with records that the log lacks; with any, the partition has diverged
+        self.is_out_of_date = False  # it has diverged, and another cluster went on from its pointer before it did
 
     @property
     def pointer(self) -> RemotePointer:
         """The pointer in the newest image."""
         return self._context.manager.image.remote.pointer(self._replica.topic_id, self._replica.partition)
+
+    @property
+    def may_delete(self) -> bool:
+        """Whether a sweep has found nothing that speaks against the pointer."""
+        return self.has_swept and not self.foreign
 
     def update(self) -> PointerUpdate:
         """Return an update that changes nothing."""
@@ -99,6 +127,7 @@ class LeaderJobs:
         """
         if topic_folder_of(self._folder) in self._context.store.lost_folders:
             await self._require_folder()
+        await self._require_no_later_parts()
         pointer, written = self.pointer, list[Footer]()
         previous = None
         if pointer.newest is not None and pointer.has_records:
@@ -106,6 +135,7 @@ class LeaderJobs:
         try:
             while len(written) < PARTS_AT_ONCE and (built := await self._build(pointer, previous)) is not None:
                 previous = built.footer
+                self._known.add(PartName.of(previous.part))
                 await self._context.store.create(PartName.of(previous.part).within(self._folder), built.pieces)
                 written.append(previous)
                 del built
@@ -114,7 +144,7 @@ class LeaderJobs:
                 await self._append(written, 0)
             raise
         if written:
-            await self._append(written, swept_max)
+            await self._append(written, 0 if self.foreign else swept_max)
         return bool(written)
 
     async def _build(self, pointer: RemotePointer, previous: Footer | None) -> BuiltPart | None:
@@ -149,6 +179,13 @@ class LeaderJobs:
             replica.on_suspicion(replica, error.offset if isinstance(error, DamagedSource) else offset)
             raise RemoteUnavailable(f"the log cannot be uploaded from offset {offset}: {error}") from error
         return built if is_current() else None
+
+    async def _require_no_later_parts(self) -> None:
+        names = await self._list(self._folder, self.pointer.next_number)
+        first = self.pointer.next_number  # an upload may have ended meanwhile
+        self._known = {name for name in self._known if name.number >= first}
+        if any(name.number >= first and name not in self._known for name in names):
+            raise SweepNeeded("the store has later parts")
 
     async def _require_folder(self) -> None:
         if not await self._context.store.is_owner(self._folder, self._folder):
@@ -187,33 +224,138 @@ class LeaderJobs:
     async def delete_below(self, number: int) -> None:
         """Delete all objects with lower numbers, the oldest first. The pointer must have passed them."""
         assert number <= self.pointer.kept_number
-        for origin in self.pointer.origins:
-            if await self._context.store.is_owner(self._folder, origin.folder):
-                await self._delete(origin.folder, await self._list(origin.folder, 0, number))
-        await self._delete(self._folder, await self._list(self._folder, 0, number))
+        await self._require_no_later_parts()
+        for folder, names in (await self._expired(number)).items():
+            if self.foreign:
+                raise SweepNeeded("the partition has diverged")
+            if await self._context.store.is_owner(self._folder, folder):
+                await self._context.store.delete(names)
         await self._context.commit(replace(self.update(), deleted_number=number))
 
-    async def sweep(self, number: int) -> None:
-        """Delete the objects of failed uploads from this number on."""
+    async def give_up_parts(self) -> None:
+        """Note the parts of a partition whose tiering was turned off for their deletion."""
         pointer = self.pointer
-        names, remote = await self._list(self._folder, number), self._remote(pointer)
+        names = [name for each in (await self._expired(pointer.kept_number)).values() for name in each]
+        await self._context.store.verify()
+        # Below feature level 4 the start has moved to the end. The first footer then tells where the parts begin.
+        await self._give_up(
+            "turned off", names, pointer if pointer.is_detached else replace(pointer, start_offset=Offset(0))
+        )
+        await self._context.commit(replace(self.update(), deleted_number=pointer.kept_number))
 
-        def indexed(wanted: int) -> PartName | None:
-            parts = remote.parts(pointer.start_offset, lambda part: part.number >= wanted)
-            part = next(parts, None) if pointer.has_records else None
-            return PartName.of(part) if part is not None and part.number == wanted else None
+    async def _expired(self, number: int) -> dict[str, list[str]]:
+        """Return the objects with lower numbers by folder, unless a note has them."""
+        is_spared, found = await self._context.deletions.spared(self._replica.topic_id), {}
+        for folder in (*(origin.folder for origin in self.pointer.origins), self._folder):
+            end = next((min(number, each.end_number) for each in self.pointer.origins if each.folder == folder), number)
+            names = [name.within(folder) for name in await self._list(folder, 0, end)]
+            if names := [name for name in names if not is_spared(name)]:
+                found[folder] = names
+        return found
 
-        unused = await self._replica.loader.read(unused_parts, names, pointer, self.epoch, indexed)
-        unused += [name for name in names if name.number < pointer.deleted_number]  # they were written late
-        if await self._delete(self._folder, unused):
-            log.info("remote.leftovers_deleted", partition=str(self._replica.name), objects=len(unused))
+    async def _give_up(self, reason: Reason, names: Collection[str], pointer: RemotePointer | None) -> None:
+        if names:
+            pointers = {} if pointer is None else {self._replica.partition: pointer}
+            await self._context.deletions.give_up(reason, self._replica.topic_id, names, pointers)
 
-    async def _delete(self, folder: str, names: Collection[PartName]) -> bool:
-        """Delete objects unless another topic owns their folder, and return whether any were deleted."""
-        if not names or not await self._context.store.is_owner(self._folder, folder):
+    # --- sweeps ------------------------------------------------------------------------------------------------------
+
+    async def sweep(self, number: int, *, gives_up_foreign: bool = False) -> None:
+        """Examine the objects from this number on. With ``gives_up_foreign``, the operator has chosen this log."""
+        store, sizes = self._context.store, await self._list(self._folder, number)
+        unknown = await self._unindexed(sizes)
+        if unknown:
+            is_noted = await self._context.deletions.spared(self._replica.topic_id)
+            unknown = [name for name in unknown if not is_noted(name.within(self._folder))]
+        if unknown and not await store.is_owner(self._folder, self._folder):
+            unknown = []
+        footers, foreign = await self._examine(unknown, sizes)
+        if unknown:
+            await self._context.commit(self.update())  # a deposed leader would misjudge the parts of its successor
+        if foreign and not gives_up_foreign:
+            await self._diverge(foreign)
+        elif unknown:
+            await self._take_next(footers)
+            left = [name.within(self._folder) for name in await self._unindexed(sizes) if name in unknown]
+            last = await self._listed_footer(max(foreign), sizes[max(foreign)]) if foreign else None
+            other = (
+                None if last is None else replace(self.pointer, start_offset=last.log_start_offset, newest=last.part)
+            )
+            await self._give_up("replaced" if foreign else "leftovers", left, other)
+        if gives_up_foreign:
+            self.foreign, self.is_out_of_date = [], False
+        self._known, self.has_swept = set(sizes), True
+
+    async def _unindexed(self, names: Collection[PartName]) -> list[PartName]:
+        return await self._replica.loader.read(unindexed_parts, names, self._remote(self.pointer))
+
+    async def _examine(
+        self, names: Collection[PartName], sizes: Mapping[PartName, int]
+    ) -> tuple[list[Footer], list[PartName]]:
+        """Return the footers of the parts whose batches the log has, and the parts from the first other one on."""
+        same: list[Footer] = []
+        for name in sorted(names):
+            if (footer := await self._listed_footer(name, sizes[name])) is None:
+                continue
+            if not await self._has_batches_of(footer):
+                return same, [each for each in sorted(names) if each >= name]
+            same.append(footer)
+        return same, []
+
+    async def _listed_footer(self, name: PartName, size: int) -> Footer | None:
+        """Return the footer of an object, or None if no log can use it."""
+        for _ in range(FOOTER_READS):
+            with suppress(DamagedPart, ObjectMissing):
+                return await read_footer(partial(self._context.store.read, name.within(self._folder)), size)
+        return None
+
+    async def _has_batches_of(self, footer: Footer) -> bool:
+        """Return whether the log has the same bytes as a part, as far as these have not expired."""
+        local, start = self._replica.log, footer.part.start_offset
+        if footer.part.end_offset <= self.pointer.restored_end:  # a repeated restore has compared its records
+            return True
+        if footer.part.end_offset > local.log_end_offset:
             return False
-        await self._context.store.delete([name.within(folder) for name in names])
+        for block in footer.blocks:
+            # The start of the log may rise during the read.
+            if crc32c(await self._read_log(start, block)) != block.crc and start >= local.log_start_offset:
+                return False
+            start = block.end_offset
         return True
+
+    async def _read_log(self, offset: Offset, block: Block) -> bytes:
+        """Return the batches of the log in the place of a block. They may be in several segments."""
+        local, data = self._replica.log, b""
+        while local.log_start_offset <= offset < block.end_offset and len(data) < block.size_bytes:
+            try:
+                read = await self._replica.loader.read(local.read, offset, block.size_bytes, block.end_offset)
+            except OSError as error:  # also if the topic was deleted meanwhile
+                raise RemoteUnavailable(f"the log cannot be read at offset {offset}: {error}") from error
+            if not read:
+                break
+            data, offset = data + read, max(batch.next_offset for batch in batches_in(read))
+        return data
+
+    async def _take_next(self, footers: Sequence[Footer]) -> None:
+        """Commit the parts of an interrupted upload. They must stay, since a copy of the cluster may use them."""
+        for footer in footers:
+            is_usable = self._replica.log.config.is_tiered and footer.part.leader_epoch <= self.epoch
+            if is_usable and is_next_part(footer, self.pointer):
+                await self._append([footer], 0)
+
+    async def _diverge(self, foreign: list[PartName]) -> None:
+        if not self.has_swept:
+            self.is_out_of_date = is_out_of_date(foreign, self.pointer, self.epoch)
+        if not self.foreign:
+            first, stops = (
+                foreign[0].within(self._folder),
+                "uploads and deletions" if self.is_out_of_date else "deletions",
+            )
+            log.error(
+                "remote.diverged", partition=str(self._replica.name), parts=len(foreign), first=first, stops=stops
+            )
+        self.foreign = foreign
+        await set_diverged(self._context.store, topic_folder_of(self._folder), is_diverged=True)
 
     async def _list(self, folder: str, first: int, end: int | None = None) -> dict[PartName, int]:
         """Return the objects with numbers in a range, in order, with their sizes."""
@@ -237,11 +379,12 @@ class LeaderJobs:
             first = origin.end_number
         names |= await self._list(self._folder, first)
         adopted = None
-        for name in sorted((each for each in names if each.number >= pointer.next_number - 1), reverse=True):
+        lowest = pointer.next_number - (0 if pointer.is_detached else 1)
+        for name in sorted((each for each in names if each.number >= lowest), reverse=True):
             if (adopted := await self._chain(pointer, await self._footer(name, names[name]), names)) is not None:
                 break
         if adopted is None:
-            adopted = replace(pointer, start_offset=max(pointer.start_offset, pointer.end_offset))
+            adopted = replace(pointer, start_offset=pointer.uploaded_end)
         if (local_start := self._replica.log.segments[0].base_offset) > adopted.end_offset:
             adopted = replace(adopted, start_offset=max(adopted.start_offset, local_start))
         write = log.warning if adopted.start_offset > pointer.start_offset else log.info
@@ -268,6 +411,7 @@ class LeaderJobs:
             pointer,
             start_offset=start,
             newest=last.part,
+            oldest=last.part,  # until the real one is known
             end_epoch=end_epoch(decode_epochs(last.epochs)),
             largest_timestamp_ms=max(each.largest_timestamp_ms for each in times),
             age_ms=max(each.age_ms for each in times),
@@ -278,7 +422,7 @@ class LeaderJobs:
 
         known, read = pointer.newest, self._replica.loader.read
         is_kept = known is not None and known.number >= first_number and known.end_offset > start
-        if known is not None and is_kept and await read(first_from, known.number) != known:
+        if known is not None and is_kept and not pointer.is_detached and await read(first_from, known.number) != known:
             return None
         oldest = await read(first_from, first_number)
         if oldest is not None and PartName.of(oldest) not in names:

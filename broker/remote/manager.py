@@ -7,8 +7,12 @@ periodic pass then starts the job that is due for each partition, one at a time:
                             that was elected although its log does not continue the store
                   epochs    it reads the leader epochs of remote records, if a power cut has destroyed their file
     elected       adopt     after a recovery of the quorum, before it leads
-    leader        sweep     after its election or a failed upload, and again a day later
-                  expire, delete, upload
+    leader        sweep     after its election, a failed upload or a listing with unknown parts, and a day later
+                  expire, upload
+                  give up   the parts of a topic whose tiering was turned off
+
+Only the deletion of expired parts runs beside these, so that a store which refuses it stops no upload. All other
+objects leave the store after a grace period (deletions.py).
 
 Each replica deletes its own segments once they are uploaded (replication/log_cleaner.py). Trims, and the retention of
 records that need no footer, do not wait for a job or for the store.
@@ -18,6 +22,7 @@ Invariants:
 * An offset in the store never gets another record: no replica leads whose log does not continue the store.
 * Writes and local reads never wait for the store, and the event loop never does.
 * An idle partition causes no request, except for one sweep after an election and another a day later.
+  A node lists the notes of delayed deletions once a day.
 * A node sends at most one command a second with the updates of all its partitions.
 """
 
@@ -38,8 +43,7 @@ from ottla.log.partition.leader_epochs import decode_epochs
 from ottla.log.remote.block_cache import BlockCache
 from ottla.log.remote.builder import has_source
 from ottla.log.remote.lifecycle import Retention, continues_store, is_far_behind
-from ottla.log.remote.ownership import empty_folder, taken_folders
-from ottla.log.remote.part import partition_folder, topic_folder
+from ottla.log.remote.part import partition_folder
 from ottla.log.remote.reader import RemoteAccess, RemoteLog
 from ottla.log.remote.store import StoreError
 from ottla.log.remote_pointer import NO_POINTER, RemotePointer
@@ -49,7 +53,6 @@ from ottla.protocol.remote_storage import RemoteStoreDescription
 from ottla.raft.metadata.commands import (
     MAX_PARTITIONS_AT_ONCE,
     Body,
-    NoteRemoteDeletion,
     PointerUpdate,
     ReportRemoteStore,
     UpdateRemotePointers,
@@ -57,13 +60,13 @@ from ottla.raft.metadata.commands import (
 from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.results import CommandResult, PartitionsChanged
 
-from ..replication.log_configs import default_setting
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 from ..resources.background_tasks import BackgroundTasks
 from ..resources.environment import Environment
 from ..settings import Settings
-from .leader_jobs import JobContext, LeaderJobs, UpdateRefused
+from .deletions import DelayedDeletions
+from .leader_jobs import JobContext, LeaderJobs, SweepNeeded, UpdateRefused
 from .store_client import FIRST_RETRY_S, StoreClient
 
 log = structlog.get_logger(__name__)
@@ -74,19 +77,35 @@ COMMAND_S = 1.0
 SECOND_LOOK_S = 24 * 3600.0
 """A write that has timed out may complete much later."""
 RETRY_S_MAX = 16.0
-JOBS_MAX = {"upload": 2, "rebuild": 8, "epochs": 8, "adopt": 8, "sweep": 8, "expire": 4, "delete": 2}
+JOBS_MAX = {"upload": 2, "rebuild": 8, "epochs": 8, "adopt": 8, "sweep": 8, "expire": 4, "give up": 4, "delete": 2}
+RESUME_S = 20.0
 CACHE_BYTES_MAX, CACHE_FRACTION, FOOTERS_FRACTION = 128 << 20, 4, 8
 """The cache has at most this size, and this part of the memory budget. Footers get a part of it."""
+
+
+_Slot = tuple[Replica, bool]
+"""A replica, and whether the job is its deletion."""
 
 
 class _Leadership:
     """What the leader of a partition remembers in one epoch."""
 
-    __slots__ = ("expired", "is_swept", "jobs", "retained_s", "second_looks", "sweep_from", "waiting_s", "wanted_start")
+    __slots__ = (
+        "expired",
+        "is_resumed",
+        "is_swept",
+        "jobs",
+        "retained_s",
+        "second_looks",
+        "sweep_from",
+        "waiting_s",
+        "wanted_start",
+    )
 
     def __init__(self, jobs: LeaderJobs) -> None:
         self.jobs = jobs
         self.is_swept = False
+        self.is_resumed = False  # the next sweep gives up the parts of another history
         self.sweep_from = 0  # uploads that fail from now on have this number or a higher one
         self.second_looks: list[tuple[float, int]] = []  # at most two: when each is due, and its first number
         self.expired: tuple[int, float] | None = None  # the parts below this number may be deleted at this time
@@ -114,12 +133,12 @@ class RemoteLogManager:
         settings: Settings,
         *,
         execute: Callable[[Body], Awaitable[CommandResult]],
+        catch_up: Callable[[], Awaitable[object]],
         leads_quorum: Callable[[], bool],
         delete_local: Callable[[Replica], Awaitable[None]],
     ) -> None:
         self._manager = manager
         self._execute = execute
-        self._leads_quorum = leads_quorum
         self._delete_local = delete_local
         self._now_s = manager.clock.monotonic
         self._retention_check_s = settings.log_retention_check_interval_ms / 1000
@@ -133,11 +152,22 @@ class RemoteLogManager:
         self._access = RemoteAccess(
             self.store.read_for_reader, footers, blocks, self.store.note_damage, self.store.list_for_reader
         )
+        self.deletions = DelayedDeletions(
+            manager,
+            self.store,
+            self._access,
+            grace_ms=settings.remote_delete_grace_ms,
+            second_look_s=SECOND_LOOK_S,
+            execute=execute,
+            catch_up=catch_up,
+            leads_quorum=leads_quorum,
+        )
         run_blocking = environment.run_for_remote or environment.run_for_logs
         part_bytes = settings.remote_part_bytes
         self._context = JobContext(
             manager,
             self.store,
+            self.deletions,
             self._access,
             environment.storage,
             environment.rng,
@@ -148,12 +178,11 @@ class RemoteLogManager:
         self._tasks = BackgroundTasks(lambda error: manager.on_bug(error))
         self._leaderships: dict[Replica, _Leadership] = {}
         self._elected: dict[Replica, LeaderEpoch] = {}  # they do not lead yet
-        self._jobs: dict[Replica, str] = {}
-        self._retries: dict[Replica, tuple[float, Backoff]] = {}
+        self._jobs: dict[_Slot, str] = {}
+        self._retries: dict[_Slot, tuple[float, Backoff]] = {}
         self._offloaded: dict[Replica, None] = {}  # their pointers have changed since the last pass
         self._updates: list[tuple[PointerUpdate, asyncio.Future[str]]] = []
         self._has_updates, self._wake = asyncio.Event(), asyncio.Event()
-        self._deleted_s: dict[TopicId, float] = {}  # since when this node knows of each deleted topic
 
     # --- called by the replica manager -------------------------------------------------------------------------------
 
@@ -214,7 +243,13 @@ class RemoteLogManager:
         """Do all background work until cancelled. The node must be registered."""
         try:
             async with asyncio.TaskGroup() as tasks:
-                for work in (self.store.run, self._send_updates, self._follow_cluster, self._pass_forever):
+                for work in (
+                    self.store.run,
+                    self._send_updates,
+                    self._report_store,
+                    self.deletions.run,
+                    self._pass_forever,
+                ):
                     tasks.create_task(work())
         finally:
             await self._tasks.stop()
@@ -239,7 +274,7 @@ class RemoteLogManager:
                 self._leaderships[replica].retained_s = -float("inf")
             await self._delete_local(replica)
         self._leaderships = {each: state for each, state in self._leaderships.items() if each.leader is not None}
-        self._retries = {each: retry for each, retry in self._retries.items() if self._exists(each)}
+        self._retries = {each: retry for each, retry in self._retries.items() if self._exists(each[0])}
         self._elected = {each: epoch for each, epoch in self._elected.items() if self._is_elected(each, epoch)}
         # Those that have waited longest come first, so that a busy partition does not keep others from uploading.
         waiting = sorted(self._leaderships, key=lambda each: self._leaderships[each].waiting_s or float("inf"))
@@ -270,7 +305,7 @@ class RemoteLogManager:
 
     def _check_leader(self, replica: Replica, state: _Leadership, pointer: RemotePointer) -> None:
         now_s, local = self._now_s(), replica.log
-        offset = max(pointer.end_offset, local.log_start_offset)
+        offset = max(pointer.uploaded_end, local.log_start_offset)
         uploads = local.config.uploads and has_source(local, offset, self._context.part_bytes)
         if not uploads or not self._is_ready(replica, offset):
             state.waiting_s = None
@@ -278,16 +313,23 @@ class RemoteLogManager:
             state.waiting_s = now_s
         if now_s - state.retained_s >= self._retention_check_s:
             self._retain(replica, state, pointer)
-        if state.expired is None and pointer.deleted_number < pointer.kept_number:
+        # A node that starts on a snapshot of its disk begins a new epoch.
+        if not state.is_swept and pointer.newest is None and not local.log_end_offset and not replica.leader_epoch:
+            state.is_swept = state.jobs.has_swept = True  # there has never been a record
+        has_expired = pointer.deleted_number < pointer.kept_number
+        is_turned_off = has_expired and (pointer.is_detached or not local.config.is_tiered)
+        if is_turned_off:
+            state.expired = None
+        elif has_expired and state.expired is None:
             state.expired = pointer.kept_number, now_s + local.config.file_delete_delay_ms / 1000
-        if not state.is_swept and pointer.newest is None and not local.log_end_offset:
-            state.is_swept = True  # there has never been a record
-        if state.expired is not None and now_s >= state.expired[1]:
-            self._start(replica, "delete", partial(self._delete, state, state.expired[0]))
-        if not state.is_swept or (state.second_looks and now_s >= state.second_looks[0][0]):
+        if not state.is_swept or state.is_resumed or (state.second_looks and now_s >= state.second_looks[0][0]):
             self._start(replica, "sweep", partial(self._sweep, state))
-        if state.waiting_s is not None and not _lacks_epochs(replica):
+        elif is_turned_off:
+            self._start(replica, "give up", state.jobs.give_up_parts)
+        elif state.waiting_s is not None and not _lacks_epochs(replica) and not state.jobs.is_out_of_date:
             self._start(replica, "upload", partial(self._upload, state))
+        if state.expired is not None and now_s >= state.expired[1] and state.jobs.may_delete:
+            self._start(replica, "delete", partial(self._delete, state, state.expired[0]))
 
     def _is_ready(self, replica: Replica, offset: Offset) -> bool:
         """Return whether a part could be uploaded, were it not for an open transaction or a failure."""
@@ -304,7 +346,7 @@ class RemoteLogManager:
         if local.config.is_restoring or not (local.config.is_tiered or pointer.has_records):
             return
         try:
-            tail_bytes = replica.loader.attempt(local.bytes_from, max(pointer.end_offset, local.log_start_offset))
+            tail_bytes = replica.loader.attempt(local.bytes_from, max(pointer.uploaded_end, local.log_start_offset))
             segments = replica.loader.attempt(local.facts)
         except (ReadPending, LogError, OSError):  # readers and the scrubber report errors
             return
@@ -322,26 +364,27 @@ class RemoteLogManager:
     def _start(
         self, replica: Replica, kind: str, job: Callable[[], Awaitable[None]], *, needs_store: bool = True
     ) -> None:
-        if replica in self._jobs or (needs_store and not self.store.is_healthy):
+        slot = replica, kind == "delete"
+        if slot in self._jobs or (needs_store and not self.store.is_healthy):
             return
-        is_paused = replica in self._retries and self._now_s() < self._retries[replica][0]
+        is_paused = slot in self._retries and self._now_s() < self._retries[slot][0]
         if not is_paused and sum(each == kind for each in self._jobs.values()) < JOBS_MAX[kind]:
-            self._jobs[replica] = kind
-            self._tasks.begin(self._run_job(replica, kind, job), f"remote-{kind}-{replica.name}")
+            self._jobs[slot] = kind
+            self._tasks.begin(self._run_job(slot, kind, job), f"remote-{kind}-{replica.name}")
 
-    async def _run_job(self, replica: Replica, kind: str, job: Callable[[], Awaitable[None]]) -> None:
+    async def _run_job(self, slot: _Slot, kind: str, job: Callable[[], Awaitable[None]]) -> None:
         try:
             await job()
         except (StoreError, LogError) as error:
-            write = log.info if isinstance(error, UpdateRefused) else log.warning
-            write("remote.job_failed", job=kind, partition=str(replica.name), problem=str(error))
-            backoff = self._retries[replica][1] if replica in self._retries else Backoff(FIRST_RETRY_S, RETRY_S_MAX)
-            self._retries[replica] = self._now_s() + backoff.next_s(), backoff
+            write = log.info if isinstance(error, UpdateRefused | SweepNeeded) else log.warning
+            write("remote.job_failed", job=kind, partition=str(slot[0].name), problem=str(error))
+            backoff = self._retries[slot][1] if slot in self._retries else Backoff(FIRST_RETRY_S, RETRY_S_MAX)
+            self._retries[slot] = self._now_s() + backoff.next_s(), backoff
         else:
             if kind != "sweep":  # it follows each failed upload, whose pauses must grow
-                self._retries.pop(replica, None)
+                self._retries.pop(slot, None)
         finally:
-            del self._jobs[replica]
+            del self._jobs[slot]
             self._wake.set()
 
     async def _upload(self, state: _Leadership) -> None:
@@ -360,6 +403,10 @@ class RemoteLogManager:
 
     async def _sweep(self, state: _Leadership) -> None:
         looks = state.second_looks
+        if state.is_resumed:
+            await state.jobs.sweep(state.jobs.pointer.swept_number, gives_up_foreign=True)
+            state.is_resumed = False
+            return
         if state.is_swept:
             await state.jobs.sweep(looks[0][1])
             del looks[0]
@@ -371,7 +418,11 @@ class RemoteLogManager:
         state.is_swept = True
 
     async def _delete(self, state: _Leadership, number: int) -> None:
-        await state.jobs.delete_below(number)
+        try:
+            await state.jobs.delete_below(number)
+        except SweepNeeded:
+            state.is_swept = False
+            raise
         state.expired = None
 
     async def _read_epochs(self, replica: Replica) -> None:
@@ -390,7 +441,7 @@ class RemoteLogManager:
             return
         is_stale = replica in self._elected and not continues_store(replica.log, pointer)
         if is_stale or is_far_behind(replica.log, pointer):
-            offset = max(pointer.start_offset, pointer.end_offset)
+            offset = pointer.uploaded_end
             log.info(
                 "remote.replica_rebuilt", partition=str(replica.name), log_end=replica.log.log_end_offset, at=offset
             )
@@ -425,40 +476,35 @@ class RemoteLogManager:
                     refusal.set_result(reasons.get((update.topic_id, update.partition), default))
             await asyncio.sleep(max(0.0, started_s + COMMAND_S - self._now_s()))
 
-    async def _follow_cluster(self) -> None:
-        """Report the store until tiering begins.
-
-        Afterwards, the quorum's leader empties the folders of deleted topics.
-        """
-        while True:
-            image, store_id = self._manager.image, self.store.store_id
-            if not self.store.is_healthy or image.open_level < REMOTE_STORAGE_LEVEL:
-                pass
-            elif not image.remote.store_id:
-                others = (image.remote.reports.get(each) for each in image.brokers if each not in image.successors)
-                if image.remote.reports.get(self._manager.local) != store_id or all(
-                    each == store_id for each in others
-                ):
-                    await self._execute(ReportRemoteStore(store_id))
-            elif image.remote.deleted_topics and self._leads_quorum():
-                try:
-                    await self._empty_deleted(image)
-                except StoreError as error:
-                    log.warning("remote.job_failed", job="delete topic", problem=str(error))
+    async def _report_store(self) -> None:
+        """Report the store until tiering begins."""
+        while not (image := self._manager.image).remote.store_id:
+            store_id, reports = self.store.store_id, image.remote.reports
+            is_shared = all(reports.get(each) == store_id for each in image.brokers if each not in image.successors)
+            is_due = is_shared or reports.get(self._manager.local) != store_id
+            if is_due and self.store.is_healthy and image.open_level >= REMOTE_STORAGE_LEVEL:
+                await self._execute(ReportRemoteStore(store_id))
             await asyncio.sleep(COMMAND_S)
 
-    async def _empty_deleted(self, image: MetadataImage) -> None:
-        now_s, clock, deleted = self._now_s(), self._manager.clock, image.remote.deleted_topics
-        self._deleted_s = {each: self._deleted_s.get(each, now_s) for each in deleted}
-        delay_s = int(default_setting(image, self._manager.local, "file.delete.delay.ms").value) / 1000
-        for topic_id, emptied_ms in deleted.items():
-            waited_s = (clock.now_ms() - emptied_ms) / 1000 if emptied_ms else now_s - self._deleted_s[topic_id]
-            if waited_s >= (SECOND_LOOK_S if emptied_ms else delay_s):
-                own = topic_folder(image.cluster_id or "", topic_id)
-                for folder in (*await taken_folders(self.store, own), own):
-                    if await self.store.is_owner(own, folder):
-                        await empty_folder(self.store, folder)
-                await self._execute(NoteRemoteDeletion(topic_id, None if emptied_ms else clock.now_ms()))
+    # --- diverged partitions -----------------------------------------------------------------------------------------
+
+    def _diverged(self) -> dict[Replica, _Leadership]:
+        return {each: state for each, state in self._leaderships.items() if each.leader and state.jobs.foreign}
+
+    async def resume(self, topic_id: TopicId) -> None:
+        """Let the partitions of a topic that this node leads give up the parts of another history.
+
+        Raises StoreError and LogError.
+        """
+        for replica, state in self._diverged().items():
+            state.is_resumed |= replica.topic_id == topic_id
+        self._wake.set()
+        until_s = self._now_s() + RESUME_S
+        while any(each.topic_id == topic_id for each in self._diverged()):
+            if self._now_s() > until_s:
+                raise StoreError(f"not all partitions have resumed yet. The last error: {self.store.last_error}")
+            await asyncio.sleep(PASS_S)
+        await self.deletions.resume(topic_id)
 
     # --- metrics -----------------------------------------------------------------------------------------------------
 
@@ -480,6 +526,13 @@ class RemoteLogManager:
             len(self._elected),
             store.damaged,
             store.failures.current(),
+            tuple(sorted({(each.name.topic, state.jobs.is_out_of_date) for each, state in self._diverged().items()})),
+            tuple(sorted(self.deletions.held.items())),
+            sum(
+                each.leader is not None and not state.jobs.has_swept
+                for each, state in self._leaderships.items()
+                if each.pointer.has_records
+            ),
         )
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
@@ -500,5 +553,15 @@ class RemoteLogManager:
         )
         yield "ottla_remote_waiting_leaders", "Elected replicas that wait for the remote store", len(self._elected)
         yield "ottla_remote_lost_topics", "Topics whose parts a restored topic has taken over", len(store.lost_folders)
+        yield (
+            "ottla_remote_diverged_partitions",
+            "Partitions with parts in the store that do not fit their logs",
+            len(self._diverged()),
+        )
+        yield (
+            "ottla_remote_held_deletions",
+            "Topics whose delayed deletions wait for the operator",
+            len(self.deletions.held),
+        )
         for kind, count in store.requests.items():
             yield f"ottla_remote_{kind}_requests", f"Requests of the kind {kind} to the remote store", count

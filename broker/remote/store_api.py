@@ -2,12 +2,20 @@
 
 import structlog
 
+from ottla.log.errors import LogError
+from ottla.log.remote.deletion_notes import NOTES
 from ottla.log.remote.ownership import is_owner_file, take_over, topic_folder_of
 from ottla.log.remote.part import PartName, topic_folder
 from ottla.log.remote.store import ObjectMissing, StoreError, check_folder, check_name
 from ottla.protocol.backups import (
+    DeletionsListed,
+    ListDeletionsRequest,
     ListStoreRequest,
+    Purged,
+    PurgeRequest,
     ReadStoreRequest,
+    Resumed,
+    ResumeRequest,
     StoreListed,
     StoreRead,
     StoreRequest,
@@ -19,7 +27,7 @@ from ottla.protocol.error_codes import ErrorCode
 
 from ..errors import ApiError
 from ..replication.replica_manager import ReplicaManager
-from .store_client import StoreClient
+from .manager import RemoteLogManager
 
 log = structlog.get_logger(__name__)
 
@@ -27,9 +35,10 @@ log = structlog.get_logger(__name__)
 class StoreApi:
     """The handler of requests for the store of one node."""
 
-    def __init__(self, manager: ReplicaManager, store: StoreClient) -> None:
+    def __init__(self, manager: ReplicaManager, remote: RemoteLogManager) -> None:
         self._manager = manager
-        self._store = store
+        self._remote = remote
+        self._store = remote.store
 
     async def handle(self, request: StoreRequest) -> tuple[StoreResponse, list[bytes]]:
         """Handle a request. Raises ApiError, with REPLICA_NOT_AVAILABLE if the store fails."""
@@ -44,7 +53,16 @@ class StoreApi:
                     return await self._read(request)
                 case TakeOverRequest():
                     return await self._take_over(request), []
-        except StoreError as error:
+                case ListDeletionsRequest():
+                    return DeletionsListed(tuple(await self._remote.deletions.pending())), []
+                case PurgeRequest():
+                    if refusal := await self._remote.deletions.purge(request.name, is_forced=request.is_forced):
+                        raise ApiError(ErrorCode.POLICY_VIOLATION, refusal)
+                    return Purged(), []
+                case ResumeRequest():
+                    await self._remote.resume(request.topic_id)
+                    return Resumed(), []
+        except (StoreError, LogError) as error:
             raise ApiError(ErrorCode.REPLICA_NOT_AVAILABLE, f"the remote store has failed: {error}") from error
 
     async def _read(self, request: ReadStoreRequest) -> tuple[StoreRead, list[bytes]]:
@@ -69,6 +87,7 @@ class StoreApi:
                 raise ApiError(ErrorCode.POLICY_VIOLATION, f"the parts belong to {name}, a topic of this cluster")
         earlier = {topic_folder_of(origin.folder) for each in pointers for origin in each.origins} - {source}
         await self._store.verify()
+        await self._remote.deletions.note_take_over(request.topic_id)
         # The folder of the source decides between two topics that take over at the same time.
         owners = {source: (await take_over(self._store, source, source=source, target=target)).folder}
         for folder in sorted(earlier) if owners[source] == target else ():
@@ -84,7 +103,7 @@ def _check(request: StoreRequest) -> None:
             check_folder(request.folder)
         elif isinstance(request, ReadStoreRequest):
             name = check_name(request.name)
-            if PartName.parse(name) is None and not is_owner_file(name):
+            if PartName.parse(name) is None and not is_owner_file(name) and not name.startswith(NOTES):
                 raise StoreError(f"{name!r} is not a part")
     except StoreError as error:
         raise ApiError(ErrorCode.INVALID_REQUEST, str(error)) from error

@@ -24,6 +24,7 @@ from ottla.log.environment.randomness import RandomSource, new_id
 from ottla.log.environment.storage import Buffer, Storage
 from ottla.log.errors import RemotePartLost, RemoteUnavailable
 from ottla.log.remote.access import BadAccess, StoreThreads, is_bucket_url, read_keys
+from ottla.log.remote.deletion_notes import NOTES
 from ottla.log.remote.directory_store import DirectoryStore
 from ottla.log.remote.ownership import is_ownership_file, read_owner, topic_folder_of
 from ottla.log.remote.store import (
@@ -204,6 +205,12 @@ class StoreClient:
             log.error("remote.taken_over", folder=own, owner=owner.folder)
         return owner.folder == own
 
+    async def owner_of(self, folder: str) -> str:
+        """Return the folder of the topic that may delete in a topic's folder. This verifies the store, too."""
+        owner = await read_owner(self, folder)
+        await self.verify()
+        return owner.folder
+
     def recheck(self) -> None:
         """Read the store's id again, because the cluster has chosen one."""
         self._failed.set()
@@ -319,5 +326,5 @@ class StoreClient:
 
 
 def _is_control_object(name: str) -> bool:
-    """Return whether an object is the store's id or names an owner. These are small, and may be absent."""
-    return name == STORE_ID or is_ownership_file(name)
+    """Return whether an object is the store's id, an owner file or a note. These are small, and may be absent."""
+    return name == STORE_ID or is_ownership_file(name) or name.startswith(NOTES)

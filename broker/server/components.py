@@ -311,17 +311,21 @@ class Components(QuorumComponents):
             await self.wait_applied(index)
             return result
 
+        async def catch_up() -> None:
+            await self.wait_applied(await self.channel.commit_index())
+
         self.remote = self.manager.remote = RemoteLogManager(
             self.manager,
             self._environment,
             self._settings,
             execute=execute,
+            catch_up=catch_up,
             leads_quorum=lambda: self.quorum.is_leader,
             delete_local=lambda replica: self.log_cleaner.offload(replica.log),
         )
         self._add_gauges(self.remote)
         self._add_collector(self.remote.store.failures)
-        self._store_handler = StoreApi(self.manager, self.remote.store).handle
+        self._store_handler = StoreApi(self.manager, self.remote).handle
         self._has_remote.set()
 
     async def run_remote(self) -> None:

@@ -29,6 +29,7 @@ from ottla.log.remote.store import (
 )
 from ottla.log.remote.watchdog import Watchdog
 
+from ..incomplete import some_of
 from ..output import talk
 from ..problems import NotFound, UsageProblem
 from .contents import BackupDamaged
@@ -170,9 +171,30 @@ async def require_store(nodes: Nodes, store: RetryingStore) -> None:
         )
 
 
+async def diverged_topics(client: "Client") -> list[tuple[str, bool]]:
+    """Return the topics that have diverged from the store, and whether the cluster is out of date.
+
+    This waits a little for new leaders to compare their logs with the store. Raises OttlaError.
+    """
+    clock = client.cluster.clock
+    until_s = clock.monotonic() + TIERING_S
+    while True:
+        nodes = (await client.admin.describe_cluster()).nodes
+        stores = [node.details.remote for node in nodes if node.details and node.details.remote]
+        if not any(each.unchecked for each in stores) or clock.monotonic() > until_s:
+            return sorted({topic for each in stores for topic in each.diverged})
+        await asyncio.sleep(PAUSE_S)
+
+
 async def own_location(client: "Client", store: RetryingStore) -> StoreLocation:
-    """Return the location of the cluster's backups in its store. Raises OttlaError if it uses another store."""
+    """Return the location of the cluster's backups in its store. Raises OttlaError if it may not write there."""
     await require_store(Nodes(client), store)
+    if old := [topic for topic, is_out_of_date in await diverged_topics(client) if is_out_of_date]:
+        raise OttlaError(
+            f"{store} has later records of {some_of(old)} than this cluster, so a backup there would hide newer ones.",
+            code="OTTLA-POLICY-VIOLATION",
+            hint="Back up to another place. For the cause and the remedy: ottla doctor",
+        )
     assert client.cluster.latest is not None
     return StoreLocation(store, client.cluster.latest.cluster_id)
 

@@ -31,7 +31,7 @@ from ..output import talk
 from ..sdk import run_async
 from .contents import BACKUPS, DATA, SUFFIX, Backup, BackupDamaged
 from .create import BackupSelection, backup_with_retries
-from .in_store import RetryingStore, StoreLocation, own_location
+from .in_store import RetryingStore, StoreLocation, diverged_topics, own_location
 from .locations import names_of, read_backup
 
 KEPT = 3
@@ -47,6 +47,8 @@ async def back_up_and_prune(client: Client, store: RetryingStore) -> str:
     earlier = await location.sizes(DATA)  # later files may belong to a backup that has no manifest yet
     name, backup, _ = await backup_with_retries(client, location, BackupSelection())
     try:
+        if await diverged_topics(client):  # the earlier backups may be the last ones of the other history
+            return name
         needed = await _remove_manifests(location, name, backup)
         await location.store.delete([location.folder + file for file in earlier if file not in needed])
     except OttlaError as error:

@@ -69,6 +69,9 @@ groups:
       - alert: OttlaRemoteStoreFailing
         expr: ottla_remote_failing > 0
         for: 5m
+      - alert: OttlaRemoteStoreDiverged
+        expr: ottla_remote_diverged_partitions + ottla_remote_held_deletions > 0
+        for: 5m
       - alert: OttlaUploadsLate
         expr: ottla_remote_upload_age_seconds > 600
         for: 5m

@@ -7,7 +7,7 @@ for both:
     damaged   it has another size, or wrong bytes
     unused    no pointer will ever name the object, and its regular deletion is over
 
-Objects that wait for ``file.delete.delay.ms``, and uploads of the present leader, are pending and no finding. The
+Objects that wait for their deletion, and uploads of the present leader, are pending and no finding. The
 command reads the store through the nodes, so it sees what they see, and changes nothing.
 """
 
@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from ottla.client.errors import OttlaError
 from ottla.log.environment.storage import Buffer
 from ottla.log.model import TopicId, TopicIdPartition
+from ottla.log.remote.deletion_notes import read_notes
 from ottla.log.remote.ownership import is_ownership_file, read_owner
 from ottla.log.remote.part import PartName, before_number, folder_of, partition_folder, precedes, topic_folder
 from ottla.log.remote.store import PAGE, ObjectMissing, StoredObject, StoreError, list_all
@@ -130,6 +131,7 @@ class _Checker:
         waiting += [(key, {}) for key in sorted(unseen)]
         await bounded_gather(PARTITIONS_AT_ONCE, [partial(self._check, *each) for each in waiting])
         await self._drop_lost()
+        await self._drop_noted()
 
     async def _folders(self) -> AsyncIterator[tuple[TopicIdPartition, dict[PartName, int]]]:
         """Yield the parts in the folder of each partition, from one listing of the cluster's folder."""
@@ -236,6 +238,21 @@ class _Checker:
                 return part if part.end_offset > parts.pointer.start_offset else None
         return None
 
+    async def _drop_noted(self) -> None:
+        """Count the unused objects that wait for the end of their grace period as pending."""
+        if not any(each.kind == UNUSED and each.topic_id for each in self.report.findings):
+            return
+        notes = [each.note for each in await read_notes(self._store, f"{self._cluster_id}/")]
+        noted = {name for note in notes for name in note.objects}
+        deleted = tuple(note.folder for note in notes if note.reason == "deleted")
+        found = self.report.findings
+        self.report.findings = [
+            each
+            for each in found
+            if each.kind != UNUSED or not (each.object in noted or each.object.startswith(deleted))
+        ]
+        self.report.pending += len(found) - len(self.report.findings)
+
     async def _drop_lost(self) -> None:
         """Leave out the unused objects in folders that a restored topic has taken over: it deletes them."""
         topics = {each.topic_id for each in self.report.findings if each.kind == UNUSED}
@@ -300,7 +317,9 @@ class StoreThroughNodes:
         self._pending_bytes = self._largest_bytes = 0
 
     async def read(self, name: str, position: int = 0, size: int | None = None) -> bytes:
-        assert size is not None
+        if size is None:
+            first = await self.read(name, position, READ_BYTES)
+            return first if len(first) < READ_BYTES else first + await self.read(name, position + READ_BYTES)
         assert size <= READ_BYTES
         self._pending_bytes += size
         self._largest_bytes = max(self._largest_bytes, size)

@@ -12,7 +12,7 @@ from ..output import Output
 def remote_app() -> typer.Typer:
     """Build the command group `ottla remote`."""
     app = typer.Typer(
-        help="Check the remote store of tiered topics, and take over restored parts.",
+        help="Check the remote store of tiered topics, and bring back or purge deleted parts.",
         epilog=examples("ottla remote check"),
         no_args_is_help=True,
         rich_markup_mode=None,
@@ -27,6 +27,26 @@ def remote_app() -> typer.Typer:
         help="Let restored topics delete their parts in the old cluster's folders. Stop that cluster first.",
         epilog=examples("ottla remote take-over", "ottla remote take-over orders"),
     )(_take_over)
+    app.command(
+        "deleted",
+        help="List the parts that wait for the end of their grace period, with their size and dates.",
+        epilog=examples("ottla remote deleted"),
+    )(_deleted)
+    app.command(
+        "undelete",
+        help="Bring back a deleted topic with its uploaded records, within the grace period.",
+        epilog=examples("ottla remote undelete orders", "ottla remote undelete orders --as orders-old"),
+    )(_undelete)
+    app.command(
+        "purge",
+        help="Delete for good the parts of topics that wait for the end of their grace period.",
+        epilog=examples("ottla remote purge orders"),
+    )(_purge)
+    app.command(
+        "resume",
+        help="Let topics that have diverged from the store go on with the records in this cluster's logs.",
+        epilog=examples("ottla remote resume orders"),
+    )(_resume)
     return app
 
 
@@ -60,3 +80,61 @@ def _take_over(
     confirm(f"Take over the parts of {some_of(names)}? The old cluster loses them.", yes)
     if error := with_client(servers, lambda client: take_over(Nodes(client), names), secret_file=secret_file):
         raise error
+
+
+def _deleted(
+    secret_file: Secret = None, servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table
+) -> None:
+    from ..sdk import with_client
+    from .deleted import pending_deletions, show_deletions
+
+    show_deletions(with_client(servers, pending_deletions, secret_file=secret_file), output)
+
+
+def _undelete(
+    topic: Annotated[str, typer.Argument(metavar="TOPIC", help="Its name or id")],
+    name: Annotated[str | None, typer.Option("--as", metavar="NAME", help="Give it another name.")] = None,
+    secret_file: Secret = None,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    from ..sdk import with_client
+    from .deleted import undelete
+
+    with_client(servers, lambda client: undelete(client, topic, name), secret_file=secret_file)
+
+
+def _purge(
+    topics: Annotated[list[str], typer.Argument(metavar="TOPIC...", help="Their names or ids")],
+    force: Annotated[bool, typer.Option("--force", help="Also delete parts that another cluster may use.")] = False,
+    secret_file: Secret = None,
+    servers: Servers = DEFAULT_SERVERS,
+    yes: Yes = False,
+) -> None:
+    from ..options import confirm
+    from ..sdk import with_client
+    from .deleted import chosen, pending_deletions, purge, purge_question
+
+    pending = with_client(servers, pending_deletions, secret_file=secret_file)
+    wanted = list({each.name: each for topic in topics for each in chosen(pending, topic)}.values())
+    confirm(purge_question(wanted), yes)
+    with_client(servers, lambda client: purge(client, wanted, is_forced=force), secret_file=secret_file)
+
+
+def _resume(
+    topics: Annotated[list[str], typer.Argument(metavar="TOPIC...", help="Those that `ottla doctor` names")],
+    secret_file: Secret = None,
+    servers: Servers = DEFAULT_SERVERS,
+    yes: Yes = False,
+) -> None:
+    from ..incomplete import some_of
+    from ..options import confirm
+    from ..sdk import with_client
+    from .deleted import resume
+
+    confirm(
+        f"Go on with this cluster's records of {some_of(topics)}? Other records that the remote store has for them are "
+        "deleted after the grace period, and retention deletes parts again. Never do this on a copy whose original "
+        "is still needed.",
+        yes,
+    )
+    with_client(servers, lambda client: resume(client, topics), secret_file=secret_file)

@@ -692,7 +692,7 @@ class PartitionLog:
         """
         start = min(pointer.start_offset, self.log_end_offset)
         self.remote = remote
-        self.advance_log_start(start)
+        self.advance_log_start(max(start, self._segments.start_offset) if pointer.is_detached else start)
         if remote is not None:
             self.log_start_offset, self.has_aborted = start, True
 

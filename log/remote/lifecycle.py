@@ -1,17 +1,23 @@
 """When tiered records expire, which objects are unused, and whether a local log fits the store. Pure functions.
 
-Only the pointer counts for all of these, never an object that merely exists.
+Only the pointer counts for the log and its retention, never an object that merely exists.
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
+
+from msgspec.structs import replace
 
 from ..config import LogConfig
 from ..model import LeaderEpoch, Offset
 from ..partition.partition_log import PartitionLog
 from ..remote_pointer import RemotePart, RemotePointer
 from ..segment.segment import SegmentFacts
-from .part import PartName
+from .part import Footer, PartName, folder_of
+from .reader import RemoteLog
+
+PARTS_AT_ONCE = 8
+"""So many parts of a partition may be written before its pointer is updated."""
 
 # --- retention --------------------------------------------------------------------------------------------------------
 
@@ -63,7 +69,7 @@ class Retention:
             is_old = self._old_ms is not None and pointer.age_ms < self._old_ms
             if not is_old and self.is_kept_by_size(pointer.newest):
                 return None
-        start = max(pointer.start_offset, pointer.end_offset)
+        start = pointer.uploaded_end
         tail = [each for each in segments if each.next_offset > start]
         after_bytes = sum(each.size_bytes for each in tail)
         for segment in tail:
@@ -80,22 +86,45 @@ class Retention:
 # --- unused objects ---------------------------------------------------------------------------------------------------
 
 
-def unused_parts(
-    names: Iterable[PartName], pointer: RemotePointer, epoch: LeaderEpoch, indexed: Callable[[int], PartName | None]
-) -> list[PartName]:
-    """Return those objects that failed uploads have left, for the leader of ``epoch`` while it has no upload.
+def indexed_name(remote: RemoteLog, number: int) -> PartName | None:
+    """Return the part that the index has for a number, or None if it keeps none. Raises ReadPending."""
+    pointer = remote.pointer
+    parts = remote.parts(pointer.start_offset, lambda part: part.number >= number)
+    part = next(parts, None) if pointer.has_records else None
+    return PartName.of(part) if part is not None and part.number == number else None
 
-    ``indexed`` returns the part that the index has for a number. Each reason stays true for ever, so an old pointer
-    cannot mislead. Expired parts are not among them: they wait for ``file.delete.delay.ms``.
+
+def unindexed_parts(names: Collection[PartName], remote: RemoteLog) -> list[PartName]:
+    """Return the objects that are not in the log. Expired parts that wait for their deletion are not among them."""
+    pointer, objects = remote.pointer, Counter(name.number for name in names)
+
+    def is_unindexed(name: PartName) -> bool:
+        if not pointer.deleted_number <= name.number < pointer.next_number:
+            return True
+        if folder_of(name.number, remote.folder, pointer) != remote.folder:  # a repeated restore has replaced it
+            return True
+        is_ambiguous = name.number >= pointer.kept_number and objects[name.number] > 1
+        return is_ambiguous and indexed_name(remote, name.number) not in (name, None)
+
+    return list(filter(is_unindexed, names))
+
+
+def is_next_part(footer: Footer, pointer: RemotePointer) -> bool:
+    """Return whether a part was built on the pointer's newest one, so that the pointer can take it."""
+    pointer = replace(pointer, start_offset=max(pointer.start_offset, footer.log_start_offset))
+    if footer.part.number != pointer.next_number or not pointer.is_continued_at(footer.part.start_offset):
+        return False
+    if pointer.newest is None or not footer.index:
+        return not footer.index and not pointer.has_records
+    return not pointer.is_detached and PartName.of(footer.index[-1]) == PartName.of(pointer.newest)
+
+
+def is_out_of_date(later: Collection[PartName], pointer: RemotePointer, epoch: LeaderEpoch) -> bool:
+    """Return whether a new leader's metadata is old, given the parts with records that its log lacks.
+
+    A power cut or an unclean election can also leave such parts, but only those of one upload in an earlier epoch.
     """
-    kept = [name for name in names if name.number >= pointer.kept_number]
-    objects = Counter(name.number for name in kept)
-    return [
-        name
-        for name in kept
-        if (name.number >= pointer.next_number and name.leader_epoch <= epoch)
-        or (name.number < pointer.next_number and objects[name.number] > 1 and indexed(name.number) not in (name, None))
-    ]
+    return any(each.number >= pointer.next_number + PARTS_AT_ONCE or each.leader_epoch >= epoch for each in later)
 
 
 # --- replicas ---------------------------------------------------------------------------------------------------------
@@ -103,7 +132,7 @@ def unused_parts(
 
 def continues_store(log: PartitionLog, pointer: RemotePointer) -> bool:
     """Return whether a log has every offset of the store, in the same epochs. If not, the store wins."""
-    if log.log_end_offset < max(pointer.start_offset, pointer.end_offset):
+    if log.log_end_offset < pointer.uploaded_end:
         return False
     if pointer.end_epoch is None or not pointer.has_records:
         return True

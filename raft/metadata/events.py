@@ -139,7 +139,7 @@ class RemotePointerChanged(msgspec.Struct, frozen=True, tag="RemotePointerChange
 
 
 class RemoteDeletionNoted(msgspec.Struct, frozen=True, tag="RemoteDeletionNoted/1"):
-    """The folder of a deleted topic was emptied. Without a time, the topic is forgotten."""
+    """The store knows of the deletion of a topic. Without a time, the topic is forgotten."""
 
     topic_id: TopicId
     emptied_ms: int | None

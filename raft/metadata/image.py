@@ -439,6 +439,10 @@ class ResultWindow(msgspec.Struct, frozen=True):
     results: Mapping[int, bytes]  # by sequence, each in (highest - RESULT_WINDOW, highest]
 
 
+DeletedTopic = tuple[Topic, list[tuple[int, RemotePointer]]]
+"""A topic at its deletion, with its pointers in the order of their partitions."""
+
+
 class RemoteStorage(msgspec.Struct, frozen=True):
     """The state of tiered storage. Its mappings are never changed in place.
 
@@ -448,7 +452,8 @@ class RemoteStorage(msgspec.Struct, frozen=True):
     store_id: str = ""  # "": tiering has not begun
     reports: Mapping[BrokerId, str] = MappingProxyType({})  # until then, the id that each broker has read
     pointers: Mapping[TopicId, Mapping[int, RemotePointer]] = MappingProxyType({})
-    deleted_topics: Mapping[TopicId, int] = MappingProxyType({})  # when each one's folder was emptied; 0: not yet
+    deleted_topics: Mapping[TopicId, int] = MappingProxyType({})  # when the store was told of each; 0: not yet
+    deleted_details: Mapping[TopicId, DeletedTopic] = MappingProxyType({})  # until then; not part of ``stored``
 
     def pointer(self, topic_id: TopicId, partition: int) -> RemotePointer:
         """Return a partition's pointer, which is NO_POINTER itself if it has none."""
@@ -462,13 +467,19 @@ class RemoteStorage(msgspec.Struct, frozen=True):
         pointers = [(topic_id, sorted(each.items())) for topic_id, each in sorted(self.pointers.items())]
         return self.store_id, sorted(self.reports.items()), pointers, sorted(self.deleted_topics.items())
 
+    def stored_details(self) -> list[DeletedTopic]:
+        """Return ``deleted_details`` in a fixed order."""
+        return [each for _, each in sorted(self.deleted_details.items())]
+
     @classmethod
-    def restored(cls, found: "StoredRemoteStorage | None") -> "RemoteStorage":
+    def restored(cls, found: "StoredRemoteStorage | None", details: list[DeletedTopic]) -> "RemoteStorage":
         """Return the state that was stored."""
         if found is None:
             return NO_REMOTE_STORAGE
         store_id, reports, pointers, deleted_topics = found
-        return cls(store_id, dict(reports), {topic_id: dict(each) for topic_id, each in pointers}, dict(deleted_topics))
+        by_topic = {topic_id: dict(each) for topic_id, each in pointers}
+        deleted_details = {each[0].topic_id: each for each in details}
+        return cls(store_id, dict(reports), by_topic, dict(deleted_topics), deleted_details)
 
 
 StoredRemoteStorage = tuple[
@@ -580,6 +591,7 @@ def _canonical(image: MetadataImage) -> list[object]:
         stored_quotas(image.quotas),
         sorted(image.successors.items()),
         image.remote.stored(),
+        image.remote.stored_details(),
     ]
     while later and not later[-1]:
         later.pop()

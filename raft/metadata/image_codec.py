@@ -32,6 +32,7 @@ from .feature_levels import NEWEST
 from .image import (
     NO_SECURITY,
     Broker,
+    DeletedTopic,
     MetadataImage,
     QuotaEntity,
     RemoteStorage,
@@ -47,8 +48,8 @@ from .image import (
 
 TOPICS_PER_PIECE = 500
 
-_FORMAT = 13
-_FIELDS_MISSING = {1: 10, 2: 8, 3: 7, 4: 7, 5: 7, 6: 6, 7: 5, 8: 4, 9: 3, 10: 2, 11: 2, 12: 1}
+_FORMAT = 14
+_FIELDS_MISSING = {1: 11, 2: 9, 3: 8, 4: 8, 5: 8, 6: 7, 7: 6, 8: 5, 9: 4, 10: 3, 11: 3, 12: 2, 13: 1}
 """Number of fields at the end that each older format does not have."""
 
 
@@ -82,6 +83,7 @@ class _Image(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     quotas: list[tuple[QuotaEntity, list[tuple[str, float]]]] = []
     successors: list[tuple[BrokerId, BrokerId]] = []
     remote: StoredRemoteStorage | None = None
+    deleted_details: list[DeletedTopic] = []
 
 
 _DECODER = msgspec.msgpack.Decoder(_Image)
@@ -129,6 +131,8 @@ def image_pieces(image: MetadataImage) -> Iterator[bytes]:
         tail.append(sorted(image.successors.items()))
     if written > 12:
         tail.append(image.remote.stored())
+    if written > 13:
+        tail.append(image.remote.stored_details())
     yield b"".join(map(encode, tail))
 
 
@@ -137,6 +141,8 @@ def _sorted(configs: Mapping[str, dict[str, str]]) -> list[tuple[str, dict[str, 
 
 
 def _format_for(image: MetadataImage) -> int:
+    if image.remote.deleted_details:
+        return 14
     if image.remote.store_id or image.remote.reports:
         return 13
     if image.feature_level >= AUTO_BALANCE_LEVEL and (
@@ -209,7 +215,7 @@ def decode_image(data: bytes) -> MetadataImage:
         security=restored(found.security),
         quotas=restored_quotas(found.quotas),
         successors=dict(found.successors),
-        remote=RemoteStorage.restored(found.remote),
+        remote=RemoteStorage.restored(found.remote, found.deleted_details),
     )
 
 

@@ -1,7 +1,7 @@
 """Decisions about tiered storage: when it begins, the pointers to remote records, and deleted topics.
 
 A pointer is changed only by the partition's leader in its current epoch. Elections are in the same log, so this fences
-former leaders without a clock and without any feature of the store. Every field of a pointer only rises,
+former leaders without a clock and without any feature of the store. The numbers and the start of a pointer only rise,
 unless a restore replaces it.
 """
 
@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from ottla.log.model import LeaderEpoch, PartitionEpoch, TopicId
 from ottla.log.remote_pointer import RemotePointer
+from ottla.protocol.features import DETACHED_POINTERS_LEVEL
 from ottla.protocol.message import INTERNAL_TOPICS
 
 from .commands import (
@@ -93,9 +94,7 @@ def _updated(pointer: RemotePointer, update: PointerUpdate) -> RemotePointer | N
         return None
     pointer = _normal(replace(pointer, start_offset=max(pointer.start_offset, update.start_offset)))
     if (new := update.appended) is not None:
-        follows = new.first.start_offset == pointer.end_offset
-        begins_anew = pointer.end_offset <= new.first.start_offset <= pointer.start_offset
-        if new.first.number != pointer.next_number or not (follows or begins_anew):
+        if new.first.number != pointer.next_number or not pointer.is_continued_at(new.first.start_offset):
             return None
         pointer = replace(
             pointer,
@@ -171,7 +170,7 @@ def _is_restorable(pointer: RemotePointer) -> bool:
 
 
 def note_deletion(context: DecisionContext, body: NoteRemoteDeletion) -> Decision:
-    """Note that the folder of a deleted topic was emptied, or forget the topic."""
+    """Note that the store knows of the deletion of a topic, or forget the topic."""
     is_known = body.topic_id in context.image.remote.deleted_topics
     return Decision([RemoteDeletionNoted(body.topic_id, body.emptied_ms)] if is_known else [], Done())
 
@@ -227,10 +226,18 @@ def remote_configs_error(image: MetadataImage, topic: Topic | None, configs: Map
 
 
 def disabled_pointers(image: MetadataImage, topic: Topic, configs: Mapping[str, str]) -> list[Event]:
-    """Return the events by which the logs of a topic start at their remote ends, if these configs turn it off."""
+    """Return the events by which the logs of a topic give up their parts, if these configs turn tiering off.
+
+    Each log then starts with its first local segment. Below DETACHED_POINTERS_LEVEL it starts at its remote end.
+    """
     pointers = image.remote.pointers.get(topic.topic_id, {}) if configs.get(REMOTE_ENABLE) == "false" else {}
+
+    def disabled(pointer: RemotePointer) -> RemotePointer:
+        start = pointer.start_offset if image.open_level >= DETACHED_POINTERS_LEVEL else pointer.end_offset
+        return _normal(replace(pointer, start_offset=start, oldest=None))
+
     return [
-        RemotePointerChanged(topic.topic_id, number, _normal(replace(pointer, start_offset=pointer.end_offset)))
+        RemotePointerChanged(topic.topic_id, number, disabled(pointer))
         for number, pointer in sorted(pointers.items())
         if pointer.has_records
     ]

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from ottla.log.model import BrokerId, DirectoryId, TopicId
 from ottla.log.remote_pointer import RemotePointer
+from ottla.protocol.features import DELETED_TOPICS_LEVEL
 
 from .events import (
     BrokerChanged,
@@ -110,10 +111,10 @@ class _Delta:
                 self._writable_names()[topic.topic_id] = topic.name
             case TopicDeleted(topic_id=topic_id):
                 name = self._writable_names().pop(topic_id)
-                del self._writable_topics()[name]
-                self._partitions.pop(name, None)
+                topic = self._writable_topics().pop(name)
+                partitions = self._partitions.pop(name, topic.partitions)
                 if self._remote.store_id:
-                    self._replay_remote(RemoteDeletionNoted(topic_id, 0))
+                    self._delete_remote(replace(topic, partitions=tuple(partitions)))
             case RemoteStoreChanged() | RemotePointerChanged() | RemoteDeletionNoted():
                 self._replay_remote(event)
             case ConfigsChanged():
@@ -184,7 +185,15 @@ class _Delta:
             if event.emptied_ms is not None:
                 deleted[event.topic_id] = event.emptied_ms
             pointers = {each: found for each, found in remote.pointers.items() if each != event.topic_id}
-            self._remote = replace(remote, pointers=pointers, deleted_topics=deleted)
+            details = {each: found for each, found in remote.deleted_details.items() if each != event.topic_id}
+            self._remote = replace(remote, pointers=pointers, deleted_topics=deleted, deleted_details=details)
+
+    def _delete_remote(self, topic: Topic) -> None:
+        pointers = self._pointers.pop(topic.topic_id, None) or self._remote.pointers.get(topic.topic_id, {})
+        self._replay_remote(RemoteDeletionNoted(topic.topic_id, 0))
+        if self._open_level >= DELETED_TOPICS_LEVEL:
+            kept = replace(topic, configs=dict(sorted(topic.configs.items()))), sorted(pointers.items())
+            self._remote = replace(self._remote, deleted_details={**self._remote.deleted_details, topic.topic_id: kept})
 
     def _record(self, event: ResultRecorded) -> None:
         results = self._writable_results()

@@ -13,7 +13,7 @@ from tests.simulation.remote_store import StoreFaults
 from tests.simulation.store_invariants import StoreInvariants
 from tests.simulation.world import CLIENT, SimulatedCluster, seeded
 
-SETTINGS = {"remote_part_bytes": 300, "log_retention_check_interval_ms": 1_000}
+SETTINGS = {"remote_part_bytes": 300, "log_retention_check_interval_ms": 1_000, "remote_delete_grace_ms": 2_000}
 """A part has about four batches, and a block two."""
 LATE_S = 4.0
 FAULTS = (

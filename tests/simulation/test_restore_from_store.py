@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from ottla.cli.backup import repeated_restore
 from ottla.cli.backup.contents import BackupDamaged, image_in
 from ottla.cli.backup.create import BackupSelection, make_backup
-from ottla.cli.backup.in_store import RetryingStore, StoreLocation, choose_location, own_location
+from ottla.cli.backup.in_store import RetryingStore, StoreLocation, choose_location, diverged_topics, own_location
 from ottla.cli.backup.locations import existing_names, read_backup, read_stored
 from ottla.cli.backup.nodes import Nodes
 from ottla.cli.backup.remote_parts import PartitionParts
@@ -153,7 +153,10 @@ async def delete_topic(t: Tiered, name: str = "t") -> None:
     topic_id = t.image().topics[name].topic_id
     await t.client.admin.alter_broker_config(None, {"log.segment.delete.delay.ms": 0})
     await t.client.admin.delete_topic(name)
-    await t.cluster.until(lambda: t.image().remote.deleted_topics.get(topic_id), "emptied")
+    await t.cluster.until(lambda: t.image().remote.deleted_topics.get(topic_id), "noted")
+    await t.cluster.until(
+        lambda: not any(topic_id in name for name in t.store.objects if name.startswith("deleted/")), "emptied"
+    )
 
 
 async def trim(t: Tiered, offset: int) -> None:
@@ -246,7 +249,9 @@ def test_a_take_over_passes_from_cluster_to_cluster_and_only_once() -> None:
         await t.write(30)
         await t.until_offloaded()
         await trim(t, 50)
-        assert PartName.parse(parts_in(t.store.objects, old.folder)[0]).number == t.pointer.kept_number > 0
+        first = f"{old.folder}0/{t.pointer.kept_number:012d}"
+        await t.cluster.until(lambda: parts_in(t.store.objects, old.folder)[0].startswith(first), "deleted")
+        assert t.pointer.kept_number > 0
         await back_up(t)
         second.update(cluster_id=t.image().cluster_id, folder=folder_of(t), records=t.written_from(50))
 
@@ -415,6 +420,8 @@ def test_a_restore_counts_what_it_leaves_out_and_latest_adds_it_in_place(uploads
         t.cluster.start_all()
         await t.cluster.until(t.cluster.in_sync, "in sync")
         assert await t.read() == t.written
+        assert not (await check_store(t.client, True)).findings
+        assert not await diverged_topics(t.client)
 
     run_new(story, old.objects)
 

@@ -88,7 +88,7 @@ def test_leaders_that_take_turns_use_no_name_twice_and_no_parts_overlap() -> Non
 
 
 def test_the_upload_of_a_deposed_leader_does_not_count() -> None:
-    """Its successor has deleted the object by the time that the response arrives."""
+    """Only its successor may commit the part, which it does once it can compare it with its log."""
 
     async def story(t: Tiered) -> None:
         await t.write(20)
@@ -99,10 +99,12 @@ def test_the_upload_of_a_deposed_leader_does_not_count() -> None:
         t.store.heal()
         await t.client.admin.alter_topic_config("t", {"remote.log.copy.disable": "true"})
         await t.cluster.until(t.numbers, "written")
+        t.store.unreachable = set(t.cluster.hosts) - {t.leader()}
         await change_leader(t)
-        await t.cluster.until(lambda: not t.numbers(), "swept")
-        await asyncio.sleep(6)
+        await asyncio.sleep(12)
         assert t.pointer.newest is None
+        t.store.heal()
+        await t.cluster.until(lambda: t.pointer.next_number == len(t.numbers()), "committed")
         await t.client.admin.alter_topic_config("t", {"remote.log.copy.disable": "false"})
         await t.until_offloaded()
         assert await t.read() == t.written

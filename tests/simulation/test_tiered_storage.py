@@ -218,6 +218,8 @@ def test_turning_a_topic_off_needs_consent_and_moves_its_start() -> None:
     async def story(t: Tiered) -> None:
         await t.write(30)
         await t.until_offloaded()
+        local_start = t.replicas()[t.leader()].log.local_start_offset
+        assert local_start < t.pointer.end_offset
         for config in ({"remote.storage.enable": "false"}, {"cleanup.policy": "compact"}):
             with pytest.raises(OttlaError, match="remote records"):
                 await t.client.admin.alter_topic_config("t", config)
@@ -226,7 +228,7 @@ def test_turning_a_topic_off_needs_consent_and_moves_its_start() -> None:
         )
         await t.write(30)
         await t.cluster.until(lambda: not t.numbers(), "empty")
-        assert await t.read() == t.written_from(t.pointer.end_offset)
+        assert await t.read() == t.written_from(local_start)
 
     run_tiered(story)
 
@@ -312,14 +314,15 @@ def test_a_node_that_starts_without_the_store_loses_nothing() -> None:
 
 
 @pytest.mark.parametrize("fault", ["lose", "late"])
-def test_the_object_of_a_failed_upload_is_deleted(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_object_of_a_failed_upload_is_committed_or_deleted(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ottla.broker.remote.manager.SECOND_LOOK_S", 40.0)
 
     async def story(t: Tiered) -> None:
         t.store.plan("create", fault, "/000000000002-")
         await t.write(30)
         await t.until_offloaded()
-        await t.cluster.until(lambda: sum("/000000000002-" in name for name in t.store.created) == 2, "written twice")
+        writes = 2 if fault == "late" else 1  # an object that the sweep finds is committed
+        await t.cluster.until(lambda: sum("/000000000002-" in name for name in t.store.created) == writes, "written")
         await t.until_store_is_exact()
         assert await t.read() == t.written
 

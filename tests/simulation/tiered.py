@@ -17,6 +17,7 @@ from .world import CLIENT, SimulatedCluster, simulate
 
 SETTINGS = {
     "remote_part_bytes": 1_000,
+    "remote_delete_grace_ms": 2_000,
     "log_retention_check_interval_ms": 1_000,
     "auto_leader_rebalance_enable": False,
     "offsets_topic_num_partitions": 1,
@@ -127,6 +128,7 @@ def run_tiered(
     replication: int = 3,
     config: dict[str, Any] | None = None,
     kafka: bool = False,
+    settings: dict[str, Any] | None = None,
 ) -> None:
     """Run a story in the client's process, once tiering has begun and the topic exists."""
 
@@ -143,5 +145,5 @@ def run_tiered(
         await cluster.loop.spawn(CLIENT, as_client(cluster))
         assert not cluster.violations
 
-    outcome = simulate(seed, whole, settings=SETTINGS, remote=True, kafka=kafka)
+    outcome = simulate(seed, whole, settings=SETTINGS | (settings or {}), remote=True, kafka=kafka)
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"

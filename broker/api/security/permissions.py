@@ -26,9 +26,11 @@ from ottla.protocol.backups import (
     AdvancePointersRequest,
     BackupMadeRequest,
     BackupRequest,
+    PurgeRequest,
     RestoreLogRequest,
     RestorePointersRequest,
     RestoreQueueRequest,
+    ResumeRequest,
     TakeOverRequest,
 )
 from ottla.protocol.classic_groups import HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest
@@ -350,7 +352,7 @@ _CHANGES = frozenset(
         *(OffsetCommitRequest, LeaveGroupRequest, AlterShareOffsetsRequest),
         *(jobs.OpenQueueRequest, jobs.SettleJobsRequest, jobs.ReviveJobsRequest),
         *(BackupMadeRequest, RestoreLogRequest, RestorePointersRequest, RestoreQueueRequest, TakeOverRequest),
-        AdvancePointersRequest,
+        *(AdvancePointersRequest, PurgeRequest, ResumeRequest),
         *(kind for kind, row in PERMISSIONS.items() if any(getattr(need, "operation", "") in CHANGING for need in row)),
     }
 )

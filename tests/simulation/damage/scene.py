@@ -45,6 +45,7 @@ SETTINGS = {
     "raft_snapshot_entries": 25,
     "raft_log_entries_kept": 20,
     "remote_part_bytes": 1_000,
+    "remote_delete_grace_ms": 2_000,
 }
 SMALL = {"internal.segment.bytes": 1_100, "index.interval.bytes": 150}
 LOCAL = SMALL | {"retention.ms": -1, "remote.storage.enable": "false"}

@@ -1,0 +1,388 @@
+"""Delayed deletions: all that leaves the remote store for another reason than retention or a trim.
+
+Whoever gives objects up writes a note (log/remote/deletion_notes.py), and deletes nothing. Each node reads all notes
+at its start, daily, and when one that it knows is due. It then carries out those of its own cluster, and objects to
+all that name objects which its cluster uses. Carrying out a note twice, or on two nodes at once, does no harm.
+
+A note that is due is held, and reported, while anything suggests that its objects are not garbage:
+
+* a topic of this cluster uses one of them, or another cluster has said so within OBJECTION_MS
+* a leader has found that the topic has diverged from the store
+* a deleted topic has more parts beyond its pointer than a failed upload can leave
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+import structlog
+from msgspec.structs import replace
+
+from ottla.log.environment.backoff import Backoff
+from ottla.log.errors import LogError
+from ottla.log.model import TopicId
+from ottla.log.remote.deletion_notes import (
+    StoredNote,
+    object_to,
+    read_notes,
+    remove_note,
+    set_diverged,
+    write_note,
+)
+from ottla.log.remote.lifecycle import PARTS_AT_ONCE, indexed_name
+from ottla.log.remote.note import DeletionNote, Reason
+from ottla.log.remote.ownership import empty_folder, taken_folders, topic_folder_of
+from ottla.log.remote.part import PartName, folder_of, partition_folder, topic_folder
+from ottla.log.remote.reader import RemoteAccess, RemoteLog
+from ottla.log.remote.store import StoreError, list_all
+from ottla.log.remote_pointer import RemotePointer
+from ottla.protocol.backups import PendingDeletion
+from ottla.raft.metadata.commands import Body, NoteRemoteDeletion
+from ottla.raft.metadata.image import Topic
+from ottla.raft.metadata.results import CommandResult
+
+from ..replication.log_configs import default_setting
+from ..replication.replica_manager import ReplicaManager
+from .store_client import FIRST_RETRY_S, StoreClient
+
+log = structlog.get_logger(__name__)
+
+DAY_MS = 86_400_000
+GRACE_MS = OBJECTION_MS = 3 * DAY_MS
+CHECK_S, HELD_S = 1.0, 300.0
+"""The pause between checks of the metadata, and between reads of the notes while one is held or has failed."""
+DELAY = "file.delete.delay.ms"
+
+
+class _Verdict(NamedTuple):
+    """The objects of a note that exist, with their sizes, and why they must stay."""
+
+    objects: Mapping[str, int]
+    folders: Sequence[str] = ()  # that a deleted topic owns
+    user: str = ""  # a topic of this cluster
+    doubt: str = ""
+
+
+class DelayedDeletions:
+    """Writes and carries out notes. ``catch_up`` returns when the image is the newest."""
+
+    def __init__(
+        self,
+        manager: ReplicaManager,
+        store: StoreClient,
+        access: RemoteAccess,
+        *,
+        grace_ms: int | None,
+        second_look_s: float,
+        execute: Callable[[Body], Awaitable[CommandResult]],
+        catch_up: Callable[[], Awaitable[object]],
+        leads_quorum: Callable[[], bool],
+    ) -> None:
+        self.held: dict[str, str] = {}  # by topic, why its deletions are held
+        self._manager = manager
+        self._store = store
+        self._access = access
+        self._grace_ms = grace_ms
+        self._second_look_ms = second_look_s * 1000
+        self._execute = execute
+        self._catch_up = catch_up
+        self._leads_quorum = leads_quorum
+        self._now_ms = manager.clock.now_ms
+        self._next_read_ms = 0
+        self._noting = asyncio.Lock()
+
+    # --- writing notes -----------------------------------------------------------------------------------------------
+
+    def _grace_for(self, configs: Mapping[str, str]) -> int:
+        """Return the grace period. A topic's own delay can only extend it: a short one is meant for its segments."""
+        delay = default_setting(self._manager.image, self._manager.local, DELAY)
+        explicit = None if delay.source == "default" else int(delay.value)
+        grace_ms = next(each for each in (self._grace_ms, explicit, GRACE_MS) if each is not None)
+        return max(grace_ms, int(configs.get(DELAY, 0)))
+
+    def _due_ms(self, note: DeletionNote) -> int:
+        return max(note.due_ms, note.noted_ms + self._grace_for({}))
+
+    async def give_up(
+        self, reason: Reason, topic_id: TopicId, objects: Collection[str], pointers: Mapping[int, RemotePointer]
+    ) -> None:
+        """Note objects of a topic for their deletion. Raises StoreError."""
+        await self._write(reason, topic_id, self._manager.image.topic_by_id(topic_id), objects, pointers)
+
+    async def _write(
+        self,
+        reason: Reason,
+        topic_id: TopicId,
+        topic: Topic | None,
+        objects: Collection[str],
+        pointers: Mapping[int, RemotePointer],
+    ) -> None:
+        now_ms, configs = self._now_ms(), {} if topic is None else topic.configs
+        folder, due_ms = self._folder(topic_id), now_ms + self._grace_for(configs)
+        note = DeletionNote(reason, folder, now_ms, due_ms, configs=configs, pointers=pointers, objects=tuple(objects))
+        if topic is not None:
+            note = replace(
+                note, topic=topic.name, partitions=len(topic.partitions), replication=topic.replication_factor
+            )
+        try:
+            await write_note(self._store, note)
+        finally:  # a failed write may have taken effect
+            self._next_read_ms = min(self._next_read_ms, due_ms)
+        log.info("remote.deletion_noted", topic=note.topic, folder=folder, reason=reason, due_ms=due_ms)
+
+    async def note_take_over(self, topic_id: TopicId) -> None:
+        """Begin the grace period of the folders that a topic is about to take over. Raises StoreError."""
+        if not any(each.note.reason == "taken over" for each in await read_notes(self._store, self._folder(topic_id))):
+            await self.give_up("taken over", topic_id, (), {})
+
+    async def spared(self, topic_id: TopicId) -> Callable[[str], bool]:
+        """Return a test for the objects that the leaders of a topic leave to its notes. Raises StoreError."""
+        own = self._folder(topic_id)
+        notes = [each.note for each in await read_notes(self._store, own)]
+        noted = {name for note in notes for name in note.objects}
+        is_taken = any(note.reason == "taken over" and self._now_ms() < self._due_ms(note) for note in notes)
+        return lambda name: name in noted or (is_taken and not name.startswith(own))
+
+    async def _note_deleted_topics(self) -> None:
+        """Note the folders of deleted topics. A second look, a day later, finds the writes that completed late."""
+        async with self._noting:
+            remote = self._manager.image.remote
+            for topic_id, looked_ms in remote.deleted_topics.items():
+                if looked_ms and self._now_ms() < looked_ms + self._second_look_ms:
+                    continue
+                own = self._folder(topic_id)
+                is_noted = looked_ms and any(n.note.reason == "deleted" for n in await read_notes(self._store, own))
+                if not is_noted and await self._store.list(own, limit=1):
+                    topic, pointers = remote.deleted_details.get(topic_id, (None, []))
+                    await self._write("deleted", topic_id, topic, (), dict(pointers))
+                await self._store.verify()  # an empty mount point has no objects either
+                await self._execute(NoteRemoteDeletion(topic_id, None if looked_ms else self._now_ms()))
+
+    def _folder(self, topic_id: TopicId) -> str:
+        return topic_folder(self._manager.image.cluster_id or "", topic_id)
+
+    # --- carrying them out -------------------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Note deleted topics and carry out notes, until cancelled."""
+        backoff = Backoff(FIRST_RETRY_S, HELD_S)
+        retry_ms = 0
+        while True:
+            if self._store.is_healthy and self._manager.image.remote.store_id:
+                try:
+                    if self._leads_quorum():
+                        await self._note_deleted_topics()
+                    if self._now_ms() >= max(self._next_read_ms, retry_ms):
+                        await self._review_all()
+                        backoff.reset()
+                except (StoreError, LogError) as error:
+                    log.warning("remote.job_failed", job="delayed deletions", problem=str(error))
+                    self._next_read_ms, retry_ms = 0, self._now_ms() + int(backoff.next_s() * 1000)
+            await asyncio.sleep(CHECK_S)
+
+    async def _review_all(self) -> None:
+        self._next_read_ms = self._now_ms() + DAY_MS
+        notes, held, failure = await read_notes(self._store), dict[str, str](), None
+        if notes:
+            await self._catch_up()
+        for stored in notes:
+            try:
+                if problem := await self._review(stored, notes):
+                    held[stored.note.topic or stored.note.folder] = problem
+            except (StoreError, LogError) as error:  # a refused deletion must not delay the objections
+                failure = error
+        for topic in held.keys() - self.held.keys():
+            log.warning("remote.deletion_held", topic=topic, problem=held[topic])
+        self.held = held
+        if failure is not None:
+            raise failure
+        if held:
+            self._next_read_ms = min(self._next_read_ms, self._now_ms() + int(HELD_S * 1000))
+
+    async def _review(self, stored: StoredNote, notes: Sequence[StoredNote]) -> str:
+        """Object to a note, or carry it out. Returns why it is held, if the operator must decide."""
+        note, verdict = stored.note, await self._judge(stored)
+        if verdict.user and self._now_ms() - max(stored.used_ms, default=0) > DAY_MS // 2:
+            await object_to(self._store, stored, self._now_ms())
+        if not self._is_own(note):
+            return ""
+        if verdict.user:
+            is_same = self._folder(self._manager.image.topics[verdict.user].topic_id) == note.folder
+            return "a copy of this cluster has given up parts that the topic uses" if is_same else ""
+        # The original may delete a topic long after its copy did.
+        same = (each.note for each in notes if (each.note.folder, each.note.reason) == (note.folder, "deleted"))
+        due_ms = max(map(self._due_ms, same if note.reason == "deleted" else [note]))
+        if self._now_ms() < due_ms:
+            self._next_read_ms = min(self._next_read_ms, due_ms)
+        elif note.reason == "taken over":
+            await self._end_take_over(stored, verdict)
+        elif verdict.doubt and verdict.objects:
+            return verdict.doubt
+        else:
+            await self._carry_out(stored, verdict)
+        return ""
+
+    def _is_own(self, note: DeletionNote) -> bool:
+        return note.folder.startswith(f"{self._manager.image.cluster_id}/")
+
+    async def _carry_out(self, stored: StoredNote, verdict: _Verdict) -> None:
+        note = stored.note
+        for folder in verdict.folders:
+            await empty_folder(self._store, folder)
+        if note.reason != "deleted":
+            await self._store.delete(sorted(verdict.objects))
+        elif stored.is_diverged:
+            await set_diverged(self._store, note.folder, is_diverged=False)
+        await remove_note(self._store, stored)
+        totals = {"objects": len(verdict.objects), "bytes": sum(verdict.objects.values())}
+        log.info("remote.deleted", topic=note.topic, folder=note.folder, reason=note.reason, **totals)
+
+    async def _end_take_over(self, stored: StoredNote, verdict: _Verdict) -> None:
+        """Delete the parts that have expired meanwhile. Those that the restore left out stay until they are purged."""
+        pointers = self._pointers_of(stored.note)
+        expired = [name for name in verdict.objects if _number(name) < pointers[_partition(name)].kept_number]
+        if not verdict.doubt:
+            await self._store.delete(expired)
+        if not verdict.objects or (not verdict.doubt and len(expired) == len(verdict.objects)):
+            await remove_note(self._store, stored)
+
+    # --- whether objects are garbage ---------------------------------------------------------------------------------
+
+    async def _judge(self, stored: StoredNote) -> _Verdict:
+        note, folders, doubt = stored.note, list[str](), ""
+        if note.reason == "deleted":
+            folders = await self._owned(note, [*await taken_folders(self._store, note.folder), note.folder])
+            objects = await self._parts_in(folders)
+            if _has_later_parts(note, objects):
+                doubt = "the store has later parts than this cluster knows"
+        elif note.reason == "taken over":
+            objects = await self._unused_in_taken(note)
+        else:
+            noted = set(note.objects)
+            owned = await self._owned(note, sorted({topic_folder_of(name) for name in noted}))
+            listed = sorted({_folder_of(name) for name in noted if topic_folder_of(name) in owned})
+            objects = {name: size for name, size in (await self._parts_in(listed)).items() if name in noted}
+        if stored.is_diverged:
+            doubt = "the topic has diverged from the store"
+        if any(self._now_ms() < each + OBJECTION_MS for each in stored.used_ms):
+            doubt = "another cluster, or a copy of this one, has used these parts in the last three days"
+        return _Verdict(objects, folders, await self._user(objects, folders), doubt)
+
+    async def _owned(self, note: DeletionNote, folders: Sequence[str]) -> list[str]:
+        return [folder for folder in folders if await self._store.owner_of(folder) == note.folder]
+
+    async def _parts_in(self, folders: Sequence[str]) -> dict[str, int]:
+        found = [each for folder in folders async for each in list_all(self._store, folder)]
+        return {each.name: each.size_bytes for each in found if _is_part(each.name)}
+
+    def _pointers_of(self, note: DeletionNote) -> Mapping[int, RemotePointer]:
+        topic_id = TopicId(note.folder.split("/")[1])
+        return self._manager.image.remote.pointers.get(topic_id, {}) if self._is_own(note) else {}
+
+    async def _unused_in_taken(self, note: DeletionNote) -> dict[str, int]:
+        """Return the parts in taken folders that have expired, or that the restore has left out."""
+        if not (pointers := self._pointers_of(note)):
+            return {}
+        parts = await self._parts_in(await self._owned(note, await taken_folders(self._store, note.folder)))
+        noted = {name for each in await read_notes(self._store, note.folder) for name in each.note.objects}
+
+        def is_unused(name: str) -> bool:
+            pointer, number = pointers.get(_partition(name)), _number(name)
+            if pointer is None or name in noted:
+                return False
+            is_left_out = folder_of(number, "", pointer) != _folder_of(name)
+            return is_left_out or number < pointer.kept_number
+
+        return {name: size for name, size in parts.items() if is_unused(name)}
+
+    async def _user(self, objects: Collection[str], folders: Collection[str]) -> str:
+        """Return a topic of this cluster that uses one of these parts, or has one of these folders as its own."""
+        image, by_folder = self._manager.image, dict[str, list[PartName]]()
+        for name in objects:
+            by_folder.setdefault(_folder_of(name), []).extend(filter(None, [PartName.parse(name)]))
+        for topic_id, topic in image.topic_names.items():
+            if self._folder(topic_id) in folders:
+                return topic
+            for partition, pointer in image.remote.pointers.get(topic_id, {}).items():
+                own = partition_folder(image.cluster_id or "", topic_id, partition)
+                remote = RemoteLog(self._access, own, pointer, is_strict=True)
+                for part in _within(by_folder, own, pointer):
+                    if (
+                        pointer.is_unverified
+                        or await self._manager.loader.read(indexed_name, remote, part.number) == part
+                    ):
+                        return topic
+        return ""
+
+    # --- requests of the operator ------------------------------------------------------------------------------------
+
+    async def pending(self) -> list[PendingDeletion]:
+        """Return the notes of this cluster that have objects. Raises StoreError and LogError."""
+        await self._note_deleted_topics()
+        found = []
+        for stored in await read_notes(self._store, f"{self._manager.image.cluster_id}/"):
+            if (verdict := await self._judge(stored)).objects:
+                note = replace(stored.note, objects=(), due_ms=self._due_ms(stored.note))
+                totals = len(verdict.objects), sum(verdict.objects.values())
+                found.append(PendingDeletion(stored.name, note, *totals, verdict.user, verdict.doubt))
+        await self._store.verify()
+        return found
+
+    async def purge(self, name: str, *, is_forced: bool) -> str:
+        """Carry out a note now. Returns why not, or "". Raises StoreError and LogError."""
+        for stored in await read_notes(self._store, f"{self._manager.image.cluster_id}/"):
+            if stored.name == name:
+                verdict = await self._judge(stored)
+                if verdict.user or (verdict.doubt and not is_forced):
+                    return f"the topic {verdict.user} uses these parts" if verdict.user else verdict.doubt
+                await self._carry_out(stored, verdict)
+        await self._store.verify()
+        self._next_read_ms = 0
+        return ""
+
+    async def resume(self, topic_id: TopicId) -> None:
+        """Withdraw the notes that a copy has written for parts of this topic, and end its divergence."""
+        own = self._folder(topic_id)
+        for stored in await read_notes(self._store, own):
+            user = self._manager.image.topics.get((await self._judge(stored)).user)
+            if user is not None and user.topic_id == topic_id:
+                await remove_note(self._store, stored)
+        await set_diverged(self._store, own, is_diverged=False)
+        self._next_read_ms = 0
+        with suppress(KeyError):
+            del self.held[self._manager.image.topic_names[topic_id]]
+
+
+def _within(by_folder: Mapping[str, Sequence[PartName]], own: str, pointer: RemotePointer) -> Iterator[PartName]:
+    """Yield those parts that have the folder and the number of one that the pointer keeps."""
+    for folder in (*(origin.folder for origin in pointer.origins), own):
+        for part in by_folder.get(folder, ()):
+            is_kept = pointer.kept_number <= part.number and (
+                part.number < pointer.next_number or pointer.is_unverified
+            )
+            if is_kept and folder_of(part.number, own, pointer) == folder:
+                yield part
+
+
+def _has_later_parts(note: DeletionNote, objects: Collection[str]) -> bool:
+    """Return whether the folder of a deleted topic has parts that an interrupted upload cannot explain."""
+    ends = {partition: pointer.next_number for partition, pointer in note.pointers.items()}
+    own = (name for name in objects if name.startswith(note.folder))
+    return bool(note.topic) and any(_number(name) >= ends.get(_partition(name), 0) + PARTS_AT_ONCE for name in own)
+
+
+def _is_part(name: str) -> bool:
+    return PartName.parse(name) is not None and name.split("/")[-2].isdecimal()
+
+
+def _folder_of(name: str) -> str:
+    return name.rpartition("/")[0] + "/"
+
+
+def _partition(name: str) -> int:
+    return int(name.split("/")[-2])
+
+
+def _number(name: str) -> int:
+    return int(name.rpartition("/")[2].partition("-")[0])

@@ -1,0 +1,295 @@
+"""`ottla remote deleted`, `undelete`, `purge` and `resume`: the parts that wait for the end of their grace period."""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from datetime import UTC, datetime
+from functools import partial
+from typing import TYPE_CHECKING
+
+from ottla.client.errors import OttlaError, TopicExists
+from ottla.log.model import TopicId, TopicIdPartition
+from ottla.log.remote.note import DeletionNote
+from ottla.log.remote.part import PartName
+from ottla.log.remote.store import RemoteStore, list_all
+from ottla.log.remote_pointer import NO_POINTER, RemotePointer
+from ottla.protocol.backups import (
+    DeletionsListed,
+    ListDeletionsRequest,
+    PendingDeletion,
+    PointersRestored,
+    Purged,
+    PurgeRequest,
+    RestorePointersRequest,
+    Resumed,
+    ResumeRequest,
+    TakenOver,
+    TakeOverRequest,
+)
+from ottla.raft.metadata.commands import MAX_PARTITIONS_AT_ONCE
+from ottla.raft.metadata.config_tables import DELETE_ON_DISABLE, REMOTE_ENABLE, RESTORE_BACKUP
+from ottla.raft.metadata.image import MetadataImage
+
+from ..backup.nodes import PAUSE_S, Nodes, bounded_gather
+from ..backup.remote_parts import PartitionParts
+from ..backup.restored_parts import CONCURRENCY, latest_parts
+from ..backup.restored_settings import POLICY
+from ..backup.restored_topics import OF_OLD_NODES, RESTORED, RESTORING, count_machines, finish_topics
+from ..incomplete import incomplete, some_of
+from ..output import Output, counted, show_bytes, show_document, show_table, talk
+from ..problems import NotFound, UsageProblem
+from .check import StoreThroughNodes
+
+if TYPE_CHECKING:
+    from ottla.client.client import Client
+
+COLUMNS = ("topic", "id", "reason", "parts", "size", "since", "until", "state")
+RESTORABLE = ("deleted", "turned off", "replaced")
+
+
+async def pending_deletions(client: "Client") -> list[PendingDeletion]:
+    """Return all parts that wait for their deletion, the oldest notes first. Raises OttlaError."""
+    listed = await Nodes(client).send_to_any(ListDeletionsRequest(), DeletionsListed)
+    return sorted(listed.deletions, key=lambda each: each.note.noted_ms)
+
+
+def _id_of(note: DeletionNote) -> str:
+    return note.folder.split("/")[1]
+
+
+def _grouped(deletions: Sequence[PendingDeletion]) -> list[list[PendingDeletion]]:
+    """Group the notes of a topic that have the same reason. Each leader writes its own."""
+    groups = defaultdict(list)
+    for each in deletions:
+        groups[each.note.folder, each.note.reason].append(each)
+    # A copy of the cluster, or an interrupted node, may have noted the deletion of a topic, too.
+    return [each[-1:] if reason == "deleted" else each for (_, reason), each in groups.items()]
+
+
+def _time(time_ms: int) -> str:
+    return datetime.fromtimestamp(time_ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+def _state(group: Sequence[PendingDeletion]) -> str:
+    if user := next((each.user for each in group if each.user), ""):
+        return f"held: the topic {user} uses these parts"
+    return next((f"held: {each.doubt}" for each in group if each.doubt), "waiting")
+
+
+def show_deletions(deletions: Sequence[PendingDeletion], output: Output) -> None:
+    """Print a row for each topic and reason."""
+    rows, is_table = [], output is Output.table
+    for group in _grouped(deletions):
+        note, size = group[0].note, sum(each.size_bytes for each in group)
+        rows.append(
+            {
+                "topic": note.topic or None,
+                "id": _id_of(note),
+                "reason": note.reason,
+                "parts": sum(each.parts for each in group),
+                **({"size": show_bytes(size)} if is_table else {"size_bytes": size}),
+                "since": _time(note.noted_ms),
+                "until": _time(min(each.note.due_ms for each in group)),
+                "state": _state(group),
+            }
+        )
+    if not is_table:
+        show_document(rows, output)
+    elif not rows:
+        talk("No parts wait for their deletion.")
+    else:
+        show_table(rows, COLUMNS)
+        talk("To bring a topic's uploaded records back: ottla remote undelete TOPIC")
+        if any(each.note.reason == "taken over" for each in deletions):
+            talk("Parts that a restore has left out stay until you purge them.")
+        if any(each.user == each.note.topic and each.user for each in deletions):
+            talk("To withdraw what a copy of this cluster has noted for a topic: ottla remote resume TOPIC")
+
+
+def chosen(deletions: Sequence[PendingDeletion], topic: str) -> list[PendingDeletion]:
+    """Return the notes of the topics with this name or id. Raises NotFound."""
+    if found := [each for each in deletions if topic in (each.note.topic, _id_of(each.note))]:
+        return found
+    raise NotFound(
+        f"no parts of {topic} wait for their deletion.",
+        hint="It had no uploaded records, or its grace period is over. To list all: ottla remote deleted",
+    )
+
+
+# --- purging and resuming ---------------------------------------------------------------------------------------------
+
+
+def purge_question(deletions: Sequence[PendingDeletion]) -> str:
+    """Return the prompt, which says what is lost."""
+    counted_once = [each for group in _grouped(deletions) for each in group]
+    names = sorted({each.note.topic or _id_of(each.note) for each in deletions})
+    parts, size = sum(each.parts for each in counted_once), sum(each.size_bytes for each in counted_once)
+    return (
+        f"Delete {counted(parts, 'part')} of {some_of(names)} ({show_bytes(size)}) from the remote store now? Their "
+        "records cannot be brought back, also not by a backup in the store."
+    )
+
+
+async def purge(client: "Client", deletions: Sequence[PendingDeletion], *, is_forced: bool) -> None:
+    """Delete the parts of these notes. Raises OttlaError, before anything is deleted if one of them is held."""
+    for each in deletions:
+        if each.user or (each.doubt and not is_forced):
+            hint = "" if each.user else "If no other cluster needs them, --force deletes them for good."
+            problem = f"nothing was deleted, because the parts of {each.note.topic or _id_of(each.note)} are"
+            raise OttlaError(f"{problem} {_state([each])}.", code="OTTLA-POLICY-VIOLATION", hint=hint)
+    for each in deletions:
+        await Nodes(client).send_to_any(PurgeRequest(each.name, is_forced), Purged)
+    talk("Deleted the parts. Backups keep their copies of the records that were not uploaded at their time.")
+
+
+async def resume(client: "Client", topics: Collection[str]) -> None:
+    """Let these topics go on with the records in their logs. Raises OttlaError."""
+    nodes = Nodes(client)
+    _, image = await nodes.read_metadata()
+    if unknown := [name for name in topics if name not in image.topics]:
+        raise NotFound(f"there is no topic {unknown[0]}.")
+    for name in topics:
+        await nodes.send_to_all(ResumeRequest(image.topics[name].topic_id), Resumed)
+    talk(f"Uploads and deletions of {some_of(list(topics))} go on. To list the parts given up: ottla remote deleted")
+
+
+# --- bringing a topic back --------------------------------------------------------------------------------------------
+
+
+class _NotedParts(PartitionParts):
+    """The parts of a partition up to ``last``. Those after it are of a later life, or of another history."""
+
+    def __init__(self, store: RemoteStore, folder: str, known: RemotePointer) -> None:
+        super().__init__(store, folder, RemotePointer(known.start_offset, origins=known.origins))
+        self._last = None if known.newest is None else PartName.of(known.newest)
+
+    async def list_all(self) -> None:
+        await super().list_all()
+        if (last := self._last) is not None:
+            self.sizes = {name: size for name, size in self.sizes.items() if name.number < last.number or name == last}
+
+
+async def undelete(client: "Client", topic: str, new_name: str | None = None) -> None:
+    """Create a topic with the uploaded records of one that was deleted, or has given them up. Raises OttlaError.
+
+    If an attempt before was interrupted, this resumes it.
+    """
+    nodes = Nodes(client)
+    await nodes.refresh()
+    _, image = await nodes.read_metadata()
+    if await _finish_interrupted(client, image, topic, new_name or topic):
+        return
+    notes = _notes_to_restore(await pending_deletions(client), topic)
+    note, name = notes[-1], new_name or notes[-1].topic
+    if not name:
+        raise UsageProblem("the name of this topic is not known.", hint="Give it one: --as NAME")
+    mark, present = f"undelete-{_id_of(note)}", image.topics.get(name)
+    if present is not None and not present.configs.get(RESTORE_BACKUP, "").endswith(mark):
+        raise TopicExists(
+            f"there is a topic {name} already, so nothing was brought back.",
+            hint=f"Give the old records another name: ottla remote undelete {topic} --as {name}-old",
+        )
+    count, pointers, problems = await _plan(nodes, image, notes)
+    if present is None:
+        left_out = {*OF_OLD_NODES, REMOTE_ENABLE, DELETE_ON_DISABLE, POLICY}
+        configs = {key: value for key, value in note.configs.items() if key not in left_out}
+        await client.admin.create_topic(
+            name,
+            partitions=count,
+            replication=min(note.replication or 3, count_machines(client)),
+            config={**configs, POLICY: "delete", RESTORE_BACKUP: RESTORING + mark},
+        )
+    topic_id = (await nodes.read_metadata())[1].topics[name].topic_id
+    await _attach(nodes, topic_id, pointers)
+    if note.reason == "deleted":
+        await nodes.send_to_any(TakeOverRequest(topic_id), TakenOver)
+    await finish_topics(client, mark, [name])
+    _report(name, note, pointers)
+    if problems:
+        raise incomplete(" ".join(problems[:3]))
+
+
+async def _finish_interrupted(client: "Client", image: MetadataImage, topic: str, name: str) -> bool:
+    """Finish an attempt that has taken the parts over, so that they are no longer listed."""
+    mark = image.topics[name].configs.get(RESTORE_BACKUP, "") if name in image.topics else ""
+    mark = mark.removeprefix(RESTORING).removeprefix(RESTORED)
+    if not mark.startswith("undelete-") or any(mark.endswith(_id_of(n.note)) for n in await pending_deletions(client)):
+        return False
+    await Nodes(client).send_to_any(TakeOverRequest(image.topics[name].topic_id), TakenOver)
+    await finish_topics(client, mark, [name])
+    talk(f"Finished bringing back {topic}.")
+    return True
+
+
+def _notes_to_restore(deletions: Sequence[PendingDeletion], topic: str) -> list[DeletionNote]:
+    """Return the newest notes of the topic with this name or id. Raises NotFound and UsageProblem."""
+    groups = _grouped(chosen([each for each in deletions if each.note.reason in RESTORABLE], topic))
+    if len(ids := {_id_of(each[0].note) for each in groups}) > 1:
+        hint = "Name one by its id. To list them with their dates: ottla remote deleted"
+        raise UsageProblem(f"{len(ids)} topics had the name {topic}.", hint=hint)
+    # A deleted topic may have no parts of its own left, if its tiering was turned off before.
+    groups = [group for group in groups if any(_has_parts(each.note) for each in group)] or groups
+    return [each.note for each in max(groups, key=lambda group: group[-1].note.noted_ms)]
+
+
+def _has_parts(note: DeletionNote) -> bool:
+    return note.reason != "deleted" or any(each.has_records for each in note.pointers.values())
+
+
+async def _plan(
+    nodes: Nodes, image: MetadataImage, notes: Sequence[DeletionNote]
+) -> tuple[int, dict[int, RemotePointer], list[str]]:
+    """Return the number of partitions, their pointers, and a sentence for each loss. Raises NotFound."""
+    store, note = StoreThroughNodes(nodes, image), notes[-1]
+    known = {partition: pointer for each in notes for partition, pointer in each.pointers.items()}
+    if not note.topic:  # only the listing tells the partitions
+        folders = {each.name.split("/")[2] async for each in list_all(store, note.folder)}
+        known = {int(each): NO_POINTER for each in folders if each.isdecimal()}
+    if note.reason == "deleted" and note.topic:
+        known = {partition: pointer for partition, pointer in known.items() if pointer.has_records}
+    calls = (
+        partial(
+            latest_parts,
+            f"{note.topic or _id_of(note)}-{partition}",
+            _NotedParts(store, f"{note.folder}{partition}/", pointer),
+            note.configs,
+            nodes.clock.now_ms(),
+        )
+        for partition, pointer in known.items()
+    )
+    found = dict(zip(known, await bounded_gather(CONCURRENCY, calls), strict=True))
+    pointers = {partition: each.pointer for partition, each in found.items() if each.pointer is not None}
+    if not pointers:
+        raise NotFound(f"no part of {note.topic or _id_of(note)} can be brought back.")
+    problems = [line for each in found.values() for line in each.problems]
+    problems += [f"Partition {n} has no usable part." for n in sorted(known.keys() - pointers.keys())]
+    return note.partitions or max(known) + 1, pointers, problems
+
+
+async def _attach(nodes: Nodes, topic_id: TopicId, pointers: Mapping[int, RemotePointer]) -> None:
+    """Give the partitions their pointers, and wait until their leaders serve the records."""
+    entries = list(pointers.items())
+    for first in range(0, len(entries), MAX_PARTITIONS_AT_ONCE):
+        some = tuple(entries[first : first + MAX_PARTITIONS_AT_ONCE])
+        await nodes.send_to_any(RestorePointersRequest(topic_id, some, 0), PointersRestored)
+    ends = {TopicIdPartition(topic_id, partition): each.end_offset for partition, each in entries}
+    while True:
+        await nodes.refresh()
+        if all(log.end >= ends[key] for key, log in (await nodes.describe_logs(ends.keys())).items()):
+            return
+        await asyncio.sleep(PAUSE_S)
+
+
+def _report(name: str, note: DeletionNote, pointers: Mapping[int, RemotePointer]) -> None:
+    offsets = sum(each.end_offset - each.start_offset for each in pointers.values())
+    size = show_bytes(sum(each.size_bytes for each in pointers.values()))
+    talk(f"Brought back {name} with its uploaded records: up to {counted(offsets, 'record')}, {size}.")
+    if note.reason == "deleted":
+        talk(
+            "The records that were not uploaded are lost, and so are the offsets of its groups. New records get the "
+            "offsets after the uploaded ones."
+        )
+    else:
+        talk(f"The parts still belong to {note.topic}, and stay for as long as {name} uses them.")
+    if not note.topic:
+        talk("Warning: its settings are not known, so the cluster's defaults apply, including the retention.")

@@ -1,0 +1,91 @@
+"""Notes of objects that will be deleted after the grace period. They are in the store, where all its users see them.
+
+    deleted/CLUSTER/TOPIC-ID/MS-CRC           a DeletionNote, as JSON with this CRC-32C
+    deleted/CLUSTER/TOPIC-ID/MS-CRC.used-MS   empty: at that time, a cluster still used objects of the note
+    deleted/CLUSTER/TOPIC-ID/diverged         empty: a leader has found parts that do not fit its log
+
+A copy of a cluster has the same ids as the original, so neither can tell from its own metadata that an object is
+unused. The last two kinds of files are how one of them stops the deletions of the other.
+"""
+
+from contextlib import suppress
+from typing import NamedTuple
+
+import msgspec
+
+from ..batch.checksum import crc32c
+from .note import DeletionNote
+from .store import ObjectExists, ObjectMissing, RemoteStore, StoreError, list_all
+
+NOTES = "deleted/"
+USED, DIVERGED = ".used-", "diverged"
+READS = 3
+
+
+class StoredNote(NamedTuple):
+    """A note with the name of its object, and the times at which clusters have objected to it."""
+
+    name: str
+    note: DeletionNote
+    used_ms: tuple[int, ...]
+    is_diverged: bool  # whether its topic has that file
+
+
+async def write_note(store: RemoteStore, note: DeletionNote) -> None:
+    """Store a note."""
+    data = msgspec.json.encode(note)
+    await _create(store, f"{NOTES}{note.folder}{note.noted_ms}-{crc32c(data):08x}", data)
+
+
+async def _read_note(store: RemoteStore, name: str) -> DeletionNote:
+    for _ in range(READS):
+        if name.endswith(f"-{crc32c(data := await store.read(name)):08x}"):
+            with suppress(msgspec.MsgspecError):
+                return msgspec.json.decode(data, type=DeletionNote)
+    raise StoreError(f"the deletion note {name} is damaged, or of a later release. Deleting it keeps its objects")
+
+
+async def read_notes(store: RemoteStore, folder: str = "") -> list[StoredNote]:
+    """Return the notes of the topic or the cluster with this folder, or all."""
+    names = [each.name async for each in list_all(store, NOTES + folder)]
+    used: dict[str, list[int]] = {}
+    for name, _, time_ms in (each.partition(USED) for each in names):
+        if time_ms.isdecimal():
+            used.setdefault(name, []).append(int(time_ms))
+    found, markers = [], {each for each in names if each.endswith(DIVERGED)}
+    for name in names:
+        if name.rpartition("/")[2].partition("-")[0].isdecimal() and USED not in name:
+            with suppress(ObjectMissing):  # another node has carried it out
+                note = await _read_note(store, name)
+                found.append(StoredNote(name, note, tuple(used.get(name, ())), _marker(note.folder) in markers))
+    return found
+
+
+async def object_to(store: RemoteStore, stored: StoredNote, now_ms: int) -> None:
+    """Record that objects of a note are in use, in place of the earlier objections."""
+    await _create(store, f"{stored.name}{USED}{now_ms}", b"")
+    await store.delete(_objections(stored))
+
+
+async def remove_note(store: RemoteStore, stored: StoredNote) -> None:
+    """Remove a note. If that is interrupted, it must not stay without its objections."""
+    await store.delete([stored.name])
+    await store.delete(_objections(stored))
+
+
+async def set_diverged(store: RemoteStore, folder: str, *, is_diverged: bool) -> None:
+    """Create or remove the file that stops all delayed deletions of the topic with this folder."""
+    await (_create(store, _marker(folder), b"") if is_diverged else store.delete([_marker(folder)]))
+
+
+def _marker(folder: str) -> str:
+    return f"{NOTES}{folder}{DIVERGED}"
+
+
+def _objections(stored: StoredNote) -> list[str]:
+    return [f"{stored.name}{USED}{time_ms}" for time_ms in stored.used_ms]
+
+
+async def _create(store: RemoteStore, name: str, data: bytes) -> None:
+    with suppress(ObjectExists):
+        await store.create(name, [data])

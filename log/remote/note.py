@@ -1,0 +1,25 @@
+"""The format of a deletion note. deletion_notes.py keeps the notes in the store."""
+
+from collections.abc import Mapping
+from typing import Literal
+
+import msgspec
+
+from ..remote_pointer import RemotePointer
+
+Reason = Literal["deleted", "turned off", "leftovers", "replaced", "taken over"]
+
+
+class DeletionNote(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Why the topic with this ``folder`` no longer needs some objects, and what is needed to bring them back."""
+
+    reason: Reason
+    folder: str
+    noted_ms: int
+    due_ms: int
+    topic: str = ""  # empty if it was deleted below feature level 4; the next four fields are empty then, too
+    partitions: int = 0
+    replication: int = 0
+    configs: Mapping[str, str] = {}
+    pointers: Mapping[int, RemotePointer] = {}  # by partition; ``newest`` is the last part to bring back
+    objects: tuple[str, ...] = ()  # empty for "deleted" and "taken over", which concern whole folders
