@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from ottla.client.errors import OttlaError
 from ottla.log.environment.storage import Buffer
 from ottla.log.model import TopicId, TopicIdPartition
-from ottla.log.remote.deletion_notes import read_notes
+from ottla.log.remote.deletion_notes import StoredNote, read_notes
 from ottla.log.remote.ownership import is_ownership_file, read_owner
 from ottla.log.remote.part import PartName, before_number, folder_of, partition_folder, precedes, topic_folder
 from ottla.log.remote.store import PAGE, ObjectMissing, StoredObject, StoreError, list_all
@@ -120,6 +120,7 @@ class _Checker:
         self._bar = bar
 
     async def run(self) -> None:
+        notes = await read_notes(self._store, f"{self._cluster_id}/")
         unseen = {TopicIdPartition(topic, n) for topic, each in self._image.remote.pointers.items() for n in each}
         waiting: list[tuple[TopicIdPartition, dict[PartName, int]]] = []
         async for key, sizes in self._folders():
@@ -131,7 +132,7 @@ class _Checker:
         waiting += [(key, {}) for key in sorted(unseen)]
         await bounded_gather(PARTITIONS_AT_ONCE, [partial(self._check, *each) for each in waiting])
         await self._drop_lost()
-        await self._drop_noted()
+        await self._drop_noted(notes)
 
     async def _folders(self) -> AsyncIterator[tuple[TopicIdPartition, dict[PartName, int]]]:
         """Yield the parts in the folder of each partition, from one listing of the cluster's folder."""
@@ -238,11 +239,11 @@ class _Checker:
                 return part if part.end_offset > parts.pointer.start_offset else None
         return None
 
-    async def _drop_noted(self) -> None:
+    async def _drop_noted(self, earlier: Sequence[StoredNote]) -> None:
         """Count the unused objects that wait for the end of their grace period as pending."""
         if not any(each.kind == UNUSED and each.topic_id for each in self.report.findings):
             return
-        notes = [each.note for each in await read_notes(self._store, f"{self._cluster_id}/")]
+        notes = [each.note for each in (*earlier, *await read_notes(self._store, f"{self._cluster_id}/"))]
         noted = {name for note in notes for name in note.objects}
         deleted = tuple(note.folder for note in notes if note.reason == "deleted")
         found = self.report.findings
