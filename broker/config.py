@@ -13,7 +13,6 @@ from typing import Any
 
 import msgspec
 
-from ottla.log.remote.access import LIKE_URL, BadAccess, is_bucket_url
 from ottla.protocol.errors import ConfigError
 from ottla.protocol.text_files import one_line_end, read_text
 from ottla.protocol.units import plain_setting
@@ -136,15 +135,8 @@ def _check_issuer(settings: Settings) -> None:
 def _check_remote(settings: Settings) -> None:
     """Check the settings of the remote store. Clients can read them, so none may contain a key. Raises ConfigError."""
     url, endpoint = settings.remote_storage_url, settings.remote_storage_endpoint
-    for field in ("remote_storage_url", "remote_storage_endpoint"):
-        if LIKE_URL.match(text := getattr(settings, field) or "") and set(text) & set("@?#"):
-            raise ConfigError(
-                f"{setting_name(field)} has a login or a query.", hint="Keys belong in remote.storage.key.file."
-            )
-    try:
-        is_bucket = url is not None and is_bucket_url(url)
-    except BadAccess as error:
-        raise ConfigError(f"remote.storage.url: {error.message}", hint=error.hint) from None
+    _check_no_login("remote.storage.endpoint", endpoint or "")
+    is_bucket = url is not None and _is_bucket(url)
     for name in ("endpoint", "region", "key_file", "cloud_login"):
         if getattr(settings, f"remote_storage_{name}") and not is_bucket:
             raise ConfigError(
@@ -155,6 +147,22 @@ def _check_remote(settings: Settings) -> None:
         raise ConfigError("remote.storage.endpoint is no URL.", hint="For example https://storage.example.com.")
     if settings.remote_storage_key_file and settings.remote_storage_cloud_login:
         raise ConfigError("remote.storage.key.file and remote.storage.cloud.login are both set.", hint="Set only one.")
+
+
+def _is_bucket(url: str) -> bool:
+    from ottla.log.remote.access import LIKE_URL, BadAccess, is_bucket_url  # a node without a store loads none of this
+
+    if LIKE_URL.match(url):
+        _check_no_login("remote.storage.url", url)
+    try:
+        return is_bucket_url(url)
+    except BadAccess as error:
+        raise ConfigError(f"remote.storage.url: {error.message}", hint=error.hint) from None
+
+
+def _check_no_login(name: str, url: str) -> None:
+    if set(url) & set("@?#"):
+        raise ConfigError(f"{name} has a login or a query.", hint="Keys belong in remote.storage.key.file.")
 
 
 def _check_external(settings: Settings) -> None:
