@@ -42,7 +42,6 @@ STEPS = {
 UNCHECKED = (
     "docs/internals/",
     "docs/guides/coming-from-kafka.md",  # translates Kafka's commands
-    "docs/guides/tiered-storage.md",
 )
 
 

@@ -41,7 +41,7 @@ def removal_loss(name: str, topic: "TopicDescription | None") -> str:
     return f"{size}The records on the disks are deleted for good. {uploaded_records(name, topic)}".rstrip()
 
 
-def uploaded_records(name: str, topic: "TopicDescription | None") -> str:
+def uploaded_records(name: str, topic: "TopicDescription | None", option: str = "") -> str:
     """Return what becomes of the uploaded records of a deleted topic. It is empty if there are none."""
     if topic is None or any(each.problem for each in topic.partitions):
         which = "Uploaded records, if it has any,"
@@ -50,14 +50,14 @@ def uploaded_records(name: str, topic: "TopicDescription | None") -> str:
     else:
         return ""
     return (
-        f"{which} are deleted after the grace period, three days by default. From feature level 4 on, this brings "
-        f"them back until then: ottla remote undelete {name}"
+        f"{which} are deleted after the grace period, three days by default. Until then, this brings them back: "
+        f"ottla remote undelete {name}{option}"
     )
 
 
 def tiering_loss(name: str, topic: "TopicDescription | None") -> list[str]:
     """Return what turning tiering off loses, if anything."""
-    uploaded = uploaded_records(name, topic)
+    uploaded = uploaded_records(name, topic, f" --as {name}-old")
     return [f"Records that are only in the remote store leave the topic. {uploaded}"] if uploaded else []
 
 

@@ -75,5 +75,5 @@ export function Topic({ name, tab = 'records', query, setQuery }) {
     ${deleting && html`<${Confirm} title=${`Delete ${name}?`} name=${name} action="Delete the topic" command=${`ottla topic rm ${name}`} close=${() => setDeleting(false)}
       run=${async () => { await send('DELETE', `v1/topics/${encodeURIComponent(name)}`); go('topics'); }}>
       <p>This deletes the topic and its records${poll.data ? ` (about ${whole(poll.data.partitions.reduce((sum, each) => sum + (each.end - each.start), 0))})` : ''}. Those on the disks are gone for good.</p>
-      ${uploaded > 0 && html`<p>The uploaded records (${bytes(uploaded)}) are deleted after the grace period, three days by default. From feature level 4 on, <code>ottla remote undelete ${name}</code> brings them back until then.</p>`}<//>`}`;
+      ${uploaded > 0 && html`<p>The uploaded records (${bytes(uploaded)}) are deleted after the grace period, three days by default. <code>ottla remote undelete ${name}</code> brings them back until then.</p>`}<//>`}`;
 }
