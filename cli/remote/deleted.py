@@ -45,6 +45,8 @@ if TYPE_CHECKING:
 
 COLUMNS = ("topic", "id", "reason", "parts", "size", "since", "until", "state")
 RESTORABLE = ("deleted", "turned off", "replaced")
+MARK = "dead-"
+"""It stands for a backup's name in ``restore.backup``, which takes only hexadecimal digits and hyphens."""
 
 
 async def pending_deletions(client: "Client") -> list[PendingDeletion]:
@@ -169,6 +171,10 @@ class _NotedParts(PartitionParts):
             self.sizes = {name: size for name, size in self.sizes.items() if name.number < last.number or name == last}
 
 
+def _mark_of(note: DeletionNote) -> str:
+    return MARK + _id_of(note).encode().hex()
+
+
 async def undelete(client: "Client", topic: str, new_name: str | None = None) -> None:
     """Create a topic with the uploaded records of one that was deleted, or has given them up. Raises OttlaError.
 
@@ -183,7 +189,7 @@ async def undelete(client: "Client", topic: str, new_name: str | None = None) ->
     note, name = notes[-1], new_name or notes[-1].topic
     if not name:
         raise UsageProblem("the name of this topic is not known.", hint="Give it one: --as NAME")
-    mark, present = f"undelete-{_id_of(note)}", image.topics.get(name)
+    mark, present = _mark_of(note), image.topics.get(name)
     if present is not None and not present.configs.get(RESTORE_BACKUP, "").endswith(mark):
         raise TopicExists(
             f"there is a topic {name} already, so nothing was brought back.",
@@ -213,7 +219,7 @@ async def _finish_interrupted(client: "Client", image: MetadataImage, topic: str
     """Finish an attempt that has taken the parts over, so that they are no longer listed."""
     mark = image.topics[name].configs.get(RESTORE_BACKUP, "") if name in image.topics else ""
     mark = mark.removeprefix(RESTORING).removeprefix(RESTORED)
-    if not mark.startswith("undelete-") or any(mark.endswith(_id_of(n.note)) for n in await pending_deletions(client)):
+    if not mark.startswith(MARK) or any(mark == _mark_of(each.note) for each in await pending_deletions(client)):
         return False
     await Nodes(client).send_to_any(TakeOverRequest(image.topics[name].topic_id), TakenOver)
     await finish_topics(client, mark, [name])
