@@ -529,9 +529,9 @@ class RemoteLogManager:
             tuple(sorted({(each.name.topic, state.jobs.is_out_of_date) for each, state in self._diverged().items()})),
             tuple(sorted(self.deletions.held.items())),
             sum(
-                each.leader is not None and not state.jobs.has_swept
-                for each, state in self._leaderships.items()
-                if each.pointer.has_records
+                not self._leadership(each).jobs.has_swept
+                for each in self._manager.replicas.values()  # also those that no pass has seen as leaders yet
+                if each.leader is not None and each.pointer.has_records
             ),
         )
 
