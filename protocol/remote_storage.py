@@ -71,7 +71,7 @@ class RemoteStoreDescription(msgspec.Struct, array_like=True, frozen=True):
     failures: tuple[RemoteFailure, ...] = ()
     diverged: tuple[tuple[str, bool], ...] = ()  # topics that it leads, and whether this cluster is out of date
     held: tuple[tuple[str, str], ...] = ()  # topics, and why their delayed deletions are held
-    unchecked: int = 0  # partitions that it leads, and has not compared with the store yet
+    unchecked: int = 0  # partitions that it may lead, and has not compared with the store yet
 
 
 class RemoteProblem(NamedTuple):

@@ -491,6 +491,13 @@ class RemoteLogManager:
     def _diverged(self) -> dict[Replica, _Leadership]:
         return {each: state for each, state in self._leaderships.items() if each.leader and state.jobs.foreign}
 
+    def _is_unchecked(self, replica: Replica) -> bool:
+        """Return whether a tiered replica has no role yet, or leads and has not compared its log with the store."""
+        if not replica.log.config.is_tiered or replica.follower is not None:
+            return False
+        state = self._leaderships.get(replica)
+        return state is None or state.jobs.epoch != replica.leader_epoch or not state.jobs.has_swept
+
     async def resume(self, topic_id: TopicId) -> None:
         """Let the partitions of a topic that this node leads give up the parts of another history.
 
@@ -528,11 +535,7 @@ class RemoteLogManager:
             store.failures.current(),
             tuple(sorted({(each.name.topic, state.jobs.is_out_of_date) for each, state in self._diverged().items()})),
             tuple(sorted(self.deletions.held.items())),
-            sum(
-                not self._leadership(each).jobs.has_swept
-                for each in self._manager.replicas.values()  # also those that no pass has seen as leaders yet
-                if each.leader is not None and each.pointer.has_records
-            ),
+            sum(map(self._is_unchecked, self._manager.replicas.values())),
         )
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:

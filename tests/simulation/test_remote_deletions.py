@@ -1,0 +1,356 @@
+"""No single mistake erases the remote store: deleted topics, copies of a cluster, and tiering that is turned off."""
+
+import asyncio
+import json
+from typing import Any
+
+import pytest
+
+from ottla.broker.remote import deletions
+from ottla.cli.backup.in_store import diverged_topics
+from ottla.cli.backup.nodes import Nodes
+from ottla.cli.output import Output
+from ottla.cli.remote import deleted
+from ottla.cli.remote.check import check_store
+from ottla.cli.remote.deleted import pending_deletions, purge, resume, show_deletions, undelete
+from ottla.client.errors import OttlaError, TopicExists
+from ottla.log.remote.note import DeletionNote
+from ottla.protocol.backups import Purged, PurgeRequest
+from ottla.protocol.remote_storage import remote_problems
+from ottla.raft.metadata import remote_decisions, replay
+from ottla.raft.metadata.image_codec import decode_image, encode_image
+
+from .test_restore_from_store import back_up, folder_of, lost, parts_in, restore_into, run_new, trim
+from .tiered import CONFIG, Tiered, run_tiered
+
+GRACE_S, DAY_S = 30, 10
+DEFAULTS = {"remote_delete_grace_ms": None}
+OFF = {"remote.storage.enable": "false", "remote.log.delete.on.disable": "true"}
+
+
+@pytest.fixture(autouse=True)
+def _short_days(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, seconds in (("DAY_MS", DAY_S), ("GRACE_MS", GRACE_S), ("OBJECTION_MS", GRACE_S)):
+        monkeypatch.setattr(deletions, name, seconds * 1000)
+    monkeypatch.setattr(deletions, "HELD_S", 2.0)
+
+
+def run(story: Any, **options: Any) -> None:
+    run_tiered(story, settings=DEFAULTS, **options)
+
+
+async def fill(t: Tiered, count: int = 30) -> dict[int, bytes]:
+    """Write records, and return all that are uploaded."""
+    await t.write(count)
+    await t.until_offloaded()
+    await asyncio.sleep(2)
+    return {offset: value for offset, value in t.written.items() if offset < t.pointer.end_offset}
+
+
+async def problems(t: Tiered) -> list[str]:
+    nodes = (await t.client.admin.describe_cluster()).nodes
+    stores = {node.details.node_id: node.details.remote for node in nodes if node.details}
+    return [f"{each.text} {each.remedy}" for each in remote_problems(stores)]
+
+
+async def until_empty(t: Tiered, seconds: float = GRACE_S + 10) -> None:
+    await t.cluster.until(lambda: list(t.store.objects) == ["store-id"], "empty", seconds)
+
+
+async def restart_all(t: Tiered, disks: dict[str, Any] | None = None) -> None:
+    for host in t.cluster.hosts:
+        t.cluster.kill(host)
+    for host, disk in (disks or {}).items():
+        t.cluster.members[host].storage = disk.copy()
+    t.cluster.start_all()
+    await t.cluster.until(t.cluster.in_sync, "in sync")
+
+
+def snapshot(t: Tiered) -> dict[str, Any]:
+    return {host: member.storage.copy() for host, member in t.cluster.members.items()}
+
+
+# --- deleted topics ---------------------------------------------------------------------------------------------------
+
+
+def test_a_deleted_topic_is_listed_and_comes_back_after_a_restart_of_all_nodes(capsys: Any) -> None:
+    async def story(t: Tiered) -> None:
+        t.written = await fill(t)
+        parts = parts_in(t.store.objects, folder_of(t))
+        await t.client.admin.delete_topic("t")
+        await restart_all(t)
+        await asyncio.sleep(GRACE_S / 2)
+        show_deletions(await pending_deletions(t.client), Output.json)
+        (row,) = json.loads(capsys.readouterr().out)
+        size = sum(len(t.store.objects[name]) for name in parts)
+        assert (row["topic"], row["reason"], row["parts"], row["size_bytes"]) == ("t", "deleted", len(parts), size)
+        assert not (await check_store(t.client, False)).findings
+        await undelete(t.client, "t")
+        assert t.image().topics["t"].configs["retention.ms"] == "-1"
+        await fill(t)
+        await asyncio.sleep(2 * GRACE_S)
+        assert await t.read() == t.written
+        assert (await pending_deletions(t.client), await problems(t)) == ([], [])
+        await t.client.admin.delete_topic("t")
+        await until_empty(t)
+
+    run(story)
+
+
+@pytest.mark.parametrize("step", ["_attach", "finish_topics"])
+def test_an_interrupted_undelete_is_resumed_and_a_new_topic_keeps_its_name(step: str, monkeypatch: Any) -> None:
+    async def fail(*arguments: Any) -> None:
+        raise OttlaError("interrupted")
+
+    async def story(t: Tiered) -> None:
+        uploaded = await fill(t)
+        await t.client.admin.delete_topic("t")
+        await t.client.admin.create_topic("t", partitions=1, config=CONFIG)
+        with pytest.raises(TopicExists) as refused:
+            await undelete(t.client, "t")
+        assert "--as" in refused.value.hint
+        with monkeypatch.context() as patch, pytest.raises(OttlaError, match="interrupted"):  # noqa: PT012
+            patch.setattr(deleted, step, fail)
+            await undelete(t.client, "t", "old")
+        await undelete(t.client, "t", "old")
+        await asyncio.sleep(GRACE_S + 5)
+        assert await t.read(topic="old") == uploaded
+        assert "restore.backup" not in t.image().topics["old"].configs
+
+    run(story)
+
+
+def test_without_its_details_a_topic_comes_back_by_its_id(monkeypatch: Any) -> None:
+    monkeypatch.setattr(replay, "DELETED_TOPICS_LEVEL", 99)
+
+    async def story(t: Tiered) -> None:
+        uploaded, topic_id = await fill(t), t.image().topics["t"].topic_id
+        await t.client.admin.delete_topic("t")
+        await undelete(t.client, topic_id, "t")
+        assert await t.read() == uploaded
+
+    run(story)
+
+
+def test_the_details_of_a_deleted_topic_are_in_snapshots_until_the_store_has_them() -> None:
+    async def story(t: Tiered) -> None:
+        await fill(t)
+        topic, pointer = t.image().topics["t"], t.pointer
+        t.store.unreachable = set(t.cluster.hosts)
+        await t.client.admin.delete_topic("t")
+        await t.cluster.until(lambda: "t" not in t.image().topics, "deleted")
+        assert decode_image(encode_image(t.image())).remote.deleted_details == {topic.topic_id: (topic, [(0, pointer)])}
+        t.store.heal()
+        await t.cluster.until(lambda: not t.image().remote.deleted_details, "noted")
+
+    run(story)
+
+
+@pytest.mark.parametrize("how", ["purge", "cluster's delay"])
+def test_a_purge_or_an_explicit_delay_deletes_before_the_grace_period_ends(how: str) -> None:
+    async def story(t: Tiered) -> None:
+        await fill(t)
+        if how != "purge":
+            await t.client.admin.alter_broker_config(None, {"log.segment.delete.delay.ms": 1_000})
+        await t.client.admin.delete_topic("t")
+        if how == "purge":
+            await purge(t.client, await pending_deletions(t.client), is_forced=False)
+        await until_empty(t, 0 if how == "purge" else 6)
+
+    run(story)
+
+
+def test_a_topic_that_reads_the_parts_of_a_deleted_one_holds_them() -> None:
+    async def story(t: Tiered) -> None:
+        await fill(t)
+        await back_up(t)
+        await restore_into(t, t.image().cluster_id, prefix="test.", pattern="t")
+        await t.client.admin.delete_topic("t")
+        await asyncio.sleep(GRACE_S + DAY_S)
+        (pending,) = await pending_deletions(t.client)
+        with pytest.raises(OttlaError, match=r"test\.t uses"):
+            await Nodes(t.client).send_to_any(PurgeRequest(pending.name, True), Purged)
+        assert await t.read(topic="test.t") == t.written
+
+    run(story)
+
+
+# --- copies of a cluster ----------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("later", [12, 60])
+@pytest.mark.parametrize("mistake", ["trim", "delete"])
+def test_a_copy_deletes_no_part_of_the_original(later: int, mistake: str) -> None:
+    async def story(t: Tiered) -> None:
+        await fill(t)
+        old = snapshot(t)
+        await fill(t, later)
+        original, folder = snapshot(t), folder_of(t)
+        parts = {name: t.store.objects[name] for name in parts_in(t.store.objects, folder)}
+        await restart_all(t, old)
+        await t.client.admin.alter_broker_config(None, {"log.segment.delete.delay.ms": 1_000})
+        assert [topic for topic, _ in await diverged_topics(t.client)] == ["t"]
+        assert "ottla remote resume t" in (await problems(t))[0]
+        await (t.client.admin.delete_records("t", {0: 25}) if mistake == "trim" else t.client.admin.delete_topic("t"))
+        await restart_all(t)
+        await asyncio.sleep(GRACE_S + DAY_S)
+        assert await problems(t)
+        assert {name: t.store.objects.get(name) for name in parts} == parts
+        await restart_all(t, original)
+        assert await t.read() == t.written
+        await resume(t.client, ["t"])
+        await asyncio.sleep(GRACE_S + DAY_S)
+        assert (await t.read(), await problems(t), await pending_deletions(t.client)) == (t.written, [], [])
+
+    run(story)
+
+
+def test_a_cluster_that_was_rolled_back_goes_on_when_the_operator_says_so_and_the_other_history_stays_readable() -> (
+    None
+):
+    async def story(t: Tiered) -> None:
+        await fill(t)
+        old, written = snapshot(t), dict(t.written)
+        other = await fill(t, 60)
+        await restart_all(t, old)
+        t.written, created = written, len(parts_in(t.store.objects, ""))
+        await t.write(30)
+        await asyncio.sleep(5)
+        assert len(parts_in(t.store.objects, "")) == created
+        with pytest.raises(OttlaError, match="later records of t"):
+            await back_up(t)
+        await resume(t.client, ["t"])
+        await fill(t, 70)
+        await undelete(t.client, "t", "other")
+        await asyncio.sleep(GRACE_S + DAY_S)
+        assert (await t.read(), await t.read(topic="other"), await problems(t)) == (t.written, other, [])
+        await t.client.admin.delete_topic("other")
+        await t.until_store_is_exact(2 * GRACE_S + DAY_S)
+        assert await t.read() == t.written
+
+    run(story)
+
+
+def test_a_leader_looks_for_the_parts_of_a_running_copy_before_it_deletes() -> None:
+    """The copy began while both had the same parts, so its first sweep found nothing."""
+
+    async def story(t: Tiered) -> None:
+        await fill(t)
+        old, before = snapshot(t), dict(t.store.objects)
+        await fill(t)
+        objects, t.store.objects = t.store.objects, before
+        await restart_all(t, old)
+        assert not await diverged_topics(t.client)
+        t.store.objects = dict(objects)
+        await t.client.admin.delete_records("t", {0: 25})
+        await asyncio.sleep(10)
+        assert objects.items() <= t.store.objects.items()
+        assert await diverged_topics(t.client)
+
+    run(story)
+
+
+def test_the_original_objects_when_a_copy_deletes_an_idle_topic() -> None:
+    async def story(t: Tiered) -> None:
+        await fill(t)
+        original = snapshot(t)
+        await t.client.admin.delete_topic("t")
+        await pending_deletions(t.client)
+        copy = snapshot(t)
+        await restart_all(t, original)
+        await asyncio.sleep(GRACE_S)
+        assert "a copy of this cluster" in (await problems(t))[0]
+        await restart_all(t, copy)
+        await asyncio.sleep(DAY_S)
+        with pytest.raises(OttlaError, match="another cluster"):
+            await purge(t.client, await pending_deletions(t.client), is_forced=False)
+        await restart_all(t, original)
+        assert await t.read() == t.written
+
+    run(story)
+
+
+def test_a_deleted_topic_with_many_later_parts_is_held() -> None:
+    note = DeletionNote("deleted", "c/t/", 0, 0, topic="t")
+    assert not deletions._has_later_parts(note, [f"c/t/0/{7:012d}-x"])
+    assert deletions._has_later_parts(note, [f"c/t/0/{8:012d}-x"])
+
+
+@pytest.mark.long
+def test_a_taken_over_folder_stays_for_the_grace_period_and_left_out_parts_until_they_are_purged(
+    monkeypatch: Any,
+) -> None:
+    old = lost()
+
+    async def story(t: Tiered) -> None:
+        await restore_into(t, takes_over=True)
+        await trim(t, 50)
+        assert parts_in(t.store.objects, old.folder) == parts_in(old.objects, old.folder)
+        await asyncio.sleep(GRACE_S + 5)
+        assert t.numbers()[0] == t.pointer.kept_number > 0
+        assert t.numbers()[-1] >= t.pointer.next_number
+        await purge(t.client, await pending_deletions(t.client), is_forced=False)
+        await t.until_store_is_exact(0)
+        assert await t.read() == {offset: value for offset, value in old.backed_up.items() if offset >= 50}
+
+    monkeypatch.setattr(deletions.DelayedDeletions, "_grace_for", lambda *_: GRACE_S * 1000)
+    run_new(story, old.objects)
+
+
+# --- turning tiering off ----------------------------------------------------------------------------------------------
+
+
+def test_turning_off_keeps_the_records_on_the_disks_also_on_a_node_that_was_down() -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(40)
+        await t.cluster.until(lambda: t.pointer.end_offset > 30, "uploaded")
+        absent = next(host for host in t.cluster.hosts if host != t.leader())
+        t.cluster.kill(absent)
+        await t.client.admin.alter_topic_config("t", OFF)
+        await restart_all(t)
+        await t.client.admin.alter_topic_config("t", {"cleanup.policy": "delete"})
+        await until_empty(t)
+        assert [each.log.log_start_offset for each in t.replicas().values()] == [0, 0, 0]
+        assert await t.read() == t.written
+
+    run(story, config={"local.retention.bytes": -2})
+
+
+@pytest.mark.parametrize("keeps_local", [True, False])
+def test_the_parts_of_a_topic_that_was_turned_off_stay_restorable_while_it_is_tiered_again(
+    keeps_local: bool, monkeypatch: Any
+) -> None:
+    if not keeps_local:
+        monkeypatch.setattr(remote_decisions, "DETACHED_POINTERS_LEVEL", 99)
+
+    async def story(t: Tiered) -> None:
+        uploaded = await fill(t)
+        start = t.replicas()[t.leader()].log.local_start_offset if keeps_local else len(uploaded)
+        await t.client.admin.alter_topic_config("t", OFF)
+        await asyncio.sleep(0 if keeps_local else 3)
+        await t.client.admin.alter_topic_config("t", {"remote.storage.enable": "true"})
+        await fill(t)
+        assert await t.read() == t.written_from(start)
+        await trim(t, 40)
+        await undelete(t.client, "t", "old")
+        await asyncio.sleep(GRACE_S + 5)
+        assert await t.read(topic="old") == uploaded
+        await t.client.admin.delete_topic("old")
+        await t.until_store_is_exact(2 * GRACE_S + DAY_S)
+
+    run(story)
+
+
+def test_uploads_go_on_while_the_store_refuses_deletions() -> None:
+    async def story(t: Tiered) -> None:
+        await fill(t)
+        for _ in range(1_000):
+            t.store.plan("delete", "fail")
+        await t.client.admin.delete_records("t", {0: 20})
+        await t.cluster.until(lambda: t.store.injected["fail"] > 2, "refused")
+        await fill(t)
+        assert t.numbers()[0] == 0
+        t.store.heal()
+        await t.until_store_is_exact()
+
+    run(story)
