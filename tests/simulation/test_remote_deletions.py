@@ -13,6 +13,7 @@ from ottla.cli.output import Output
 from ottla.cli.remote import deleted
 from ottla.cli.remote.check import check_store
 from ottla.cli.remote.deleted import pending_deletions, purge, resume, show_deletions, undelete
+from ottla.client.client import connect
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.log.remote.note import DeletionNote
 from ottla.protocol.backups import Purged, PurgeRequest
@@ -36,7 +37,11 @@ def _short_days(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def run(story: Any, **options: Any) -> None:
-    run_tiered(story, settings=DEFAULTS, **options)
+    async def with_clients(t: Tiered) -> None:
+        async with t.clients:
+            await story(t)
+
+    run_tiered(with_clients, settings=DEFAULTS, **options)
 
 
 async def fill(t: Tiered, count: int = 30) -> dict[int, bytes]:
@@ -64,6 +69,8 @@ async def restart_all(t: Tiered, disks: dict[str, Any] | None = None) -> None:
         t.cluster.members[host].storage = disk.copy()
     t.cluster.start_all()
     await t.cluster.until(t.cluster.in_sync, "in sync")
+    if disks:  # a client does not accept older metadata than it has seen
+        t.client = await t.clients.enter_async_context(connect(t.cluster.servers))
 
 
 def snapshot(t: Tiered) -> dict[str, Any]:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import AsyncExitStack
 from typing import Any
 
 from ottla.broker.api.list_offsets import list_offsets
@@ -42,6 +43,7 @@ class Tiered:
     def __init__(self, cluster: SimulatedCluster, client: Client) -> None:
         self.cluster = cluster
         self.client = client
+        self.clients = AsyncExitStack()  # for a story that connects again
         self.store = cluster.store
         self.written: dict[int, bytes] = {}  # by offset
 
