@@ -12,6 +12,7 @@ A note that is due is held, and reported, while anything suggests that its objec
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
@@ -281,20 +282,22 @@ class DelayedDeletions:
         return self._manager.image.remote.pointers.get(topic_id, {}) if self._is_own(note) else {}
 
     async def _unused_in_taken(self, note: DeletionNote) -> dict[str, int]:
-        """Return the parts in taken folders that have expired, or that the restore has left out."""
+        """Return the parts in taken folders that have expired, or that the restore has left out, as all leftovers."""
         if not (pointers := self._pointers_of(note)):
             return {}
         parts = await self._parts_in(await self._owned(note, await taken_folders(self._store, note.folder)))
         noted = {name for each in await read_notes(self._store, note.folder) for name in each.note.objects}
+        copies = Counter((_folder_of(name), _number(name)) for name in parts)
 
-        def is_unused(name: str) -> bool:
+        async def is_unused(name: str) -> bool:
             pointer, number = pointers.get(_partition(name)), _number(name)
             if pointer is None or name in noted:
                 return False
-            is_left_out = folder_of(number, "", pointer) != _folder_of(name)
-            return is_left_out or number < pointer.kept_number
+            if folder_of(number, "", pointer) != _folder_of(name) or number < pointer.kept_number:
+                return True
+            return copies[_folder_of(name), number] > 1 and not await self._user([name], ())
 
-        return {name: size for name, size in parts.items() if is_unused(name)}
+        return {name: size for name, size in parts.items() if await is_unused(name)}
 
     async def _user(self, objects: Collection[str], folders: Collection[str]) -> str:
         """Return a topic of this cluster that uses one of these parts, or has one of these folders as its own."""
