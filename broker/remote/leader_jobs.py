@@ -277,7 +277,7 @@ class LeaderJobs:
         elif unknown:
             await self._take_next(footers)
             left = [name.within(self._folder) for name in await self._unindexed(sizes) if name in unknown]
-            last = await self._listed_footer(max(foreign), sizes[max(foreign)]) if foreign else None
+            last = await self._last_of_other_history(foreign, sizes)
             other = (
                 None if last is None else replace(self.pointer, start_offset=last.log_start_offset, newest=last.part)
             )
@@ -301,6 +301,14 @@ class LeaderJobs:
                 return same, [each for each in sorted(names) if each >= name]
             same.append(footer)
         return same, []
+
+    async def _last_of_other_history(self, names: Sequence[PartName], sizes: Mapping[PartName, int]) -> Footer | None:
+        """Return the last part with records that the log lacks. Leftovers of this log may have higher numbers."""
+        for name in reversed(names):
+            footer = await self._listed_footer(name, sizes[name])
+            if footer is not None and not await self._has_batches_of(footer):
+                return footer
+        return None
 
     async def _listed_footer(self, name: PartName, size: int) -> Footer | None:
         """Return the footer of an object, or None if no log can use it."""
