@@ -404,7 +404,7 @@ class RemoteLogManager:
     async def _sweep(self, state: _Leadership) -> None:
         looks = state.second_looks
         if state.is_resumed:
-            await state.jobs.sweep(state.jobs.pointer.swept_number, gives_up_foreign=True)
+            await state.jobs.sweep(0, gives_up_foreign=True)  # a copy may have written among the swept parts
             state.is_resumed = False
             return
         if state.is_swept:
@@ -503,11 +503,15 @@ class RemoteLogManager:
 
         Raises StoreError and LogError.
         """
-        for replica, state in self._diverged().items():
-            state.is_resumed |= replica.topic_id == topic_id
+        led = (each for each in self._manager.replicas.values() if each.leader and each.topic_id == topic_id)
+        states = {each: self._leadership(each) for each in led}
+        for replica, state in states.items():
+            state.is_resumed |= bool(state.jobs.foreign) or replica.pointer.has_records
         self._wake.set()
         until_s = self._now_s() + RESUME_S
-        while any(each.topic_id == topic_id for each in self._diverged()):
+        while any(each.leader and self._leadership(each).is_resumed for each in states) or any(
+            each.topic_id == topic_id for each in self._diverged()
+        ):
             if self._now_s() > until_s:
                 raise StoreError(f"not all partitions have resumed yet. The last error: {self.store.last_error}")
             await asyncio.sleep(PASS_S)
