@@ -70,6 +70,12 @@ OPERATOR_TESTS = {
 }
 """The directed tests for bugs that need the procedures and mistakes of tests/simulation/operator."""
 
+STORE_TESTS = {
+    "no_grace_period": "test_a_deleted_topic_is_brought_back",
+    "foreign_parts_are_leftovers": "test_a_cluster_that_was_rolled_back_keeps_the_later_parts",
+}
+"""The directed tests for bugs that need the operator's mistakes with a remote store."""
+
 SEARCHES: dict[str, SeedSearch] = {
     "deletion_told_before_written": SeedSearch(
         "kill-all,comeback",
@@ -234,6 +240,10 @@ SEARCHES: dict[str, SeedSearch] = {
     **{
         bug: SeedSearch("kill,member", test=f"tests/simulation/operator/test_operator.py::{test}")
         for bug, test in OPERATOR_TESTS.items()
+    },
+    **{
+        bug: SeedSearch("kill,member", remote=True, test=f"tests/simulation/operator/test_store_mistakes.py::{test}")
+        for bug, test in STORE_TESTS.items()
     },
     **TXN_SEARCHES,
     **QUEUE_SEARCHES,

@@ -5,4 +5,6 @@ signals.py      the commands that an operator types, and the signals that the gu
 procedures.py   the procedures of docs/guides/operations.md
 mistakes.py     ordinary mistakes, and their remedies
 run.py          one seed: a cluster, some scenes, and the checks at the end
+
+store_mistakes.py has a run of its own, with the mistakes that endanger a remote store.
 """

@@ -6,7 +6,7 @@ from unittest import mock
 
 from msgspec.structs import replace
 
-from ottla.broker.remote import leader_jobs, manager
+from ottla.broker.remote import deletions, leader_jobs, manager
 from ottla.broker.remote.leader_jobs import LeaderJobs
 from ottla.broker.remote.store_client import StoreClient
 from ottla.log.batch.records import RecordBatch
@@ -19,7 +19,7 @@ from ottla.raft.metadata import remote_decisions, state_machine
 
 from .base import Bug, put, together
 
-_UPDATED = remote_decisions._updated
+_UPDATED, _EXAMINE = remote_decisions._updated, LeaderJobs._examine
 _READ, _SET_REMOTE, _CREATE = PartitionLog.read, PartitionLog.set_remote, StoreClient.create
 
 
@@ -98,6 +98,11 @@ async def _adopts_nothing(jobs: LeaderJobs) -> None:
     await jobs._context.commit(replace(jobs.update(), adopted=jobs.pointer))
 
 
+async def _nothing_is_foreign(jobs: LeaderJobs, names: Any, sizes: Any) -> Any:
+    same, _ = await _EXAMINE(jobs, names, sizes)
+    return same, []
+
+
 TIERING = {
     "part_name_used_again": Bug(
         put(leader_jobs, "build_part", _without_suffix), "Each upload has a new name", "Redpanda, issue 3365"
@@ -139,5 +144,13 @@ TIERING = {
     ),
     "old_pointer_believed": Bug(
         put(LeaderJobs, "adopt", _adopts_nothing), "After a recovery, leaders take over the later parts", "Ottla's own"
+    ),
+    "no_grace_period": Bug(
+        put(deletions, "GRACE_MS", 0), "A deleted topic can be brought back for three days", "Ottla's own"
+    ),
+    "foreign_parts_are_leftovers": Bug(
+        put(LeaderJobs, "_examine", _nothing_is_foreign),
+        "A leader deletes no part with records that its log lacks",
+        "Ottla's own",
     ),
 }
