@@ -47,6 +47,8 @@ AZURE_LOGINS = {
 """The library's type of login for a credential, in the order of its preference."""
 ANONYMOUS = "skip_signature"
 """With ``true``, requests are unsigned, for public buckets."""
+S3_ENDPOINT = "AWS_ENDPOINT_URL_S3"
+"""The library prefers this variable to a given endpoint, and refuses the setting of the same name."""
 EXAMPLES = {
     "s3": 'credentials = "access_key_id=${env:KEY_ID} secret_access_key=${env:KEY}"',
     "gs": 'credentials = "service_account_key=${env:KEY_JSON}"',
@@ -91,6 +93,11 @@ def _client(
         url, given["account_name"] = _container_and_account(url, given.get("account_name"))
     if endpoint:
         given["base_url" if kind == "gs" else "endpoint"] = endpoint
+        if kind == "s3" and os.environ.get(S3_ENDPOINT, endpoint).rstrip("/") != endpoint.rstrip("/"):
+            raise BadAccess(
+                f"{S3_ENDPOINT} in the environment differs from the endpoint, and would replace it.",
+                "Unset the variable, or set both to the server that has the objects.",
+            )
     if is_complete:
         given |= _without_environment(kind, credentials)
     if region and kind == "s3":

@@ -3,7 +3,7 @@
 import asyncio
 import base64
 import re
-from contextlib import ExitStack
+from contextlib import ExitStack, asynccontextmanager
 
 import pytest
 from aiohttp import web
@@ -84,15 +84,23 @@ class Server:
         return lambda data=b"x": sink.write(Batch([Record("t", data, partition=0, offset=len(self.requests))]))
 
 
-@pytest.fixture
-async def server(tmp_path, monkeypatch):
-    monkeypatch.setattr(object_store, "PAUSE_S", 0)
-    made = Server(tmp_path / "keys")
+@asynccontextmanager
+async def serving(key_file):
+    made = Server(key_file)
     await (runner := web.ServerRunner(web.Server(made.respond))).setup()
     await web.TCPSite(runner, "127.0.0.1", 0).start()
     made.endpoint = f"http://127.0.0.1:{runner.addresses[0][1]}"
-    yield made
-    await runner.cleanup()
+    try:
+        yield made
+    finally:
+        await runner.cleanup()
+
+
+@pytest.fixture
+async def server(tmp_path, monkeypatch):
+    monkeypatch.setattr(object_store, "PAUSE_S", 0)
+    async with serving(tmp_path / "keys") as made:
+        yield made
 
 
 # --- errors -----------------------------------------------------------------------------------------------------------
@@ -141,6 +149,27 @@ async def test_the_token_of_the_environment_goes_only_with_its_own_keys(server, 
     monkeypatch.setenv("AWS_SESSION_TOKEN", "dummy-token")
     await (await server.writer(user))()
     assert server.last_login() == ("first-id", token)
+
+
+@pytest.mark.parametrize("user", USERS)
+@pytest.mark.parametrize("variable", ["AWS_ENDPOINT_URL", "AWS_ENDPOINT"])
+async def test_the_given_endpoint_wins_over_that_of_the_environment(server, user, variable, tmp_path, monkeypatch):
+    async with serving(tmp_path / "other") as other:
+        monkeypatch.setenv(variable, other.endpoint)
+        await (await server.writer(user))()
+    assert (len(server.paths("PUT")), other.requests) == (1, [])
+
+
+@pytest.mark.parametrize("user", USERS)
+async def test_a_variable_that_would_replace_the_endpoint_is_refused(server, user, tmp_path, monkeypatch):
+    async with serving(tmp_path / "other") as other:
+        monkeypatch.setenv("AWS_ENDPOINT_URL_S3", other.endpoint)
+        with pytest.raises(Exception, match="AWS_ENDPOINT_URL_S3 in the environment differs"):
+            await (await server.writer(user))()
+    assert server.requests == other.requests == []
+    monkeypatch.setenv("AWS_ENDPOINT_URL_S3", f"{server.endpoint}/")
+    await (await server.writer(user))()
+    assert len(server.paths("PUT")) == 1
 
 
 async def test_the_token_of_a_key_file_is_sent(server):
