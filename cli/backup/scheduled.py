@@ -52,11 +52,12 @@ async def back_up_and_prune(client: Client, store: RetryingStore) -> str:
         needed = await _remove_manifests(location, name, backup)
         await location.store.delete([location.folder + file for file in earlier if file not in needed])
     except OttlaError as error:
-        raise _failure(error, name) from error
+        raise failure_of(error, name) from error
     return name
 
 
-def _failure(error: OttlaError, created: str = "") -> BackupFailed:
+def failure_of(error: OttlaError, created: str = "") -> BackupFailed:
+    """Return the failure of a backup, with the code of the store's error that has caused it."""
     cause: BaseException | None = error
     while cause is not None and not isinstance(cause, StoreError):
         cause = cause.__cause__
@@ -102,7 +103,7 @@ def main() -> int:
     try:
         print(run_async(_run(msgspec.json.decode(sys.stdin.buffer.read(), type=BackupJob))))
     except (OttlaError, BackupFailed) as error:
-        failure = error if isinstance(error, BackupFailed) else _failure(error)
+        failure = error if isinstance(error, BackupFailed) else failure_of(error)
         print(failure.created, failure.code, sep="\n")
         talk(str(failure))
         return 1

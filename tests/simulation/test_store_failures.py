@@ -4,7 +4,10 @@ import asyncio
 
 import pytest
 
+from ottla.broker.remote.scheduled_backups import BackupScheduler
 from ottla.cli.backup.in_store import RetryingStore
+from ottla.cli.backup.scheduled import back_up_and_prune, failure_of
+from ottla.client.client import connect
 from ottla.client.errors import OttlaError
 from ottla.log.remote.store import STORE_ID, AccessDenied, StoreError
 from ottla.log.remote.watchdog import PROBE_S, RATE_MIN, Watchdog
@@ -55,6 +58,45 @@ def test_a_refused_kind_of_request_is_reported_until_it_works(method: str, activ
         setattr(t.store, method, send)
         await t.cluster.until(lambda: reported(t) == ([], ""), "ended", 200)
         await t.until_store_is_exact()
+
+    run_tiered(story)
+
+
+@pytest.mark.parametrize(
+    ("method", "activity", "problem"),
+    [("create", "backup", "cannot create the periodic backup"), ("delete", "prune", "cannot remove old backups")],
+)
+def test_a_refused_backup_or_removal_is_reported_until_it_works(method: str, activity: str, problem: str) -> None:
+    async def story(t: Tiered) -> None:
+        async def run_backup() -> str:  # as the backup's process does
+            try:
+                async with connect(t.cluster.servers) as client:
+                    return await back_up_and_prune(client, RetryingStore(t.store, "store"))
+            except OttlaError as error:
+                raise failure_of(error) from error
+
+        async def refuse(names, *rest):
+            if "/backups/" not in str(names):
+                return await send(names, *rest)
+            raise AccessDenied("Forbidden: by policy", "Forbidden")
+
+        await t.write(5)
+        send = getattr(t.store, method)
+        setattr(t.store, method, refuse)
+        leader = next(each for each in t.cluster.members.values() if each.node.components.quorum.is_leader)
+        parts = leader.node.components
+        scheduler = BackupScheduler(
+            parts.manager, parts.remote.store, 3, leads_quorum=lambda: parts.quorum.is_leader, run_backup=run_backup
+        )
+        t.cluster.loop.spawn(leader.process, scheduler.run())
+        await t.cluster.until(lambda: reported(t)[0], "reported")
+        labels, text = reported(t)
+        assert labels == [(activity, "Forbidden")]
+        assert problem in text
+        assert "Forbidden: by policy" in text
+        assert scheduler.failures == (activity == "backup"), "a refused removal is no failed backup"
+        setattr(t.store, method, send)
+        await t.cluster.until(lambda: reported(t) == ([], ""), "ended")
 
     run_tiered(story)
 
