@@ -37,6 +37,7 @@ class TaskSample(NamedTuple):
     waiting: bool
     skipped_records: int
     unfit_records: int = 0
+    failure_code: str | None = None  # None unless the task is failing
 
 
 Samples = Mapping[tuple[str, int], TaskSample]
@@ -51,6 +52,13 @@ def task_metrics(samples: Samples) -> Iterator[Metric]:
         for (connector, number), sample in samples.items():
             family.add_metric([connector, str(number)], getattr(sample, name))
         yield family
+    failing = GaugeMetricFamily(
+        "ottla_connect_failing", "Tasks that have failed and not recovered yet", labels=[*LABELS, "code"]
+    )
+    for (connector, number), sample in samples.items():
+        if sample.failure_code is not None:
+            failing.add_metric([connector, str(number), sample.failure_code], 1)
+    yield failing
 
 
 class _Tasks(Collector):

@@ -196,8 +196,15 @@ class Bad(Exception):
 class DestinationError(Exception):
     """The error that a sink raises for a fault of the destination, such as a missing column or a write block.
 
-    The sink retries until the fault is repaired. No record becomes a dead letter.
+    The sink retries until the fault is repaired. No record becomes a dead letter. ``destination_code`` is the
+    destination's own error code, which becomes a label of the metric ``ottla_connect_failing``.
     """
+
+    destination_code = ""
+
+    def __init__(self, *args: object, destination_code: str = "") -> None:
+        super().__init__(*args)
+        self.destination_code = destination_code
 
 
 Item = Record | Records | Bad

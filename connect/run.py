@@ -17,7 +17,7 @@ from .tasks.offset_store import ClusterOffsetStore
 from .tasks.progress import TaskProgress
 from .tasks.sink_task import SinkTask
 from .tasks.source_task import SourceTask
-from .tasks.supervisor import ConnectorStatus, Supervisor
+from .tasks.supervisor import ConnectorStatus, Supervisor, code_of, has_recovered
 from .tasks.transforms import chain
 
 log = logging.getLogger("ottla.connect")
@@ -51,10 +51,11 @@ class _Run:
         self._client = client
         self._connector = connector
         self._offset_store = ClusterOffsetStore(client, self.name)
-        self._supervisor = Supervisor(self.name, self._work)
+        self._supervisor = Supervisor(self.name, self._attempt)
         self._progress = TaskProgress(self.name)
         self._task: SourceTask | SinkTask | None = None
         self._records = self._skipped = self._unfit = 0  # of earlier attempts
+        self._failure_code: str | None = None  # of the last failure, until the connector has recovered
 
     async def run(self) -> ConfigError | None:
         log.info("%s runs.", self.name)
@@ -64,6 +65,13 @@ class _Run:
             log.error("%s has stopped: %s", self.name, error)
             return error
         return None
+
+    async def _attempt(self) -> None:
+        try:
+            await self._work()
+        except Exception as error:
+            self._failure_code = code_of(error)
+            raise
 
     async def _work(self) -> None:
         """Run the connector until it fails."""
@@ -81,9 +89,11 @@ class _Run:
             self._unfit += task.unfit
             self._progress.stop_waiting()
 
-    def sample(self) -> tuple[int, int, int, bool, float, bool, int, int]:
+    def sample(self) -> tuple[int, int, int, bool, float, bool, int, int, str | None]:
         """Return the fields of a TaskSample."""
         task, progress, supervisor = self._task, self._progress, self._supervisor
+        if task is not None and has_recovered(task.records, task.is_idle):
+            self._failure_code = None
         is_restarting = supervisor.state is ConnectorStatus.RESTARTING
         return (
             self._records + (0 if task is None else task.records),
@@ -94,6 +104,7 @@ class _Run:
             is_restarting or bool(progress.waiting),
             self._skipped + (0 if task is None else task.skipped),
             self._unfit + (0 if task is None else task.unfit),
+            self._failure_code,
         )
 
 

@@ -25,6 +25,10 @@ scrape_configs:
     metrics_path: /metrics/kafka
     static_configs:
       - targets: [{targets}]
+  # OttlaConnectorFailing needs the addresses of Connect's workers:
+  # - job_name: ottla-connect
+  #   static_configs:
+  #     - targets: ["worker:8083"]
 """
 RULES = """\
 groups:
@@ -126,6 +130,9 @@ groups:
         expr: min(ottla_backup_age_seconds) > 93600
       - alert: OttlaJobsGivenUp
         expr: increase(ottla_queue_dead_total[10m]) > 0
+      - alert: OttlaConnectorFailing
+        expr: ottla_connect_failing > 0
+        for: 5m
 """
 
 

@@ -85,6 +85,19 @@ class Supervisor:
             await asyncio.sleep(backoff.next_s() * random.uniform(0.8, 1.0))
 
 
+def code_of(error: BaseException) -> str:
+    """Return the destination's own code of an error, or an empty text."""
+    return error.destination_code if isinstance(error, DestinationError) else ""
+
+
+def has_recovered(records: int, is_idle: bool) -> bool:
+    """Whether an attempt has overcome the failure of the previous one.
+
+    That it runs is not enough: a sink may collect a batch for minutes before its next write fails.
+    """
+    return records > 0 or is_idle
+
+
 def notes_of(error: BaseException) -> str:
     """Return the notes of an error, such as the record at which a sink is held, to append to its message."""
     return "".join(f" ({note})" for note in dict.fromkeys(getattr(error, "__notes__", ())))

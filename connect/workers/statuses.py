@@ -13,13 +13,17 @@ _GROUP_MARGIN = re.compile(r"^ +\| ?")
 
 
 class Status(NamedTuple):
-    """The state of a connector or a task. ``trace`` is its last failure, and ``waiting`` is what it waits for."""
+    """The state of a connector or a task. ``trace`` is its last failure, and ``waiting`` is what it waits for.
+
+    ``failure`` is the message of the last failure. It stays through restarts, until the task has recovered.
+    """
 
     state: ConnectorStatus
     worker_id: str
     version: str | None = None
     trace: str | None = None
     waiting: str = ""
+    failure: str = ""
 
     @property
     def summary(self) -> str:
@@ -84,7 +88,12 @@ def _put(statuses: dict[Any, Status], key: Any, value: Any) -> None:
     else:
         version, trace = value.get("version"), value.get("trace")
         statuses[key] = Status(
-            ConnectorStatus(value["state"]), value["worker_id"], version, trace, value.get("waiting", "")
+            ConnectorStatus(value["state"]),
+            value["worker_id"],
+            version,
+            trace,
+            value.get("waiting", ""),
+            value.get("failure", ""),
         )
 
 
@@ -92,9 +101,9 @@ def status_record(key: str, status: Status | None) -> tuple[str, Any]:
     """Return the record for a status, or its tombstone."""
     if status is None:
         return key, None
-    state, worker_id, version, trace, waiting = status
+    state, worker_id, version, trace, waiting, failure = status
     value = {"state": state, "trace": trace, "worker_id": worker_id, "generation": 0, "version": version}
-    return key, {**value, "waiting": waiting} if waiting else value
+    return key, value | {name: text for name, text in (("waiting", waiting), ("failure", failure)) if text}
 
 
 def topic_record(task: ConnectorTaskId, topic: str, time_ms: int) -> tuple[str, Any]:

@@ -19,7 +19,7 @@ from ottla.client.sizes import bytes_of
 from ottla.client.system import exit_descriptor, private_bytes
 
 from ..model import DestinationError
-from ..tasks.supervisor import ConnectorStatus, Supervisor
+from ..tasks.supervisor import ConnectorStatus, Supervisor, has_recovered
 from .properties import MEMORY
 from .task_program import STOP, Failure, Report, TaskSpec, run_task
 
@@ -103,6 +103,7 @@ class TaskProcess:
         self._changed = changed
         self.state = ConnectorStatus.UNASSIGNED
         self.trace: str | None = None
+        self.failure: Failure | None = None  # the last one, until the task has recovered
         self.report = Report()
         self.records = self.dead_letters = self.skipped = self.unfit = 0  # of earlier processes
         self._behind_since_s = time.monotonic()
@@ -203,6 +204,8 @@ class TaskProcess:
             self.report.topics,
             self.waiting,
         )
+        if self.failure is not None and has_recovered(report.records, report.is_idle):
+            self.failure, is_new = None, True
         self.report, self.state, self.trace = report, ConnectorStatus.RUNNING, None
         if is_new:
             self._changed()
@@ -214,6 +217,7 @@ class TaskProcess:
         self.dead_letters += self.report.dead_letters
         self.skipped += self.report.skipped
         self.unfit += self.report.unfit
+        self.failure = failure
         cause = "the destination" if failure.is_held else "its next attempt"
         waiting = "" if failure.is_final else f"{cause}: {failure.message}"
         self.report = Report(topics=self.report.topics, limits=self.report.limits, waiting=waiting)

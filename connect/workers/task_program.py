@@ -28,7 +28,7 @@ from ..tasks.dead_letters import dead_letter_topic
 from ..tasks.offset_store import ClusterOffsetStore, forget_positions, stored_positions
 from ..tasks.sink_task import SinkTask
 from ..tasks.source_task import SourceTask
-from ..tasks.supervisor import is_invalid_topic, notes_of
+from ..tasks.supervisor import code_of, is_invalid_topic, notes_of
 from .properties import Properties, checked
 
 SAMPLE_S, REPORT_S = 0.05, 1.0
@@ -65,6 +65,7 @@ class Failure(msgspec.Struct):
     trace: str
     is_final: bool
     is_held: bool = False  # by a DestinationError
+    code: str = ""  # of that error
 
 
 class Report(msgspec.Struct):
@@ -123,7 +124,7 @@ async def _run(spec: TaskSpec, channel: socket.socket) -> None:
         is_held = isinstance(error, DestinationError)
         message = str(error) if is_final or is_held else f"{type(error).__name__}: {error}{notes_of(error)}"
         trace = message if is_final else "".join(traceback.format_exception(error))
-        failure = Failure(hide(message), hide(trace)[-TRACE_MAX:], is_final, is_held)
+        failure = Failure(hide(message), hide(trace)[-TRACE_MAX:], is_final, is_held, code_of(error))
         channel.sendall(msgspec.json.encode(Report(failure=failure)) + b"\n")
 
 

@@ -278,7 +278,8 @@ class ConnectWorker:
             return Status(ConnectorStatus.PAUSED, me, VERSION)
         if process is None:
             return Status(ConnectorStatus.UNASSIGNED, me, VERSION)
-        return Status(process.state, me, VERSION, process.trace, process.waiting)
+        failure = "" if process.failure is None else process.failure.message
+        return Status(process.state, me, VERSION, process.trace, process.waiting, failure)
 
     async def write_statuses(self, records: Iterable[tuple[str, Any]]) -> None:
         """Write into the status topic."""

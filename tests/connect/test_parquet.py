@@ -295,7 +295,7 @@ async def test_what_does_not_fit_is_kept_counted_and_logged(client, name, tmp_pa
     work.cancel()
     await asyncio.wait([work])
     assert query(tmp_path, "select n, _rest from log order by _offset") == [(1, None), (None, '{"n":"many"}')]
-    assert run.sample()[-1] == 1
+    assert run.sample()[7] == 1
     assert "do not fit their columns: 1 ('n' in 1)" in caplog.text
 
 

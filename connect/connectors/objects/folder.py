@@ -11,6 +11,12 @@ from ottla.log.remote.bucket_store import LIBRARY_ERRORS, Bucket
 from ...model import DestinationError
 
 
+def store_failure(what: str, bucket: Bucket, error: Exception) -> DestinationError:
+    """Translate one of LIBRARY_ERRORS, and keep the store's code."""
+    failure = bucket.failure(error)
+    return DestinationError(f"{what}: {failure}", destination_code=failure.code)
+
+
 class ObjectFolder:
     """A Folder in a store with conditional writes."""
 
@@ -54,4 +60,4 @@ class ObjectFolder:
         try:
             yield
         except LIBRARY_ERRORS as error:
-            raise DestinationError(f"{what}: {self._bucket.failure(error)}") from error
+            raise store_failure(what, self._bucket, error) from error

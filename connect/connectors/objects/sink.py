@@ -28,7 +28,7 @@ from ...secrets import Secret
 from ..days import TIMES_MS, end_of_day
 from ..parquet.options import COLUMN_SETTINGS, NAME, Headers, Keys, ParquetOptions, Values, refuse_settings
 from ..rows import line_of
-from .folder import ObjectFolder
+from .folder import ObjectFolder, store_failure
 
 log = logging.getLogger("ottla.connect")
 
@@ -199,7 +199,7 @@ class ObjectSink(Sink):
             end = await self._end_of(last, origin) if last else 0
         except LIBRARY_ERRORS as error:
             if not isinstance(failure := self._bucket.failure(error), AccessDenied):
-                raise DestinationError(f"the object before {name} cannot be looked up: {failure}") from error
+                raise store_failure(f"the object before {name} cannot be looked up", self._bucket, error) from error
             text = "%s may not list or read the objects before %s, so after crashes records may be written twice: %s"
             log.warning(text, self.connector_name, name, failure)
             return 0
@@ -258,9 +258,9 @@ class ObjectSink(Sink):
             except FileNotFoundError as error:  # S3 also reports a conflict with a write that then fails
                 raise DestinationError(f"{name} conflicts with another write, and does not exist yet") from error
             except LIBRARY_ERRORS as error:
-                raise DestinationError(f"{name} exists, and cannot be read: {self._bucket.failure(error)}") from error
+                raise store_failure(f"{name} exists, and cannot be read", self._bucket, error) from error
         except LIBRARY_ERRORS as error:  # a store never refuses an object for one of its lines
-            raise DestinationError(f"{name} cannot be written: {self._bucket.failure(error)}") from error
+            raise store_failure(f"{name} cannot be written", self._bucket, error) from error
         return end
 
     async def _end_of(self, name: str, origin: str) -> int:

@@ -9,6 +9,7 @@ import yaml
 
 import ottla.client.sync as ottla
 from ottla.client.testing import cluster
+from ottla.connect.metrics import task_metrics
 
 PAGE = (Path(__file__).parents[3] / "docs/guides/alerts.md").read_text()
 FUNCTIONS = {
@@ -43,13 +44,14 @@ def test_each_alert_has_a_remedy() -> None:
     assert [rule["alert"] for rule in rules()] == re.findall(r"^\| `(Ottla\w+)` \| ", PAGE, re.MULTILINE)
 
 
-def test_nodes_have_the_metrics_of_all_rules(tmp_path: Path) -> None:
+def test_nodes_and_workers_have_the_metrics_of_all_rules(tmp_path: Path) -> None:
     with cluster(remote_storage_url=str(tmp_path)) as servers:
         with ottla.connect(servers.servers) as client, client.producer() as producer:
             producer.send("orders", b"tea")
         with urllib.request.urlopen(f"http://{servers.servers[0]}/metrics", timeout=30) as response:
             page = response.read().decode()
     known = set(re.findall(r"^# TYPE (\w+) ", page, re.MULTILINE)) | set(re.findall(r"^(\w+)[{ ]", page, re.MULTILINE))
+    known |= {each.name for each in task_metrics({})}
     for rule in rules():
         assert (used := metrics_in(rule["expr"])) or "up{" in rule["expr"]
         assert used <= known, rule["alert"]

@@ -43,6 +43,7 @@ CASES: list[tuple[str, int, dict[str, str], dict[str, str] | None]] = [
     ("OttlaBalancePaused", 30, {'ottla_balance_paused{reason="upgrade"}': "1"}, None),
     ("OttlaRemoteStoreUnavailable", 5, {"ottla_remote_available": "0"}, {}),
     ("OttlaRemoteStoreFailing", 5, {'ottla_remote_failing{code="SlowDown"}': "1"}, {"code": "SlowDown"}),
+    ("OttlaConnectorFailing", 5, {'ottla_connect_failing{code="ExpiredToken"}': "1"}, {"code": "ExpiredToken"}),
     ("OttlaRemoteStoreDiverged", 5, {"ottla_remote_diverged_partitions": "1", "ottla_remote_held_deletions": "0"}, {}),
     ("OttlaUploadsLate", 5, {"ottla_remote_upload_age_seconds": "901"}, {}),
     ("OttlaUploadsLate", 5, {"ottla_remote_upload_age_seconds": "60"}, None),

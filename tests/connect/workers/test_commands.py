@@ -3,14 +3,18 @@
 import asyncio
 import json
 import os
+import re
 import signal
 import sys
+import threading
 from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from ottla.connect.configuration import read_file
@@ -154,6 +158,54 @@ def test_a_sink_reports_that_it_waits_for_its_topic(
     assert "Task 0 is waiting for the topic later to be created." in capsys.readouterr().out
     until(lambda: "early is waiting for the topic later to be created." in worker.said(), worker.said)
     assert ottla(servers, "rm", "early", "--yes") == 0
+
+
+def test_a_refused_sink_is_reported_with_the_code_of_the_store_until_it_writes(
+    servers: LocalCluster, home: Path, worker: RunningWorker, capsys: pytest.CaptureFixture[str]
+) -> None:
+    pytest.importorskip("obstore", reason="obstore is not installed")
+    is_repaired = threading.Event()
+
+    class Store(BaseHTTPRequestHandler):
+        def do_HEAD(self) -> None:
+            self.send_error(404)
+
+        def do_PUT(self) -> None:
+            self.rfile.read(int(self.headers["Content-Length"]))
+            body = b"" if is_repaired.is_set() else b"<Error><Code>ExpiredToken</Code></Error>"
+            self.send_response(400 if body else 200)
+            self.send_header("ETag", '"1"')
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body)
+
+    def doctor() -> str:
+        capsys.readouterr()
+        assert run(["doctor", "--servers", ",".join(servers)]) == 0
+        return capsys.readouterr().out
+
+    with sync.connect(servers.servers) as client, client.producer() as producer:
+        producer.send("archived", b"tea")
+    with HTTPServer(("127.0.0.1", 0), Store) as store:
+        threading.Thread(target=store.serve_forever, daemon=True).start()
+        try:
+            (home / "keys").write_text("key=dummy\n")
+            (path := home / "archive.toml").write_text(
+                '[archive]\nuse = "objects-sink"\ntopics = ["archived"]\nurl = "s3://archive"\nevery_s = 3\n'
+                f'endpoint = "http://127.0.0.1:{store.server_port}"\n'
+                f'credentials = "access_key_id=${{file:{home}/keys:key}} secret_access_key=${{file:{home}/keys:key}}"\n'
+            )
+            assert ottla(servers, "apply", str(path), "--yes") == 0
+            until(lambda: state(worker, "archive") == "RESTARTING", worker.said)
+            until(lambda: state(worker, "archive") == "RUNNING", worker.said)  # it collects its next batch
+            failing = 'ottla_connect_failing{code="ExpiredToken",connector="archive",task="0"} 1.0'
+            assert failing in worker.page("/metrics")
+            assert re.search("warning +The connector archive fails: .*ExpiredToken", doctor())
+            is_repaired.set()
+            until(lambda: "connector" not in doctor(), worker.said)
+            assert "ottla_connect_failing{" not in worker.page("/metrics")
+        finally:
+            store.shutdown()
 
 
 def test_a_task_runs_in_another_python_and_restarts_when_it_needs_too_much_memory(
