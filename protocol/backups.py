@@ -8,7 +8,7 @@ from typing import Annotated
 import msgspec
 
 from ottla.log.model import LeaderEpoch, Offset, ProducerId, TopicId
-from ottla.log.remote.note import DeletionNote
+from ottla.log.remote_note import DeletionNote
 from ottla.log.remote_pointer import RemotePointer
 
 from .error_codes import ErrorCode

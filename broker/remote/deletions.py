@@ -32,11 +32,11 @@ from ottla.log.remote.deletion_notes import (
     write_note,
 )
 from ottla.log.remote.lifecycle import PARTS_AT_ONCE, indexed_name
-from ottla.log.remote.note import DeletionNote, Reason
 from ottla.log.remote.ownership import empty_folder, taken_folders, topic_folder_of
 from ottla.log.remote.part import PartName, folder_of, partition_folder, topic_folder
 from ottla.log.remote.reader import RemoteAccess, RemoteLog
 from ottla.log.remote.store import StoreError, list_all
+from ottla.log.remote_note import DeletionNote, Reason
 from ottla.log.remote_pointer import RemotePointer
 from ottla.protocol.backups import PendingDeletion
 from ottla.raft.metadata.commands import Body, NoteRemoteDeletion

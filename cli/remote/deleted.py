@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.log.model import TopicId, TopicIdPartition
-from ottla.log.remote.note import DeletionNote
 from ottla.log.remote.part import PartName
 from ottla.log.remote.store import RemoteStore, list_all
+from ottla.log.remote_note import DeletionNote
 from ottla.log.remote_pointer import NO_POINTER, RemotePointer
 from ottla.protocol.backups import (
     DeletionsListed,

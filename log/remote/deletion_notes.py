@@ -14,7 +14,7 @@ from typing import NamedTuple
 import msgspec
 
 from ..batch.checksum import crc32c
-from .note import DeletionNote
+from ..remote_note import DeletionNote
 from .store import ObjectExists, ObjectMissing, RemoteStore, StoreError, list_all
 
 NOTES = "deleted/"

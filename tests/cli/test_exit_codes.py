@@ -170,6 +170,7 @@ def assert_refused(code: int, output: str) -> None:
 REFUSED = """
 acl grant nobody read topic:orders | acl ls | acl revoke viewer -y | acl test viewer read topic:orders | audit
 backup create other | backup restore copies --as old. -y | cert show | remote check | remote take-over -y
+remote deleted | remote undelete orders | remote purge orders -y | remote resume orders -y
 bench consume -t orders | bench end-to-end -t orders --count 1 | bench produce -t orders --count 1
 config ls | config set log.retention.ms=7d | config unset log.retention.ms
 connect apply lines.toml -y | connect dead lines | connect ls | connect offsets lines | connect pause lines

@@ -15,7 +15,7 @@ from ottla.cli.remote.check import check_store
 from ottla.cli.remote.deleted import pending_deletions, purge, resume, show_deletions, undelete
 from ottla.client.client import connect
 from ottla.client.errors import OttlaError, TopicExists
-from ottla.log.remote.note import DeletionNote
+from ottla.log.remote_note import DeletionNote
 from ottla.protocol.backups import Purged, PurgeRequest
 from ottla.protocol.remote_storage import remote_problems
 from ottla.raft.metadata import remote_decisions, replay

@@ -1,11 +1,11 @@
-"""The format of a deletion note. deletion_notes.py keeps the notes in the store."""
+"""The format of a deletion note. log/remote/deletion_notes.py keeps the notes in the store."""
 
 from collections.abc import Mapping
 from typing import Literal
 
 import msgspec
 
-from ..remote_pointer import RemotePointer
+from .remote_pointer import RemotePointer
 
 Reason = Literal["deleted", "turned off", "leftovers", "replaced", "taken over"]
 
