@@ -184,7 +184,7 @@ class DelayedDeletions:
 
     async def _review_all(self) -> None:
         self._next_read_ms = self._now_ms() + DAY_MS
-        notes, held, failure = await read_notes(self._store), dict[str, str](), None
+        notes, held, failure = await read_notes(self._store, removes_orphans=True), dict[str, str](), None
         if notes:
             await self._catch_up()
         for stored in notes:

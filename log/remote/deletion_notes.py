@@ -45,9 +45,16 @@ async def _read_note(store: RemoteStore, name: str) -> DeletionNote:
     raise StoreError(f"the deletion note {name} is damaged, or of a later release. Deleting it keeps its objects")
 
 
-async def read_notes(store: RemoteStore, folder: str = "") -> list[StoredNote]:
-    """Return the notes of the topic or the cluster with this folder, or all."""
+async def read_notes(store: RemoteStore, folder: str = "", *, removes_orphans: bool = False) -> list[StoredNote]:
+    """Return the notes of the topic or the cluster with this folder, or all.
+
+    Orphans are objections that were written while their note was removed.
+    """
     names = [each.name async for each in list_all(store, NOTES + folder)]
+    listed = set(names)
+    if removes_orphans and (orphans := [each for each in names if each.partition(USED)[0] not in listed]):
+        with suppress(StoreError):  # a refused deletion must not delay the objections
+            await store.delete(orphans)
     used: dict[str, list[int]] = {}
     for name, _, time_ms in (each.partition(USED) for each in names):
         if time_ms.isdecimal():
