@@ -48,7 +48,7 @@ def run_dev(
     logs: bool,
     connect: bool = False,
     secure: bool = False,
-    remote: str | None = None,
+    remote: Path | None = None,
 ) -> int:
     """Start the cluster, with ``connect`` also a worker for connectors. With ``secure``, clients must log in.
 
@@ -60,7 +60,7 @@ def run_dev(
             "--ephemeral works with neither --detach nor --data, because its cluster ends with this command",
             hint="Leave --ephemeral out, or the others.",
         )
-    if remote is not None and LIKE_URL.match(remote):
+    if remote is not None and LIKE_URL.match(str(remote)):
         raise UsageProblem("--remote takes a directory here.", hint="For a bucket, use: ottla start --remote URL")
     end_on_signals()
     with _directory(data, ephemeral) as directory:
@@ -70,7 +70,7 @@ def run_dev(
             state = msgspec.structs.replace(state, is_secure=True)
             write_secret(directory)
         if remote is not None:
-            state = msgspec.structs.replace(state, remote=str(Path(remote).expanduser().absolute()))
+            state = msgspec.structs.replace(state, remote=str(remote.expanduser().absolute()))
         check_ports(state, is_new=is_new)
         write_state(directory, state)
         cluster = DevNodes(directory)

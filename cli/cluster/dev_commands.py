@@ -57,7 +57,7 @@ def _dev(
         bool, typer.Option("--secure", help="Require logins, and accept TLS. Creates the user admin.")
     ] = False,
     remote: Annotated[
-        str | None, typer.Option(metavar="DIR", help="Keep old records in this directory, as in a bucket.")
+        Path | None, typer.Option(metavar="DIR", help="Keep old records in this directory, as in a bucket.")
     ] = None,
 ) -> int | None:
     if context.invoked_subcommand is not None:
