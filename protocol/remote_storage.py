@@ -72,6 +72,7 @@ class RemoteStoreDescription(msgspec.Struct, array_like=True, frozen=True):
     diverged: tuple[tuple[str, bool], ...] = ()  # topics that it leads, and whether this cluster is out of date
     held: tuple[tuple[str, str], ...] = ()  # topics, and why their delayed deletions are held
     unchecked: int = 0  # partitions that it may lead, and has not compared with the store yet
+    lost: tuple[str, ...] = ()  # topics whose folders a restored topic has taken over
 
 
 class RemoteProblem(NamedTuple):
@@ -112,10 +113,17 @@ def _other_histories(stores: Collection[RemoteStoreDescription]) -> Iterator[Rem
             "cluster was rolled back or has lost records, or a copy of it uses the same store."
         )
         remedy = (
-            "If one of two clusters is a copy, stop that one. To go on with this cluster's records, and keep the "
+            "If one of two clusters is a copy, stop that one. For the later records after a rollback, restore into a "
+            "new cluster: ottla backup restore URL --latest. To go on with this cluster's records, and keep the "
             f"others for the grace period: ottla remote resume {topic}"
         )
         yield RemoteProblem(topic, text, remedy, is_urgent=is_out_of_date)
+    for topic in sorted({each for store in stores for each in store.lost}):
+        text = f"{topic} uploads nothing, because a restored topic has taken over its parts in the remote store."
+        remedy = (
+            "Its disks keep all new records. If this cluster is still needed, copy the topic: ottla backup create DIR"
+        )
+        yield RemoteProblem(topic, text, remedy, is_urgent=True)
     for topic, problem in sorted(dict(each for store in stores for each in store.held).items()):
         if topic not in diverged:
             text = f"Parts of {topic} in the remote store are not deleted, because {problem}."

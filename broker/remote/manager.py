@@ -43,7 +43,7 @@ from ottla.log.partition.leader_epochs import decode_epochs
 from ottla.log.remote.block_cache import BlockCache
 from ottla.log.remote.builder import has_source
 from ottla.log.remote.lifecycle import Retention, continues_store, is_far_behind
-from ottla.log.remote.part import partition_folder
+from ottla.log.remote.part import partition_folder, topic_folder
 from ottla.log.remote.reader import RemoteAccess, RemoteLog
 from ottla.log.remote.store import StoreError
 from ottla.log.remote_pointer import NO_POINTER, RemotePointer
@@ -491,6 +491,9 @@ class RemoteLogManager:
     def _diverged(self) -> dict[Replica, _Leadership]:
         return {each: state for each, state in self._leaderships.items() if each.leader and state.jobs.foreign}
 
+    def _is_lost(self, topic_id: TopicId) -> bool:
+        return topic_folder(self._manager.image.cluster_id or "", topic_id) in self.store.lost_folders
+
     def _is_unchecked(self, replica: Replica) -> bool:
         """Return whether a tiered replica has no role yet, or leads and has not compared its log with the store."""
         if not replica.log.config.is_tiered or replica.follower is not None:
@@ -527,10 +530,10 @@ class RemoteLogManager:
 
     def describe(self) -> RemoteStoreDescription:
         """Return the state of the store for `ottla doctor` and the console."""
-        store, is_in_use = self.store, bool(self._manager.image.remote.store_id)
+        store, image = self.store, self._manager.image
         return RemoteStoreDescription(
             store.store_id,
-            is_in_use,
+            bool(image.remote.store_id),
             store.is_healthy,
             store.last_error,
             self.upload_age_s,
@@ -540,6 +543,9 @@ class RemoteLogManager:
             tuple(sorted({(each.name.topic, state.jobs.is_out_of_date) for each, state in self._diverged().items()})),
             tuple(sorted(self.deletions.held.items())),
             sum(map(self._is_unchecked, self._manager.replicas.values())),
+            tuple(sorted(name for each, name in image.topic_names.items() if self._is_lost(each)))
+            if store.lost_folders
+            else (),
         )
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:

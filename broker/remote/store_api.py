@@ -60,10 +60,16 @@ class StoreApi:
                         raise ApiError(ErrorCode.POLICY_VIOLATION, refusal)
                     return Purged(), []
                 case ResumeRequest():
-                    await self._remote.resume(request.topic_id)
+                    await self._resume(request)
                     return Resumed(), []
         except (StoreError, LogError) as error:
             raise ApiError(ErrorCode.REPLICA_NOT_AVAILABLE, f"the remote store has failed: {error}") from error
+
+    async def _resume(self, request: ResumeRequest) -> None:
+        folder = topic_folder(self._manager.image.cluster_id or "", request.topic_id)
+        if (owner := await self._store.owner_of(folder)) != folder:
+            raise ApiError(ErrorCode.POLICY_VIOLATION, f"the topic cannot resume: {owner} has taken its parts over")
+        await self._remote.resume(request.topic_id)
 
     async def _read(self, request: ReadStoreRequest) -> tuple[StoreRead, list[bytes]]:
         try:

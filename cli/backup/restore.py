@@ -35,6 +35,7 @@ from .restored_parts import (
     restore_pointers,
     take_over,
     warn_of_later_records,
+    warn_of_later_topics,
     with_parts,
 )
 from .restored_schemas import check_subjects, check_without_registry, compare_registries, has_registry, registry_in
@@ -120,6 +121,8 @@ async def _restore(
     nodes = Nodes(client)
     await require_permission(client, "cluster-action", "cluster")  # before the first topic is created
     plan = await _checked_plan(nodes, location, image, chosen, wanted)
+    if isinstance(location, StoreLocation) and wanted.pattern is None:
+        await warn_of_later_topics(location, image)
     chosen = await _without_tiering(nodes, plan.topics)
     await nodes.refresh()
     if wanted.is_latest and await add_later_parts(client, nodes, location, name, image, chosen, wanted.configs):

@@ -30,6 +30,7 @@ from ottla.log.partition.leader_epochs import decode_epochs
 from ottla.log.remote.builder import end_epoch
 from ottla.log.remote.ownership import read_owner
 from ottla.log.remote.part import PART_BYTES, Footer, PartName, partition_folder, topic_folder
+from ottla.log.remote.store import list_all
 from ottla.log.remote_pointer import PartsOrigin, RemotePart, RemotePointer
 from ottla.protocol.backups import (
     AdvancePointersRequest,
@@ -47,7 +48,7 @@ from ottla.raft.metadata.recovered_image import PRODUCER_IDS_LEAP
 from ..incomplete import incomplete, some_of
 from ..output import counted, show_bytes, talk
 from ..problems import NotFound, UsageProblem
-from .contents import BackupDamaged, LogManifest
+from .contents import BACKUPS, DAMAGED, DATA, BackupDamaged, LogManifest
 from .in_store import StoreLocation, require_store
 from .nodes import Nodes, bounded_gather
 from .remote_parts import IndexedPart, PartitionParts, UnusablePart
@@ -397,6 +398,22 @@ def warn_of_later_records(plan: PartsPlan, topics: Collection[RestoreTarget]) ->
             "they are in the remote store, but were uploaded after the backup. To add them, run this command again "
             "with --latest, before any producer writes to these partitions."
         )
+
+
+async def warn_of_later_topics(location: StoreLocation, image: MetadataImage) -> None:
+    """Name the folders with parts of topics that were created after the backup, whose metadata is ``image``."""
+    known, after = {*image.topic_names, *image.remote.deleted_topics}, ""
+    while page := await location.store.list(location.folder, after, 1):
+        name = page[0].name.removeprefix(location.folder).partition("/")[0]
+        folder, after = location.folder + name, f"{location.folder}{name}0"  # 0 is the character after /
+        if name in known or f"{name}/" in (BACKUPS, DATA, DAMAGED):
+            continue
+        objects = list_all(location.store, f"{folder}/")
+        if size := sum([each.size_bytes async for each in objects if PartName.parse(each.name)]):
+            talk(
+                f"Warning: {show_bytes(size)} of a topic that is not in the backup were left out. To bring its "
+                f"uploaded records back: ottla remote undelete --as NAME -- {folder}"
+            )
 
 
 def describe_parts(topics: Collection[RestoreTarget], *, is_latest: bool, takes_over: bool) -> None:

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from ottla.client.errors import OttlaError
 from ottla.log.environment.storage import Buffer
 from ottla.log.model import TopicId, TopicIdPartition
-from ottla.log.remote.deletion_notes import StoredNote, read_notes
+from ottla.log.remote.deletion_notes import NOTES, StoredNote, marker_of, read_notes
 from ottla.log.remote.ownership import is_ownership_file, read_owner
 from ottla.log.remote.part import PartName, before_number, folder_of, partition_folder, precedes, topic_folder
 from ottla.log.remote.store import PAGE, ObjectMissing, StoredObject, StoreError, list_all
@@ -118,9 +118,11 @@ class _Checker:
         self._image = image
         self._cluster_id = image.cluster_id or ""
         self._bar = bar
+        self._note_names: set[str] = set()
 
     async def run(self) -> None:
         notes = await read_notes(self._store, f"{self._cluster_id}/")
+        self._note_names = {each.name async for each in list_all(self._store, f"{NOTES}{self._cluster_id}/")}
         unseen = {TopicIdPartition(topic, n) for topic, each in self._image.remote.pointers.items() for n in each}
         waiting: list[tuple[TopicIdPartition, dict[PartName, int]]] = []
         async for key, sizes in self._folders():
@@ -169,6 +171,8 @@ class _Checker:
                 problem = None if is_pending else "its topic or partition does not exist"
             elif name.number >= pointer.next_number:
                 problem = "a former leader has left it" if name.leader_epoch < state.leader_epoch else None
+                if marker_of(topic_folder(self._cluster_id, key.topic_id)) in self._note_names:
+                    problem = "its topic has diverged, so it may have records of another history"
             elif name.number < pointer.deleted_number:
                 problem = "it has expired, and was not deleted"
             elif name.number < pointer.kept_number:

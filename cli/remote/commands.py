@@ -92,7 +92,9 @@ def _deleted(
 
 
 def _undelete(
-    topic: Annotated[str, typer.Argument(metavar="TOPIC", help="Its name or id")],
+    topic: Annotated[
+        str, typer.Argument(metavar="TOPIC", help="Its name or id, or the folder CLUSTER/TOPIC-ID of any topic")
+    ],
     name: Annotated[str | None, typer.Option("--as", metavar="NAME", help="Give it another name.")] = None,
     secret_file: Secret = None,
     servers: Servers = DEFAULT_SERVERS,

@@ -1,6 +1,7 @@
 """`ottla remote deleted`, `undelete`, `purge` and `resume`: the parts that wait for the end of their grace period."""
 
 import asyncio
+import re
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from datetime import UTC, datetime
@@ -14,6 +15,7 @@ from ottla.log.remote.store import RemoteStore, list_all
 from ottla.log.remote_note import DeletionNote
 from ottla.log.remote_pointer import NO_POINTER, RemotePointer
 from ottla.protocol.backups import (
+    BackupRequest,
     DeletionsListed,
     ListDeletionsRequest,
     PendingDeletion,
@@ -30,10 +32,10 @@ from ottla.raft.metadata.commands import MAX_PARTITIONS_AT_ONCE
 from ottla.raft.metadata.config_tables import DELETE_ON_DISABLE, REMOTE_ENABLE, RESTORE_BACKUP
 from ottla.raft.metadata.image import MetadataImage
 
-from ..backup.nodes import PAUSE_S, Nodes, bounded_gather
+from ..backup.nodes import PAUSE_S, Nodes, ResponseT, bounded_gather
 from ..backup.remote_parts import PartitionParts
 from ..backup.restored_parts import CONCURRENCY, latest_parts
-from ..backup.restored_settings import POLICY
+from ..backup.restored_settings import BY_AGE, BY_SIZE, POLICY
 from ..backup.restored_topics import OF_OLD_NODES, RESTORED, RESTORING, count_machines, finish_topics
 from ..incomplete import incomplete, some_of
 from ..output import Output, counted, show_bytes, show_document, show_table, talk
@@ -44,14 +46,32 @@ if TYPE_CHECKING:
     from ottla.client.client import Client
 
 COLUMNS = ("topic", "id", "reason", "parts", "size", "since", "until", "state")
+_FOLDER = re.compile(r"[\w-]+/[\w-]+/?", re.ASCII)
+STORE_S = 3600.0
 RESTORABLE = ("deleted", "turned off", "replaced")
 MARK = "dead-"
 """It stands for a backup's name in ``restore.backup``, which takes only hexadecimal digits and hyphens."""
 
 
+async def _ask(client: "Client", request: BackupRequest, kind: type[ResponseT]) -> ResponseT:
+    """Return the response of the first node that can use the store. A large topic may take long."""
+    nodes = Nodes(client)
+    await client.cluster.refresh()
+    if not nodes.all:
+        return await nodes.send_to_any(request, kind)
+    *others, last = nodes.all
+    for node in others:
+        try:
+            return (await nodes.ask(node, request, kind, throttle_s=STORE_S))[0]
+        except OttlaError as error:
+            if not error.retriable:
+                raise
+    return (await nodes.ask(last, request, kind, throttle_s=STORE_S))[0]
+
+
 async def pending_deletions(client: "Client") -> list[PendingDeletion]:
     """Return all parts that wait for their deletion, the oldest notes first. Raises OttlaError."""
-    listed = await Nodes(client).send_to_any(ListDeletionsRequest(), DeletionsListed)
+    listed = await _ask(client, ListDeletionsRequest(), DeletionsListed)
     return sorted(listed.deletions, key=lambda each: each.note.noted_ms)
 
 
@@ -128,7 +148,8 @@ def purge_question(deletions: Sequence[PendingDeletion]) -> str:
     parts, size = sum(each.parts for each in counted_once), sum(each.size_bytes for each in counted_once)
     return (
         f"Delete {counted(parts, 'part')} of {some_of(names)} ({show_bytes(size)}) from the remote store now? Their "
-        "records cannot be brought back, also not by a backup in the store."
+        "records cannot be brought back, also not by a backup in the store. If this cluster is a copy that shares the "
+        "store, its original loses them too."
     )
 
 
@@ -140,7 +161,7 @@ async def purge(client: "Client", deletions: Sequence[PendingDeletion], *, is_fo
             problem = f"nothing was deleted, because the parts of {each.note.topic or _id_of(each.note)} are"
             raise OttlaError(f"{problem} {_state([each])}.", code="OTTLA-POLICY-VIOLATION", hint=hint)
     for each in deletions:
-        await Nodes(client).send_to_any(PurgeRequest(each.name, is_forced), Purged)
+        await _ask(client, PurgeRequest(each.name, is_forced), Purged)
     talk("Deleted the parts. Backups keep their copies of the records that were not uploaded at their time.")
 
 
@@ -183,9 +204,14 @@ async def undelete(client: "Client", topic: str, new_name: str | None = None) ->
     nodes = Nodes(client)
     await nodes.refresh()
     _, image = await nodes.read_metadata()
-    if await _finish_interrupted(client, image, topic, new_name or topic):
+    if _FOLDER.fullmatch(topic):  # of any cluster. Its topic may still exist there, so it keeps its parts
+        notes, takes_over = [DeletionNote("deleted", f"{topic.rstrip('/')}/", 0, 0)], False
+    elif await _finish_interrupted(client, image, topic, new_name or topic):
         return
-    notes = _notes_to_restore(await pending_deletions(client), topic)
+    else:
+        pending = _to_restore(await pending_deletions(client), topic, image.cluster_id or "")
+        notes = [each.note for each in pending]
+        takes_over = notes[-1].reason == "deleted" and not pending[-1].doubt  # the original of a copy must go on
     note, name = notes[-1], new_name or notes[-1].topic
     if not name:
         raise UsageProblem("the name of this topic is not known.", hint="Give it one: --as NAME")
@@ -193,12 +219,14 @@ async def undelete(client: "Client", topic: str, new_name: str | None = None) ->
     if present is not None and not present.configs.get(RESTORE_BACKUP, "").endswith(mark):
         raise TopicExists(
             f"there is a topic {name} already, so nothing was brought back.",
-            hint=f"Give the old records another name: ottla remote undelete {topic} --as {name}-old",
+            hint="A running client may have created it again, so it may have new records. Bring the old ones back "
+            f"beside it: ottla remote undelete {topic} --as {name}-old",
         )
     count, pointers, problems = await _plan(nodes, image, notes)
     if present is None:
         left_out = {*OF_OLD_NODES, REMOTE_ENABLE, DELETE_ON_DISABLE, POLICY}
         configs = {key: value for key, value in note.configs.items() if key not in left_out}
+        configs |= {} if note.topic else dict.fromkeys((BY_AGE, BY_SIZE), "-1")
         await client.admin.create_topic(
             name,
             partitions=count,
@@ -207,10 +235,10 @@ async def undelete(client: "Client", topic: str, new_name: str | None = None) ->
         )
     topic_id = (await nodes.read_metadata())[1].topics[name].topic_id
     await _attach(nodes, topic_id, pointers)
-    if note.reason == "deleted":
+    if takes_over:
         await nodes.send_to_any(TakeOverRequest(topic_id), TakenOver)
     await finish_topics(client, mark, [name])
-    _report(name, note, pointers)
+    _report(name, note, pointers, takes_over=takes_over)
     if problems:
         raise incomplete(" ".join(problems[:3]))
 
@@ -227,15 +255,26 @@ async def _finish_interrupted(client: "Client", image: MetadataImage, topic: str
     return True
 
 
-def _notes_to_restore(deletions: Sequence[PendingDeletion], topic: str) -> list[DeletionNote]:
+def _to_restore(deletions: Sequence[PendingDeletion], topic: str, cluster_id: str) -> list[PendingDeletion]:
     """Return the newest notes of the topic with this name or id. Raises NotFound and UsageProblem."""
-    groups = _grouped(chosen([each for each in deletions if each.note.reason in RESTORABLE], topic))
+    try:
+        groups = _grouped(chosen([each for each in deletions if each.note.reason in RESTORABLE], topic))
+    except NotFound as error:
+        error.hint = f"{error.hint}. {_from_backup(topic, cluster_id)}"
+        raise
     if len(ids := {_id_of(each[0].note) for each in groups}) > 1:
         hint = "Name one by its id. To list them with their dates: ottla remote deleted"
         raise UsageProblem(f"{len(ids)} topics had the name {topic}.", hint=hint)
     # A deleted topic may have no parts of its own left, if its tiering was turned off before.
     groups = [group for group in groups if any(_has_parts(each.note) for each in group)] or groups
-    return [each.note for each in max(groups, key=lambda group: group[-1].note.noted_ms)]
+    return max(groups, key=lambda group: group[-1].note.noted_ms)
+
+
+def _from_backup(topic: str, cluster_id: str) -> str:
+    return (
+        "Each of the last three hourly backups also has the records that were not uploaded at its time, and the "
+        f"groups' offsets: ottla backup restore URL --cluster={cluster_id} --topic {topic} --as old. --backup NAME"
+    )
 
 
 def _has_parts(note: DeletionNote) -> bool:
@@ -286,16 +325,17 @@ async def _attach(nodes: Nodes, topic_id: TopicId, pointers: Mapping[int, Remote
         await asyncio.sleep(PAUSE_S)
 
 
-def _report(name: str, note: DeletionNote, pointers: Mapping[int, RemotePointer]) -> None:
+def _report(name: str, note: DeletionNote, pointers: Mapping[int, RemotePointer], *, takes_over: bool) -> None:
     offsets = sum(each.end_offset - each.start_offset for each in pointers.values())
     size = show_bytes(sum(each.size_bytes for each in pointers.values()))
     talk(f"Brought back {name} with its uploaded records: up to {counted(offsets, 'record')}, {size}.")
     if note.reason == "deleted":
-        talk(
-            "The records that were not uploaded are lost, and so are the offsets of its groups. New records get the "
-            "offsets after the uploaded ones."
-        )
+        talk("It lacks the records that were not uploaded, whose offsets are used again, and the groups' offsets.")
+    if note.reason == "deleted" and note.topic:
+        talk(_from_backup(note.topic, note.folder.partition("/")[0]))
+    if takes_over:
+        talk("Do not wait for the next backup into the store: ottla backup create URL")
     else:
-        talk(f"The parts still belong to {note.topic}, and stay for as long as {name} uses them.")
+        talk(f"The parts still belong to {note.topic or note.folder}, so the retention of {name} deletes none of them.")
     if not note.topic:
-        talk("Warning: its settings are not known, so the cluster's defaults apply, including the retention.")
+        talk("Warning: its settings are not known. It keeps all records for ever, until you set its retention.")

@@ -64,7 +64,7 @@ async def read_notes(store: RemoteStore, folder: str = "", *, removes_orphans: b
         if name.rpartition("/")[2].partition("-")[0].isdecimal() and USED not in name:
             with suppress(ObjectMissing):  # another node has carried it out
                 note = await _read_note(store, name)
-                found.append(StoredNote(name, note, tuple(used.get(name, ())), _marker(note.folder) in markers))
+                found.append(StoredNote(name, note, tuple(used.get(name, ())), marker_of(note.folder) in markers))
     return found
 
 
@@ -82,10 +82,11 @@ async def remove_note(store: RemoteStore, stored: StoredNote) -> None:
 
 async def set_diverged(store: RemoteStore, folder: str, *, is_diverged: bool) -> None:
     """Create or remove the file that stops all delayed deletions of the topic with this folder."""
-    await (_create(store, _marker(folder), b"") if is_diverged else store.delete([_marker(folder)]))
+    await (_create(store, marker_of(folder), b"") if is_diverged else store.delete([marker_of(folder)]))
 
 
-def _marker(folder: str) -> str:
+def marker_of(folder: str) -> str:
+    """Return the name of the file that marks the topic with this folder as diverged."""
     return f"{NOTES}{folder}{DIVERGED}"
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 from typing import Any
 
 import pytest
@@ -21,6 +22,7 @@ from ottla.protocol.remote_storage import remote_problems
 from ottla.raft.metadata import remote_decisions, replay
 from ottla.raft.metadata.image_codec import decode_image, encode_image
 
+from .remote_store import StoreFaults
 from .test_restore_from_store import back_up, folder_of, lost, parts_in, restore_into, run_new, trim
 from .tiered import CONFIG, Tiered, run_tiered
 
@@ -153,6 +155,41 @@ def test_the_details_of_a_deleted_topic_are_in_snapshots_until_the_store_has_the
     run(story)
 
 
+def test_a_restore_names_a_topic_that_is_newer_than_its_backup(capsys: Any) -> None:
+    found = {}
+
+    async def old(t: Tiered) -> None:
+        await t.client.admin.delete_topic("t")
+        await back_up(t)
+        await t.client.admin.create_topic("t", partitions=1, config=CONFIG)
+        found.update(records=await fill(t), objects=t.store.objects)
+
+    async def new(t: Tiered) -> None:
+        await t.cluster.until(lambda: t.image().remote.store_id, "tiering")
+        await restore_into(t)
+        (folder,) = re.findall(r"undelete --as NAME -- (\S+)", capsys.readouterr().err)
+        await undelete(t.client, folder, "t")
+        assert await t.read() == found["records"]
+        assert t.image().topics["t"].configs["retention.ms"] == "-1"
+
+    run(old)
+    run_new(new, found["objects"])
+
+
+def test_a_topic_without_parts_is_referred_to_the_backups_and_a_silent_store_is_named() -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(1)
+        await t.client.admin.delete_topic("t")
+        with pytest.raises(OttlaError) as refused:
+            await undelete(t.client, "t")
+        assert "ottla backup restore" in refused.value.hint
+        t.store.faults = StoreFaults(hang=1.0)
+        with pytest.raises(OttlaError, match="the remote store has failed"):
+            await pending_deletions(t.client)
+
+    run(story)
+
+
 @pytest.mark.parametrize("how", ["purge", "cluster's delay"])
 def test_a_purge_or_an_explicit_delay_deletes_before_the_grace_period_ends(how: str) -> None:
     async def story(t: Tiered) -> None:
@@ -198,6 +235,7 @@ def test_a_copy_deletes_no_part_of_the_original(later: int, mistake: str) -> Non
         await t.client.admin.alter_broker_config(None, {"log.segment.delete.delay.ms": 1_000})
         assert [topic for topic, _ in await diverged_topics(t.client)] == ["t"]
         assert "ottla remote resume t" in (await problems(t))[0]
+        assert "another history" in (await check_store(t.client, False)).findings[-1].problem
         await (t.client.admin.delete_records("t", {0: 25}) if mistake == "trim" else t.client.admin.delete_topic("t"))
         await restart_all(t)
         await asyncio.sleep(GRACE_S + DAY_S)
@@ -271,8 +309,26 @@ def test_the_original_objects_when_a_copy_deletes_an_idle_topic() -> None:
         await asyncio.sleep(DAY_S)
         with pytest.raises(OttlaError, match="another cluster"):
             await purge(t.client, await pending_deletions(t.client), is_forced=False)
+        await undelete(t.client, "t")
         await restart_all(t, original)
+        await fill(t)
         assert await t.read() == t.written
+
+    run(story)
+
+
+def test_doctor_reports_a_topic_that_a_copy_has_taken_over() -> None:
+    async def story(t: Tiered) -> None:
+        await fill(t)
+        original = snapshot(t)
+        await t.client.admin.delete_topic("t")
+        await undelete(t.client, "t")
+        await restart_all(t, original)
+        await t.write(20)
+        await asyncio.sleep(5)
+        assert "t uploads nothing" in (await problems(t))[0]
+        with pytest.raises(OttlaError, match="cannot resume"):
+            await resume(t.client, ["t"])
 
     run(story)
 
