@@ -137,13 +137,13 @@ class DelayedDeletions:
         if not any(each.note.reason == "taken over" for each in await read_notes(self._store, self._folder(topic_id))):
             await self.give_up("taken over", topic_id, (), {})
 
-    async def spared(self, topic_id: TopicId) -> Callable[[str], bool]:
+    async def spared(self, topic_id: TopicId, *, spares_taken: bool = True) -> Callable[[str], bool]:
         """Return a test for the objects that the leaders of a topic leave to its notes. Raises StoreError."""
         own = self._folder(topic_id)
         notes = [each.note for each in await read_notes(self._store, own)]
         noted = {name for note in notes for name in note.objects}
         is_taken = any(note.reason == "taken over" and self._now_ms() < self._due_ms(note) for note in notes)
-        return lambda name: name in noted or (is_taken and not name.startswith(own))
+        return lambda name: name in noted or (spares_taken and is_taken and not name.startswith(own))
 
     async def _note_deleted_topics(self) -> None:
         """Note the folders of deleted topics. A second look, a day later, finds the writes that completed late."""
@@ -242,10 +242,12 @@ class DelayedDeletions:
     async def _end_take_over(self, stored: StoredNote, verdict: _Verdict) -> None:
         """Delete the parts that have expired meanwhile. Those that the restore left out stay until they are purged."""
         pointers = self._pointers_of(stored.note)
-        expired = [name for name in verdict.objects if _number(name) < pointers[_partition(name)].kept_number]
+        # Only a leader that has compared its log with the store, or has noted the parts, raises ``deleted_number``.
+        unused = await self._unused_in_taken(stored.note)  # it reads the notes after the pointers
+        expired = [name for name in unused if _number(name) < pointers[_partition(name)].deleted_number]
         if not verdict.doubt:
             await self._store.delete(expired)
-        if not verdict.objects or (not verdict.doubt and len(expired) == len(verdict.objects)):
+        if not unused or (not verdict.doubt and len(expired) == len(unused)):
             await remove_note(self._store, stored)
 
     # --- whether objects are garbage ---------------------------------------------------------------------------------

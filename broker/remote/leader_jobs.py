@@ -235,7 +235,9 @@ class LeaderJobs:
     async def give_up_parts(self) -> None:
         """Note the parts of a partition whose tiering was turned off for their deletion."""
         pointer = self.pointer
-        names = [name for each in (await self._expired(pointer.kept_number)).values() for name in each]
+        # The grace period of a take-over has begun earlier, so the parts in taken folders need this note, too.
+        expired = await self._expired(pointer.kept_number, spares_taken=False)
+        names = [name for each in expired.values() for name in each]
         await self._context.store.verify()
         # Below feature level 4 the start has moved to the end. The first footer then tells where the parts begin.
         await self._give_up(
@@ -243,9 +245,9 @@ class LeaderJobs:
         )
         await self._context.commit(replace(self.update(), deleted_number=pointer.kept_number))
 
-    async def _expired(self, number: int) -> dict[str, list[str]]:
+    async def _expired(self, number: int, *, spares_taken: bool = True) -> dict[str, list[str]]:
         """Return the objects with lower numbers by folder, unless a note has them."""
-        is_spared, found = await self._context.deletions.spared(self._replica.topic_id), {}
+        is_spared, found = await self._context.deletions.spared(self._replica.topic_id, spares_taken=spares_taken), {}
         for folder in (*(origin.folder for origin in self.pointer.origins), self._folder):
             end = next((min(number, each.end_number) for each in self.pointer.origins if each.folder == folder), number)
             names = [name.within(folder) for name in await self._list(folder, 0, end)]
