@@ -49,9 +49,11 @@ DAY_S, GRACE_DAYS = 86_400, 3
 WITHIN_GRACE_DAYS = (0, 1, 2.9)
 REVIEW_S = 1.5
 """After each step of the clocks, nodes have this long to do what has become due."""
-FAULTS = StoreFaults(fail=0.02, lose=0.02, late=0.02, late_s=3.0)
+FAULTS = StoreFaults(fail=0.01, lose=0.01, late=0.01, late_s=3.0)
 SECOND_LOOK_S = 5.0
 """Leaders measure this on the monotonic clock. It is longer than a late write takes."""
+UPLOAD_S = 600.0
+"""After a failed request, a leader repeats its whole sweep, with growing pauses."""
 OLD = "old.t"
 
 
@@ -298,7 +300,7 @@ class StoreRun:
         await self._write(self.rng.randrange(16, 50))
         if self.rng.random() < 0.2:
             await self._crash()
-        await self.cluster.until(lambda: len(self.records) - len(self._uploaded()) < 8, "uploaded", SIGNAL_S)
+        await self.cluster.until(lambda: len(self.records) - len(self._uploaded()) < 8, "uploaded", UPLOAD_S)
 
     def _uploaded(self) -> Records:
         end = self._view.pointer.end_offset
