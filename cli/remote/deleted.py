@@ -209,6 +209,7 @@ async def undelete(client: "Client", topic: str, new_name: str | None = None) ->
     elif await _finish_interrupted(client, image, topic, new_name or topic):
         return
     else:
+        _require_noted(image, topic)
         pending = _to_restore(await pending_deletions(client), topic, image.cluster_id or "")
         notes = [each.note for each in pending]
         takes_over = notes[-1].reason == "deleted" and not pending[-1].doubt  # the original of a copy must go on
@@ -253,6 +254,19 @@ async def _finish_interrupted(client: "Client", image: MetadataImage, topic: str
     await finish_topics(client, mark, [name])
     talk(f"Finished bringing back {topic}.")
     return True
+
+
+def _require_noted(image: MetadataImage, topic: str) -> None:
+    """Raise OttlaError while the leaders of a topic that was turned off are still writing their notes."""
+    found = image.topics.get(topic) or image.topic_by_id(TopicId(topic))
+    if found is not None and found.configs.get(REMOTE_ENABLE) == "false":
+        pointers = image.remote.pointers.get(found.topic_id, {}).values()
+        if any(each.deleted_number < each.kept_number for each in pointers):
+            raise OttlaError(
+                f"not all partitions of {found.name} have given up their parts yet, so nothing was brought back.",
+                code="OTTLA-POLICY-VIOLATION",
+                hint="Try again in a few seconds. If that does not help, see: ottla doctor",
+            )
 
 
 def _to_restore(deletions: Sequence[PendingDeletion], topic: str, cluster_id: str) -> list[PendingDeletion]:

@@ -404,6 +404,17 @@ def test_the_parts_of_a_topic_that_was_turned_off_stay_restorable_while_it_is_ti
     run(story)
 
 
+def test_undelete_waits_for_the_notes_of_all_partitions() -> None:
+    async def story(t: Tiered) -> None:
+        await fill(t)
+        t.store.unreachable.add(t.leader())
+        await t.client.admin.alter_topic_config("t", OFF)
+        with pytest.raises(OttlaError, match="not all partitions of t"):
+            await undelete(t.client, "t", "old")
+
+    run(story)
+
+
 def test_uploads_go_on_while_the_store_refuses_deletions() -> None:
     async def story(t: Tiered) -> None:
         await fill(t)
