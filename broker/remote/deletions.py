@@ -145,6 +145,27 @@ class DelayedDeletions:
         is_taken = any(note.reason == "taken over" and self._now_ms() < self._due_ms(note) for note in notes)
         return lambda name: name in noted or (spares_taken and is_taken and not name.startswith(own))
 
+    def first_restored(self, folder: str, *, besides: TopicId) -> int | None:
+        """Return the number of the first part in a partition's folder that a restored topic of this cluster reads."""
+        others = (each for topic_id, each in self._manager.image.remote.pointers.items() if topic_id != besides)
+        pointers = filter(None, (each.get(_partition(folder)) for each in others))
+        return min(
+            (
+                pointer.kept_number
+                for pointer in pointers
+                if any(each.folder == folder and pointer.kept_number < each.end_number for each in pointer.origins)
+            ),
+            default=None,
+        )
+
+    async def is_deleted(self, folder: str) -> bool:
+        """Return whether the topic with this folder is one of this cluster in its grace period. Raises StoreError."""
+        if folder in map(self._folder, self._manager.image.topic_names):
+            return False
+        await self._note_deleted_topics()
+        notes = await read_notes(self._store, folder)
+        return any(self._is_own(each.note) and each.note.reason == "deleted" for each in notes)
+
     async def _note_deleted_topics(self) -> None:
         """Note the folders of deleted topics. A second look, a day later, finds the writes that completed late."""
         async with self._noting:
@@ -154,8 +175,8 @@ class DelayedDeletions:
                     continue
                 own = self._folder(topic_id)
                 is_noted = looked_ms and any(n.note.reason == "deleted" for n in await read_notes(self._store, own))
-                if not is_noted and await self._store.list(own, limit=1):
-                    topic, pointers = remote.deleted_details.get(topic_id, (None, []))
+                topic, pointers = remote.deleted_details.get(topic_id, (None, []))
+                if not is_noted and (_has_records(dict(pointers)) or await self._store.list(own, limit=1)):
                     await self._write("deleted", topic_id, topic, (), dict(pointers))
                 await self._store.verify()  # an empty mount point has no objects either
                 await self._execute(NoteRemoteDeletion(topic_id, None if looked_ms else self._now_ms()))
@@ -269,7 +290,7 @@ class DelayedDeletions:
         if stored.is_diverged:
             doubt = "the topic has diverged from the store"
         if any(self._now_ms() < each + OBJECTION_MS for each in stored.used_ms):
-            doubt = "another cluster, or a copy of this one, has used these parts in the last three days"
+            doubt = "a topic of this or another cluster has used these parts in the last three days"
         return _Verdict(objects, folders, await self._user(objects, folders), doubt)
 
     async def _owned(self, note: DeletionNote, folders: Sequence[str]) -> list[str]:
@@ -327,7 +348,9 @@ class DelayedDeletions:
         await self._note_deleted_topics()
         found = []
         for stored in await read_notes(self._store, f"{self._manager.image.cluster_id}/"):
-            if (verdict := await self._judge(stored)).objects:
+            verdict = await self._judge(stored)
+            # A restored topic may own none of its parts. It can be brought back nevertheless.
+            if verdict.objects or (stored.note.folder in verdict.folders and _has_records(stored.note.pointers)):
                 note = replace(stored.note, objects=(), due_ms=self._due_ms(stored.note))
                 totals = len(verdict.objects), sum(verdict.objects.values())
                 found.append(PendingDeletion(stored.name, note, *totals, verdict.user, verdict.doubt))
@@ -368,6 +391,10 @@ def _within(by_folder: Mapping[str, Sequence[PartName]], own: str, pointer: Remo
             )
             if is_kept and folder_of(part.number, own, pointer) == folder:
                 yield part
+
+
+def _has_records(pointers: Mapping[int, RemotePointer]) -> bool:
+    return any(each.has_records for each in pointers.values())
 
 
 def _has_later_parts(note: DeletionNote, objects: Collection[str]) -> bool:

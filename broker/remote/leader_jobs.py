@@ -222,15 +222,23 @@ class LeaderJobs:
         await self._context.commit(replace(self.update(), start_offset=start, oldest=oldest))
 
     async def delete_below(self, number: int) -> None:
-        """Delete all objects with lower numbers, the oldest first. The pointer must have passed them."""
+        """Delete the objects with lower numbers, the oldest first. The pointer must have passed them.
+
+        Those that another topic of this cluster was restored from stay, so the job is repeated until it needs none.
+        """
         assert number <= self.pointer.kept_number
         await self._require_no_later_parts()
         for folder, names in (await self._expired(number)).items():
             if self.foreign:
                 raise SweepNeeded("the partition has diverged")
             if await self._context.store.is_owner(self._folder, folder):
-                await self._context.store.delete(names)
-        await self._context.commit(replace(self.update(), deleted_number=number))
+                shared = self._context.deletions.first_restored(folder, besides=self._replica.topic_id)
+                unused = [name for name in names if shared is None or name < before_number(folder, shared)]
+                await self._context.store.delete(unused)
+                if shared is not None and unused != names:
+                    number = min(number, shared)
+        if number > self.pointer.deleted_number:
+            await self._context.commit(replace(self.update(), deleted_number=number))
 
     async def give_up_parts(self) -> None:
         """Note the parts of a partition whose tiering was turned off for their deletion."""

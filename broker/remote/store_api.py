@@ -95,11 +95,18 @@ class StoreApi:
         await self._store.verify()
         await self._remote.deletions.note_take_over(request.topic_id)
         # The folder of the source decides between two topics that take over at the same time.
-        owners = {source: (await take_over(self._store, source, source=source, target=target)).folder}
+        owners = {source: await self._take(source, source, target)}
         for folder in sorted(earlier) if owners[source] == target else ():
-            owners[folder] = (await take_over(self._store, folder, source=source, target=target)).folder
+            owners[folder] = await self._take(folder, source, target)
         log.info("remote.take_over", topic=image.topic_names[request.topic_id], owners=owners)
         return TakenOver(tuple(owners.items()))
+
+    async def _take(self, folder: str, source: str, target: str) -> str:
+        """Take a folder over from ``source``, or from a deleted topic of this cluster, and return its owner."""
+        owner = (await take_over(self._store, folder, source=source, target=target)).folder
+        if owner != target and await self._remote.deletions.is_deleted(owner):
+            owner = (await take_over(self._store, folder, source=owner, target=target)).folder
+        return owner
 
 
 def _check(request: StoreRequest) -> None:

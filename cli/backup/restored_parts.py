@@ -28,6 +28,7 @@ from ottla.client.errors import OttlaError
 from ottla.log.model import Offset, TopicId
 from ottla.log.partition.leader_epochs import decode_epochs
 from ottla.log.remote.builder import end_epoch
+from ottla.log.remote.deletion_notes import read_notes
 from ottla.log.remote.ownership import read_owner
 from ottla.log.remote.part import PART_BYTES, Footer, PartName, partition_folder, topic_folder
 from ottla.log.remote.store import list_all
@@ -295,7 +296,9 @@ async def check_cluster(
         owner = (await read_owner(location.store, source)).folder
         if present.cluster_id == location.cluster_id and each.topic.topic_id in present.topic_names:
             raise _not_taken(f"the parts of {each.topic.name} belong to a topic of this cluster.")
-        if owner != source and (resumed is None or owner != topic_folder(present.cluster_id or "", resumed.topic_id)):
+        cluster_id, _, topic_id = owner.removesuffix("/").partition("/")
+        is_deleted_or_resumed = topic_id not in present.topic_names or (resumed and resumed.topic_id == topic_id)
+        if owner != source and not (cluster_id == present.cluster_id and is_deleted_or_resumed):
             raise _not_taken(
                 f"the parts of {each.topic.name} were taken over by {owner} already.",
                 " Or restore a backup of that cluster. Only if it is gone for good, delete the files that name it as "
@@ -401,18 +404,22 @@ def warn_of_later_records(plan: PartsPlan, topics: Collection[RestoreTarget]) ->
 
 
 async def warn_of_later_topics(location: StoreLocation, image: MetadataImage) -> None:
-    """Name the folders with parts of topics that were created after the backup, whose metadata is ``image``."""
-    known, after = {*image.topic_names, *image.remote.deleted_topics}, ""
+    """Name the folders with parts of topics that a backup with this metadata lacks: later ones, and deleted ones."""
+    deleted = {each.note.folder: each.note.topic for each in await read_notes(location.store, location.folder)}
+    after = ""
     while page := await location.store.list(location.folder, after, 1):
         name = page[0].name.removeprefix(location.folder).partition("/")[0]
         folder, after = location.folder + name, f"{location.folder}{name}0"  # 0 is the character after /
-        if name in known or f"{name}/" in (BACKUPS, DATA, DAMAGED):
+        if name in image.topic_names or f"{name}/" in (BACKUPS, DATA, DAMAGED):
             continue
         objects = list_all(location.store, f"{folder}/")
-        if size := sum([each.size_bytes async for each in objects if PartName.parse(each.name)]):
+        size = sum([each.size_bytes async for each in objects if PartName.parse(each.name)])
+        # A folder that was taken over belongs to a restored topic.
+        if size and (await read_owner(location.store, f"{folder}/")).folder == f"{folder}/":
+            topic = deleted.get(f"{folder}/") or "a topic"
             talk(
-                f"Warning: {show_bytes(size)} of a topic that is not in the backup were left out. To bring its "
-                f"uploaded records back: ottla remote undelete --as NAME -- {folder}"
+                f"Warning: {show_bytes(size)} of {topic}, which was deleted or created later, are not in the backup. "
+                f"To bring its uploaded records back: ottla remote undelete --as NAME -- {folder}"
             )
 
 

@@ -129,12 +129,17 @@ def show_deletions(deletions: Sequence[PendingDeletion], output: Output) -> None
 
 
 def chosen(deletions: Sequence[PendingDeletion], topic: str) -> list[PendingDeletion]:
-    """Return the notes of the topics with this name or id. Raises NotFound."""
-    if found := [each for each in deletions if topic in (each.note.topic, _id_of(each.note))]:
+    """Return the notes of the topic with this name or id. Raises NotFound and UsageProblem."""
+    found = [each for each in deletions if topic in (each.note.topic, _id_of(each.note))]
+    if len(ids := {_id_of(each.note) for each in found}) > 1:
+        hint = "Name one by its id. To list them with their dates: ottla remote deleted"
+        raise UsageProblem(f"{len(ids)} topics had the name {topic}.", hint=hint)
+    if found:
         return found
     raise NotFound(
         f"no parts of {topic} wait for their deletion.",
-        hint="It had no uploaded records, or its grace period is over. To list all: ottla remote deleted",
+        hint="It had no uploaded records, its grace period is over, or it was deleted in a cluster that this one was "
+        "restored from. To list all of this cluster: ottla remote deleted",
     )
 
 
@@ -276,9 +281,6 @@ def _to_restore(deletions: Sequence[PendingDeletion], topic: str, cluster_id: st
     except NotFound as error:
         error.hint = f"{error.hint}. {_from_backup(topic, cluster_id)}"
         raise
-    if len(ids := {_id_of(each[0].note) for each in groups}) > 1:
-        hint = "Name one by its id. To list them with their dates: ottla remote deleted"
-        raise UsageProblem(f"{len(ids)} topics had the name {topic}.", hint=hint)
     # A deleted topic may have no parts of its own left, if its tiering was turned off before.
     groups = [group for group in groups if any(_has_parts(each.note) for each in group)] or groups
     return max(groups, key=lambda group: group[-1].note.noted_ms)
@@ -351,5 +353,7 @@ def _report(name: str, note: DeletionNote, pointers: Mapping[int, RemotePointer]
         talk("Do not wait for the next backup into the store: ottla backup create URL")
     else:
         talk(f"The parts still belong to {note.topic or note.folder}, so the retention of {name} deletes none of them.")
+    if not takes_over and not note.topic:
+        talk(f"If their topic is gone for good, let this one own and delete them: ottla remote take-over {name}")
     if not note.topic:
         talk("Warning: its settings are not known. It keeps all records for ever, until you set its retention.")

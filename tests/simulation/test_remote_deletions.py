@@ -219,6 +219,43 @@ def test_a_topic_that_reads_the_parts_of_a_deleted_one_holds_them() -> None:
     run(story)
 
 
+def test_a_trim_spares_the_parts_of_a_restored_topic_in_the_same_cluster_until_that_is_deleted() -> None:
+    async def story(t: Tiered) -> None:
+        await fill(t)
+        await back_up(t)
+        await restore_into(t, t.image().cluster_id, prefix="test.", pattern="t")
+        await t.client.admin.delete_records("t", {0: 20})
+        await asyncio.sleep(10)
+        assert await t.read(topic="test.t") == t.written
+        await t.client.admin.delete_topic("test.t")
+        await undelete(t.client, "test.t")  # although it owned no part
+        assert (await t.read(topic="test.t")).items() > {0: t.written[0]}.items()
+        await t.client.admin.delete_topic("test.t")
+        await t.until_store_is_exact(GRACE_S + 10)
+
+    run(story)
+
+
+def test_a_restore_takes_over_from_an_undeleted_topic_and_a_name_of_two_topics_is_not_purged() -> None:
+    async def story(t: Tiered) -> None:
+        await fill(t)
+        await back_up(t)
+        await t.client.admin.delete_topic("t")
+        await undelete(t.client, "t")
+        await t.client.admin.delete_topic("t")
+        await restore_into(t, t.image().cluster_id, pattern="t", takes_over=True)
+        await asyncio.sleep(GRACE_S + 5)
+        assert await t.read() == t.written
+        await t.client.admin.delete_topic("t")
+        await t.client.admin.create_topic("t", partitions=1, config=CONFIG)
+        await fill(t)
+        await t.client.admin.delete_topic("t")
+        with pytest.raises(OttlaError, match="2 topics had the name t"):
+            deleted.chosen(await pending_deletions(t.client), "t")
+
+    run(story)
+
+
 # --- copies of a cluster ----------------------------------------------------------------------------------------------
 
 
