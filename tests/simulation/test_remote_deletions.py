@@ -452,16 +452,19 @@ def test_undelete_waits_for_the_notes_of_all_partitions() -> None:
     run(story)
 
 
-def test_uploads_go_on_while_the_store_refuses_deletions() -> None:
+@pytest.mark.parametrize("fault", ["fail", "hang"])
+def test_uploads_go_on_while_the_store_refuses_deletions(fault: str) -> None:
     async def story(t: Tiered) -> None:
         await fill(t)
         for _ in range(1_000):
-            t.store.plan("delete", "fail")
+            t.store.plan("delete", fault)
         await t.client.admin.delete_records("t", {0: 20})
-        await t.cluster.until(lambda: t.store.injected["fail"] > 2, "refused")
+        await t.cluster.until(lambda: t.store.injected[fault], "refused")
         await fill(t)
         assert t.numbers()[0] == 0
+        assert fault == "fail" or t.store.injected[fault] == 1, "the uploads have waited for its timeout"
         t.store.heal()
+        t.store.reset_connections()
         await t.until_store_is_exact()
 
     run(story)

@@ -74,9 +74,9 @@ async def change_leader(t: Tiered) -> None:
 
 def test_leaders_that_take_turns_use_no_name_twice_and_no_parts_overlap() -> None:
     async def story(t: Tiered) -> None:
-        for _ in range(4):
+        for fault in ("lose", "fail") * 2:
             end = t.pointer.end_offset
-            t.store.plan("create", "lose")
+            t.store.plan("create", fault)
             await t.write(13)
             await t.cluster.until(lambda end=end: t.pointer.end_offset > end, "uploaded")
             await change_leader(t)
