@@ -85,7 +85,7 @@ class SimulatedStore:
 
     async def create(self, name: str, parts: Sequence[Buffer]) -> None:
         data = b"".join(parts)
-        if "/" in name and name in self._tried:
+        if "/" in name and not name.startswith("deleted/") and name in self._tried:
             self.repeated.append(name)
         self._tried.add(name)
 

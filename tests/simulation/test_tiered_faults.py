@@ -75,10 +75,10 @@ async def change_leader(t: Tiered) -> None:
 def test_leaders_that_take_turns_use_no_name_twice_and_no_parts_overlap() -> None:
     async def story(t: Tiered) -> None:
         for fault in ("lose", "fail") * 2:
-            end = t.pointer.end_offset
             t.store.plan("create", fault)
             await t.write(13)
-            await t.cluster.until(lambda end=end: t.pointer.end_offset > end, "uploaded")
+            epoch = t.replicas()[t.leader()].leader_epoch
+            await t.cluster.until(lambda n=epoch: t.pointer.newest and t.pointer.newest.leader_epoch == n, "uploaded")
             await change_leader(t)
         await t.until_offloaded()
         assert len({name.leader_epoch for name in map(PartName.parse, t.store.objects) if name}) >= 4
