@@ -8,6 +8,8 @@ import msgspec
 from ottla.log.model import BrokerId, Offset
 
 UPLOAD_LATE_S = 900.0
+DIVERGED = "Diverged"
+"""The code of a removal of old backups that waits for the operator."""
 FAILING = {
     "read": (
         "cannot read from the remote store",
@@ -135,6 +137,8 @@ def _failures(name: str, store: RemoteStoreDescription) -> Iterator[RemoteProble
     for each in store.failures:
         if store.is_available or each.activity == "keys":  # otherwise everything fails, for the reported reason
             what, remedy = FAILING.get(each.activity, (f"fails at {each.activity} in the remote store", "See its log."))
+            if each.code == DIVERGED:
+                remedy = "New backups are still created. To list all: ottla backup ls URL"
             text = f"{name} {what}: {each.problem.rstrip('.')}."
             yield RemoteProblem(name, text, remedy, is_urgent=each.activity == "read")
 

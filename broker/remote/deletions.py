@@ -126,6 +126,7 @@ class DelayedDeletions:
             note = replace(
                 note, topic=topic.name, partitions=len(topic.partitions), replication=topic.replication_factor
             )
+        await self._store.verify()  # nothing may be written into an empty mount point
         try:
             await write_note(self._store, note)
         finally:  # a failed write may have taken effect

@@ -8,7 +8,7 @@ of a pipe, at whose end it exits.
 import os
 import sys
 import threading
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import msgspec
 
@@ -24,14 +24,17 @@ from ottla.client.errors import OttlaError
 from ottla.log.environment.clock import SystemClock
 from ottla.log.environment.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
-from ottla.log.remote.store import StoreError
+from ottla.log.remote.deletion_notes import NOTES, marker_of, set_diverged
+from ottla.log.remote.part import topic_folder
+from ottla.log.remote.store import StoreError, list_all
+from ottla.protocol.remote_storage import DIVERGED
 from ottla.protocol.security.scram import SECRET_OWNER, password_of_secret
 
 from ..output import talk
 from ..sdk import run_async
 from .contents import BACKUPS, DATA, SUFFIX, Backup, BackupDamaged
 from .create import BackupSelection, backup_with_retries
-from .in_store import RetryingStore, StoreLocation, diverged_topics, own_location
+from .in_store import RetryingStore, StoreLocation, own_location
 from .locations import names_of, read_backup
 
 KEPT = 3
@@ -47,8 +50,7 @@ async def back_up_and_prune(client: Client, store: RetryingStore) -> str:
     earlier = await location.sizes(DATA)  # later files may belong to a backup that has no manifest yet
     name, backup, _ = await backup_with_retries(client, location, BackupSelection())
     try:
-        if await diverged_topics(client):  # the earlier backups may be the last ones of the other history
-            return name
+        await _require_one_history(location, name, backup)
         needed = await _remove_manifests(location, name, backup)
         await location.store.delete([location.folder + file for file in earlier if file not in needed])
     except OttlaError as error:
@@ -62,6 +64,30 @@ def failure_of(error: OttlaError, created: str = "") -> BackupFailed:
     while cause is not None and not isinstance(cause, StoreError):
         cause = cause.__cause__
     return BackupFailed(" ".join(str(error).splitlines()), "" if cause is None else cause.code, created)
+
+
+async def _require_one_history(location: StoreLocation, name: str, backup: Backup) -> None:
+    """Raise BackupFailed if earlier backups may have records that the cluster has lost, until the operator decides.
+
+    The parts tell nothing about topics that upload none, such as quiet and compacted ones. But no log gets shorter.
+    """
+    folders = {topic.name: topic_folder(location.cluster_id, topic.topic_id) for topic in backup.topics}
+    for previous in [each for each in await names_of(location) if each < name][-1:]:
+        with suppress(BackupDamaged):
+            topics = (await read_backup(location, previous))[1].topics
+            ends = {(topic.topic_id, log.partition): log.end for topic in topics for log in topic.logs}
+            for topic in backup.topics:
+                if any(log.end < ends.get((topic.topic_id, log.partition), 0) for log in topic.logs):
+                    await set_diverged(location.store, folders[topic.name], is_diverged=True)
+    markers = {each.name async for each in list_all(location.store, NOTES + location.folder)}
+    if names := sorted(topic for topic, folder in folders.items() if marker_of(folder) in markers):
+        raise BackupFailed(
+            "the cluster was rolled back or has lost records, or a copy of it has used the store. Earlier backups may "
+            "have records that the newest lacks: restore them with --backup NAME. Afterwards, this lets them be "
+            f"deleted: ottla remote resume {' '.join(names)}",
+            DIVERGED,
+            name,
+        )
 
 
 async def _remove_manifests(location: StoreLocation, name: str, backup: Backup) -> set[str]:

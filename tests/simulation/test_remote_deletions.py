@@ -8,8 +8,10 @@ from typing import Any
 import pytest
 
 from ottla.broker.remote import deletions
+from ottla.broker.remote.scheduled_backups import BackupFailed
 from ottla.cli.backup.in_store import diverged_topics
 from ottla.cli.backup.nodes import Nodes
+from ottla.cli.backup.scheduled import back_up_and_prune
 from ottla.cli.output import Output
 from ottla.cli.remote import deleted
 from ottla.cli.remote.check import check_store
@@ -23,7 +25,7 @@ from ottla.raft.metadata import remote_decisions, replay
 from ottla.raft.metadata.image_codec import decode_image, encode_image
 
 from .remote_store import StoreFaults
-from .test_restore_from_store import back_up, folder_of, lost, parts_in, restore_into, run_new, trim
+from .test_restore_from_store import back_up, folder_of, lost, parts_in, restore_into, run_new, store_of, trim
 from .tiered import CONFIG, Tiered, run_tiered
 
 GRACE_S, DAY_S = 30, 10
@@ -366,6 +368,38 @@ def test_doctor_reports_a_topic_that_a_copy_has_taken_over() -> None:
         assert "t uploads nothing" in (await problems(t))[0]
         with pytest.raises(OttlaError, match="cannot resume"):
             await resume(t.client, ["t"])
+
+    run(story)
+
+
+def test_a_cluster_that_was_rolled_back_keeps_the_backups_of_records_that_were_never_uploaded() -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(1)
+        old = snapshot(t)
+        await t.write(1)
+        complete = await back_up_and_prune(t.client, store_of(t))
+        await restart_all(t, old)
+        for _ in range(4):
+            with pytest.raises(BackupFailed, match=r"ottla remote resume t$"):
+                await back_up_and_prune(t.client, store_of(t))
+            await t.write(1)
+        assert any(complete in name for name in t.store.objects)
+        await resume(t.client, ["t"])
+        await back_up_and_prune(t.client, store_of(t))
+        assert not any(complete in name for name in t.store.objects)
+
+    run(story)
+
+
+def test_no_note_is_written_into_an_empty_mount_point() -> None:
+    async def story(t: Tiered) -> None:
+        await fill(t)
+        objects, t.store.objects = t.store.objects, {}
+        await t.client.admin.delete_topic("t")
+        await asyncio.sleep(5)
+        assert not t.store.objects
+        t.store.objects = objects
+        await undelete(t.client, "t")
 
     run(story)
 
