@@ -58,6 +58,7 @@ def fill(servers: str) -> None:
             key = b"k%d" % number if topic == "old.orders" else b"k"
             producer.produce(topic, b"%d" % number, key, **about)
         if number % 5 == 4:
+            producer.flush()  # Kafka refuses an abort that overtakes the transaction's first partition
             producer.abort_transaction()
         else:
             producer.commit_transaction()
