@@ -2,7 +2,7 @@
 
     deleted/CLUSTER/TOPIC-ID/MS-CRC           a DeletionNote, as JSON with this CRC-32C
     deleted/CLUSTER/TOPIC-ID/MS-CRC.used-MS   empty: at that time, a cluster still used objects of the note
-    deleted/CLUSTER/TOPIC-ID/diverged         empty: a leader has found parts that do not fit its log
+    deleted/CLUSTER/TOPIC-ID/diverged         empty: a leader or a backup has found records that the log lacks
 
 A copy of a cluster has the same ids as the original, so neither can tell from its own metadata that an object is
 unused. The last two kinds of files are how one of them stops the deletions of the other.
