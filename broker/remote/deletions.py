@@ -31,10 +31,10 @@ from ottla.log.remote.deletion_notes import (
     set_diverged,
     write_note,
 )
-from ottla.log.remote.lifecycle import PARTS_AT_ONCE, indexed_name
+from ottla.log.remote.lifecycle import PARTS_AT_ONCE
 from ottla.log.remote.ownership import empty_folder, taken_folders, topic_folder_of
 from ottla.log.remote.part import PartName, folder_of, partition_folder, topic_folder
-from ottla.log.remote.reader import RemoteAccess, RemoteLog
+from ottla.log.remote.reader import RemoteAccess, RemoteLog, indexed_name
 from ottla.log.remote.store import StoreError, list_all
 from ottla.log.remote_note import DeletionNote, Reason
 from ottla.log.remote_pointer import RemotePointer

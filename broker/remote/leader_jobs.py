@@ -37,7 +37,7 @@ from ottla.log.model import LeaderEpoch, Offset
 from ottla.log.partition.leader_epochs import decode_epochs
 from ottla.log.remote.builder import BuiltPart, DamagedSource, build_part, end_epoch, next_source
 from ottla.log.remote.deletion_notes import set_diverged
-from ottla.log.remote.lifecycle import PARTS_AT_ONCE, Retention, is_next_part, is_out_of_date, unindexed_parts
+from ottla.log.remote.lifecycle import PARTS_AT_ONCE, Retention, is_next_part, is_out_of_date
 from ottla.log.remote.ownership import topic_folder_of
 from ottla.log.remote.part import (
     Block,
@@ -47,7 +47,7 @@ from ottla.log.remote.part import (
     before_number,
     folder_of,
 )
-from ottla.log.remote.reader import RemoteAccess, RemoteLog, read_footer
+from ottla.log.remote.reader import RemoteAccess, RemoteLog, read_footer, unindexed_parts
 from ottla.log.remote.store import ObjectMissing, StoreError, list_all
 from ottla.log.remote_note import Reason
 from ottla.log.remote_pointer import RemotePart, RemotePointer

@@ -3,7 +3,6 @@
 Only the pointer counts for the log and its retention, never an object that merely exists.
 """
 
-from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 
 from msgspec.structs import replace
@@ -13,8 +12,7 @@ from ..model import LeaderEpoch, Offset
 from ..partition.partition_log import PartitionLog
 from ..remote_pointer import RemotePart, RemotePointer
 from ..segment.segment import SegmentFacts
-from .part import Footer, PartName, folder_of
-from .reader import RemoteLog
+from .part import Footer, PartName
 
 PARTS_AT_ONCE = 8
 """So many parts of a partition may be written before its pointer is updated."""
@@ -84,29 +82,6 @@ class Retention:
 
 
 # --- unused objects ---------------------------------------------------------------------------------------------------
-
-
-def indexed_name(remote: RemoteLog, number: int) -> PartName | None:
-    """Return the part that the index has for a number, or None if it keeps none. Raises ReadPending."""
-    pointer = remote.pointer
-    parts = remote.parts(pointer.start_offset, lambda part: part.number >= number)
-    part = next(parts, None) if pointer.has_records else None
-    return PartName.of(part) if part is not None and part.number == number else None
-
-
-def unindexed_parts(names: Collection[PartName], remote: RemoteLog) -> list[PartName]:
-    """Return the objects that are not in the log. Expired parts that wait for their deletion are not among them."""
-    pointer, objects = remote.pointer, Counter(name.number for name in names)
-
-    def is_unindexed(name: PartName) -> bool:
-        if not pointer.deleted_number <= name.number < pointer.next_number:
-            return True
-        if folder_of(name.number, remote.folder, pointer) != remote.folder:  # a repeated restore has replaced it
-            return True
-        is_ambiguous = name.number >= pointer.kept_number and objects[name.number] > 1
-        return is_ambiguous and indexed_name(remote, name.number) not in (name, None)
-
-    return list(filter(is_unindexed, names))
 
 
 def is_next_part(footer: Footer, pointer: RemotePointer) -> bool:

@@ -8,7 +8,8 @@ before it, which a listing finds.
 """
 
 from bisect import bisect_right
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -251,3 +252,26 @@ def _whole_batches(data: bytes, offset: Offset, max_bytes: int, upper_bound: Off
             break
         end += PREFIX_SIZE + length
     return data[start:end]
+
+
+def indexed_name(remote: RemoteLog, number: int) -> PartName | None:
+    """Return the part that the index has for a number, or None if it keeps none. Raises ReadPending."""
+    pointer = remote.pointer
+    parts = remote.parts(pointer.start_offset, lambda part: part.number >= number)
+    part = next(parts, None) if pointer.has_records else None
+    return PartName.of(part) if part is not None and part.number == number else None
+
+
+def unindexed_parts(names: Collection[PartName], remote: RemoteLog) -> list[PartName]:
+    """Return the objects that are not in the log. Expired parts that wait for their deletion are not among them."""
+    pointer, objects = remote.pointer, Counter(name.number for name in names)
+
+    def is_unindexed(name: PartName) -> bool:
+        if not pointer.deleted_number <= name.number < pointer.next_number:
+            return True
+        if folder_of(name.number, remote.folder, pointer) != remote.folder:  # a repeated restore has replaced it
+            return True
+        is_ambiguous = name.number >= pointer.kept_number and objects[name.number] > 1
+        return is_ambiguous and indexed_name(remote, name.number) not in (name, None)
+
+    return list(filter(is_unindexed, names))
