@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from .group.commits import CommitFailed
     from .group.options import GroupOptions
     from .group_consumer import GroupConsumer
+    from .outbox.writer import Outbox
     from .pattern_consumer import PatternConsumer
     from .produce.encoding import OutgoingRecord
     from .produce.options import ProducerOptions
@@ -109,6 +110,7 @@ __all__ = [
     "NotEnoughReplicas",
     "OffsetChange",
     "OttlaError",
+    "Outbox",
     "OutgoingRecord",
     "PartitionDescription",
     "PatternConsumer",
@@ -168,6 +170,7 @@ _MODULES = {
     "LogTruncated": "ottla.client.consume.options",
     "NodeDescription": "ottla.client.admin",
     "NotAssigned": "ottla.client.consume.options",
+    "Outbox": "ottla.client.outbox.writer",
     "OutgoingRecord": "ottla.client.produce.encoding",
     "PartitionDescription": "ottla.client.admin",
     "Producer": "ottla.client.producer",

@@ -338,7 +338,7 @@ async def _warn(client: "Client", topic: str, oldest_ms: int) -> None:
 
 
 def _check(options: ProduceOptions) -> None:
-    from ottla.raft.metadata.topic_names import topic_name_error
+    from ottla.protocol.topic_names import topic_name_error
 
     if (reason := topic_name_error(options.topic)) is not None:  # also if the input has no records
         raise RequestFailed(ErrorCode.INVALID_TOPIC_EXCEPTION, reason)

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch
+from ottla.protocol.topic_names import MAX_TOPIC_NAME as MAX_TOPIC_NAME, topic_name_error as topic_name_error
 
 from .commands import (
     MAX_REPLICAS,
@@ -26,7 +27,6 @@ from .placement import ReplicaIndex, colocation_error, count_machines, load_of, 
 from .recovered_image import first_epoch
 from .remote_decisions import remote_configs_error
 from .results import Done, PartitionCreation, TopicCreation
-from .topic_names import MAX_TOPIC_NAME as MAX_TOPIC_NAME, topic_name_error as topic_name_error
 
 # --- limits -----------------------------------------------------------------------------------------------------------
 # The limits of topics, and the configs that CreateTopic/1 accepts.

@@ -1,4 +1,4 @@
-"""The rule for the names of topics. It is part of decisions, so a change needs a new command version.
+"""The rule for the names of topics. It is part of the controller's decisions, so a change needs a new command version.
 
 Commands of the shell check names, too, so this module loads nothing else.
 """
