@@ -14,7 +14,7 @@ import logging
 import random
 import re
 from collections import Counter
-from collections.abc import Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from datetime import UTC, datetime
 from types import TracebackType
 from typing import Any, Self, TypeVar
@@ -54,7 +54,8 @@ SETTINGS = {
 class World:
     """A test driver for an application, as Kafka Streams' TopologyTestDriver.
 
-    Use it as a context manager. ``seed`` decides in which order things happen.
+    Use it as a context manager, or call ``close``, as across the cells of a notebook. ``seed`` decides in which order
+    things happen.
 
     Each topic has ``partitions`` partitions, and ``workers`` share the tasks. One read returns up to ``batch`` records.
     The clock begins at ``start``. ``topics`` has settings by topic, of those in SETTINGS; the others are the defaults
@@ -87,18 +88,21 @@ class World:
         self._is_future_allowed = start is None and topics is None
         self._has_warned = False
         self._read: dict[str, int] = {}
+        self._is_started = False
 
     def __enter__(self) -> Self:
-        try:
-            self._loop.run_until_complete(self._start())
-        except BaseException:
-            self.__exit__(None, None, None)
-            raise
+        self._ensure_started()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Stop the workers, and close their resources."""
+        if self._loop.is_closed():
+            return
         try:
             self._loop.run_until_complete(self._stop())
         finally:
@@ -143,11 +147,13 @@ class World:
 
     def advance(self, duration: Duration) -> None:
         """Let time pass."""
+        self._ensure_started()
         self._loop.run_until_complete(asyncio.sleep(seconds_of("duration", duration)))
         self._settle()
 
     def crash(self) -> None:
         """Kill a worker in the middle of its work, and start another one. Tasks may then move between the workers."""
+        self._ensure_started()
         self._loop.run_until_complete(self._group.crash(self._app))
 
     @property
@@ -189,11 +195,11 @@ class World:
 
     def get(self, store: str, key: Any, default: Any = None) -> Any:
         """Return what a store has for a key, or ``default``. See ``App.get``."""
-        return self._query(self._group.queries.get(store, key, default))
+        return self._query(lambda: self._group.queries.get(store, key, default))
 
     def items(self, store: str) -> list[tuple[Any, Any]]:
         """Return all keys and values of a store, in the order of the encoded keys."""
-        return self._query(self._group.items(store))
+        return self._query(lambda: self._group.items(store))
 
     def windows(
         self,
@@ -205,11 +211,11 @@ class World:
         end: QueryTime | None = None,
     ) -> Sequence[WindowResult]:
         """Return the windows of a key. See ``App.windows``."""
-        return self._query(self._group.queries.windows(store, key, at=at, begin=begin, end=end))
+        return self._query(lambda: self._group.queries.windows(store, key, at=at, begin=begin, end=end))
 
     def timers(self, store: str, key: Any) -> Sequence[WaitingTimer]:
         """Return the timers of a key that are not due yet. See ``App.timers``."""
-        return self._query(self._group.queries.timers(store, key))
+        return self._query(lambda: self._group.queries.timers(store, key))
 
     # --- the workers -------------------------------------------------------------------------------------------------
 
@@ -217,15 +223,24 @@ class World:
         written = self._topics.kinds.get((record.topic, record.partition, record.offset), (bytes, bytes))
         return _decoded(record.key, key or written[0]), _decoded(record.value, value or written[1])
 
+    def _ensure_started(self) -> None:
+        if self._is_started:
+            return
+        self._is_started = True
+        try:
+            self._loop.run_until_complete(self._start())
+        except BaseException:
+            self.close()
+            raise
+
     def _settle(self) -> None:
+        self._ensure_started()
         self._loop.run_until_complete(self._group.until_idle())
 
-    def _query(self, query: Coroutine[Any, Any, T]) -> T:
-        try:
-            self._settle()
-            return self._loop.run_until_complete(query)
-        finally:
-            query.close()
+    def _query(self, query: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        self._settle()
+        result: T = self._loop.run_until_complete(query())
+        return result
 
     async def _start(self) -> None:
         await self._group.start(self._app)

@@ -9,8 +9,8 @@ import asyncio
 import selectors
 import sys
 from collections import Counter
-from collections.abc import Iterable, Mapping
-from contextlib import AsyncExitStack
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import AsyncExitStack, contextmanager
 from typing import Any
 
 from ottla.client import OttlaError
@@ -276,6 +276,24 @@ class VirtualSelector(selectors.DefaultSelector):
         return ready
 
 
+@contextmanager
+def _suspended(outer: asyncio.AbstractEventLoop) -> Iterator[None]:
+    """Let another loop run in the thread of a running one, through asyncio's hooks for loops and tasks.
+
+    A second thread would break objects that belong to the caller's thread, such as a connection of sqlite3, and Ctrl-C.
+    """
+    task = asyncio.current_task(outer)
+    if task is not None:
+        asyncio._leave_task(outer, task)
+    asyncio._set_running_loop(None)
+    try:
+        yield
+    finally:
+        asyncio._set_running_loop(outer)
+        if task is not None:
+            asyncio._enter_task(outer, task)
+
+
 class VirtualLoop(asyncio.SelectorEventLoop):
     """An event loop whose time begins at 0."""
 
@@ -286,6 +304,14 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def time(self) -> float:
         """Return the virtual time in seconds."""
         return self.virtual.now_s
+
+    def run_until_complete(self, future: Any) -> Any:
+        """Run until the future is done, also inside another loop, such as that of a notebook or of a test."""
+        outer: asyncio.AbstractEventLoop | None = asyncio._get_running_loop()
+        if outer is None or outer is self:
+            return super().run_until_complete(future)
+        with _suspended(outer):
+            return super().run_until_complete(future)
 
     def run_in_executor(self, executor: Any, func: Any, *args: Any) -> Any:  # type: ignore[override]
         """Call a function in a thread. Time stands still until it returns."""
