@@ -19,6 +19,14 @@ OnError = str | Callable[[Exception, InputRecordOrigin], str]
 """One of ACTIONS, or a function that chooses one for an error and the input record behind it."""
 
 
+class ProgramError(TypeError):
+    """A fault of the program and not of a record. The worker stops, regardless of ``on_error``."""
+
+    def __init__(self, message: str, hint: str = "") -> None:
+        super().__init__(message)
+        self.hint = hint
+
+
 class StepFailed(OttlaError):
     """A step cannot handle a record, so the worker stopped. All records before it are handled and committed.
 
@@ -28,11 +36,12 @@ class StepFailed(OttlaError):
     code = "OTTLA-STEP-FAILED"
 
     def __init__(self, step: str, record: InputRecordOrigin, error: Exception) -> None:
+        skip = 'Correct the function, or skip such records: on_error="skip" or "dead_letter".'
         super().__init__(
             f"{step} failed for the record {record.topic}-{record.partition} at offset {record.offset}: "
             f"{type(error).__name__}: {error}".rstrip(".: ")
             + ".",
-            hint='Correct the function, or skip such records: on_error="skip" or "dead_letter".',
+            hint=error.hint if isinstance(error, ProgramError) else skip,
         )
         self.step, self.topic, self.partition, self.offset = step, record.topic, record.partition, record.offset
 

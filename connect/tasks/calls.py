@@ -37,10 +37,15 @@ async def _finished(working: "asyncio.Future[Any]") -> Any:
 async def call(method: Callable[..., Any], *arguments: Any) -> Any:
     """Call a method, and wait for its result."""
     if inspect.iscoroutinefunction(method):
-        result = await method(*arguments)
+        result = method(*arguments)
+    else:
+        result = await _finished(asyncio.ensure_future(asyncio.to_thread(method, *arguments)))
+    if inspect.isawaitable(result):  # also from a plain method, such as a decorator's wrapper
+        result = await result
+        while inspect.iscoroutine(result):
+            result = await result
         _end_if_cancelled()
-        return result
-    return await _finished(asyncio.ensure_future(asyncio.to_thread(method, *arguments)))
+    return result
 
 
 async def iterate(
@@ -48,6 +53,8 @@ async def iterate(
 ) -> AsyncGenerator[Any, None]:
     """Iterate over what a generator yields."""
     items = method(*arguments)
+    if inspect.iscoroutine(items):
+        items = await items
     if inspect.isasyncgen(items):
         try:
             async for item in items:

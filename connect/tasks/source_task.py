@@ -38,7 +38,7 @@ from .calls import call, iterate
 from .encoding import Form, NoSchema, size_of, unit_key
 from .offset_store import OffsetStore, SourceOutputs
 from .progress import SLOW_S, TaskProgress, not_tolerated
-from .transforms import UNCHANGED, Transform
+from .transforms import UNCHANGED, AwaitableTransform, Transform
 
 COMMIT_S, QUIET_COMMIT_S = 1.0, 0.1
 """The duration of a transaction while items keep arriving, and otherwise."""
@@ -348,6 +348,8 @@ class SourceTask:
             if isinstance(record, Bad):
                 raise record
             parts = tuple(self._transform(record))
+        except AwaitableTransform:
+            raise
         except Exception as error:  # a transform may raise anything
             bad = _as_bad(record.record if isinstance(record, Bad) else record, error)
             bad.pending = last_step if self._transform is UNCHANGED else "transforms"

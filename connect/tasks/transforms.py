@@ -1,5 +1,6 @@
 """Applies transforms: functions that return the record, another, several, or None to drop it."""
 
+import inspect
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
@@ -11,7 +12,7 @@ import msgspec
 
 from ottla.client.table_headers import BLOBS, KEY, NULLS, TABLE, UNSET, header, parse_names, parse_table
 
-from ..model import Record
+from ..model import DestinationError, Record
 from .encoding import encoded
 
 log = logging.getLogger("ottla.connect")
@@ -21,6 +22,10 @@ RawFields = dict[str, msgspec.Raw]
 ENCODED_TYPES = ("bytea", "json", "jsonb")
 """Without its type, a sink takes such a value for another one."""
 _FIELDS, _EXACT = msgspec.json.Decoder(RawFields), msgspec.json.Decoder(float_hook=Decimal)
+
+
+class AwaitableTransform(DestinationError):
+    """A transform has returned an awaitable. No record is at fault, so none becomes a dead letter."""
 
 
 def UNCHANGED(record: Record) -> Iterable[Record]:
@@ -152,7 +157,14 @@ def _listed(result: Any) -> Iterable[Record]:
         return ()
     if isinstance(result, Record):
         return (result,)
-    found = list(result) if isinstance(result, Iterable) else [result]
+    found = list(result) if isinstance(result, Iterable) and not inspect.isawaitable(result) else [result]
     if not all(isinstance(each, Record) for each in found):
+        for coroutine in filter(inspect.iscoroutine, found):
+            coroutine.close()
+        if any(map(inspect.isawaitable, found)):
+            raise AwaitableTransform(
+                "a transform has returned an awaitable, but transforms cannot wait. "
+                "Use a plain function, or wait in the connector or in a Streams application"
+            )
         raise TypeError("a transform must return a Record, several, or None")
     return found

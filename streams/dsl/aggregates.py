@@ -18,6 +18,7 @@ import msgspec
 
 from ottla.client import ConfigError
 
+from ..awaitables import synchronous
 from ..state.codecs import Bounded, ExactCodec
 from ..state.steps import Fold
 from ..state.tagged import INT_END, Tagged
@@ -39,7 +40,7 @@ class Aggregate(ABC):
     def __init__(self, field: Field = None) -> None:
         if not (field is None or isinstance(field, str) or callable(field)):
             raise ConfigError(f"the field is {field!r:.100}.", hint="Give the name of a field, or a function.")
-        self._field = field
+        self._field = synchronous(field, type(self).__name__) if callable(field) else field
 
     def of(self, value: Any) -> Any:
         """Return the input of the aggregate for a value."""

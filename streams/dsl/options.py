@@ -8,11 +8,12 @@ from typing import Any, NamedTuple, TypedDict
 from ottla.client import Codec, ConfigError
 from ottla.client.durations import Duration, seconds_of
 
+from ..awaitables import is_async
 from ..errors import OnError, Retry, check_on_error
 from ..state.codecs import BYTES
 from ..state.steps import Fold
 from ..steps.calls import CallStep
-from ..steps.plain import PlainStep, StepOperation
+from ..steps.plain import StepOperation
 from ..steps.step import Step, TaskContext, in_threads
 
 CONCURRENCY = 100
@@ -50,16 +51,14 @@ def step_maker(operation: StepOperation, function: Any, options: StepOptions) ->
     """Return the function that creates the step for a task. Raises ConfigError."""
     _check(operation.name, function, options, set(StepOptions.__annotations__))
     on_error, threads = options.get("on_error"), options.get("threads")
-    waits = _waits(function)
+    waits = is_async(function)
     if waits and threads is not None:
         raise ConfigError("threads is for plain functions.", hint="Leave it out; concurrency limits the calls at once.")
-    if not waits and threads is None:
-        for name in ("concurrency", "timeout", "retry"):
-            if name in options:
-                raise ConfigError(
-                    f"{name} is for functions that wait.", hint="Write the function with async def, or give threads=N."
-                )
-        return lambda name, context: PlainStep(name, context, operation, function, on_error)
+    given = [name for name in ("concurrency", "timeout", "retry") if name in options]
+    if given and not waits and threads is None and not _may_wait(function):
+        raise ConfigError(
+            f"{given[0]} is for functions that wait.", hint="Write the function with async def, or give threads=N."
+        )
     concurrency = options.get("concurrency", CONCURRENCY) if threads is None else threads
     if type(concurrency) is not int or not 1 <= concurrency <= CONCURRENCY_MAX:
         flag = "concurrency" if threads is None else "threads"
@@ -69,6 +68,7 @@ def step_maker(operation: StepOperation, function: Any, options: StepOptions) ->
         CallStep,
         operation=operation,
         function=function if threads is None else in_threads(function, threads),
+        waits=waits or threads is not None or bool(given),
         concurrency=concurrency,
         timeout_s=None if timeout is None else seconds_of("timeout", timeout),
         pauses_s=options.get("retry", Retry(1)).pauses_s(),
@@ -79,7 +79,7 @@ def step_maker(operation: StepOperation, function: Any, options: StepOptions) ->
 def on_error_with_store(what: str, function: Any, options: StepOptions) -> OnError | None:
     """Check the options of a step with a store, and return its ``on_error``. Raises ConfigError."""
     _check(what, function, options, {"name", "on_error"})
-    if _waits(function):
+    if is_async(function):
         raise ConfigError(f"{what} needs a plain function for its store.", hint="Wait in a map before this step.")
     return options.get("on_error")
 
@@ -93,8 +93,10 @@ def _check(what: str, function: Any, options: StepOptions, known: set[str]) -> N
         check_on_error(on_error)
 
 
-def _waits(function: Any) -> bool:
-    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
+def _may_wait(function: Any) -> bool:
+    """Return whether this is a lambda, a partial or a callable object, which often only wrap a function that waits."""
+    is_named = inspect.isroutine(function) or inspect.isclass(function)
+    return not is_named or function.__name__ == "<lambda>" or is_async(inspect.unwrap(function))
 
 
 # --- types of keys and values -----------------------------------------------------------------------------------------

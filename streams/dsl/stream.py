@@ -14,6 +14,7 @@ from ottla.client.durations import Duration
 from ottla.client.serializers import codec_for
 
 from ..arguments import check_name, duration_ms, duration_or_zero_ms
+from ..awaitables import synchronous
 from ..errors import OnError, check_on_error
 from ..joins.global_table import GlobalTableSpec
 from ..joins.grouping import Grouping, GroupStep, RegroupStep, reversible
@@ -558,7 +559,8 @@ class Table(Generic[K, V]):
         self, operation: StepOperation, function: Any, types: StreamTypes, options: StepOptions
     ) -> "Table[K, Any]":
         on_error, source = on_error_with_store(f"{operation.name} of a table", function, options), self.view
-        mapping = function if operation is MAP else lambda value: value if function(value) else None
+        plain = synchronous(function, f"{operation.name} of a table")
+        mapping = plain if operation is MAP else lambda value: value if plain(value) else None
 
         def view(context: TaskContext) -> MappedView:
             return MappedView(source(context), mapping)
@@ -628,6 +630,7 @@ class Table(Generic[K, V]):
         keeps_all: bool,
     ) -> "Table[K, Any]":
         check_partner(self.graph, other, on)
+        function, on = synchronous(function, "join"), None if on is None else synchronous(on, "on")
         if on_error is not None:
             check_on_error(on_error)
         if self.node is None:
@@ -747,7 +750,7 @@ class GroupedTable(Generic[K, V]):
         self._on_error = on_error_with_store("group_by", group_of, options)
         self._name = options.get("name")
         self._changes = changes
-        self._group_of = group_of
+        self._group_of = synchronous(group_of, "group_by")
         self._key = key
         self._value = value
 
@@ -814,7 +817,7 @@ class GroupedTable(Generic[K, V]):
             f"{name}-groups", changes._types.key, None, meaning="groups", contents=(changes._types.key, self._key)
         )
         members = graph.add_store(f"{name}-members", None, None, meaning="members", contents=(self._key, value))
-        grouping = Grouping(self._group_of, value, fold, subtract, groups, members, states)
+        grouping = Grouping(self._group_of, value, fold, synchronous(subtract, "subtract"), groups, members, states)
         regroup = partial(RegroupStep, grouping=grouping, on_error=self._on_error)
         moved = changes._partitioned((groups,))._with(
             self._name or f"group_by {name}", regroup, StreamTypes(None, self._key, None)
@@ -864,6 +867,7 @@ def join(
     """
     if not callable(function):
         raise ConfigError(f"join got {function!r:.100}, which is not a function of two values.")
+    function = synchronous(function, "join")
     if given.on_error is not None:
         check_on_error(given.on_error)
     if isinstance(other, Table):
@@ -883,7 +887,7 @@ def _with_table(
         view=table.view,
         versioned=[spec for spec in table.specs if spec.meaning == VERSIONS or spec.ttl_ms],
         function=function,
-        on=given.on,
+        on=None if given.on is None else synchronous(given.on, "on"),
         keeps_all=keeps_all,
         on_error=given.on_error,
     )

@@ -116,8 +116,8 @@ class Task:
 
     @property
     def has_calls(self) -> bool:
-        """Whether a step has an asynchronous function."""
-        return bool(self._calls)
+        """Whether a step has a function that is known to wait."""
+        return any(step.waits for step in self._calls)
 
     @property
     def busy_steps(self) -> list[str]:

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from ottla.client import Codec
 from ottla.client.serializers import codec_for
 
+from ..awaitables import synchronous
 from ..errors import MissingKey, OnError
 from ..rows import Record, Rows
 from ..steps.plain import KEY_BY, MAP, PROCESS, PlainStep, UserFunction
@@ -45,6 +46,7 @@ def counting() -> Fold:
 
 def reducing(function: Callable[[Any, Any], Any], value: Any) -> Fold:
     """Combine values with a function of two of them. ``value`` is the type or codec of the results."""
+    function = synchronous(function, "reduce")
 
     def add(state: Any, given: Any) -> Any:
         return copied(given) if state is None else function(state, copied(given))
@@ -56,9 +58,10 @@ def aggregating(
     initial: Callable[[], Any], function: Callable[[Any, Any], Any], merge: Callable[[Any, Any], Any] | None, value: Any
 ) -> Fold:
     """Combine values with a function of the result so far, which begins as ``initial()``, and the next value."""
+    first, add = synchronous(initial, "aggregate"), synchronous(function, "aggregate")
     return Fold(
-        lambda state, given: function(copied(initial()) if state is None else state, copied(given)),
-        merge,
+        lambda state, given: add(copied(first()) if state is None else state, copied(given)),
+        None if merge is None else synchronous(merge, "merge"),
         store_codec(initial if value is None else value),
         name="aggregate",
     )

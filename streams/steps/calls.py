@@ -1,24 +1,31 @@
-"""Steps with functions that wait: several calls run at once, and their results are forwarded in the order of input."""
+"""Steps with functions that may wait: several calls run at once, and results are forwarded in the order of input."""
 
 import asyncio
+import inspect
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import groupby, repeat
-from typing import Any
+from typing import Any, NamedTuple
 
+from ..awaitables import NEVER_AWAITABLE, discard, has_awaitable, is_awaitable
 from ..errors import OnError
 from ..rows import InputBatch, Rows
-from .plain import StepOperation
-from .step import Step, TaskContext
+from .plain import PlainStep, StepOperation, UserFunction
+from .step import TaskContext
 
 
 class _Call:
-    """One row, and the outcome of the function for it. The last field of ``row`` is its index in ``batch``."""
+    """One row, and the outcome of the function for it. The last field of ``row`` is its index in ``batch``.
 
-    __slots__ = ("argument", "attempts", "batch", "error", "is_done", "result", "row")
+    With ``is_called``, the function was called already, and ``argument`` is what it has returned.
+    """
 
-    def __init__(self, row: tuple[Any, ...], argument: Any, batch: InputBatch) -> None:
+    __slots__ = ("argument", "attempts", "batch", "error", "is_called", "is_done", "result", "row")
+
+    def __init__(self, row: tuple[Any, ...], argument: Any, batch: InputBatch, is_called: bool) -> None:
+        self.is_called = is_called
         self.row = row
         self.batch = batch
         self.argument = argument
@@ -28,32 +35,44 @@ class _Call:
         self.is_done = False
 
 
-class CallStep(Step):
-    """Calls an asynchronous function for each row, at most ``concurrency`` at a time.
+class _Deferred(NamedTuple):
+    """A RowConsumer that consists of a function."""
+
+    feed: Callable[[Rows], None]
+
+
+class CallStep(PlainStep):
+    """Calls a function of the program for each row, and awaits what it returns, at most ``concurrency`` at a time.
+
+    Unless the function is known to wait (``waits``), the step is a PlainStep until the first awaitable result.
 
     A commit does not wait for calls: it covers the records before the oldest one. ``pauses_s`` has a pause for each
     attempt after the first.
     """
+
+    is_stateless = True
 
     def __init__(
         self,
         name: str,
         context: TaskContext,
         operation: StepOperation,
-        function: Callable[[Any], Awaitable[Any]],
+        function: UserFunction,
         *,
+        waits: bool,
         concurrency: int,
         timeout_s: float | None = None,
         pauses_s: Sequence[float] = (),
         on_error: OnError | None = None,
     ) -> None:
-        super().__init__(name, context)
-        self._operation = operation
-        self._function = function
+        super().__init__(name, context, operation, function, on_error)
+        if operation.finish is not None:
+            self._function = _finishing(function, operation.finish)
+        self._unfinished = function
+        self.waits, self.is_undoable = waits, not waits
         self._concurrency = concurrency
         self._timeout_s = timeout_s
         self._pauses_s = pauses_s
-        self._on_error = context.on_error if on_error is None else on_error
         self._waiting: deque[_Call] = deque()
         self._begun: deque[_Call] = deque()
         self._running: set[asyncio.Task[None]] = set()
@@ -61,9 +80,26 @@ class CallStep(Step):
         self._times: deque[tuple[int, int]] = deque()  # event times, and how many rows came before each
 
     def feed(self, rows: Rows) -> None:
-        self._fed += len(rows.values)
         arguments = rows.records() if self._operation.whole else rows.values
-        self._waiting.extend(map(_Call, zip(*rows[:5], strict=True), arguments, repeat(rows.batch)))
+        if self.waits:
+            self._enqueue(arguments, False, rows)
+            return
+        results, rows = self._results(arguments, rows)
+        if not has_awaitable(results):
+            self._counts.records += len(arguments)
+            self.pass_on(self._operation.combine(results, rows))
+            return
+        self._counts.records += len(arguments) - len(results)  # the others count when they are released
+        self.waits, self.is_undoable = True, False
+        enqueue = partial(self._enqueue, results, True)
+        if (deferred := self._context.journal.deferred) is None:
+            enqueue(rows)
+        else:  # the record may still be undone
+            deferred.append((_Deferred(enqueue), rows))
+
+    def _enqueue(self, arguments: Sequence[Any], are_called: bool, rows: Rows) -> None:
+        self._fed += len(rows.values)
+        self._waiting.extend(map(_Call, zip(*rows[:5], strict=True), arguments, repeat(rows.batch), repeat(are_called)))
         self._begin()
 
     @property
@@ -76,6 +112,9 @@ class CallStep(Step):
         return len(self._waiting) >= self._concurrency
 
     def drop(self) -> None:
+        for call in (*self._begun, *self._waiting):
+            if not call.attempts:
+                discard(call.argument)
         self._waiting.clear()
         self._begun.clear()
         self._times.clear()
@@ -96,7 +135,7 @@ class CallStep(Step):
             call.attempts += 1
             try:
                 async with asyncio.timeout(self._timeout_s):
-                    result = await self._function(call.argument)
+                    result = await _awaited(call.argument if call.is_called else self._unfinished(call.argument))
                 finish = self._operation.finish
                 call.result, call.error = result if finish is None else finish(result), None
                 break
@@ -151,12 +190,37 @@ class CallStep(Step):
 
     def pass_time(self, time_ms: int) -> None:
         """See Step.pass_time. The time follows the records that came before it."""
+        if not self.waits:
+            super().pass_time(time_ms)
+            return
         self._times.append((self._fed, time_ms))
         self._pass_times()
 
     def _pass_times(self) -> None:
         while self._times and self._times[0][0] <= self._released:
             super().pass_time(self._times.popleft()[1])
+
+
+def _finishing(function: UserFunction, finish: UserFunction) -> UserFunction:
+    """Return a function that applies ``finish`` to the results that need no await."""
+
+    def call(argument: Any) -> Any:
+        result = function(argument)
+        return finish(result) if type(result) in NEVER_AWAITABLE or not is_awaitable(result) else result
+
+    return call
+
+
+async def _awaited(result: Any) -> Any:
+    """Await a result if it needs that, and a coroutine or future that it gives in turn.
+
+    Other awaitables are awaited only once, because clients and connection pools give themselves.
+    """
+    if is_awaitable(result):
+        result = await result
+    while inspect.iscoroutine(result) or isinstance(result, asyncio.Future):
+        result = await result
+    return result
 
 
 def _as_failure(error: BaseException) -> Exception:

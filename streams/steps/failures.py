@@ -11,7 +11,8 @@ from enum import Enum, auto
 from ottla.client import RecordTooLarge
 from ottla.client.serializers import codec_for
 
-from ..errors import ACTIONS, MissingKey, OnError, StepFailed
+from ..awaitables import refuse_awaitables
+from ..errors import ACTIONS, MissingKey, OnError, ProgramError, StepFailed
 from ..outputs import Outputs
 from ..rows import Headers, InputRecordOrigin, synthetic_rows
 from .topic_limits import TIMESTAMP, RecordLimits, TopicLimits
@@ -109,10 +110,11 @@ class FailureHandler:
         """Apply ``on_error`` to a record for which a step has failed."""
         if self.undoing is Undoing.AT_ONCE:
             raise RecordFailed
-        action = on_error
-        if callable(on_error):
+        action = "stop" if isinstance(error, ProgramError) else on_error
+        if callable(action):
             try:
-                action = on_error(error, record)
+                action = action(error, record)
+                refuse_awaitables(action)
             except Exception as another:
                 another.__context__, error = error, another
                 action = "stop"

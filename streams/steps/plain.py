@@ -7,6 +7,7 @@ from functools import cached_property
 from itertools import chain, islice, repeat
 from typing import Any, NamedTuple
 
+from ..awaitables import has_awaitable, is_awaitable, refuse_awaitables
 from ..errors import OnError, StoreUnreadable
 from ..rows import Record, Rows, Timer
 from ..values import IMMUTABLE, copied
@@ -85,9 +86,14 @@ def _listed(results: Iterable[Any] | None) -> list[Any]:
         return []
     if type(results) is list and IMMUTABLE.issuperset(map(type, results)):
         return results.copy()
+    if is_awaitable(results):
+        refuse_awaitables(results)
     if isinstance(results, str | bytes | dict | Record | Timer) or not isinstance(results, Iterable):
         raise TypeError(f"the function returned {type(results).__name__}; it must yield or return a list of results")
-    return list(map(copied, results))
+    listed = list(map(copied, results))
+    if has_awaitable(listed):
+        refuse_awaitables(*listed)
+    return listed
 
 
 MAP = StepOperation("map", _mapped)

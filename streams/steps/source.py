@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from ottla.client import Codec
 from ottla.client.records import timestamp_error
 
+from ..awaitables import refuse_awaitables
 from ..rows import InputBatch, Rows, TimedBatch
 from ..runtime.watermarks import NEVER, PartitionWatermark
 from .plain import KEY_BY, MAP, TIME, PlainStep, StepOperation, UserFunction
@@ -142,6 +143,7 @@ def milliseconds(given: object) -> int:
     if type(given) is float:
         given = round(given)
     if type(given) is not int:
+        refuse_awaitables(given)
         raise TypeError(f"the event time is {given!r:.100}; it must be a datetime, or milliseconds since 1970")
     if reason := timestamp_error(given):
         raise ValueError(f"the event time is {given}, {reason}")

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
+from ..awaitables import is_awaitable
 from ..errors import OnError, SharedValueChanged
 from ..joins.global_table import GlobalTable
 from ..outputs import Outputs
@@ -234,7 +235,8 @@ def in_threads(function: Callable[[Any], Any], threads: int) -> Callable[[Any], 
     """Return an asynchronous function that calls a blocking one in a pool of threads, which start when needed."""
     pool = ThreadPoolExecutor(threads, thread_name_prefix="ottla-streams")
 
-    def call(argument: Any) -> Awaitable[Any]:
-        return asyncio.get_running_loop().run_in_executor(pool, function, argument)
+    async def call(argument: Any) -> Any:
+        result = await asyncio.get_running_loop().run_in_executor(pool, function, argument)
+        return await result if is_awaitable(result) else result
 
     return call

@@ -52,3 +52,13 @@ async def test_a_cancelled_call_ends_before_the_next_one(method: str) -> None:
     with pytest.raises(asyncio.CancelledError):
         await task
     assert slow.log == ["opened", "closed"]
+
+
+async def test_a_coroutine_that_a_plain_method_returns_is_awaited() -> None:
+    written = []
+
+    async def write(batch: str) -> int:
+        written.append(batch)
+        return 7
+
+    assert (await call(lambda batch: write(batch), "batch"), written) == (7, ["batch"])

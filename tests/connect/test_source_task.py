@@ -9,6 +9,7 @@ import pytest
 from ottla.connect import Bad, Record, Source
 from ottla.connect.tasks.encoding import unit_key
 from ottla.connect.tasks.source_task import SourceTask
+from ottla.connect.tasks.transforms import AwaitableTransform, chain
 from ottla.connect.testing import MemoryOffsetStore
 from tests.client.time_limit import limited
 
@@ -43,3 +44,18 @@ async def test_a_stream_of_which_nothing_is_left_still_moves_on(transform: Any) 
     await asyncio.wait([running])
     assert await offset_store.positions() == {unit_key("", ""): 100}
     assert (offset_store.seen, len(dead)) == ([], 100 if transform is refuse else 0)
+
+
+@limited
+async def test_a_transform_that_returns_a_coroutine_stops_the_task_and_makes_no_dead_letter() -> None:
+    async def enrich(record: Record) -> Record:
+        return record
+
+    source, dead = Numbers(), []
+    source.errors_tolerance = "all"
+    task = SourceTask(
+        source, MemoryOffsetStore(), lambda _, bad: dead.append(bad), chain([lambda record: enrich(record)])
+    )
+    with pytest.raises(AwaitableTransform, match="transforms cannot wait"):
+        await task.run()
+    assert dead == []

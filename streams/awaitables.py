@@ -1,0 +1,65 @@
+"""Results of a program's functions that must be awaited. A lambda does not show before its call that it returns one."""
+
+import inspect
+from collections.abc import Awaitable, Callable, Iterable
+from functools import lru_cache
+from typing import Any
+
+from ottla.client import ConfigError
+
+from .errors import ProgramError
+from .values import IMMUTABLE
+
+NEVER_AWAITABLE = IMMUTABLE | {dict, list, tuple}
+"""The usual types of results, for fast paths."""
+REMEDY = "Await it in a map before or after this step."
+
+
+def is_async(function: object) -> bool:
+    """Return whether a function is known to return a coroutine."""
+    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
+
+
+@lru_cache(1_000)
+def _is_awaitable_type(kind: type) -> bool:
+    return issubclass(kind, Awaitable)
+
+
+def is_awaitable(result: object) -> bool:
+    """Return whether a result can be awaited."""
+    kind: Any = type(result)
+    return _is_awaitable_type(kind)
+
+
+def has_awaitable(results: Iterable[object]) -> bool:
+    """Return whether one of the results can be awaited."""
+    return any(map(_is_awaitable_type, set(map(type, results))))
+
+
+def discard(result: object) -> None:
+    """Close a coroutine that will not be awaited, so that Python does not warn of it."""
+    if inspect.iscoroutine(result):
+        result.close()
+
+
+def refuse_awaitables(*results: object) -> None:
+    """Raise ProgramError if one of the results is awaitable."""
+    for result in filter(is_awaitable, results):
+        name = getattr(result, "__qualname__", type(result).__qualname__)
+        for each in results:
+            discard(each)
+        raise ProgramError(f"a function returned the awaitable {name}, which cannot be awaited here", REMEDY)
+
+
+def synchronous(function: Callable[..., Any], what: str) -> Callable[..., Any]:
+    """Wrap a function of a step that cannot wait, so that no awaitable is taken for a value. Raises ConfigError."""
+    if is_async(function):
+        raise ConfigError(f"{what} needs a plain function.", hint=REMEDY)
+
+    def call(*arguments: Any) -> Any:
+        result = function(*arguments)
+        if type(result) not in NEVER_AWAITABLE and is_awaitable(result):
+            refuse_awaitables(result)
+        return result
+
+    return call
