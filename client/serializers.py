@@ -9,24 +9,29 @@ A type selects its codec:
 * ``int``, ``float``: eight bytes, big-endian, as Kafka's Long and Double serializers.
 * ``uuid.UUID``: its text.
 * ``dict``, ``list``, ``tuple``, ``bool``: JSON.
-* msgspec structs, dataclasses and pydantic models: JSON of that shape, which is validated on reading and on writing. So
-  a producer never sends a value that would stop all consumers of the type.
+* msgspec structs, dataclasses, pydantic models and unions of them: JSON of that shape. A producer reads what it has
+  written, and never sends a value that consumers of the type would refuse or get changed (see ``typed.round_trip``).
 
 Any object with ``encode`` and ``decode`` is also a codec. None, for a missing key or a tombstone, is never encoded.
 """
 
 import dataclasses
+import json
 import logging
 import struct
 import uuid
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, Generic, Protocol, TypeVar, cast
 
 import msgspec
 
 from .errors import ConfigError, OttlaError
 from .non_finite import has_non_finite
+from .typed.annotations import has_fields, is_pydantic, is_pydantic_dataclass, name_of, unaliased, union_classes
+from .typed.models import Read, Write, dataclass_functions, model_functions
+from .typed.round_trip import RoundTrip
+from .typed.unions import ClassChooser
 
 log = logging.getLogger("ottla.client")
 
@@ -129,8 +134,9 @@ def codec_for(what: Any, flag: str = "value") -> "Codec[Any] | None":
     """Return the codec for a type, ``what`` itself if it is a codec, or None for bytes. Raises ConfigError."""
     if what is None or what is bytes:
         return None
-    if hasattr(what, "model_validate_json"):
-        return _checked(what, lambda model: cast("bytes", model.model_dump_json().encode()), what.model_validate_json)
+    what = unaliased(what)
+    if hasattr(what, "model_validate_json") or union_classes(what):
+        return _checked(what, *_json_functions(what, flag))
     if (
         not isinstance(what, type)
         and callable(getattr(what, "encode", None))
@@ -140,45 +146,95 @@ def codec_for(what: Any, flag: str = "value") -> "Codec[Any] | None":
     simple = _SIMPLE.get(what) if isinstance(what, type) else None
     if simple is not None:
         return simple
-    if what in (dict, list, tuple, bool) or _is_of_fields(what) or hasattr(what, "__origin__"):
-        return _json_of(what, flag)
+    if what in (dict, list, tuple, bool) or has_fields(what) or hasattr(what, "__origin__"):
+        return _checked(what, *_json_functions(what, flag))
     raise ConfigError(
         f"there is no codec for {flag}={what!r}.",
         hint="Give bytes, str, int, float, bool, uuid.UUID, dict, list, tuple, a msgspec struct, a dataclass, a "
-        "pydantic model, or an object with encode and decode.",
+        "pydantic model, a union of such classes, or an object with encode and decode.",
     )
 
 
-def _is_of_fields(what: Any) -> bool:
-    return isinstance(what, type) and (issubclass(what, msgspec.Struct) or dataclasses.is_dataclass(what))
+def codec_with_class_names(union: Any) -> "JsonCodec[Any]":
+    """Return the codec that writes ``["Paid", {...}]`` for a union, and so takes classes with the same fields."""
+    classes = union_classes(union)
+    functions = {kind.__name__: _json_functions(kind, "value") for kind in classes}
+    split = msgspec.json.Decoder(tuple[str, msgspec.Raw]).decode
+
+    def write(value: Any) -> bytes:
+        name = class_in(classes, value).__name__
+        return msgspec.json.encode((name, msgspec.Raw(functions[name][0](value))))
+
+    def read(data: bytes) -> Any:
+        name, content = split(data)
+        if name not in functions:
+            raise ValueError(f"{name} is no class in {name_of(union)}")
+        return functions[name][1](bytes(content))
+
+    return _checked(union, write, read)
 
 
-def _json_of(what: Any, flag: str) -> Codec[Any]:
+def class_in(classes: Sequence[type], value: Any) -> type:
+    """Return the class of a value among these, or its nearest base class. Raises TypeError."""
+    for kind in type(value).__mro__:
+        if kind in classes:
+            return kind
+    raise TypeError(f"{value!r:.100} is not of type {' | '.join(kind.__name__ for kind in classes)}")
+
+
+def _json_functions(what: Any, flag: str) -> tuple[Write, Read]:
+    if hasattr(what, "model_validate_json"):
+        return model_functions(what)
+    if is_pydantic_dataclass(what):
+        return dataclass_functions(what)
+    classes = union_classes(what)
+    if any(is_pydantic(kind) or is_pydantic_dataclass(kind) for kind in classes):
+        return _union_functions(classes, flag)
     try:
-        decoder = msgspec.json.Decoder(what)
+        return msgspec.json.encode, msgspec.json.Decoder(what).decode
     except TypeError as error:
+        if classes:  # msgspec takes only a union of tagged structs
+            return _union_functions(classes, flag)
         raise ConfigError(f"{flag} is {what!r}: {error}.") from error
-    return _checked(what, msgspec.json.encode, decoder.decode)
 
 
-def _checked(what: Any, write: Callable[[Any], bytes], read: Callable[[bytes], Any]) -> Codec[Any]:
-    """Make a codec whose ``encode`` refuses values of another type, or with fields of other types.
+def _union_functions(classes: Sequence[type], flag: str) -> tuple[Write, Read]:
+    functions = {kind: _json_functions(kind, flag) for kind in classes}
+    if len(classes) == 1:  # with None
+        write, read = functions[classes[0]]
+        return write, lambda data: None if data == b"null" else read(data)
+    class_of = ClassChooser(classes).class_of
+    return (
+        lambda value: functions[class_in(classes, value)][0](value),
+        lambda data: functions[class_of(_parsed(data))][1](data),
+    )
 
-    To check the fields, it decodes what it has written. That is faster than checking them before, and is what consumers
-    will do.
+
+def _parsed(data: bytes) -> Any:
+    try:
+        return msgspec.json.decode(data)
+    except ValueError:
+        return json.loads(data)  # pydantic can be told to write NaN
+
+
+def _checked(what: Any, write: Write, read: Read) -> "JsonCodec[Any]":
+    """Make a codec whose ``encode`` refuses values of another type, and those that would not be read back.
+
+    It decodes what it has written. That is faster than checking the fields before, and is what consumers will do.
     """
     kind = getattr(what, "__origin__", what)
     if not isinstance(kind, type):
         kind = object  # for example a union
     is_any = what in (dict, list)
     write_reporting = reporting_non_finite(write)
+    compare = RoundTrip(what).check
 
     def encode(value: Any) -> bytes:
         if not isinstance(value, kind):
-            raise TypeError(f"{value!r:.100} is not of type {getattr(what, '__name__', what)}")
+            raise TypeError(f"{value!r:.100} is not of type {name_of(what)}")
         data = write_reporting(value)
         if not is_any:
-            read(data)
+            compare(value, read(data))
         return data
 
     return JsonCodec(encode, read, what, write)

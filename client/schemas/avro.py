@@ -1,27 +1,21 @@
 """Records in Avro, written and read by fastavro."""
 
 import json
-from datetime import date, datetime
-from decimal import Decimal
 from functools import lru_cache
 from io import BytesIO
 from typing import Any
-from uuid import UUID
 
 import fastavro
-import msgspec
 
 from ..errors import ConfigError
-from ..serializers import codec_for
+from ..serializers import class_in, codec_for, codec_with_class_names
+from ..typed.annotations import alternatives, has_fields, name_of, unaliased, union_classes
+from ..typed.round_trip import RoundTrip
 from .avro_checks import check_of
 from .avro_defaults import writer_schema
-from .avro_types import has_fields, is_flat, is_pydantic, record_schema
+from .avro_documents import Documents
+from .avro_types import record_schema, union_schema
 from .codec import KnownSchema, RecordFormatCodec
-
-_KEPT = (bytes, date, datetime, Decimal, UUID)
-"""Types that fastavro writes and returns itself."""
-_WRITTEN = (*_KEPT, bytearray, memoryview)
-"""msgspec would convert these to Base64."""
 
 
 @lru_cache(maxsize=1_000)
@@ -30,55 +24,81 @@ def _parsed(text: str) -> Any:
 
 
 class AvroFormat(RecordFormatCodec[Any]):
-    """``kind`` is the class of the records; None for dictionaries."""
+    """``record`` is the class of the records or a union of classes; None for dictionaries."""
 
     kind = "AVRO"
 
     def __init__(self, record: Any, name: str) -> None:
-        if record is not None and not has_fields(record):
+        self._classes = [] if record is None else union_classes(record) or alternatives(record)
+        if not all(map(has_fields, self._classes)):
             raise ConfigError(
                 f"ottla.Avro({getattr(record, '__name__', record)}) is not possible.",
-                hint="Give a dataclass, a msgspec struct or a pydantic model, or nothing for dictionaries.",
+                hint="Give a dataclass, a msgspec struct, a pydantic model, a union of them, or nothing for "
+                "dictionaries.",
             )
-        self.record = record
-        self.plain = codec_for(dict if record is None else record)  # type: ignore[assignment]
-        self.name = "" if record is None else name or record.__name__
-        schema = None if record is None else record_schema(record, self.name)
-        self.schema = None if schema is None else json.dumps(schema, separators=(",", ":"))
-        self._wanted = None if self.schema is None else _parsed(self.schema)
-        self._check = None if self.schema is None else check_of(self.schema, of_class=True)
-        self._is_pydantic = is_pydantic(record)
-        self._is_flat = record is not None and is_flat(record)
+        self._is_union = len(self._classes) > 1
+        self.record = record = self._classes[0] if len(self._classes) == 1 else unaliased(record)
+        self.name = name or "Or".join(kind.__name__ for kind in self._classes) if self._classes else ""
+        self.schema = self._wanted = self._check = None
+        self.plain = _plain_codec(record, self._is_union)
+        if record is not None:
+            schema = union_schema(self._classes) if self._is_union else record_schema(record, self.name)
+            self.schema = json.dumps(schema, separators=(",", ":"))
+            self._wanted = _parsed(self.schema)
+            self._check = check_of(self.schema, of_class=True)
+        self._documents = {kind: Documents(kind) for kind in self._classes}
+        self._by_name = {kind.__name__: each for kind, each in self._documents.items()}
+        self._compare = RoundTrip(record, takes_local_time=True).check
 
     def encode(self, value: Any, schema: str) -> bytes:
-        if self.record is not None:
-            if not isinstance(value, self.record):
-                raise TypeError(f"{value!r:.100} is not of type {self.record.__name__}")
-            value = self._document(value)
+        if self.record is None:
+            return self._written(value, schema)
+        documents = self._documents.get(type(value)) or self._documents[class_in(self._classes, value)]
+        document = documents.of(value)
+        data = self._written((documents.kind.__name__, document) if self._is_union else document, schema)
+        if not documents.is_certain(value, document):
+            self._compare(value, self._read(data, self._wanted))
+        return data
+
+    def _written(self, document: Any, schema: str) -> bytes:
         out = BytesIO()
         try:
-            (self._check or check_of(schema))(value)
-            fastavro.schemaless_writer(out, self._wanted or writer_schema(schema).parsed, value)
+            (self._check or check_of(schema))(document)
+            fastavro.schemaless_writer(out, self._wanted or writer_schema(schema).parsed, document)
         except (KeyError, AttributeError, OverflowError) as error:
             raise ValueError(f"it does not fit the schema: {error!r}") from error
         return out.getvalue()
 
-    def _document(self, value: Any) -> Any:
-        if self._is_flat:
-            return value.__dict__
-        return value.model_dump() if self._is_pydantic else msgspec.to_builtins(value, builtin_types=_WRITTEN)
-
     def decode(self, data: bytes, written: KnownSchema) -> Any:
         """See RecordFormatCodec. Fields that the writer did not know yet have their defaults."""
-        schema = _parsed(written.text)
+        return self._read(data, _parsed(written.text))
+
+    def _read(self, data: bytes, schema: Any) -> Any:
+        source = BytesIO(data)
         try:
-            found = fastavro.schemaless_reader(BytesIO(data), schema, None if schema is self._wanted else self._wanted)
+            found = fastavro.schemaless_reader(source, schema, None if schema is self._wanted else self._wanted)
         except (EOFError, IndexError, KeyError, fastavro.read.SchemaResolutionError) as error:
             raise ValueError(f"its bytes do not fit its schema: {error!r}") from error
         if self.record is None:
             return found
-        if self._is_pydantic:
-            return self.record.model_validate(found)
-        if self._is_flat:
-            return self.record(**found)  # type: ignore[arg-type]  # fastavro has checked the types
-        return msgspec.convert(found, self.record, builtin_types=_KEPT)
+        documents = self._by_name.get(_record_name(data, schema)) if self._is_union else self._documents[self.record]
+        if documents is None:
+            raise ValueError(f"it is not of type {name_of(self.record)}")
+        return documents.build(found)
+
+
+def _plain_codec(record: Any, is_union: bool) -> Any:
+    try:
+        return codec_for(dict if record is None else record)
+    except ConfigError:
+        if not is_union:
+            raise
+        return codec_with_class_names(record)  # Avro tells apart what plain JSON cannot
+
+
+def _record_name(data: bytes, schema: Any) -> str:
+    """Return the unqualified name of the record in these bytes, by which Avro resolves schemas."""
+    if isinstance(schema, list):
+        index: Any = fastavro.schemaless_reader(BytesIO(data), "long")
+        schema = schema[index]
+    return str(schema.get("name", "") if isinstance(schema, dict) else schema).rpartition(".")[2]

@@ -234,6 +234,8 @@ def _check_time(logical: str, where: str, value: Any) -> None:
             return
         if logical == "int-date" and value.time() != time.min:
             raise _refusal(where, value, "a date: that has no time")
+        if value.tzinfo is None and logical.startswith("long-timestamp"):
+            _report_naive(where)
         if date.min.year < value.year < date.max.year:
             return
         number = LOGICAL_WRITERS[logical](value, {})  # in UTC, it may be in another year
@@ -241,6 +243,15 @@ def _check_time(logical: str, where: str, value: Any) -> None:
     is_number = type(number) is int or isinstance(number, Real | Decimal)
     if is_number and (number != number or not numbers.start <= number < numbers.stop or number % 1):
         raise _refusal(where, value, f"in the range of a {logical.partition('-')[2]}")
+
+
+@lru_cache(maxsize=REPORTED_FIELDS_MAX)
+def _report_naive(where: str) -> None:
+    log.warning(
+        "%s has a datetime without a time zone. Avro takes it as local time, and readers get it in UTC. "
+        "Give it a zone. Further cases are not logged.",
+        where,
+    )
 
 
 def _check_uuid(where: str, value: Any) -> None:

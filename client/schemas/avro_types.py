@@ -2,17 +2,18 @@
 
 import dataclasses
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from enum import Enum
 from types import NoneType, UnionType
-from typing import Annotated, Any, NamedTuple, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Literal, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
 from uuid import UUID
 
 import msgspec
 
 from ..errors import ConfigError
+from ..typed.annotations import has_fields, is_pydantic, is_pydantic_dataclass, unaliased
 
 # --- fields -----------------------------------------------------------------------------------------------------------
 # The fields of a class, whatever library defined it: a dataclass, a msgspec struct or a pydantic model.
@@ -29,18 +30,6 @@ class ClassField(NamedTuple):
     default: Any
 
 
-def has_fields(kind: Any) -> bool:
-    """Return whether this is a class whose objects are records."""
-    return isinstance(kind, type) and (
-        dataclasses.is_dataclass(kind) or issubclass(kind, msgspec.Struct) or is_pydantic(kind)
-    )
-
-
-def is_pydantic(kind: Any) -> bool:
-    """Return whether this is a pydantic model."""
-    return isinstance(kind, type) and hasattr(kind, "model_validate")
-
-
 def is_flat(kind: type) -> bool:
     """Return whether this is a dataclass whose objects are dictionaries of plain values inside."""
     if not dataclasses.is_dataclass(kind) or is_pydantic(kind) or not kind.__dictoffset__:
@@ -52,10 +41,14 @@ def is_flat(kind: type) -> bool:
 def fields_of(kind: Any) -> Iterator[ClassField]:
     """Yield the fields in their order."""
     hints = get_type_hints(kind, include_extras=True)
-    if is_pydantic(kind):
-        for name, field in kind.model_fields.items():
+    if is_pydantic(kind) or is_pydantic_dataclass(kind):
+        fields = kind.model_fields if is_pydantic(kind) else kind.__pydantic_fields__
+        for name, field in fields.items():
+            if field.init_var:
+                continue
             factory = field.default_factory
-            yield ClassField(name, hints[name], NO_DEFAULT if field.is_required() else _default(field.default, factory))
+            declared = field.annotation if isinstance(hints[name], TypeVar) else hints[name]  # as in RootModel[X]
+            yield ClassField(name, declared, NO_DEFAULT if field.is_required() else _default(field.default, factory))
     elif issubclass(kind, msgspec.Struct):
         for each in msgspec.structs.fields(kind):
             factory = None if each.default_factory is msgspec.NODEFAULT else each.default_factory
@@ -98,7 +91,7 @@ _SIMPLE: dict[Any, Any] = {
 }
 HINT = (
     "A field may be int, float, str, bytes, bool, date, datetime, UUID, Annotated[Decimal, ottla.Digits(10, 2)], an "
-    "Enum of strings, another class, list[X], dict[str, X] or X | None."
+    "Enum of strings, a Literal, another class, list[X], dict[str, X] or X | None."
 )
 
 
@@ -112,6 +105,14 @@ class Digits(NamedTuple):
 def record_schema(kind: Any, name: str) -> dict[str, Any]:
     """Return the schema of a class. Raises ConfigError if a field has a type that is not in HINT."""
     return _Schemas().record(kind, name)
+
+
+def union_schema(classes: Sequence[type]) -> list[Any]:
+    """Return the schema of a union of classes. Raises ConfigError."""
+    if len({kind.__name__ for kind in classes}) < len(classes):
+        raise ConfigError("two classes of the union have the same name.", hint="Rename one: Avro tells them by it.")
+    schemas = _Schemas()
+    return [schemas.schema(kind, kind.__name__) for kind in classes]
 
 
 class _Schemas:
@@ -130,14 +131,15 @@ class _Schemas:
         where = f"{kind.__name__}.{field.name}"
         if not _NAME.fullmatch(field.name):
             raise ConfigError(f"{where} is no name for a field in Avro.", hint="Use only letters, digits and _.")
-        schema = self._schema(field.kind, where)
+        schema = self.schema(field.kind, where)
         if field.default is NO_DEFAULT:
             return {"name": field.name, "type": schema}
         if isinstance(schema, list) and field.default is not None and schema[0] == "null":
             schema = [*schema[1:], "null"]  # the default is of the first type
         return {"name": field.name, "type": schema, "default": _plain(field.default, where)}
 
-    def _schema(self, kind: Any, where: str) -> Any:
+    def schema(self, kind: Any, where: str) -> Any:
+        kind = _stored_as(unaliased(kind))
         if kind in _SIMPLE:
             return _SIMPLE[kind]
         if kind in self._seen:
@@ -147,13 +149,13 @@ class _Schemas:
             digits = next((each for each in inside[1:] if isinstance(each, Digits)), None)
             if inside[0] is Decimal and digits is not None:
                 return {"type": "bytes", "logicalType": "decimal", **digits._asdict()}
-            return self._schema(inside[0], where)
+            return self.schema(inside[0], where)
         if origin in (Union, UnionType) and NoneType in inside and len(inside) == 2:
-            return ["null", *(self._schema(each, where) for each in inside if each is not NoneType)]
+            return ["null", *(self.schema(each, where) for each in inside if each is not NoneType)]
         if origin is list and len(inside) == 1:
-            return {"type": "array", "items": self._schema(inside[0], where)}
+            return {"type": "array", "items": self.schema(inside[0], where)}
         if origin is dict and inside[0] is str:
-            return {"type": "map", "values": self._schema(inside[1], where)}
+            return {"type": "map", "values": self.schema(inside[1], where)}
         if isinstance(kind, type) and issubclass(kind, Enum):
             return self._enum(kind, where)
         if has_fields(kind):
@@ -169,6 +171,14 @@ class _Schemas:
             raise ConfigError(f"{where} is an Enum whose values are no names, such as {symbols[0]!r}.", hint=HINT)
         self._seen[kind] = kind.__name__
         return {"type": "enum", "name": kind.__name__, "symbols": symbols}
+
+
+def _stored_as(kind: Any) -> Any:
+    """Return the type of a Literal's values if they have one, such as str for a tag. Other types stay."""
+    if get_origin(kind) is not Literal:
+        return kind
+    kinds = set(map(type, get_args(kind)))
+    return kinds.pop() if len(kinds) == 1 else kind
 
 
 def _plain(value: Any, where: str) -> Any:
@@ -192,7 +202,9 @@ def _plain(value: Any, where: str) -> Any:
         case dict():
             return {key: _plain(each, where) for key, each in value.items()}
     if has_fields(type(value)):
-        return {each.name: _plain(getattr(value, each.name), where) for each in fields_of(type(value))}
+        names = [each.name for each in fields_of(type(value))]
+        attributes = getattr(value, "__struct_fields__", names)  # a struct may rename them
+        return {name: _plain(getattr(value, each), where) for name, each in zip(names, attributes, strict=True)}
     raise ConfigError(
         f"the default of {where} is {value!r:.50}, which Avro cannot have.", hint="Leave the default out."
     )

@@ -13,7 +13,7 @@ from typing import Any, Generic, Literal, NamedTuple, TypeVar
 
 from ottla.protocol.schemas import PREFIX_SIZE, context_of, id_in, in_context, prefix_of
 
-from ..administration.schemas import SchemaNotFound, ask_registry
+from ..administration.schemas import SchemaIncompatible, SchemaNotFound, ask_registry
 from ..cluster.metadata import Cluster
 from ..errors import ConfigError
 from ..serializers import ClusterCodec, Codec, NeedsCluster, UnencodableRecord, Unframed
@@ -183,6 +183,8 @@ class RecordFormatCodec(ABC, Generic[T]):
     schema: str | None
     record: Any
     plain: Codec[T]
+    former_schema: str | None = None
+    """The schema that version 0.2.0 registered for the class, which may not describe its records."""
 
     async def references(self, registry: SchemaCache) -> tuple[Reference, ...]:
         """Register what the schema refers to, and return it."""
@@ -343,11 +345,30 @@ class SchemaTopicCodec(Generic[T]):
                 )
             self._by_newest, self._schema = form.encoder(newest), newest.text
         else:
-            references = await form.references(self._registry)
-            schema_id = await self._registry.id_of(
-                self._subject, form.kind, self._schema, register=self._register, references=references
-            )
+            schema_id = await self._id_of(self._schema)
         self._prefix = prefix_of(schema_id)
+
+    async def _id_of(self, schema: str) -> int:
+        """Return the id of the class's schema, or that of its former one if the subject takes only that."""
+        form, subject = self._form, self._subject
+        references = await form.references(self._registry)
+        try:
+            return await self._registry.id_of(
+                subject, form.kind, schema, register=self._register, references=references
+            )
+        except (SchemaIncompatible, SchemaNotFound) as refusal:
+            if form.former_schema is None or form.former_schema == schema:
+                raise
+            try:
+                schema_id = await self._registry.id_of(subject, form.kind, form.former_schema, register=False)
+            except SchemaNotFound:
+                raise refusal from None
+        log.warning(
+            "Records of %s keep schema %d, which describes what the class reads and not what it writes. To correct "
+            "that, let a producer register its schema while the compatibility of %s is NONE.",
+            *(form.name, schema_id, subject),
+        )
+        return schema_id
 
 
 def _unframed(content: bytes, framed: Callable[[], Awaitable[bytes]]) -> Unframed:

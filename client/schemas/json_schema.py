@@ -2,13 +2,16 @@
 
 import json
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import msgspec
 
+from ..errors import ConfigError
 from ..non_finite import has_non_finite
 from ..serializers import codec_for, reporting_non_finite
-from .avro_types import is_pydantic
+from ..typed.annotations import is_pydantic, is_pydantic_dataclass, unaliased, union_classes
+from ..typed.models import is_for_msgspec
 from .codec import KnownSchema, RecordFormatCodec
 from .json_checks import check_of
 
@@ -19,14 +22,24 @@ class JsonFormat(RecordFormatCodec[Any]):
     kind = "JSON"
 
     def __init__(self, record: Any, name: str) -> None:
+        record = unaliased(record)
         codec = codec_for(dict if record is None else record)
         assert codec is not None
         self.record, self.plain = record, codec
         self._encode = reporting_non_finite(msgspec.json.encode) if record is None else codec.encode
         self._decode = msgspec.json.decode if record is None else codec.decode
-        self.name = "" if record is None else name or getattr(record, "__name__", "")
-        self.schema = None if record is None else json.dumps(_schema(record, self.name), separators=(",", ":"))
-        self._check = None if record is None or is_pydantic(record) else check_of(record)
+        classes = union_classes(record)
+        by_class = bool(classes) and not _is_known_to_msgspec(record, classes)
+        own_name = "Or".join(kind.__name__ for kind in classes) if by_class else getattr(record, "__name__", "")
+        self.name = "" if record is None else name or own_name
+        self.schema = self._check = None
+        if record is not None:
+            self.schema = _text(_union_schema(classes) if by_class else _class_schema(record), self.name)
+        if is_pydantic(record):
+            with suppress(Exception):  # pydantic has errors of its own for a class that only has a schema of output
+                self.former_schema = _text(record.model_json_schema(), self.name)
+        elif record is not None and not by_class and not is_pydantic_dataclass(record):
+            self._check = check_of(record)
 
     def encode(self, value: Any, schema: str) -> bytes:
         data = self._encode(value)
@@ -72,14 +85,51 @@ def validator(schema: KnownSchema) -> Callable[[bytes], bytes]:
     return validate
 
 
-def _schema(record: Any, name: str) -> dict[str, Any]:
-    found: dict[str, Any] = record.model_json_schema() if is_pydantic(record) else msgspec.json.schema(record)
-    parts = found.pop("$defs", {})
-    if (reference := found.pop("$ref", "")) and (top := parts.pop(reference.rpartition("/")[2], None)) is not None:
-        found = top | found
-    if parts:
-        found["$defs"] = parts
-    return {"$schema": "https://json-schema.org/draft/2020-12/schema", **_closed(found), "title": name}
+def _is_known_to_msgspec(union: Any, classes: list[Any]) -> bool:
+    try:
+        msgspec.json.Decoder(union)
+    except TypeError:
+        return False
+    return not any(is_pydantic(kind) or is_pydantic_dataclass(kind) for kind in classes)
+
+
+def _class_schema(record: Any) -> dict[str, Any]:
+    if is_pydantic_dataclass(record) and is_for_msgspec(record):
+        with suppress(TypeError):  # msgspec cannot describe a default that is a Field
+            return msgspec.json.schema(record)
+    if is_pydantic(record) or is_pydantic_dataclass(record):
+        from .pydantic_schema import written_schema
+
+        return written_schema(record)
+    return msgspec.json.schema(record)
+
+
+def _union_schema(classes: list[Any]) -> dict[str, Any]:
+    parts: dict[str, Any] = {}
+    branches = []
+    for kind in classes:
+        branches.append(branch := _with_top_inline(_class_schema(kind)))
+        for name, part in branch.pop("$defs", {}).items():
+            if parts.setdefault(name, part) != part:
+                raise ConfigError(f"the classes of the union use different types named {name}.", hint="Rename one.")
+    return {"anyOf": branches, "$defs": parts}
+
+
+def _with_top_inline(schema: dict[str, Any]) -> dict[str, Any]:
+    """Replace a reference at the top by its definition, which stays only if the class refers to itself."""
+    found = dict(schema)
+    parts = dict(found.pop("$defs", {}))
+    if (reference := found.pop("$ref", "")) and (name := reference.rpartition("/")[2]) in parts:
+        found = parts[name] | found
+        if json.dumps(reference) not in json.dumps(parts):
+            del parts[name]
+    return found | {"$defs": parts} if parts else found
+
+
+def _text(schema: dict[str, Any], name: str) -> str:
+    closed = _closed(_with_top_inline(schema))
+    whole = {"$schema": "https://json-schema.org/draft/2020-12/schema", **closed, "title": name}
+    return json.dumps(whole, separators=(",", ":"))
 
 
 def _closed(schema: Any) -> Any:

@@ -10,7 +10,8 @@ from uuid import UUID
 import pyarrow as pa
 
 from ..errors import ConfigError
-from ..schemas.avro_types import has_fields, record_schema
+from ..schemas.avro_types import record_schema
+from ..typed.annotations import has_fields
 from . import field_types as types
 from .field_types import FieldType
 from .layout import FIELD_KEY, RECORD_COLUMNS

@@ -19,9 +19,9 @@ from uuid import UUID
 
 import msgspec
 
-from ..schemas.avro_types import has_fields, is_pydantic
 from ..schemas.codec import BoundCodec, KnownSchema, RecordFormatCodec
 from ..serializers import AnyCodec, JsonCodec, codec_for
+from ..typed.annotations import has_fields, is_pydantic
 from .cells import Convert
 from .frames import Float32, MapEntries, shortest
 from .values import (

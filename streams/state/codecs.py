@@ -20,6 +20,7 @@ import msgspec
 
 from ottla.client import Codec, ConfigError
 from ottla.client.serializers import FunctionCodec, JsonCodec, codec_for
+from ottla.client.typed.annotations import is_pydantic, is_pydantic_dataclass
 
 from ..values import JSON_SCALARS, is_same
 from .tagged import INT_END, Tagged, fits, is_storable
@@ -88,6 +89,10 @@ class ExactCodec:
         if is_key and self._write is msgspec.json.encode:
             self._write = _sorted_json  # the order of a set differs between processes
         self._read = _reader(declared) if plain is None else plain.decode
+        if is_key and is_pydantic(declared):
+            self._read = declared.model_validate_json  # it decides the bytes of a key, and stored keys must be found
+        elif is_key and is_pydantic_dataclass(declared):
+            self._write, self._read = _sorted_json, _reader(declared)
         kind = typing.get_origin(declared) or declared
         self._kind = kind if isinstance(kind, type) and kind not in (Any, UnionType, typing.Annotated) else object
 
@@ -169,6 +174,8 @@ def store_codec(given: Any, what: str = "value") -> Codec[Any] | None:
 
     Stores also take types that topics do not, such as Decimal, set or object.
     """
+    if what == "key" and isinstance(given, UnionType):
+        return ExactCodec(given, is_key=True)  # a topic's codec would change the bytes of stored keys
     try:
         return exact(codec_for(given, what), what)
     except ConfigError:

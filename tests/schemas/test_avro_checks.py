@@ -208,7 +208,7 @@ def test_json_keeps_the_values_that_fit(kind, value, text):
     assert json.loads(encoded(JsonFormat, kind, value))["x"] == text
 
 
-@pytest.mark.parametrize("kind", [time, Literal["a"], int | str, tuple[int, ...], set[int]])
+@pytest.mark.parametrize("kind", [time, Literal["a", 1], int | str, tuple[int, ...], set[int]])
 def test_a_type_without_a_derived_schema_is_refused_with_the_alternative(kind):
     with pytest.raises(ConfigError, match="cannot derive a schema") as raised:
         encoded(AvroFormat, kind, None)

@@ -17,6 +17,7 @@ import msgspec
 import pytest
 from confluent_kafka.schema_registry import Schema
 from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
+from confluent_kafka.schema_registry.json_schema import JSONDeserializer
 from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, ProtobufSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
 from google.api.log_pb2 import LogDescriptor
@@ -24,6 +25,8 @@ from pydantic import BaseModel
 
 import ottla.client as ottla
 from ottla.client import sync
+from tests.released.test_typed_records import RELEASED
+from tests.released.typed_records import CAMEL, ByName, Camel, Required
 
 
 @dataclass
@@ -322,3 +325,36 @@ class Odd:
 def test_what_is_no_schema_is_refused_when_the_codec_is_made(make, why):
     with pytest.raises(ottla.ConfigError, match=why):
         make()
+
+
+@pytest.mark.parametrize("wrap", [lambda kind: kind, ottla.Json, ottla.Avro], ids=["plain", "json", "avro"])
+async def test_aliases_and_unions_as_keys_values_and_jobs(servers, registry, wrap, request):
+    topic, events = f"events-{request.node.callspec.id}", [CAMEL, Order(1, "tea")]
+    kinds = {"key": wrap(Required), "value": wrap(Camel | Order)}
+    sent = [(Required(orderId=7), event) for event in events]
+    async with ottla.connect(list(servers)) as client:
+        await client.admin.create_topic(topic, partitions=1)
+        async with client.producer(**kinds) as producer:
+            for key, value in sent:
+                await producer.send(topic, value, key=key)
+        async with client.consumer(topic, **kinds) as consumer:
+            assert [(record.key, record.value) async for record in consumer.read_to_end()] == sent
+        async with client.queue(topic, group=topic, **kinds) as queue:
+            jobs = aiter(queue)
+            assert [(job.key, job.value) for job in [await anext(jobs), await anext(jobs)]] == sent
+        raw, _ = await values_of(client, topic, 2, bytes)
+    if wrap in (ottla.Json, ottla.Avro):
+        judge = AvroDeserializer(registry) if wrap is ottla.Avro else JSONDeserializer(None, None, registry)
+        assert judge(raw, SerializationContext(topic, MessageField.VALUE)) == {"id": 1, "discount_cents": 500}
+
+
+@pytest.mark.parametrize("register", [True, False])
+async def test_a_subject_with_the_json_schema_of_0_2_0_keeps_working(servers, registry, register, caplog):
+    topic, value = f"former-{register}", ByName(order_id=7)
+    registry.register_schema(f"{topic}-value", Schema(RELEASED["ByName"]["json schema"], "JSON"))
+    async with ottla.connect(list(servers)) as client:
+        await client.admin.create_topic(topic, partitions=1)
+        async with client.producer(value=ottla.Json(ByName, register=register)) as producer:
+            await producer.send(topic, value)
+        assert await values_of(client, topic, 1, ottla.Json(ByName)) == [value]
+    assert "describes what the class reads and not what it writes" in caplog.text

@@ -1,0 +1,1 @@
+"""What the codecs know about the classes of a program: their fields, aliases and unions."""

@@ -1,0 +1,82 @@
+"""Questions about declared types. None of them imports pydantic."""
+
+import dataclasses
+from collections.abc import Iterator
+from types import NoneType, UnionType
+from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_type_hints
+
+import msgspec
+
+
+def is_pydantic(kind: Any) -> bool:
+    """Return whether this is a pydantic model."""
+    return isinstance(kind, type) and hasattr(kind, "model_validate")
+
+
+def is_pydantic_dataclass(kind: Any) -> bool:
+    """Return whether this is a dataclass that pydantic validates."""
+    return isinstance(kind, type) and dataclasses.is_dataclass(kind) and hasattr(kind, "__pydantic_validator__")
+
+
+def has_fields(kind: Any) -> bool:
+    """Return whether this is a class whose objects are records."""
+    return isinstance(kind, type) and (
+        dataclasses.is_dataclass(kind) or issubclass(kind, msgspec.Struct) or is_pydantic(kind)
+    )
+
+
+def unaliased(kind: Any) -> Any:
+    """Return the type that a ``type`` statement stands for, and any other type as it is."""
+    while type(kind).__name__ == "TypeAliasType":  # of typing or of typing_extensions
+        kind = kind.__value__
+    return kind
+
+
+def alternatives(kind: Any) -> list[Any]:
+    """Return the members of a union without their annotations, or the one type that this is."""
+    kind = unaliased(kind)
+    if get_origin(kind) is Annotated:
+        return alternatives(get_args(kind)[0])
+    if get_origin(kind) in (Union, UnionType):
+        return list(dict.fromkeys(each for member in get_args(kind) for each in alternatives(member)))
+    return [kind]
+
+
+def union_classes(kind: Any) -> list[Any]:
+    """Return the classes of a union that has only records and perhaps None. For any other type the list is empty."""
+    members = alternatives(kind)
+    classes = [each for each in members if each is not NoneType]
+    return classes if len(members) > 1 and all(map(has_fields, classes)) else []
+
+
+def name_of(kind: Any) -> str:
+    """Return a type as messages name it."""
+    return " | ".join(each.__name__ for each in union_classes(kind)) or str(getattr(kind, "__name__", kind))
+
+
+def field_types(kind: Any) -> dict[str, Any]:
+    """Return the declared types of the fields of a record, by the names of their attributes."""
+    if is_pydantic(kind):
+        return {name: field.annotation for name, field in kind.model_fields.items()}
+    try:
+        hints = get_type_hints(kind)
+    except (NameError, TypeError):  # names that only a type checker knows
+        hints = {}
+    is_struct = issubclass(kind, msgspec.Struct)
+    names = kind.__struct_fields__ if is_struct else [each.name for each in dataclasses.fields(kind)]
+    return {name: hints.get(name, Any) for name in names}
+
+
+def classes_named(kind: Any, seen: tuple[Any, ...] = ()) -> Iterator[type]:
+    """Yield the classes that an annotation names, at any depth, but not those of their fields."""
+    if any(kind is each for each in seen):  # a recursive alias
+        return
+    seen, kind = (*seen, kind), unaliased(kind)
+    origin, arguments = get_origin(kind), get_args(kind)
+    if origin is Literal:
+        yield from map(type, arguments)
+        return
+    if origin is not Annotated and isinstance(origin or kind, type):
+        yield origin or kind
+    for argument in arguments[:1] if origin is Annotated else arguments:
+        yield from classes_named(argument, seen)

@@ -1,0 +1,249 @@
+"""Compares a value with what a reader would get, before it is sent.
+
+Equal values pass at once. Others are compared part by part, with three results:
+
+* Data would change or be lost: the value is refused.
+* The data arrives, but as another type, because the field does not declare the type of the value. Examples are a UUID
+  in a ``str``, a datetime in an ``Any``, and a subclass without further fields. This is logged once for each field.
+* The class has asked for the difference, as with an excluded field or a private attribute, or it is NaN.
+"""
+
+import dataclasses
+import logging
+import math
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Set
+from datetime import UTC, datetime
+from decimal import Decimal
+from enum import Enum
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+import msgspec
+
+from .annotations import classes_named, field_types, has_fields, is_pydantic, name_of
+from .unions import TAG_HINT
+
+log = logging.getLogger("ottla.client")
+
+REPORTS_MAX = 100
+_BINARY = (bytes, bytearray, memoryview)
+_COLLECTIONS = (list, tuple, deque, Set)
+_CHANGED = "Make the validators and serializers of the class return this value unchanged, or send what they make of it"
+_SECRET = "pydantic masks secrets. Give the field a serializer that calls get_secret_value(), or Field(exclude=True)"
+_AMBIGUOUS = "A reader cannot tell these types apart. Declare only one of them"
+
+
+class _Place(NamedTuple):
+    """A field, and the classes that its annotation names. It has none if it takes any value."""
+
+    name: str
+    declared: frozenset[type]
+
+
+class RoundTrip:
+    """The check of one codec. ``kind`` is its declared type.
+
+    With ``takes_local_time``, the format has only instants, and a naive datetime stands for the local time.
+    """
+
+    def __init__(self, kind: Any, *, takes_local_time: bool = False) -> None:
+        self._takes_local_time = takes_local_time
+        self._top = _Place("the value", _declared(kind))
+        self._name = name_of(kind)
+        self._reported: set[str] = set()
+
+    def check(self, sent: Any, back: Any) -> None:
+        """Raise ValueError, with the field and a remedy, if ``back`` lacks data of ``sent``."""
+        if not is_equal(sent, back):
+            self._compare(sent, back, self._top)
+
+    def _compare(self, sent: Any, back: Any, place: _Place) -> None:
+        if is_equal(sent, back):
+            return
+        if has_fields(type(sent)):
+            self._record(sent, back, place)
+        elif isinstance(sent, Mapping) and has_fields(type(back)):
+            self._converted(sent, back, place)
+            self._named(sent, _by_any_name(back), place, back)
+        elif isinstance(sent, Mapping) and isinstance(back, Mapping):
+            self._mapping(sent, back, place)
+        elif isinstance(sent, _COLLECTIONS) and isinstance(back, _COLLECTIONS):
+            self._collection(sent, back, place)
+        elif not _is_excused(sent, back, self._takes_local_time):
+            self._scalar(sent, back, place)
+
+    def _record(self, sent: Any, back: Any, place: _Place) -> None:
+        kind: Any = type(sent)
+        if _origin(kind) is not _origin(type(back)):
+            self._converted(sent, back, place)
+        if getattr(kind, "__pydantic_root_model__", False):
+            self._compare(sent.root, getattr(back, "root", back), _places(kind)["root"])
+            return
+        if not isinstance(back, Mapping) and not has_fields(type(back)):
+            if isinstance(back, list) and isinstance(sent, msgspec.Struct):  # array_like
+                return
+            raise _changed(sent, back, place, _CHANGED)
+        self._named(_compared_values(sent), _by_any_name(back), place, back, kind)
+
+    def _named(self, sent: Mapping[Any, Any], found: Any, place: _Place, back: Any, kind: Any = None) -> None:
+        """Compare the fields of a record, or the keys of a dictionary that was given for one."""
+        places = _places(kind or type(back))
+        for name, value in sent.items():
+            inner = places.get(name) or _Place(f"{(kind or type(back)).__name__}.{name}", frozenset())
+            key = name if name in found or kind is None else _encode_names(kind).get(name, name)
+            if key in found:
+                self._compare(value, found[key], inner)
+            elif not isinstance(back, Mapping):
+                raise ValueError(
+                    f"{inner.name} would be lost, because {place.name} is read as {type(back).__name__}. "
+                    "Declare the field there, or declare a union with each class that is sent"
+                )
+
+    def _mapping(self, sent: Mapping[Any, Any], back: Mapping[Any, Any], place: _Place) -> None:
+        if len(sent) != len(back):
+            raise _changed(list(sent), list(back), place, "Declare its keys, and use keys of one type")
+        keys: Iterable[Any] = sent if sent.keys() == back.keys() else back
+        for (key, value), its_key in zip(sent.items(), keys, strict=True):
+            self._compare(key, its_key, place)
+            self._compare(value, back[its_key], place)
+
+    def _collection(self, sent: Any, back: Any, place: _Place) -> None:
+        if len(sent) != len(back):
+            raise _changed(sent, back, place, _CHANGED)
+        if type(sent) is not type(back):
+            self._report(sent, back, place)
+        if isinstance(back, Set):
+            sent, back = _unmatched(sent, back), _unmatched(back, sent)
+        for one, other in zip(sent, back, strict=False):
+            self._compare(one, other, place)
+
+    def _scalar(self, sent: Any, back: Any, place: _Place) -> None:
+        if hasattr(sent, "get_secret_value"):
+            raise ValueError(f"{place.name} would be lost. {_SECRET}")
+        if isinstance(sent, Enum) and is_equal(sent.value, back):
+            self._report(sent, back, place)
+        elif type(sent) is type(back) or sent is None or back is None:
+            raise _changed(sent, back, place, _CHANGED)
+        elif _is_damaged(sent, back, place):
+            raise _changed(sent, back, place, f"Declare it as {type(sent).__name__}, or convert the value")
+        else:
+            self._converted(sent, back, place)
+
+    def _converted(self, sent: Any, back: Any, place: _Place) -> None:
+        """Refuse a change of type if the field declares both, so that the type is part of the data."""
+        if type(sent) in place.declared and type(back) in place.declared:
+            raise _changed(sent, back, place, TAG_HINT.removesuffix(".") if has_fields(type(sent)) else _AMBIGUOUS)
+        if type(sent) in place.declared and not isinstance(sent, Mapping):
+            raise _changed(sent, back, place, _CHANGED)
+        if not has_fields(type(sent)) or not has_fields(type(back)) or _places(type(sent)).keys() <= _names(back):
+            self._report(sent, back, place)
+
+    def _report(self, sent: Any, back: Any, place: _Place) -> None:
+        if place.name not in self._reported and len(self._reported) < REPORTS_MAX:
+            self._reported.add(place.name)
+            log.warning(
+                "In a record of type %s, %s has a %s, which readers get as %s. Declare the type that is sent. "
+                "Further cases are not logged.",
+                *(self._name, place.name, type(sent).__name__, type(back).__name__),
+            )
+
+
+def _declared(annotation: Any) -> frozenset[type]:
+    classes = frozenset(classes_named(annotation))
+    return classes if classes.isdisjoint((Any, object)) else frozenset()
+
+
+def is_equal(one: Any, other: Any) -> bool:
+    """Return whether two values are known to be equal."""
+    try:
+        return bool(one == other)
+    except (TypeError, ValueError, ArithmeticError):  # such as an array, or a signaling NaN
+        return False
+
+
+def _changed(sent: Any, back: Any, place: _Place, remedy: str) -> ValueError:
+    return ValueError(f"{place.name} has {sent!r:.100}, which would be read as {back!r:.100}. {remedy}")
+
+
+def _is_excused(sent: Any, back: Any, takes_local_time: bool) -> bool:
+    """Return whether two unequal values have the same data, or differ as documented."""
+    if isinstance(sent, float) and not math.isfinite(sent):
+        return back is None or (isinstance(back, float) and math.isnan(back) and math.isnan(sent))
+    if isinstance(sent, Decimal) and isinstance(back, Decimal):
+        return sent.is_nan() and back.is_nan()
+    if isinstance(sent, datetime) and isinstance(back, datetime) and back.tzinfo is not None:
+        # Python never finds a time of a repeated hour equal to one in another zone.
+        return (takes_local_time or sent.tzinfo is not None) and sent.astimezone(UTC) == back.astimezone(UTC)
+    kind: Any = type(sent)
+    return kind is type(back) and kind.__eq__ is object.__eq__ and not isinstance(sent, Enum)  # it has no equality
+
+
+def _is_damaged(sent: Any, back: Any, place: _Place) -> bool:
+    """Return whether a conversion to another type has changed the data: by Base64, or by rounding an integer."""
+    if isinstance(sent, _BINARY) and isinstance(back, str):
+        return str in place.declared
+    if isinstance(sent, str) and isinstance(back, _BINARY):
+        return sent.encode() != back
+    return isinstance(sent, int) and isinstance(back, int | float | Decimal)
+
+
+def _unmatched(some: Iterable[Any], others: Iterable[Any]) -> list[Any]:
+    """Return the elements without an equal one, in an order that pairs a value with its text."""
+    rest = list(others)
+    return sorted((each for each in some if each not in rest), key=lambda each: str(getattr(each, "value", each)))
+
+
+def _origin(kind: Any) -> Any:
+    """Return the generic model of which a class is a parametrization, or the class."""
+    return getattr(kind, "__pydantic_generic_metadata__", {}).get("origin") or kind
+
+
+def _find_places(kind: Any) -> dict[str, _Place]:
+    """Return the fields of a class, without those that it excludes from its records or from equality."""
+    skipped = {name for name, each in _pydantic_fields(kind).items() if each.exclude}
+    if dataclasses.is_dataclass(kind):
+        skipped |= {each.name for each in dataclasses.fields(kind) if not each.compare}
+    return {
+        name: _Place(f"{kind.__name__}.{name}", _declared(declared))
+        for name, declared in field_types(kind).items()
+        if name not in skipped
+    }
+
+
+def _pydantic_fields(kind: Any) -> Mapping[str, Any]:
+    fields: Mapping[str, Any] = kind.model_fields if is_pydantic(kind) else getattr(kind, "__pydantic_fields__", {})
+    return fields
+
+
+def _compared_values(record: Any) -> dict[str, Any]:
+    values = {name: getattr(record, name) for name in _places(type(record)) if hasattr(record, name)}
+    for name, field in _pydantic_fields(type(record)).items():
+        if name in values and (is_excluded := getattr(field, "exclude_if", None)) and is_excluded(values[name]):
+            del values[name]
+    return values | (getattr(record, "__pydantic_extra__", None) or {})
+
+
+def _encode_names(kind: Any) -> dict[str, str]:
+    """Return the keys of the fields that msgspec renames."""
+    return dict(zip(getattr(kind, "__struct_fields__", ()), getattr(kind, "__struct_encode_fields__", ()), strict=True))
+
+
+def _names(record: Any) -> Set[str]:
+    return _by_any_name(record).keys()
+
+
+def _by_any_name(record: Any) -> Mapping[Any, Any]:
+    """Return the values of a record by the names of their attributes, and by the keys that msgspec gives them."""
+    if isinstance(record, Mapping):
+        return record
+    kind: Any = type(record)
+    values = {name: getattr(record, name, None) for name in _all_fields(kind)}
+    renamed = {key: values[name] for name, key in _encode_names(kind).items()}
+    if isinstance(record, msgspec.Struct) and (config := record.__struct_config__).tag_field:
+        renamed[config.tag_field] = config.tag
+    return (getattr(record, "__pydantic_extra__", None) or {}) | renamed | values
+
+
+_places: Callable[[Any], dict[str, _Place]] = lru_cache(1_000)(_find_places)
+_all_fields = lru_cache(1_000)(field_types)

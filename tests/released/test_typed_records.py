@@ -1,0 +1,48 @@
+"""Typed records that 0.2.0 has written are read as they were sent, and are still written in the same way."""
+
+import json
+from pathlib import Path
+
+import jsonschema
+import pytest
+
+from ottla.client.schemas.avro import AvroFormat
+from ottla.client.schemas.codec import KnownSchema
+from ottla.client.schemas.json_schema import JsonFormat
+from ottla.client.serializers import codec_for
+from ottla.streams.state.codecs import store_codec
+from tests.released.typed_records import VALUES, written
+
+RELEASED = json.loads((Path(__file__).parent / "6f1a666/typed_records.json").read_text())
+
+
+@pytest.mark.parametrize("name", VALUES)
+def test_what_was_written_is_read_as_it_was_sent(name):
+    (kind, value), old = VALUES[name], RELEASED[name]
+    readers = {
+        "plain": codec_for(kind).decode,
+        "store": store_codec(kind).decode,
+        "key": store_codec(kind, "key").decode,
+        "json": lambda data: JsonFormat(kind, "").decode(data, KnownSchema("JSON", old["json schema"])),
+        "avro": lambda data: AvroFormat(kind, "").decode(data, KnownSchema("AVRO", old["avro schema"])),
+    }
+    assert readers.keys() & old.keys()
+    for form in readers.keys() & old.keys():
+        assert readers[form](old[form].encode("latin-1")) == value, form
+
+
+@pytest.mark.parametrize("name", VALUES)
+def test_readers_get_the_same_bytes_and_stores_find_their_keys(name):
+    old, new = RELEASED[name], written(*VALUES[name])
+    for form in {"plain", "key", "json", "avro", "avro schema"} & old.keys():
+        assert new[form] == old[form], form
+
+
+@pytest.mark.parametrize("name", [name for name, old in RELEASED.items() if "json" in old])
+def test_a_json_schema_changes_only_if_it_did_not_describe_the_records(name):
+    old, form = RELEASED[name], JsonFormat(VALUES[name][0], "")
+    record = json.loads(old["json"])
+    jsonschema.validate(record, json.loads(form.schema))
+    if form.schema != old["json schema"]:
+        assert form.former_schema == old["json schema"]
+        assert name == "Swapped" or not jsonschema.Draft202012Validator(json.loads(old["json schema"])).is_valid(record)
