@@ -40,6 +40,7 @@ nav:
       - reference/cli.md
       - reference/configuration.md
       - reference/python-api.md
+      - reference/typed-records.md
       - reference/http.md
       - reference/kafka.md
       - reference/connectors.md

@@ -43,6 +43,7 @@ from .records import K, V
 from .serializers import AnyCodec, Codec, NeedsCluster, codec_for
 from .tables import require_arrow
 from .transaction import Transaction
+from .typed.annotations import TypeExpression
 
 if TYPE_CHECKING:
     from .tables.scan import TableBound
@@ -53,8 +54,8 @@ PRODUCER_ARGUMENTS = ("key", "value", "interceptors")
 TRANSACTION_ARGUMENTS = ("transactional_id", "consumer", "timeout_s", *PRODUCER_ARGUMENTS)
 GROUP_MAX = 255
 CONSUMER_ARGUMENTS = ("topic", "group", "start", "pattern", "partitions", "key", "value", "on_error", "interceptors")
-KeyKind = type[K] | Codec[K] | NeedsCluster[K]
-ValueKind = type[V] | Codec[V] | NeedsCluster[V]
+KeyKind = TypeExpression[K] | Codec[K] | NeedsCluster[K]
+ValueKind = TypeExpression[V] | Codec[V] | NeedsCluster[V]
 
 
 @only_known_arguments

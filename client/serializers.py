@@ -213,7 +213,7 @@ def _union_functions(classes: Sequence[type], flag: str) -> tuple[Write, Read]:
 def _parsed(data: bytes) -> Any:
     try:
         return msgspec.json.decode(data)
-    except ValueError:
+    except msgspec.DecodeError:
         return json.loads(data)  # pydantic can be told to write NaN
 
 

@@ -22,7 +22,7 @@ from typing import Any, Self, TypeVar
 from ottla.client import ConfigError, RequestFailed
 from ottla.client.durations import Duration, seconds_of
 
-from .dsl.topic_codecs import codec_of_topic, without_schema
+from .dsl.topic_codecs import codec_of_topic, encoded_for_test, without_schema
 from .queries.in_process import QueryTime, query_time_ms
 from .rows import Headers, InputRecordOrigin, Record, synthetic_rows
 from .runtime.app_definition import AppDefinition
@@ -127,7 +127,8 @@ class World:
         is too far ahead of its clock, with a warning.
         """
         time_ms = self.now_ms if timestamp_ms is None else timestamp_ms
-        key, value = encode(key), encode(value)
+        key = encode(encoded_for_test(self._app.graph.codecs, topic, "key", key))
+        value = encode(encoded_for_test(self._app.graph.codecs, topic, "value", value))
         rows = synthetic_rows(topic, [key], [value], [time_ms], [headers])
         try:
             self._topics.check(topic, rows, partition, is_future_allowed=self._is_future_allowed)

@@ -2,13 +2,14 @@
 
 from typing import Any, TypeVar, overload
 
+from ..typed.annotations import TypeExpression
 from .codec import SchemaKind, Subject
 
 T = TypeVar("T")
 
 
 class Avro(SchemaKind[T]):
-    """Records in Avro. The class ``record`` is the schema.
+    """Records in Avro. The class ``record``, or a union of classes, is the schema.
 
     Without a class, a producer writes dictionaries by the newest schema of the subject, and a consumer reads each
     record by the schema with which it was written. With ``register=False``, the schema must be in the registry already.
@@ -16,7 +17,9 @@ class Avro(SchemaKind[T]):
     """
 
     @overload
-    def __init__(self, record: type[T], *, subject: Subject = ..., register: bool = ..., name: str = ...) -> None: ...
+    def __init__(
+        self, record: TypeExpression[T], *, subject: Subject = ..., register: bool = ..., name: str = ...
+    ) -> None: ...
     @overload
     def __init__(self: "Avro[dict[str, Any]]", *, subject: Subject = ...) -> None: ...
     def __init__(
@@ -31,7 +34,9 @@ class Json(SchemaKind[T]):
     """Records in JSON, whose shape is in the registry. The arguments are those of ``Avro``."""
 
     @overload
-    def __init__(self, record: type[T], *, subject: Subject = ..., register: bool = ..., name: str = ...) -> None: ...
+    def __init__(
+        self, record: TypeExpression[T], *, subject: Subject = ..., register: bool = ..., name: str = ...
+    ) -> None: ...
     @overload
     def __init__(self: "Json[Any]", *, subject: Subject = ...) -> None: ...
     def __init__(

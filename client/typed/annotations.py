@@ -3,9 +3,31 @@
 import dataclasses
 from collections.abc import Iterator
 from types import NoneType, UnionType
-from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Literal, Protocol, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgspec
+
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+T_contra = TypeVar("T_contra", contravariant=True)
+
+
+class _WithOperator(Protocol[T_co]):
+    """``A | B``, as type checkers see it."""
+
+    @property
+    def __args__(self) -> tuple[T_co, ...]: ...
+
+
+class _SpecialForm(Protocol[T_contra]):
+    """``Union[A, B]``, ``Annotated[...]`` or a ``type`` alias, as type checkers see them."""
+
+    def __getitem__(self, parameters: T_contra, /) -> object: ...
+    def __or__(self, other: type, /) -> object: ...
+
+
+TypeExpression = type[T] | _WithOperator[T] | _SpecialForm[T]
+"""A class, or a union, for which T is Any. mypy does not infer TypeForm (PEP 747) beside other types of a parameter."""
 
 
 def is_pydantic(kind: Any) -> bool:

@@ -27,6 +27,8 @@ from .unions import TAG_HINT
 log = logging.getLogger("ottla.client")
 
 REPORTS_MAX = 100
+_INCOMPARABLE = (TypeError, ValueError, ArithmeticError)
+"""What == raises for some values, such as an array or a signaling NaN."""
 _BINARY = (bytes, bytearray, memoryview)
 _COLLECTIONS = (list, tuple, deque, Set)
 _CHANGED = "Make the validators and serializers of the class return this value unchanged, or send what they make of it"
@@ -55,8 +57,12 @@ class RoundTrip:
 
     def check(self, sent: Any, back: Any) -> None:
         """Raise ValueError, with the field and a remedy, if ``back`` lacks data of ``sent``."""
-        if not is_equal(sent, back):
-            self._compare(sent, back, self._top)
+        try:
+            if sent == back:  # the fast path
+                return
+        except _INCOMPARABLE:
+            pass
+        self._compare(sent, back, self._top)
 
     def _compare(self, sent: Any, back: Any, place: _Place) -> None:
         if is_equal(sent, back):
@@ -158,7 +164,7 @@ def is_equal(one: Any, other: Any) -> bool:
     """Return whether two values are known to be equal."""
     try:
         return bool(one == other)
-    except (TypeError, ValueError, ArithmeticError):  # such as an array, or a signaling NaN
+    except _INCOMPARABLE:
         return False
 
 
@@ -175,8 +181,8 @@ def _is_excused(sent: Any, back: Any, takes_local_time: bool) -> bool:
     if isinstance(sent, datetime) and isinstance(back, datetime) and back.tzinfo is not None:
         # Python never finds a time of a repeated hour equal to one in another zone.
         return (takes_local_time or sent.tzinfo is not None) and sent.astimezone(UTC) == back.astimezone(UTC)
-    kind: Any = type(sent)
-    return kind is type(back) and kind.__eq__ is object.__eq__ and not isinstance(sent, Enum)  # it has no equality
+    has_equality = isinstance(sent, Enum) or any("__eq__" in vars(each) for each in type(sent).__mro__[:-1])
+    return type(sent) is type(back) and not has_equality
 
 
 def _is_damaged(sent: Any, back: Any, place: _Place) -> bool:

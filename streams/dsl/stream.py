@@ -450,7 +450,8 @@ class Stream(Generic[K, V]):
         if not isinstance(key, ExactCodec):
             stream._send_to(topic, key or BYTES, value or BYTES, RepartitionSendStep)
             return read_topic(self._graph, InputTopic(topic, key, value))
-        stream = stream._with(f"encode keys for {name}", partial(KeyEncodeStep, codec=key), self._types)
+        make = partial(KeyEncodeStep, codec=key, meets_input=partial(self._graph.is_joined_with_input, topic))
+        stream = stream._with(f"encode keys for {name}", make, self._types)
         stream._send_to(topic, BYTES, value or BYTES, RepartitionSendStep)
         read = read_topic(self._graph, InputTopic(topic, key, value))
         return read._with(f"restore keys for {name}", partial(KeyRestoreStep, codec=key), read._types)

@@ -11,13 +11,14 @@ from typing import Any, TypeVar
 
 from ottla.client import Client, Codec, OttlaError
 from ottla.client.schemas.codec import BoundCodec
-from ottla.client.serializers import ClusterCodec, NeedsCluster, codec_for
+from ottla.client.serializers import ClusterCodec, JsonCodec, NeedsCluster, codec_for
+from ottla.client.typed.annotations import TypeExpression, union_classes
 
 from ..rows import InputBatch
 from ..state.codecs import exact
 
 T = TypeVar("T")
-TopicKind = type[T] | Codec[T] | NeedsCluster[T]
+TopicKind = TypeExpression[T] | Codec[T] | NeedsCluster[T]
 """The type or codec that an application gives for the keys or values of a topic."""
 
 
@@ -66,6 +67,16 @@ def codec_of_topic(given: Any, topic: str, what: str) -> Codec[Any] | None:
 def without_schema(codec: Codec[Any] | None) -> Codec[Any] | None:
     """Return the codec of the same objects that needs no registry."""
     return codec.plain if isinstance(codec, TopicCodec) else codec
+
+
+def encoded_for_test(codecs: Iterable[Codec[Any] | None], topic: str, what: str, given: Any) -> Any:
+    """Encode an object for a topic whose schema is a union, which may need its class. Return anything else as it is."""
+    for codec in codecs:
+        if isinstance(codec, TopicCodec) and (codec.topic, codec.what) == (topic, what):
+            classes = union_classes(codec.plain.kind) if isinstance(codec.plain, JsonCodec) else []
+            if isinstance(given, tuple(classes)):
+                return codec.plain.encode(given)
+    return given
 
 
 def for_stores(codec: Codec[Any] | None, what: str) -> Codec[Any] | None:

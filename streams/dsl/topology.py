@@ -217,6 +217,10 @@ class Topology:
             self.order(one)
             self.order(other)
 
+    def is_joined_with_input(self, topic: str) -> bool:
+        """Return whether a topic's subtopology has one whose keys another program has placed."""
+        return not set(self.subtopologies[self.subtopology_of(topic)]).issubset(self.repartition_topics)
+
     def subtopology_of(self, topic: str) -> str:
         """Return the name of a topic's subtopology, which is its first topic."""
         while topic in self._joined:

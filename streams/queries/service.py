@@ -185,7 +185,8 @@ class QueryService:
         codec = spec.key if spec.grouped is None else spec.grouped.key
         likely = frozenset({partition_for_key(plain_key(codec, key), count)})
         found = await self._query(spec, StoreQuery(likely, (span,), limit))
-        if not found.entries and topic not in self._graph.repartition_topics and count > 1:
+        is_placed_by_key = topic in self._graph.repartition_topics and not key.startswith(MARK)
+        if not found.entries and not is_placed_by_key and count > 1:
             found = await self._query(spec, StoreQuery(frozenset(range(count)) - likely, (span,), limit))
         return found
 

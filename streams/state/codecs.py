@@ -20,7 +20,6 @@ import msgspec
 
 from ottla.client import Codec, ConfigError
 from ottla.client.serializers import FunctionCodec, JsonCodec, codec_for
-from ottla.client.typed.annotations import is_pydantic, is_pydantic_dataclass
 
 from ..values import JSON_SCALARS, is_same
 from .tagged import INT_END, Tagged, fits, is_storable
@@ -85,14 +84,14 @@ class ExactCodec:
         self._is_key = is_key
         self._is_untyped = declared in _UNTYPED
         self._tagged = Tagged(declared)
+        self._plain = plain
         self._write: Callable[[Any], bytes] = msgspec.json.encode if plain is None else plain.write
-        if is_key and self._write is msgspec.json.encode:
-            self._write = _sorted_json  # the order of a set differs between processes
-        self._read = _reader(declared) if plain is None else plain.decode
-        if is_key and is_pydantic(declared):
-            self._read = declared.model_validate_json  # it decides the bytes of a key, and stored keys must be found
-        elif is_key and is_pydantic_dataclass(declared):
-            self._write, self._read = _sorted_json, _reader(declared)
+        self._read = self._read_back = _reader(declared) if plain is None else plain.decode
+        if is_key:  # stored keys must be found again, so their form does not follow what a topic's codec can read
+            if hasattr(declared, "model_validate_json"):
+                self._read_back = declared.model_validate_json
+            else:
+                self._write, self._read_back = _sorted_json, _reader(declared)  # the order of a set varies
         kind = typing.get_origin(declared) or declared
         self._kind = kind if isinstance(kind, type) and kind not in (Any, UnionType, typing.Annotated) else object
 
@@ -105,7 +104,7 @@ class ExactCodec:
             written = self._write(value)
             if self._is_untyped and b"null" not in written and _has_json_types(value):  # inf and nan become null
                 return written
-            back = self._read(written)
+            back = self._read_back(written)
             if is_same(back, value, fields_set=not self._is_key):
                 return written
             if self._is_key:
@@ -121,11 +120,19 @@ class ExactCodec:
                 raise
         return self._without_unset(value) or written
 
+    def encode_as_in_topics(self, key: Any, /) -> bytes:
+        """Encode a key with the JSON that a topic has for it in front, also where ``encode`` leaves that out."""
+        data = self.encode(key)
+        if self._plain is not None and data.startswith(MARK):
+            with suppress(Exception):  # then no topic has this key; pydantic has errors of its own
+                return self._plain.encode(key) + data
+        return data
+
     def _without_unset(self, model: Any) -> bytes | None:
         """Return the JSON of the fields that were set, if that restores a model with types that only pydantic knows."""
         with suppress(Exception):  # it may only contain models, and pydantic has errors of its own
             data: bytes = model.model_dump_json(exclude_unset=True).encode()
-            if is_same(self._read(data), model):
+            if is_same(self._read_back(data), model):
                 return data
         return None
 
@@ -174,8 +181,6 @@ def store_codec(given: Any, what: str = "value") -> Codec[Any] | None:
 
     Stores also take types that topics do not, such as Decimal, set or object.
     """
-    if what == "key" and isinstance(given, UnionType):
-        return ExactCodec(given, is_key=True)  # a topic's codec would change the bytes of stored keys
     try:
         return exact(codec_for(given, what), what)
     except ConfigError:

@@ -142,8 +142,9 @@ class KeyEncodeStep(PlainStep):
 
     is_stateless = is_undoable = is_repeatable = True
 
-    def __init__(self, name: str, context: TaskContext, codec: ExactCodec) -> None:
-        super().__init__(name, context, KEY_BY, lambda key: None if key is None else codec.encode(key))
+    def __init__(self, name: str, context: TaskContext, codec: ExactCodec, meets_input: Callable[[], bool]) -> None:
+        encode = codec.encode_as_in_topics if meets_input() else codec.encode
+        super().__init__(name, context, KEY_BY, lambda key: None if key is None else encode(key))
         self._codec = codec
 
     def feed(self, rows: Rows) -> None:

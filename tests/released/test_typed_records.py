@@ -4,6 +4,7 @@ import json
 from pathlib import Path
 
 import jsonschema
+import pydantic
 import pytest
 
 from ottla.client.schemas.avro import AvroFormat
@@ -13,6 +14,9 @@ from ottla.client.serializers import codec_for
 from ottla.streams.state.codecs import store_codec
 from tests.released.typed_records import VALUES, written
 
+pytestmark = pytest.mark.skipif(
+    "serialize_by_alias" not in pydantic.ConfigDict.__annotations__, reason="the records are of pydantic 2.11 or later"
+)
 RELEASED = json.loads((Path(__file__).parent / "6f1a666/typed_records.json").read_text())
 
 

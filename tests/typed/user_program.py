@@ -5,7 +5,7 @@ import concurrent.futures
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import assert_type
+from typing import Any, assert_type
 
 import ottla.client as ottla
 import ottla.client.sync as blocking
@@ -17,6 +17,23 @@ from ottla.client.tracing import trace_context, trace_headers
 class Order:
     number: int
     item: str
+
+
+@dataclass
+class Refund:
+    number: int
+
+
+Event = Order | Refund
+
+
+async def sends_events(client: ottla.Client) -> None:
+    async with client.producer(value=Order | Refund) as producer:
+        await producer.send("events", Refund(1))
+    async for record in client.consumer("events", value=Event):
+        assert_type(record.value, Any | None)
+    async for record in client.consumer("events", value=ottla.Avro(Order | Refund)):
+        assert_type(record.value, Any | None)
 
 
 class Reversed:

@@ -14,7 +14,7 @@ from ottla.client.schemas.codec import KnownSchema
 from ottla.client.serializers import codec_for
 from ottla.streams import App
 from tests.client.typed.formats import JSON, TOPICS, stored, with_avro
-from tests.released.typed_records import CAMEL, Camel, Other, Renamed
+from tests.released.typed_records import CAMEL, Camel, Label, Other, Point, Renamed, Required
 
 
 @dataclass
@@ -124,3 +124,30 @@ def test_streams_keeps_them_in_repartition_topics_and_stores(wrap, union, values
             world.send("in", value, key="k")
             assert world.read("copies", value=kind)[-1][1] == value
             assert world.read("latest", value=kind)[-1][1] == value
+
+
+def test_a_test_of_streams_tells_classes_apart_as_avro_does():
+    kind, app = ottla.Avro(Created | Deleted), App("events")
+    app.stream("in", value=kind).to("out", value=kind)
+    with app.test() as world:
+        world.send("in", Deleted(1))
+        assert world.read("out", value=kind) == [(None, Deleted(1))]
+
+
+class AccountKey(Required, frozen=True):
+    pass
+
+
+@pytest.mark.parametrize(
+    ("kind", "key_of"), [(AccountKey, lambda number: AccountKey(orderId=number)), (Point | Label, Point)]
+)
+def test_a_repartitioned_key_meets_the_same_key_of_a_topic(kind, key_of):
+    app = App("joins")
+    names = app.table("names", key=kind, value=str)
+    orders = app.stream("orders", value=int).key_by(key_of, key=kind)
+    orders.join(names, lambda number, name: name, name="named").to("out")
+    with app.test(partitions=5) as world:
+        for number in range(20):
+            world.send("names", str(number), key=key_of(number))
+            world.send("orders", number)
+        assert dict(world.read("out", key=kind)) == {key_of(number): str(number) for number in range(20)}
