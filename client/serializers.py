@@ -28,7 +28,15 @@ import msgspec
 
 from .errors import ConfigError, OttlaError
 from .non_finite import has_non_finite
-from .typed.annotations import has_fields, is_pydantic, is_pydantic_dataclass, name_of, unaliased, union_classes
+from .typed.annotations import (
+    alternatives,
+    has_fields,
+    is_pydantic,
+    is_pydantic_dataclass,
+    name_of,
+    unaliased,
+    union_classes,
+)
 from .typed.models import Read, Write, dataclass_functions, model_functions
 from .typed.round_trip import RoundTrip
 from .typed.unions import ClassChooser
@@ -184,7 +192,7 @@ def class_in(classes: Sequence[type], value: Any) -> type:
 
 def _json_functions(what: Any, flag: str) -> tuple[Write, Read]:
     if hasattr(what, "model_validate_json"):
-        return model_functions(what)
+        return model_functions(alternatives(what)[0])
     if is_pydantic_dataclass(what):
         return dataclass_functions(what)
     classes = union_classes(what)
@@ -227,14 +235,14 @@ def _checked(what: Any, write: Write, read: Read) -> "JsonCodec[Any]":
         kind = object  # for example a union
     is_any = what in (dict, list)
     write_reporting = reporting_non_finite(write)
-    compare = RoundTrip(what).check
+    check = RoundTrip(what).check
 
     def encode(value: Any) -> bytes:
         if not isinstance(value, kind):
             raise TypeError(f"{value!r:.100} is not of type {name_of(what)}")
         data = write_reporting(value)
         if not is_any:
-            compare(value, read(data))
+            check(value, read, data)
         return data
 
     return JsonCodec(encode, read, what, write)

@@ -1,7 +1,7 @@
 """Records in Avro, written and read by fastavro."""
 
 import json
-from functools import lru_cache
+from functools import lru_cache, partial
 from io import BytesIO
 from typing import Any
 
@@ -48,7 +48,7 @@ class AvroFormat(RecordFormatCodec[Any]):
             self._check = check_of(self.schema, of_class=True)
         self._documents = {kind: Documents(kind) for kind in self._classes}
         self._by_name = {kind.__name__: each for kind, each in self._documents.items()}
-        self._compare = RoundTrip(record, takes_local_time=True).check
+        self._check_round_trip = RoundTrip(record, takes_local_time=True).check
 
     def encode(self, value: Any, schema: str) -> bytes:
         if self.record is None:
@@ -57,7 +57,7 @@ class AvroFormat(RecordFormatCodec[Any]):
         document = documents.of(value)
         data = self._written((documents.kind.__name__, document) if self._is_union else document, schema)
         if not documents.is_certain(value, document):
-            self._compare(value, self._read(data, self._wanted))
+            self._check_round_trip(value, partial(self._read, schema=self._wanted), data)
         return data
 
     def _written(self, document: Any, schema: str) -> bytes:

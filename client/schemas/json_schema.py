@@ -10,7 +10,7 @@ import msgspec
 from ..errors import ConfigError
 from ..non_finite import has_non_finite
 from ..serializers import codec_for, reporting_non_finite
-from ..typed.annotations import is_pydantic, is_pydantic_dataclass, unaliased, union_classes
+from ..typed.annotations import alternatives, is_pydantic, is_pydantic_dataclass, unaliased, union_classes
 from ..typed.models import is_for_msgspec
 from .codec import KnownSchema, RecordFormatCodec
 from .json_checks import check_of
@@ -23,6 +23,8 @@ class JsonFormat(RecordFormatCodec[Any]):
 
     def __init__(self, record: Any, name: str) -> None:
         record = unaliased(record)
+        if hasattr(record, "model_validate_json"):
+            [record] = alternatives(record)  # without Annotated
         codec = codec_for(dict if record is None else record)
         assert codec is not None
         self.record, self.plain = record, codec

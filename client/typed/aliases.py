@@ -78,6 +78,18 @@ def _computed_key(field: Schema, config: Schema) -> str:
     return str(field.get("alias", name) if config.get("serialize_by_alias") else name)
 
 
+def _items(schema: Schema) -> list[Any] | None:
+    """Return the schemas of the positions of an array, or None for another type."""
+    if schema["type"] in _SEQUENCES:
+        items = schema.get("items_schema")
+        return items if isinstance(items, list) else [items]
+    if schema["type"] == "named-tuple":
+        return [each["schema"] for each in schema["fields"]]
+    if schema["type"] == "call":  # a named tuple in earlier versions of pydantic
+        return [each["schema"] for each in schema["arguments_schema"]["arguments_schema"]]
+    return None
+
+
 def _paths(alias: Any) -> tuple[Path, ...]:
     if isinstance(alias, str):
         return ((alias,),)
@@ -119,15 +131,20 @@ class Renamer:
         if kind == "definition-ref":
             return self._reference(schema["schema_ref"], config)
         if kind in ("union", "tagged-union"):
-            choices = schema["choices"].values() if kind == "tagged-union" else schema["choices"]
-            nodes = [self._node(each[0] if isinstance(each, tuple) else each, config) for each in choices]
-            return _Union(list(filter(None, nodes))) if any(nodes) else None
+            return self._union(schema["choices"], config)
         return self._container(schema, config)
 
+    def _union(self, choices: Any, config: Schema) -> "_Node | None":
+        listed = choices.values() if isinstance(choices, dict) else choices
+        schemas = [each[0] if isinstance(each, tuple) else each for each in listed]  # without labels
+        nodes = [self._node(each, config) for each in schemas]
+        if any(node is None and each["type"] in ("dict", "any") for each, node in zip(schemas, nodes, strict=True)):
+            return None  # an object may be a dictionary, whose keys are data
+        return _Union(list(filter(None, nodes))) if any(nodes) else None
+
     def _container(self, schema: Schema, config: Schema) -> "_Node | None":
-        if schema["type"] in _SEQUENCES:
-            items = schema.get("items_schema")
-            nodes = [self._node(each, config) for each in (items if isinstance(items, list) else [items])]
+        if (items := _items(schema)) is not None:
+            nodes = [self._node(each, config) for each in items]
             return _Array([each or _Node() for each in nodes]) if any(nodes) else None
         if "values_schema" in schema:
             values = self._node(schema["values_schema"], config)

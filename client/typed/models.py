@@ -1,6 +1,6 @@
 """Reads and writes pydantic's models and dataclasses as JSON. pydantic is imported only for such a class."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import msgspec
@@ -54,8 +54,25 @@ def model_functions(kind: Any) -> tuple[Write, Read]:
 
 
 def _write_model(model: Any) -> bytes:
-    data: bytes = model.model_dump_json().encode()
+    try:
+        data: bytes = model.model_dump_json().encode()
+    except ValueError as error:
+        if "utf-8 sequence" in str(error) and (name := next(_binary_fields(model.model_dump(), ""), None)):
+            raise ValueError(
+                f"{type(model).__name__}{name} has bytes that are not UTF-8, and pydantic writes bytes as text. Set "
+                'ser_json_bytes and val_json_bytes to "base64" in the config of the model, or use ottla.Avro'
+            ) from error
+        raise
     return data
+
+
+def _binary_fields(value: Any, path: str) -> Iterator[str]:
+    """Yield the paths of the bytes in a dumped model that are not UTF-8."""
+    if isinstance(value, bytes) and value.decode(errors="replace").encode() != value:
+        yield path
+    elif isinstance(value, dict | list | tuple | set):
+        for key, each in value.items() if isinstance(value, dict) else enumerate(value):
+            yield from _binary_fields(each, f"{path}.{key}")
 
 
 def dataclass_functions(kind: Any) -> tuple[Write, Read]:

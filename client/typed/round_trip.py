@@ -32,12 +32,13 @@ _INCOMPARABLE = (TypeError, ValueError, ArithmeticError)
 _BINARY = (bytes, bytearray, memoryview)
 _COLLECTIONS = (list, tuple, deque, Set)
 _CHANGED = "Make the validators and serializers of the class return this value unchanged, or send what they make of it"
+_UNREADABLE = "Correct the value, or make the class read what it writes"
 _SECRET = "pydantic masks secrets. Give the field a serializer that calls get_secret_value(), or Field(exclude=True)"
 _AMBIGUOUS = "A reader cannot tell these types apart. Declare only one of them"
 
 
 class _Place(NamedTuple):
-    """A field, and the classes that its annotation names. It has none if it takes any value."""
+    """A field, and the classes that its annotation names. If it takes any value, only records are kept."""
 
     name: str
     declared: frozenset[type]
@@ -55,8 +56,12 @@ class RoundTrip:
         self._name = name_of(kind)
         self._reported: set[str] = set()
 
-    def check(self, sent: Any, back: Any) -> None:
-        """Raise ValueError, with the field and a remedy, if ``back`` lacks data of ``sent``."""
+    def check(self, sent: Any, read: Callable[[bytes], Any], data: bytes) -> None:
+        """Raise ValueError, with the field and a remedy, if what is read from ``data`` lacks a part of ``sent``."""
+        try:
+            back = read(data)
+        except (ValueError, msgspec.DecodeError) as error:
+            raise ValueError(f"a reader would refuse it: {error}. {_UNREADABLE}") from error
         try:
             if sent == back:  # the fast path
                 return
@@ -140,6 +145,8 @@ class RoundTrip:
         """Refuse a change of type if the field declares both, so that the type is part of the data."""
         if type(sent) in place.declared and type(back) in place.declared:
             raise _changed(sent, back, place, TAG_HINT.removesuffix(".") if has_fields(type(sent)) else _AMBIGUOUS)
+        if type(sent) in place.declared and isinstance(back, Mapping):
+            raise _changed(sent, back, place, _AMBIGUOUS)
         if type(sent) in place.declared and not isinstance(sent, Mapping):
             raise _changed(sent, back, place, _CHANGED)
         if not has_fields(type(sent)) or not has_fields(type(back)) or _places(type(sent)).keys() <= _names(back):
@@ -157,7 +164,7 @@ class RoundTrip:
 
 def _declared(annotation: Any) -> frozenset[type]:
     classes = frozenset(classes_named(annotation))
-    return classes if classes.isdisjoint((Any, object)) else frozenset()
+    return classes if classes.isdisjoint((Any, object)) else frozenset(filter(has_fields, classes))
 
 
 def is_equal(one: Any, other: Any) -> bool:

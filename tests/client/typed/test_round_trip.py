@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from enum import Enum
-from typing import Annotated, Any, Generic, Literal, TypeVar
+from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -89,6 +89,11 @@ class Orders(RootModel[list[Camel]]):
     pass
 
 
+class Pair(NamedTuple):
+    number: int
+    order: Camel
+
+
 class Left(BaseModel):
     n: int
 
@@ -156,6 +161,8 @@ EQUAL = [
     (JSON, model(int, STRICT)(X=1 << 80)),
     (JSON, model(dict[int, Camel])(x={1: CAMEL})),
     (JSON, model(tuple[int, Camel])(x=(1, CAMEL))),
+    (JSON, model(Pair)(x=Pair(1, CAMEL))),
+    (JSON, model(dict[str, Any] | Camel)(x={"id": 1, "discount_cents": 2})),
     (JSON, model(set[Camel])(x={CAMEL})),
     (JSON, model(list[Cat | Dog])(x=[Dog(dogName="a"), Cat(petName="b")])),
     (JSON, model(Annotated[Cat | Dog, Field(discriminator="kind")])(x=Dog(dogName="a"))),
@@ -190,6 +197,8 @@ REFUSED = [
     (JSON, None, model(SecretStr)(x="secret"), r"Holder.x would be lost.*get_secret_value"),
     (JSON, None, model(Any)(x=[SecretStr("secret")]), r"Holder.x would be lost|SecretStr"),
     (JSON, None, model(Left | Right)(x=Right(n=1)), r"Holder.x has Right.* as Left.* tag"),
+    (JSON, None, model(dict[str, Any] | Camel)(x=CAMEL), r"Holder.x has Camel|Camel.discount_cents has 500"),
+    (JSON, None, model(bytes)(x=b"\xff"), r"Holder.x has bytes that are not UTF-8.*base64"),
     (JSON, None, model(str | date)(x=date(2026, 1, 2)), r"Holder.x has .* Declare only one"),
     (JSON, None, struct(str)(b"abc"), r"Holder.x has b'abc', .* Declare it as bytes"),
     (JSON, None, struct(dict)({1: "a", "1": "b"}), r"Holder.x has \[1, '1'\]"),
@@ -200,7 +209,7 @@ REFUSED = [
 
 @pytest.mark.parametrize(("through", "kind", "value", "message"), cases(REFUSED))
 def test_what_would_change_is_refused(through, kind, value, message):
-    with pytest.raises((ValueError, msgspec.ValidationError), match=message) as raised:
+    with pytest.raises(ValueError, match=message) as raised:
         through(kind or type(value), value)
     assert "'secret'" not in str(raised.value)
 

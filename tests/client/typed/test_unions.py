@@ -54,6 +54,7 @@ UNIONS = [
     (Created | Paid, [Created(1), Paid(1)]),
     (Union[Paid, Created, None], [Created(1), Paid(1)]),  # noqa: UP007
     (Camel | None, [CAMEL]),
+    (Annotated[Camel, "a note"], [CAMEL]),
     (Renamed | Other, [Renamed(1), Other(1)]),
     (DISCRIMINATED, ACCOUNTS),
     (TypeAliasType("Event", DISCRIMINATED), ACCOUNTS),
