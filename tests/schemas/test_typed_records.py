@@ -341,7 +341,8 @@ async def test_aliases_and_unions_as_keys_values_and_jobs(servers, registry, wra
             assert [(record.key, record.value) async for record in consumer.read_to_end()] == sent
         async with client.queue(topic, group=topic, **kinds) as queue:
             jobs = aiter(queue)
-            assert [(job.key, job.value) for job in [await anext(jobs), await anext(jobs)]] == sent
+            taken = sorted([await anext(jobs), await anext(jobs)], key=lambda job: job.offset)  # queues keep no order
+            assert [(job.key, job.value) for job in taken] == sent
         raw, _ = await values_of(client, topic, 2, bytes)
     if wrap in (ottla.Json, ottla.Avro):
         judge = AvroDeserializer(registry) if wrap is ottla.Avro else JSONDeserializer(None, None, registry)
