@@ -14,11 +14,9 @@ from ottla.client import Client, GroupConsumer, OttlaError, Producer, TopicExist
 from ..dsl.topology import Topology
 from ..runtime.engine import Engine
 from ..runtime.transactional_engine import TransactionalEngine
-from ..runtime.watermarks import MaxEventTime
 from .entries import (
     FORMAT,
     LOADING,
-    NEWEST,
     PROGRAM,
     RUNNING,
     STANDBY,
@@ -52,7 +50,7 @@ class Announcer:
         client: Client,
         describe: Callable[[], WorkerEntry],
         stores: Mapping[str, str],
-        time_updates: Callable[[], Mapping[str, MaxEventTime]] = dict,
+        time_updates: Callable[[], Mapping[bytes, object]] = dict,
     ) -> None:
         self._time_updates = time_updates
         self._client = client
@@ -88,8 +86,8 @@ class Announcer:
                 if self._is_due(entry, loop.time()):
                     await producer.send(topic, msgspec.json.encode(entry), key=entry.worker.encode())
                     self._written, self._written_s = entry, loop.time()
-                for name, newest in self._time_updates().items():
-                    await producer.send(topic, msgspec.json.encode(newest), key=NEWEST + name.encode())
+                for key, progress in self._time_updates().items():
+                    await producer.send(topic, msgspec.json.encode(progress), key=key)
             except OttlaError as error:
                 if not error.retriable:
                     raise

@@ -11,7 +11,8 @@ from ottla.client.administration.group_descriptions import GroupDescription
 from ottla.client.administration.permissions import check_permission
 
 from ..runtime.watermarks import InputProgress, MaxEventTime
-from .entries import NEWEST, PROGRAM, STANDBY, STORE, SUFFIX, SubtopologyEntry, WorkerEntry
+from ..steps.output_formats import combined
+from .entries import FEED, NEWEST, OUTPUT_FORMAT, PROGRAM, STANDBY, STORE, SUFFIX, SubtopologyEntry, WorkerEntry
 
 log = logging.getLogger("ottla.streams")
 
@@ -26,6 +27,8 @@ class WorkerRegistry:
         self.stores: dict[str, str] = {}
         self.program: tuple[SubtopologyEntry, ...] = ()
         self.newest: dict[str, MaxEventTime] = {}  # as it was written last
+        self.feeds: dict[str, int] = {}  # likewise
+        self.output_formats: dict[str, str] = {}  # the first entry of each counts
         self.progress = InputProgress()  # also with what this worker has seen
 
     def take(self, record: ConsumerRecord[bytes, bytes]) -> None:
@@ -42,6 +45,14 @@ class WorkerRegistry:
                 topic = record.key.removeprefix(NEWEST).decode()
                 self.newest[topic] = msgspec.json.decode(record.value or b"", type=MaxEventTime)
                 self.progress.note(topic, self.newest[topic])
+            elif record.key.startswith(FEED):
+                topic = record.key.removeprefix(FEED).decode()
+                self.feeds[topic] = msgspec.json.decode(record.value or b"", type=int)
+                self.progress.note_feed(topic, self.feeds[topic])
+            elif record.key.startswith(OUTPUT_FORMAT) and record.value:
+                name, proposed = record.key.removeprefix(OUTPUT_FORMAT).decode(), record.value.decode()
+                known = self.output_formats.get(name, proposed)
+                self.output_formats[name] = combined(known, proposed) or known
             elif record.key == PROGRAM:
                 self.program = msgspec.json.decode(record.value or b"", type=tuple[SubtopologyEntry, ...])
             else:
@@ -63,13 +74,17 @@ class WorkerRegistry:
         tasks = (task for entry in self.entries.values() for task in entry.tasks)
         return {(task.topic, task.partition) for task in tasks if task.state == STANDBY}
 
-    def time_updates(self, *, with_times: bool) -> dict[str, MaxEventTime]:
-        """Return the input topics whose liveness or largest event time the worker registry does not have yet."""
+    def time_updates(self, *, with_times: bool) -> dict[bytes, object]:
+        """Return the entries about the progress of input topics that the worker registry does not have yet, by key."""
         known = {topic: self.newest.get(topic) for topic in self.progress.newest}
-        return {
-            topic: newest
+        updates: dict[bytes, object] = {
+            NEWEST + topic.encode(): newest
             for topic, newest in self.progress.newest.items()
             if (old := known[topic]) is None or old.is_live != newest.is_live or (with_times and old != newest)
+        }
+        feeds = self.progress.feeds.items()
+        return updates | {
+            FEED + topic.encode(): time_ms for topic, time_ms in feeds if time_ms != self.feeds.get(topic)
         }
 
     async def follow(self, client: Client, app: str) -> None:

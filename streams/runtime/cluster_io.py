@@ -3,18 +3,30 @@
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 
-from ottla.client import BufferFull, Client, ConsumerRecord, GroupConsumer, Producer, Transaction, TransactionAborted
+from ottla.client import (
+    BufferFull,
+    Client,
+    ConsumerRecord,
+    GroupConsumer,
+    OttlaError,
+    Producer,
+    Transaction,
+    TransactionAborted,
+)
 from ottla.client.group_consumer import is_at_end, uncommitted_offsets
 from ottla.client.records import TopicPartitionKey
 
 from ..dsl.topic_codecs import TopicCodec, learn
+from ..registry.formats import FormatRecorder
 from ..rows import InputBatch, Rows, batches_of
 from ..state.changelog import ClusterChangelogs
 
 RECORDS_AT_ONCE = 2_000
+STARTS_S = 30.0
+"""How often a worker checks whether retention has emptied a partition."""
 TRANSACTION_S = 15.0
 """The transaction timeout. The cluster then aborts a dead worker's transaction, and others can take over."""
 
@@ -60,9 +72,13 @@ class GroupInputs:
 
 
 class ProducerOutputs:
-    """Sends records with a producer, or in a transaction. Records that the buffer cannot take wait here, in order."""
+    """Sends records with a producer, or in a transaction. Records that the buffer cannot take wait here, in order.
 
-    def __init__(self, producer: Producer[bytes, bytes] | Transaction[bytes, bytes]) -> None:
+    So do all records while ``recorder`` has a new format to record.
+    """
+
+    def __init__(self, producer: Producer[bytes, bytes] | Transaction[bytes, bytes], recorder: FormatRecorder) -> None:
+        self._recorder = recorder
         self._producer = producer
         self._waiting: deque[Callable[[], asyncio.Future[None]]] = deque()
         self._sent: list[asyncio.Future[None]] = []  # not known to be acknowledged
@@ -75,7 +91,7 @@ class ProducerOutputs:
         self._push()
 
     def _push(self) -> None:
-        while self._waiting:
+        while self._waiting and not self._recorder.is_pending:
             try:
                 self._sent.append(self._waiting[0]())
             except BufferFull:
@@ -85,7 +101,7 @@ class ProducerOutputs:
     async def wait_for_capacity(self) -> None:
         self._push()
         while self._waiting:
-            await self._producer.flush()
+            await (self._recorder.record() if self._recorder.is_pending else self._producer.flush())
             self._push()
 
     async def stored(self) -> None:
@@ -101,9 +117,12 @@ class ClusterTransactionOutputs(ProducerOutputs):
     """Sends records in a transaction, which also commits the input offsets."""
 
     def __init__(
-        self, transaction: Transaction[bytes, bytes], held: Callable[[], Mapping[TopicPartitionKey, int]]
+        self,
+        transaction: Transaction[bytes, bytes],
+        recorder: FormatRecorder,
+        held: Callable[[], Mapping[TopicPartitionKey, int]],
     ) -> None:
-        super().__init__(transaction)
+        super().__init__(transaction, recorder)
         self._transaction = transaction
         self._held = held
 
@@ -120,9 +139,12 @@ class ClusterTransactionalIO(GroupInputs):
         consumer: GroupConsumer[bytes, bytes],
         transactional_id: str,
         partitions: Callable[[], Awaitable[Mapping[str, int]]],
+        recorder: FormatRecorder,
         codecs: Sequence[TopicCodec] = (),
     ) -> None:
         super().__init__(consumer, codecs)
+        self._recorder = recorder
+        self._starts: dict[TopicPartitionKey, int] = {}  # the first offsets that retention has left
         self._partitions = partitions
         self._client = client
         self._transactional_id = transactional_id
@@ -133,10 +155,22 @@ class ClusterTransactionalIO(GroupInputs):
         transaction = self._client.transaction(self._transactional_id, consumer=self._consumer, timeout_s=TRANSACTION_S)
         try:
             async with transaction as opened:
-                yield ClusterTransactionOutputs(opened, self._held)
+                yield ClusterTransactionOutputs(opened, self._recorder, self._held)
         except TransactionAborted:
             self._read = None
             raise
+
+    def is_empty(self, topic_partition: TopicPartitionKey) -> bool:
+        start = self._starts.get(topic_partition, 0)
+        return self.is_at_end(topic_partition) and self._consumer.position(*topic_partition) == start
+
+    async def follow_starts(self) -> None:
+        """Look up regularly where the partitions begin, until cancelled."""
+        while True:
+            await asyncio.sleep(STARTS_S)
+            with suppress(OttlaError):  # the next round tries again
+                starts = await self._consumer.beginning_offsets()
+                self._starts = {(topic, number): offset for (topic, number), offset in starts.items()}
 
     async def partitions(self) -> Mapping[str, int]:
         return await self._partitions()

@@ -87,12 +87,12 @@ class Task:
         times = (step.next_result_ms(output) for step, output in _edges_before(self._steps, topic))
         return min((time_ms for time_ms in times if time_ms is not None), default=None)
 
-    def notice_idle(self, now_ms: int, is_at_end: Callable[[str], bool]) -> None:
+    def notice_idle(self, now_ms: int, is_at_end: Callable[[str], bool], is_empty: Callable[[str], bool]) -> None:
         """Move the watermarks of the inputs that are idle."""
         for topic, steps in self._entries.items():
             if is_at_end(topic):
                 for step in steps:
-                    step.seen_at_end(now_ms)
+                    step.seen_at_end(now_ms, is_empty=is_empty(topic))
 
     def tick(self) -> None:
         """Let steps do what is due by the wall clock."""

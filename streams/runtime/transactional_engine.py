@@ -46,6 +46,7 @@ from ..state.store import Store
 from ..steps.failures import Counts, FailureHandler
 from ..steps.step import TaskContext
 from .app_definition import AppDefinition
+from .copartitioning import CopartitionCheck
 from .input_merge import Inbox
 from .stateful_task import StatefulTask, TaskInputs
 from .watermarks import InputProgress, TimeContext
@@ -89,6 +90,9 @@ class TransactionalIO(Protocol):
 
     def is_at_end(self, topic_partition: TopicPartitionKey) -> bool:
         """Whether all records of a partition were read, as far as is known."""
+
+    def is_empty(self, topic_partition: TopicPartitionKey) -> bool:
+        """Whether a partition is known to have no records, neither read nor unread ones."""
 
     def uncommitted(self) -> Mapping[TopicPartitionKey, int]:
         """Return the positions that are not committed. They also pass transaction markers and aborted records."""
@@ -195,6 +199,7 @@ class TransactionalEngine:
         self._inboxes: dict[TopicPartitionKey, Inbox] = {}
         self.tasks: dict[TopicPartitionKey, StatefulTask] = {}  # by subtopology and partition number
         self.counts: dict[str, Counts] = {}
+        self._copartitioning = CopartitionCheck(self._graph, self.counts)
         self._global_tables = {topic: GlobalTable(spec) for topic, spec in self._graph.global_tables.items()}
         self._following: list[asyncio.Task[None]] = []
         self.is_ending = False
@@ -423,6 +428,7 @@ class TransactionalEngine:
         for batch in read:
             inbox = self._inbox((self._graph.subtopology_of(batch.topic), batch.partition))
             inbox.add(batch, self._now_ms())
+            self._copartitioning.check(batch, self._partitions)
             if inbox.counts[batch.topic] > INBOX_MAX and batch.topic_partition not in self._paused:
                 self._paused.add(batch.topic_partition)
                 self._transactional_io.pause(batch.topic_partition)
@@ -444,6 +450,9 @@ class TransactionalEngine:
     def _has_handled_all(self, topic_partition: TopicPartitionKey, topic: str) -> bool:
         return not self._inbox(topic_partition).counts[topic] and not self._may_have_more(topic_partition[1], topic)
 
+    def _is_empty(self, number: int, topic: str) -> bool:
+        return self._transactional_io.is_empty((topic, number))
+
     def _tick(self) -> None:
         """Let steps that depend on time notice that time passes."""
         now_s, now_ms = asyncio.get_running_loop().time(), self._now_ms()
@@ -458,7 +467,8 @@ class TransactionalEngine:
                 self._want_marks()
         for task in self._loaded():
             if checks_idleness:
-                task.steps.notice_idle(now_ms, partial(self._has_handled_all, (task.subtopology, task.number)))
+                is_at_end = partial(self._has_handled_all, (task.subtopology, task.number))
+                task.steps.notice_idle(now_ms, is_at_end, partial(self._is_empty, task.number))
             task.steps.tick()
             if task.steps.failures.stopped is not None:
                 raise task.steps.failures.stopped

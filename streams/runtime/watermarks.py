@@ -17,6 +17,10 @@ is. A topic without any record counts as live if one that it is combined with is
 tasks. With an explicit ``idle``, every idle partition follows the wall clock. With ``wall_clock=False`` none does, and
 an explicit ``idle`` lets it follow the largest event time of the topics that it is combined with.
 
+A topic that is not live, but whose event time keeps pace with the wall clock, is a lagging feed: see ``FeedPace``. Its
+empty partitions follow its event time minus MARGIN_MS. A partition with records does not, since its producer may lag
+further than the others.
+
 Invariants:
 
 * The watermark of a ``PartitionWatermark`` never decreases. It is NEVER before the first record or idle period.
@@ -42,6 +46,10 @@ FAILOVER_MS = 60_000
 """A partition stays live if a worker that takes it over finds records that are this much older."""
 STALL_MS = 5_000
 """A partition that could not be watched for so long may have records that the worker does not know of yet."""
+JITTER_MS = 30_000
+"""By how much the lag of a feed may change from one period to the next."""
+PACE_MIN_MS, PACE_MAX_MS = 15_000, 120_000
+"""The bounds of a period over which the lag of a topic is measured. Between them it is a quarter of that lag."""
 
 
 def not_ahead(times: Sequence[int], now_ms: int) -> Sequence[int]:
@@ -65,14 +73,44 @@ class MaxEventTime(NamedTuple):
     is_live: bool
 
 
+class FeedPace:
+    """Tells a feed that lags from a backfill, which may still load the partitions that are empty now.
+
+    The lag of a feed is steady, and that of a backfill is not: it shrinks while records come, and grows in pauses. The
+    smallest lags of two consecutive periods are compared, so that jitter and uploads in batches do not matter.
+    """
+
+    def __init__(self, time_ms: int, now_ms: int) -> None:
+        self._newest_ms = time_ms
+        self._began_ms = now_ms  # of the current period
+        self._lag_ms = now_ms - time_ms  # the smallest in it
+        self._last_lag_ms: int | None = None  # that of the period before
+        self._is_steady = False
+
+    def keeps_pace(self, time_ms: int, now_ms: int) -> bool:
+        """Note a record that arrives now. Returns whether it is the newest one of a feed, and has its usual lag."""
+        if time_ms <= self._newest_ms:
+            return False
+        self._newest_ms, lag_ms = time_ms, now_ms - time_ms
+        period_ms = min(max(lag_ms // 4, PACE_MIN_MS), PACE_MAX_MS)
+        if now_ms - self._began_ms >= period_ms:
+            self._is_steady = self._last_lag_ms is not None and abs(self._lag_ms - self._last_lag_ms) <= JITTER_MS
+            self._began_ms, self._last_lag_ms, self._lag_ms = now_ms, self._lag_ms, lag_ms
+        self._lag_ms = min(self._lag_ms, lag_ms)
+        return self._is_steady and self._last_lag_ms is not None and abs(lag_ms - self._last_lag_ms) <= JITTER_MS
+
+
 class InputProgress:
-    """What the tasks of an application know of each other. Workers exchange ``newest`` through the worker registry.
+    """What the tasks of an application know of each other. Workers exchange ``newest`` and ``feeds`` through the worker
+    registry.
 
     ``listeners`` are called when a task waits for watermark records of its upstream tasks. See ``repartition``.
     """
 
     def __init__(self) -> None:
         self.newest: dict[str, MaxEventTime] = {}  # by input topic
+        self.feeds: dict[str, int] = {}  # the event times that topics have reached as lagging feeds
+        self.paces: dict[str, FeedPace] = {}  # of the records that this worker reads, by topic
         self.listeners: list[Callable[[], None]] = []
         self.warned: set[str] = set()  # the topics for which a warning about open windows was logged
 
@@ -82,8 +120,18 @@ class InputProgress:
 
     def is_live(self, topic: str, partners: Collection[str]) -> bool:
         """Return whether a topic is live. One without records is if one of its partners is."""
-        known = (topic,) if topic in self.newest else self.newest.keys() & partners
-        return any(self.newest[name].is_live for name in known)
+        return any(self.newest[name].is_live for name in self._deciding(topic, partners))
+
+    def note_feed(self, topic: str, time_ms: int) -> None:
+        """Note the event time of a lagging feed."""
+        self.feeds[topic] = max(self.feeds.get(topic, NEVER), time_ms)
+
+    def feed_ms(self, topic: str, partners: Collection[str]) -> int:
+        """Return the event time of a topic as a lagging feed, or NEVER. One without records has its partners'."""
+        return max((self.feeds.get(name, NEVER) for name in self._deciding(topic, partners)), default=NEVER)
+
+    def _deciding(self, topic: str, partners: Collection[str]) -> Collection[str]:
+        return (topic,) if topic in self.newest else self.newest.keys() & partners
 
     def newest_ms(self, topics: Collection[str]) -> int:
         """Return the largest event time in these topics, or NEVER."""
@@ -162,17 +210,21 @@ class PartitionWatermark:
         self._is_topic_live = self._newest.is_live and (self._is_topic_live or now_ms - self._history_ms > MARGIN_MS)
         self._saved.update(zip(self._keys[:2], (time_ms, self._newest.is_live + self._is_topic_live), strict=True))
         self._context.progress.note(self._topic, MaxEventTime(time_ms, self._is_topic_live))
+        if self._partners and not self._is_topic_live:
+            progress = self._context.progress
+            if progress.paces.setdefault(self._topic, FeedPace(time_ms, now_ms)).keeps_pace(time_ms, now_ms):
+                progress.note_feed(self._topic, time_ms)
 
-    def seen_at_end(self, now_ms: int) -> None:
+    def seen_at_end(self, now_ms: int, *, is_empty: bool = False) -> None:
         """Note that all records of the partition are handled. The watermark moves on if it is idle."""
         policy = self._context.policy
         if self._context.is_watched and not self._is_new and now_ms - self._at_end_ms > STALL_MS:
             self._idle_from_ms = max(self._idle_from_ms, now_ms + min(policy.idle_ms, MARGIN_MS))
         self._at_end_ms, self._is_new = now_ms, False
         if now_ms >= self._idle_from_ms:
-            self.time_ms = max(self.time_ms, self._idle_time_ms(now_ms) - self._disorder_ms)
+            self.time_ms = max(self.time_ms, self._idle_time_ms(now_ms, is_empty) - self._disorder_ms)
 
-    def _idle_time_ms(self, now_ms: int) -> int:
+    def _idle_time_ms(self, now_ms: int, is_empty: bool) -> int:
         """Return the event time of the idle partition, or NEVER if it has none."""
         policy, progress = self._context.policy, self._context.progress
         if not policy.wall_clock:
@@ -180,14 +232,21 @@ class PartitionWatermark:
         borrows = bool(self._partners) and progress.is_live(self._topic, self._partners)
         if policy.is_explicit or self._newest.is_live or borrows:
             return now_ms - policy.idle_ms
+        if is_empty and (feed_ms := progress.feed_ms(self._topic, self._partners)) != NEVER:
+            return feed_ms - MARGIN_MS
+        self._warn_once()
+        return NEVER
+
+    def _warn_once(self) -> None:
+        progress = self._context.progress
         has_history = self._newest.time_ms != NEVER or progress.newest_ms(self._partners) != NEVER
         if has_history and self._topic in self._context.warns and self._topic not in progress.warned:
             progress.warned.add(self._topic)
             log.warning(
-                "%s is idle, and its newest records are not live, so event time stands still: the last windows stay "
-                "open and timers wait. Behind key_by and in a join, an empty partition holds back all of them. They go "
-                'on with newer records in each partition. To close them by the wall clock, give App(idle="10s"); '
-                "history that comes after such a pause is then late.",
+                "%s has an idle partition, and its newest records are not live, so the last windows stay open and "
+                "timers wait for newer records. Behind key_by and in a join, an empty partition holds back all of "
+                "them, unless the topic keeps getting records with a steady lag. If its records arrive up to a minute "
+                'after their event time, say so with app.stream(..., disorder="1m"), and the wall clock closes the '
+                'windows. For a backfill that is loaded, App(wall_clock=False, idle="10s") ignores idle partitions.',
                 self._topic,
             )
-        return NEVER

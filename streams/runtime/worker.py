@@ -25,6 +25,7 @@ from ..queries.events import Events
 from ..queries.routes import store_routes
 from ..queries.service import OtherWorkers, QueryService
 from ..registry.announcer import Announcer, Description
+from ..registry.formats import FormatRecorder, FormatTaken
 from ..registry.reader import WorkerRegistry
 from ..registry.topologies import program_of, until_no_older_format
 from ..state.directory import DEFAULT_DIRECTORY, copies, store_files, worker_identity
@@ -157,6 +158,8 @@ class ApplicationWorker:
             while True:
                 try:
                     await self._run(client)
+                except FormatTaken as taken:
+                    log.info("%s starts again: %s", app.name, taken)
                 except OttlaError as error:
                     if (
                         not is_refused_record(error)
@@ -171,7 +174,8 @@ class ApplicationWorker:
             if app.is_transactional and self._identity is None:
                 self._name, directory = opened.enter_context(worker_identity(self._data, app.name))
                 self._stores = directory if app.has_files and app.graph.stores else None
-            await check_start(client, app, self._name)
+            registry = await check_start(client, app, self._name)
+            recorder = FormatRecorder(client, app.name, registry.output_formats)
             partitions = await create_internal_topics(client, app.graph) if app.is_transactional else {}
             self._watch = watch = PartitionWatch(client, app.graph, partitions)
             consumer = client.consumer(
@@ -188,7 +192,7 @@ class ApplicationWorker:
                 on_lost=self._lose,
             )
             self._first_limits = await read_limits(client, app.written_topics)
-            app.limits = TopicLimits(self._first_limits, wall_clock_ms)
+            app.limits = TopicLimits(self._first_limits, wall_clock_ms, recorder.formats)
             run_beside(follow_limits(client, app.limits), opened)
             if app.graph.stores:
                 run_beside(self._registry.follow(client, app.name), opened)
@@ -196,7 +200,7 @@ class ApplicationWorker:
             session = await opened.enter_async_context(ClientSession())
             tls = WorkerTls(authenticator, app.name, parse_address(self._http or DEFAULT_HTTP)[0], self._tls)
             self._others = OtherWorkers(self._registry, session, authenticator.headers, tls)
-            self.engine = engine = await self._make_engine(client, consumer, partitions, opened)
+            self.engine = engine = await self._make_engine(client, consumer, partitions, recorder, opened)
             await self._open_port(client, consumer, partitions, authenticator, tls, opened)
             for topic in sorted({*app.graph.topics} & {*app.graph.outputs}):
                 log.warning(
@@ -253,6 +257,7 @@ class ApplicationWorker:
         client: Client,
         consumer: GroupConsumer[bytes, bytes],
         partitions: Mapping[str, int],
+        recorder: FormatRecorder,
         opened: AsyncExitStack,
     ) -> Engine | TransactionalEngine:
         app = self._app
@@ -260,7 +265,7 @@ class ApplicationWorker:
         await asyncio.gather(*(codec.learn_newest() for codec in codecs if codec.topic in app.graph.outputs))
         if not app.is_transactional:
             producer = await opened.enter_async_context(client.producer())
-            return Engine(app, GroupInputs(consumer, codecs), ProducerOutputs(producer))
+            return Engine(app, GroupInputs(consumer, codecs), ProducerOutputs(producer, recorder))
         run_beside(trim_forever(client, app.graph, consumer.committed), opened)
         storages: Storages = in_memory
         if self._stores is not None:
@@ -280,7 +285,11 @@ class ApplicationWorker:
             run_beside(standbys.run(), opened)
             storages = standbys.storage
         assert self._watch is not None
-        transactional_io = ClusterTransactionalIO(client, consumer, self._name, self._watch.before_commit, codecs)
+        transactional_io = ClusterTransactionalIO(
+            client, consumer, self._name, self._watch.before_commit, recorder, codecs
+        )
+        if app.graph.has_watermarks and app.graph.partners:
+            run_beside(transactional_io.follow_starts(), opened)
         return TransactionalEngine(
             app, transactional_io, partitions, wall_clock_ms, storages, progress=self._registry.progress
         )

@@ -27,6 +27,7 @@ from ..runtime.stateful_task import StatefulTask
 from ..runtime.transactional_engine import TransactionalEngine
 from ..runtime.watermarks import InputProgress
 from ..state.storage import Storages
+from ..steps.output_formats import OutputFormats
 from ..steps.topic_limits import RecordLimits, TopicLimits
 from .memory import MemoryInputs, MemoryOutputs, MemoryTopics, MemoryTransactionalIO
 
@@ -133,6 +134,7 @@ class SimulatedGroup:
         self._earlier_drops: Counter[tuple[str, str]] = Counter()  # of workers that have ended
         self._app: AppDefinition | None = None
         self._progress = InputProgress()  # as the worker registry has it on a cluster
+        self._formats = OutputFormats()  # likewise
         self.members: list[SimulatedWorker] = []
         self.queries = Queries("")
 
@@ -163,7 +165,7 @@ class SimulatedGroup:
         own = internal_configs(graph)
         for name in (*own, *self._configs):
             topics.limits[name] = RecordLimits.of({**own.get(name, {}), **self._configs.get(name, {})})
-        app.limits = TopicLimits(topics.limits, topics.now_ms)
+        app.limits = TopicLimits(topics.limits, topics.now_ms, self._formats)
 
     async def stop(self) -> None:
         """Stop all workers."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import struct
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -200,11 +201,19 @@ class MemoryOutputs:
             *encoded[:4], rows.keys, rows.values, strict=True
         ):
             stored = self._topics.append(topic, key, value, headers, time_ms, partition)
-            self._topics.kinds[stored[:3]] = type(plain_key), type(plain_value)
+            self._topics.kinds[stored[:3]] = _written_type(plain_key, key), _written_type(plain_value, value)
 
     async def wait_for_capacity(self) -> None: ...
 
     async def stored(self) -> None: ...
+
+
+def _written_type(plain: object, data: bytes | None) -> type:
+    """Return the type that reads a key or value back. An int may have been written as a float."""
+    is_float = (
+        type(plain) is int and plain != 0 and len(data or b"") == 8 and struct.unpack(">d", data or b"") == (plain,)
+    )
+    return float if is_float else type(plain)
 
 
 class MemoryTransactionalIO(MemoryInputs):
@@ -225,6 +234,9 @@ class MemoryTransactionalIO(MemoryInputs):
 
     async def partitions(self) -> Mapping[str, int]:
         return dict.fromkeys(self._names, self._topics.partitions)
+
+    def is_empty(self, topic_partition: TopicPartitionKey) -> bool:
+        return not self._topics.logs[topic_partition]
 
     def consumed_up_to(self, positions: Mapping[TopicPartitionKey, int]) -> None:
         self._up_to = positions

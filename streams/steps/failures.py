@@ -42,6 +42,7 @@ class Counts:
     seconds: float = 0.0
     is_slow: bool = False
     restamped: int = 0  # records written with another timestamp than their event time
+    misplaced: int = 0  # sampled keys that were in another partition than a join or store needs
     dropped: Counter[str] = field(default_factory=Counter)
     _logged_s: dict[str, float] = field(default_factory=dict)
 
@@ -148,6 +149,10 @@ class FailureHandler:
             "ottla.streams.attempts": attempts,
             TIMESTAMP: record.timestamp_ms,
         }
+        parts: dict[str, object] = {"key": record.key, "value": record.value}
+        for what, given in parts.items():
+            if not isinstance(given, bytes | None):  # of a window or timer, so no input topic shows its format
+                about[f"ottla.streams.{what}.type"] = type(given).__name__
         limits, now_ms = self._limits.of(self._dead_letters), self._limits.now_ms()
         key, value, headers = _fitted(record, about, limits)
         counts, time_ms = self._counts.setdefault(step, Counts()), record.timestamp_ms

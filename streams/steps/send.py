@@ -2,11 +2,11 @@
 
 import logging
 from collections.abc import Callable, Sequence
-from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
+from types import NoneType
 from typing import Any
 
-from ottla.client import Codec, ConfigError
+from ottla.client import Codec
 from ottla.client.produce.encoding import header_list
 from ottla.client.serializers import encoder_for
 
@@ -24,7 +24,7 @@ log = logging.getLogger("ottla.streams")
 class SendStep(PlainStep):
     """Sends all rows to a topic. Without a codec, the type of each key and value chooses it.
 
-    Nothing is sent that the topic would refuse: see ``topic_limits``.
+    Nothing is sent that the topic would refuse, or in a second format: see ``topic_limits`` and ``output_formats``.
     """
 
     is_stateless = is_undoable = is_repeatable = True
@@ -37,12 +37,13 @@ class SendStep(PlainStep):
         self.topic = topic
         self._key = key
         self._value = value
+        self._fitting: dict[str, set[type]] = {"key": {NoneType}, "value": {NoneType}}  # types in the step's formats
 
     def feed(self, rows: Rows) -> None:
         self._counts.records += len(rows.values)
-        keys, rows = self._encoded(self._key, rows.keys, rows)
+        keys, rows = self._encoded("key", self._key, rows.keys, rows)
         indices = range(len(keys))
-        values, kept = self._encoded(self._value, rows.values, rows._replace(keys=indices))
+        values, kept = self._encoded("value", self._value, rows.values, rows._replace(keys=indices))
         if not values:
             return
         if kept.keys is indices:
@@ -102,13 +103,34 @@ class SendStep(PlainStep):
                 self._counts.restamped,
             )
 
-    def _encoded(self, codec: Codec[Any] | None, column: Sequence[Any], rows: Rows) -> tuple[Sequence[Any], Rows]:
+    def _encoded(
+        self, what: str, codec: Codec[Any] | None, column: Sequence[Any], rows: Rows
+    ) -> tuple[Sequence[Any], Rows]:
         """Return the encoded column, and the rows for which this was possible."""
-        function = encoder_of(column) if codec is None else unless_none(codec.encode, column)
+        function = self._encoder_by_type(what, column) if codec is None else unless_none(codec.encode, column)
         if function is None:
             return column, rows
         self._function = function
         return self._results(column, rows)
+
+    def _encoder_by_type(self, what: str, column: Sequence[Any]) -> UserFunction | None:
+        """Return the function that encodes keys or values by their types, or None if all of them are bytes or None."""
+        kinds: set[type] = set(map(type, column))
+        if not kinds <= self._fitting[what]:
+            return partial(self._encode_in_format, what)
+        if kinds <= {bytes, NoneType}:
+            return None
+        return _encoder(kinds.pop()) if len(kinds) == 1 else encode
+
+    def _encode_in_format(self, what: str, given: Any) -> bytes | None:
+        if type(given) in self._fitting[what]:
+            return encode(given)
+        data = encode(given)  # first, because an object that cannot be encoded chooses no format
+        fitted = self._context.limits.formats.fitted(self.name, self.topic, what, given)
+        if fitted is not given:
+            return encode(fitted)
+        self._fitting[what].add(type(given))
+        return data
 
 
 class RepartitionSendStep(SendStep):
@@ -174,17 +196,6 @@ def _listed(headers: Any) -> Any:
 def _whole_ms(given: object) -> int:
     """Return the time that a function has given to a record in whole milliseconds. Raises TypeError, ValueError."""
     return given if type(given) is int else milliseconds(given)
-
-
-def encoder_of(column: Sequence[Any]) -> UserFunction | None:
-    """Return the function that encodes keys or values by their types, or None if all of them are bytes or None."""
-    kinds = set(map(type, column))
-    if kinds <= {bytes, type(None)}:
-        return None
-    if len(kinds) == 1:
-        with suppress(ConfigError):  # ``encode`` raises it for each record
-            return _encoder(kinds.pop())
-    return encode
 
 
 def encode(given: Any) -> bytes | None:

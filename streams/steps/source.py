@@ -122,10 +122,10 @@ class SourceStep(PlainStep):
 
         return list(map(time_of, batch.values))
 
-    def seen_at_end(self, now_ms: int) -> None:
+    def seen_at_end(self, now_ms: int, *, is_empty: bool) -> None:
         """Note that all records of the partition are handled, so that the watermark moves on if it is idle."""
         if self._time is not None:
-            self._time.seen_at_end(now_ms)
+            self._time.seen_at_end(now_ms, is_empty=is_empty)
             self.advance(self, self._time.time_ms)
 
 

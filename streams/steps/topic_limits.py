@@ -22,6 +22,7 @@ from ottla.client.records import TEN_DIGITS, timestamp_error
 from ottla.client.serializers import Unframed
 
 from ..rows import Headers, InputBatch, Rows
+from .output_formats import OutputFormats
 
 log = logging.getLogger("ottla.streams")
 
@@ -124,11 +125,18 @@ def _headers_bytes(headers: Headers) -> int:
 
 
 class TopicLimits:
-    """The limits of all topics of an application by name, and the wall clock with which they apply."""
+    """The limits of all topics of an application by name, and the wall clock with which they apply.
+
+    ``formats`` has the formats of the steps that write to them without a codec.
+    """
 
     def __init__(
-        self, known: Mapping[str, RecordLimits] | None = None, now_ms: Callable[[], int] | None = None
+        self,
+        known: Mapping[str, RecordLimits] | None = None,
+        now_ms: Callable[[], int] | None = None,
+        formats: OutputFormats | None = None,
     ) -> None:
+        self.formats = formats or OutputFormats()
         self.now_ms = now_ms or (lambda: time.time_ns() // 1_000_000)
         self.known = {} if known is None else known
         self._warned: set[str] = set()

@@ -18,6 +18,7 @@ from ottla.client.administration.permissions import check_permission
 from ..dsl.topology import REPARTITION_SUFFIX, Topology
 from ..errors import START_OVER
 from ..registry.entries import STORE, SUFFIX
+from ..registry.formats import WRITE_S
 from ..registry.reader import WorkerRegistry, read_snapshot
 from ..registry.topologies import Program, check_program
 from ..runtime.app_definition import AppDefinition
@@ -35,8 +36,6 @@ log = logging.getLogger("ottla.streams")
 # The eight bytes of an int also decode as a float, and any bytes as bytes, so decoding does not reveal each change of a
 # type. The worker registry has the formats like the meaning of a store, under a name that no store can have. 0.1.0
 # recorded none.
-
-WRITE_S = 5.0
 
 
 def _entries(graph: Topology, topic: str) -> list[tuple[str, str, str]]:
@@ -103,8 +102,11 @@ def trimmed_hint(app: AppDefinition) -> str:
     )
 
 
-async def check_start(client: Client, app: AppDefinition, transactional_id: str) -> None:
-    """Raise the first reason for which a worker cannot start, or log what else was found and record its formats."""
+async def check_start(client: Client, app: AppDefinition, transactional_id: str) -> WorkerRegistry:
+    """Raise the first reason for which a worker cannot start, or log what else was found and record its formats.
+
+    Returns the worker registry as it was read.
+    """
     checks = StartChecks(client, app, transactional_id, START_VALUES_MAX)
     await checks.run()
     for refusal in checks.refusals:
@@ -112,6 +114,7 @@ async def check_start(client: Client, app: AppDefinition, transactional_id: str)
     for _, _, text in checks.warnings:
         log.warning("%s: %s", app.name, text)
     await record_formats(client, app.graph, checks.registry)
+    return checks.registry
 
 
 class StartChecks:

@@ -8,6 +8,8 @@ from typing import Any, NamedTuple
 from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError, TopicNotFound
 
 from ..app import App
+from ..registry.formats import FormatRecorder
+from ..registry.reader import read_snapshot
 from ..rows import InputBatch, InputRecordOrigin, Rows, batches_of
 from ..runtime.cluster_io import ProducerOutputs
 from ..runtime.repartition import ORDER
@@ -113,9 +115,10 @@ async def retry(client: Client, app: App, step: str | None = None) -> StepRetryR
         log.warning("%d dead letters only refer to records that no topic has any more. They stay.", gone)
     if not chosen:
         return StepRetryResult(0, gone)
-    app.limits = TopicLimits(await read_limits(client, app.written_topics))
+    recorder = FormatRecorder(client, app.name, (await read_snapshot(client, app.name)).output_formats)
+    app.limits = TopicLimits(await read_limits(client, app.written_topics), formats=recorder.formats)
     async with client.transaction(group_of(app)) as transaction:
-        outputs = ProducerOutputs(transaction)
+        outputs = ProducerOutputs(transaction, recorder)
         failed = await _Retry(app, outputs).feed(chosen)
         for dead_letter in dead_letters:
             if dead_letter not in chosen:  # the offset below covers it, too

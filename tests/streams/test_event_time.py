@@ -53,7 +53,7 @@ def test_a_backfill_that_pauses_loses_nothing_and_logs_once_why_windows_stay_ope
     [message] = [record.getMessage() for record in caplog.records]
     assert "windows stay open" in message
     assert "an empty partition holds back all" in message
-    assert 'App(idle="10s")' in message
+    assert 'disorder="1m"' in message
 
 
 def test_a_live_topic_follows_the_clock_less_its_disorder() -> None:
@@ -155,6 +155,59 @@ def test_a_backfill_of_one_partition_up_to_the_present_does_not_make_the_others_
         world.send("in", 1, key="a", partition=0)
         world.advance("2m")
         assert (values(world), world.dropped) == ([2] * 10 + [1], {})
+
+
+def feed(world: World, lags_s: list[int], *, minutes: int, jitter_s: int = 0) -> None:
+    """Send in order to the first partitions, each with its own lag."""
+    for number in range(4 * minutes):
+        partition = number % len(lags_s)
+        lag_s = lags_s[partition] + number * 7 % (jitter_s + 1)
+        world.send("in", 1, key=f"k{partition}", timestamp_ms=world.now_ms - 1000 * lag_s, partition=partition)
+        world.advance("15s")
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+@pytest.mark.parametrize(("lags_s", "jitter_s"), [([30, 30], 0), ([30, 150], 0), ([20, 20], 25), ([86_400], 0)])
+def test_a_feed_that_lags_closes_its_windows_although_partitions_are_empty(
+    lags_s: list[int], jitter_s: int, workers: int
+) -> None:
+    with minutes(rekeyed=True).test(partitions=3, workers=workers) as world:
+        feed(world, lags_s, minutes=6, jitter_s=jitter_s)
+        world.crash()  # the slow partition is read to its end, but is not empty
+        world.advance("15s")
+        feed(world, lags_s, minutes=3, jitter_s=jitter_s)
+        assert len(values(world)) >= 8
+        world.send("in", 1, key="new", timestamp_ms=world.now_ms - 1000 * (max(lags_s) + jitter_s), partition=2)
+        assert world.dropped == {}
+
+
+def test_a_feed_that_uploads_each_minute_closes_its_windows() -> None:
+    with minutes(rekeyed=True).test(partitions=2, batch=2) as world:
+        for _ in range(6):
+            for second in range(-90, -30, 10):
+                world.send("in", 1, key="a", timestamp_ms=world.now_ms + 1000 * second, partition=0)
+            world.advance("1m")
+        assert (values(world), world.dropped) == ([3, 6, 6, 6, 6, 6], {})
+
+
+def test_a_left_join_of_a_feed_that_lags_does_not_wait_for_an_empty_topic() -> None:
+    app = App("paid")
+    orders, payments = (app.stream(topic, key=str, value=int) for topic in ("in", "payments"))
+    orders.left_join(payments, lambda order, payment: payment is None, within="1m").to("out")
+    with app.test() as world:
+        feed(world, [30], minutes=3)
+        assert len(values(world)) >= 6
+
+
+@pytest.mark.parametrize("speed", [0.3, 2, 60])
+def test_a_backfill_that_loads_one_partition_after_another_is_no_feed(speed: float) -> None:
+    with minutes(rekeyed=True).test(partitions=2) as world:
+        for partition in range(2):
+            for number in range(30):
+                time_ms = YESTERDAY + int(number * 20_000 * speed)
+                world.send("in", 1, key="a", timestamp_ms=time_ms, partition=partition)
+                world.advance("20s")
+        assert world.dropped == {}
 
 
 # --- order -----------------------------------------------------------------------------------------------------------

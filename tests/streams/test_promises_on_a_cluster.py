@@ -12,6 +12,7 @@ import ottla.client as ottla
 from ottla.client.group_consumer import is_at_end
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App
+from ottla.streams.registry.formats import FormatRecorder
 from ottla.streams.runtime import cluster_io, engine, transactional_engine, worker
 from ottla.streams.state.changelog import ClusterChangelogs
 from tests.client.time_limit import limited
@@ -175,7 +176,7 @@ async def test_a_batch_that_waits_for_its_schemas_is_neither_committed_nor_repea
     async with ottla.connect(servers) as client, client.producer() as producer:
         await producer.send(name, b"first")
         async with client.consumer(name, group=name, start="earliest", auto_commit=False) as consumer:
-            io = cluster_io.ClusterTransactionalIO(client, consumer, name, dict)
+            io = cluster_io.ClusterTransactionalIO(client, consumer, name, dict, FormatRecorder(client, name, {}))
             reading = asyncio.create_task(io.read())
             await is_learning.wait()
             with suppress(ottla.TransactionAborted):

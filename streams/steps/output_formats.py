@@ -1,0 +1,57 @@
+"""The formats in which a step without a codec writes its keys and values.
+
+The type of each object chooses its codec, but a reader has only one: it takes the eight bytes of an int for a float
+without an error. So the first object decides the format, and a later one is written in it or stops the worker.
+"""
+
+from typing import Any
+from uuid import UUID
+
+from ..errors import ProgramError
+
+BYTES, TEXT, INT, FLOAT, JSON = "bytes", "str", "int", "float", "JSON"
+_FORMATS = {bytes: BYTES, str: TEXT, UUID: TEXT, int: INT, float: FLOAT}
+
+
+def combined(known: str | None, other: str) -> str | None:
+    """Return the format of a topic that gets both, or None if there is none.
+
+    Bytes go with text and JSON, because the program may have encoded some of these itself.
+    """
+    if known is None or known == other:
+        return other
+    if BYTES in (known, other) and {known, other} & {TEXT, JSON}:
+        return other if known == BYTES else known
+    return None
+
+
+class OutputFormats:
+    """The formats of a worker's steps, by names such as "values of to totals".
+
+    ``unrecorded`` has the names of those that other workers cannot know yet.
+    """
+
+    def __init__(self, known: dict[str, str] | None = None) -> None:
+        self.known = {} if known is None else known
+        self.unrecorded: set[str] = set()
+
+    def fitted(self, step: str, topic: str, what: str, given: Any) -> Any:
+        """Return an object for the "key" or "value" that is written in the step's format. Raises ProgramError."""
+        name, own = f"{what}s of {step}", _FORMATS.get(type(given), JSON)
+        known = self.known.get(name)
+        if known == FLOAT and own == INT and float(given) == given:
+            return float(given)
+        both = combined(known, own)
+        if both is None:
+            hint = f'Convert them to one type in the step before, and name it: .to("{topic}", {what}=str), for example.'
+            if {known, own} == {INT, FLOAT}:
+                hint = f'Write all of them as floats: .to("{topic}", {what}=float).'
+            raise ProgramError(
+                f"this {what} is of type {type(given).__name__}, but the step writes its {what}s as {known}, and no "
+                "reader could decode both",
+                f"{hint} What {topic} has already stays {known}, so delete it or use a new topic.",
+            )
+        if both != known:
+            self.known[name] = both
+            self.unrecorded.add(name)
+        return given
