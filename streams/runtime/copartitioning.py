@@ -5,7 +5,7 @@ by CRC-32, and a producer may have any other partitioner. Each is right if all i
 murmur2 partition is reported only with one of two findings:
 
 * the same key was read from two partitions;
-* no known partitioner explains two of the topics together, although one explains one of them beyond chance. This also
+* no known partitioner explains two of the topics together, although one fits one of them significantly. This also
   works if the two partitions of a key belong to different workers. A repartition topic is known to have murmur2.
 """
 
@@ -28,8 +28,8 @@ SAMPLE = 16
 """About so many keys of each batch are checked."""
 KEYS_MAX = 10_000
 """The number of keys whose partition is remembered for each topic."""
-CHANCE_BITS = 13
-"""Keys fit a partitioner beyond chance if random partitions would do so once in 2**13 cases."""
+EVIDENCE_BITS = 13
+"""Keys fit a partitioner significantly if random partitions would do so once in 2**13 cases."""
 
 
 def _crc32(key: bytes, count: int) -> int:
@@ -61,7 +61,7 @@ class _Placement:
     def contradicts(self, other: "_Placement") -> bool:
         """Return whether two topics have different partitioners."""
         bits = sum(each.bits for each in (self, other) if each.fitting)
-        return not self.fitting & other.fitting and bits >= CHANCE_BITS
+        return not self.fitting & other.fitting and bits >= EVIDENCE_BITS
 
 
 class CopartitionCheck:
@@ -108,8 +108,8 @@ class CopartitionCheck:
         if placement.fitting:
             cause = "by CRC-32, the default partitioner of librdkafka (confluent-kafka, kcat), and not by murmur2"
         log.warning(
-            '%s %s: keys were placed %s. Read it as app.stream("%s", ...).repartition()%s. Then rebuild the stores, '
-            "which repeats the outputs: ottla streams reset",
+            '%s %s: keys were placed %s. Read it as app.stream("%s", ...).repartition()%s. Then run ottla streams '
+            "reset, which deletes the stores, rebuilds them from what the inputs still have, and repeats the outputs.",
             topic,
             effect if others else "has the same key in several partitions, so each of them has its own state for it",
             cause,

@@ -49,7 +49,7 @@ class OutputFormats:
             raise ProgramError(
                 f"this {what} is of type {type(given).__name__}, but the step writes its {what}s as {known}, and no "
                 "reader could decode both",
-                f"{hint} What {topic} has already stays {known}, so delete it or use a new topic.",
+                f"{hint} What {topic} has already stays {known}, so use a new topic if its readers need one format.",
             )
         if both != known:
             self.known[name] = both

@@ -9,9 +9,10 @@ from typing import Any, NamedTuple
 from ottla.client import Codec
 from ottla.client.records import timestamp_error
 
-from ..awaitables import refuse_awaitables
+from ..awaitables import refuse_awaitables, synchronous
 from ..rows import InputBatch, Rows, TimedBatch
 from ..runtime.watermarks import NEVER, PartitionWatermark
+from ..state.codecs import format_of
 from .plain import KEY_BY, MAP, TIME, PlainStep, StepOperation, UserFunction
 from .step import Step, TaskContext
 
@@ -50,9 +51,9 @@ class SourceStep(PlainStep):
         self.timed: Sequence[Step] = ()
         self._decoders: list[tuple[UserFunction, StepOperation, int]] = []
         if given.key is not None:
-            self._decoders.append((given.key.decode, KEY_BY, 0))
+            self._decoders.append((_decoder(given.key), KEY_BY, 0))
         if given.value is not None:
-            self._decoders.append((given.value.decode, MAP, 1))
+            self._decoders.append((_decoder(given.value), MAP, 1))
         if (time := given.time) is not None:
             self._decoders.append((lambda value: milliseconds(time(value)), TIME, 1))
         self._time: PartitionWatermark | None = None
@@ -127,6 +128,11 @@ class SourceStep(PlainStep):
         if self._time is not None:
             self._time.seen_at_end(now_ms, is_empty=is_empty)
             self.advance(self, self._time.time_ms)
+
+
+def _decoder(codec: Codec[Any]) -> UserFunction:
+    """Return the function that decodes. Only that of a codec which is not built in may return an awaitable."""
+    return codec.decode if format_of(codec) else synchronous(codec.decode, "a codec")
 
 
 def unless_none(function: UserFunction, column: Sequence[Any]) -> UserFunction:

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Generator
 from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -109,6 +110,7 @@ def store(app: App) -> Any:
 
 CANNOT_WAIT: dict[str, Callable[[App, Any], Any]] = {
     "time": lambda app, f: numbers(app, time=f),
+    "codec": lambda app, f: app.stream("in", value=SimpleNamespace(encode=bytes, decode=f)),
     "until": lambda app, f: numbers(app).window(until(f)).count("s"),
     "reduce": lambda app, f: numbers(app).reduce("s", f, value=int),
     "aggregate": lambda app, f: numbers(app).aggregate("s", int, f),

@@ -52,6 +52,9 @@ def test_values_are_reduced_and_aggregated_where_their_key_is() -> None:
         assert world.read("baskets") == [("ann", Basket(["tea", "milk", "bread"]))]
 
 
+REFUSED = -1
+
+
 def transactional_io() -> App:
     app = App("ledger")
     balances = app.store("balances", key=str, value=int)
@@ -59,7 +62,7 @@ def transactional_io() -> App:
     def post(entry: Record[str, int], balances: Store[str, int]) -> Iterator[Any]:
         balance = balances.get(entry.key, 0) + entry.value
         if balance < 0:
-            yield "refused"
+            yield REFUSED
             return
         if balance:
             balances[entry.key] = balance
@@ -81,7 +84,7 @@ def play_accounts(world: World, rng: random.Random) -> None:
             key, amount = f"k{rng.randrange(8)}", rng.randint(-5, 5)
             world.send("entries", amount, key=key)
             if balances[key] + amount < 0:
-                expected[key].append("refused")
+                expected[key].append(REFUSED)
             else:
                 balances[key] += amount
                 expected[key].append(balances[key])

@@ -43,7 +43,7 @@ def test_process_sees_whole_records_and_may_replace_them() -> None:
 
     def post(record: Record[str, int]) -> Iterator[Any]:
         if record.value:
-            yield record.value + record.offset
+            yield str(record.value + record.offset)
             yield record._replace(key="other", value=record.headers[0][1])
 
     app.stream("in", key=str, value=int).process(post).to("out")
@@ -51,7 +51,7 @@ def test_process_sees_whole_records_and_may_replace_them() -> None:
     with app.test() as world:
         world.send("in", 0, key="a")
         world.send("in", 7, key="a", headers=(("h", b"x"),), timestamp_ms=world.now_ms - 5)
-        assert world.read("out") == [("a", 8), ("other", b"x")]
+        assert world.read("out") == [("a", "8"), ("other", b"x")]
         assert world.read("nothing") == []
 
 
@@ -129,7 +129,7 @@ def test_bytes_that_are_not_of_the_type_are_errors_of_their_record() -> None:
 # --- functions that wait ---------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("kinds", [[1], [1, "text"], [1, None, b"x"], [b"x", None]], ids=str)
+@pytest.mark.parametrize("kinds", [[1], [[1], {"a": 1}], ["text", None, b"x"], [b"x", None]], ids=str)
 def test_each_record_keeps_its_key_if_others_cannot_be_written(kinds: list[Any]) -> None:
     """The types of keys and values choose their codecs, and there is none for an object."""
     app = App("kinds", on_error="skip")

@@ -138,7 +138,7 @@ def test_replaced_timestamps_are_counted_and_logged_once(caplog: pytest.LogCaptu
 @pytest.mark.parametrize(
     ("change", "error"),
     [
-        ({"value": b"x" * 2_000_000}, "RecordTooLarge.*over the limit of 1048588"),
+        ({"key": "x" * 2_000_000}, "RecordTooLarge.*over the limit of 1048588"),
         ({"headers": (("name", "text"),)}, "header value is str"),
         ({"timestamp_ms": None}, "the event time is None"),
         ({"key": None}, "the topic out is compacted"),
