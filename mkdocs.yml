@@ -44,6 +44,7 @@ nav:
       - reference/http.md
       - reference/kafka.md
       - reference/connectors.md
+      - reference/outbox.md
       - reference/metrics.md
       - reference/errors.md
       - reference/guarantees.md

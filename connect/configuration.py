@@ -33,6 +33,7 @@ BUILT_IN = {
     "objects-sink": "ottla.connect.connectors.objects:ObjectSink",
     "opensearch-sink": "ottla.connect.connectors.search:SearchSink",
     "elasticsearch-sink": "ottla.connect.connectors.search:SearchSink",
+    "outbox-source": "ottla.connect.connectors.outbox:OutboxSource",
     "postgres-source": "ottla.connect.connectors.postgres:PostgresSource",
     "postgres-sink": "ottla.connect.connectors.postgres:PostgresSink",
     "redis-source": "ottla.connect.connectors.redis:RedisSource",

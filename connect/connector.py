@@ -54,6 +54,10 @@ class Source(Connector):
     """The topics that Connect itself uses. A source that derives names of topics must leave these out."""
     uses_schema = False
     """The setting ``use_schema``. The schema supplies the default of a field that a value lacks."""
+    transactional_id = ""
+    """The id of the task's transactions, ``GROUP-NAME``. Of all tasks with one id, only the newest can commit."""
+    commits_at_once = False
+    """Whether a transaction is committed without waiting for more items, because ``read`` waits for ``confirm``."""
     sample_notes = cast("Sequence[str]", ())
     """Lines that `ottla connect try` shows above the records, such as what ``sample`` has guessed."""
 

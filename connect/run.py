@@ -122,6 +122,7 @@ def make_task(
     if isinstance(connector, Source):
         of_group = (f"{offset_store.group}-{kind}" for kind in ("configs", "status", "work"))
         connector.connect_topics |= {*of_group, *group_topics, offset_store.offsets, dead_letter_topic(each.name)}
+        connector.transactional_id = offset_store.transactional_id
         form = SchemaForm(client).written if each.use_schema else None
         write_dead_letter = partial(write_dead_letter_in_transaction, each.name)
         return SourceTask(connector, offset_store, write_dead_letter, transform, form=form, progress=progress)

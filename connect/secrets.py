@@ -39,6 +39,10 @@ class Secret:
     __str__ = __repr__
 
 
+class UrlOrPath(Secret):
+    """A secret URL, for which the path of a file may stand. A path needs no reference."""
+
+
 def resolve(setting: str, text: str) -> str:
     """Replace ``${env:NAME}``, ``${file:PATH:KEY}`` and ``${dir:PATH:NAME}`` in a setting. Raises ConfigError."""
 
@@ -92,7 +96,7 @@ def log_to_stderr(title: str = "") -> None:
     logging.getLogger("ottla.client").setLevel(logging.WARNING)
 
 
-def check_reference(setting: str, text: str) -> None:
+def check_reference(setting: str, text: str, *, may_be_path: bool = False) -> None:
     """Check that a secret setting names its password instead of containing it. Raises ConfigError."""
     if not text or REFERENCE.search(text):
         return
@@ -100,7 +104,7 @@ def check_reference(setting: str, text: str) -> None:
         has_password = urlsplit(text).password is not None
     except ValueError:
         has_password = True
-    if has_password or PASSWORD.search(text) or "://" not in text:
+    if has_password or PASSWORD.search(text) or ("://" not in text and not may_be_path):
         raise ConfigError(f"{setting} contains a secret.", hint="Write a reference to it, such as ${env:PASSWORD}.")
 
 
@@ -108,7 +112,8 @@ def check_reference(setting: str, text: str) -> None:
 # A driver that splits a URL inside its password quotes the parts in its errors, where ``hide`` does not find them.
 # Only what the driver cannot read is refused: libpq accepts ? and # in a password, and the others accept @.
 
-LIBPQ_SCHEMES = ("postgresql", "postgres")
+LIBPQ_SCHEMES = ("postgresql", "postgres", "pgsql", "postgis", "timescale", "timescalegis")
+"""The first two are libpq's own. The outbox also accepts the others, which are dj-database-url's."""
 _BREAKS_LIBPQ = re.compile(r"[@/]|%(?![0-9a-fA-F]{2})")
 _BREAKS_OTHERS = re.compile(r"[/?#]")
 _HOST_AND_PORT = re.compile(r"(\[.*\]|[^:]*)(:\d*)?")
@@ -118,6 +123,7 @@ def check_url_login(setting: str, text: str) -> None:
     """Check that the values of references leave the login of a URL intact. Raises ConfigError, which shows no value."""
     url = resolve(setting, text)
     scheme, is_url, rest = url.partition("://")
+    scheme = scheme.partition("+")[0]  # SQLAlchemy adds the driver
     if not is_url or not scheme.isalpha() or not REFERENCE.search(text):
         return
     is_libpq = scheme in LIBPQ_SCHEMES

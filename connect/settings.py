@@ -14,7 +14,7 @@ import msgspec
 from ottla.client import ConfigError
 
 from .connector import Connector, Sink, Source
-from .secrets import Secret, check_reference, check_url_login, resolve
+from .secrets import Secret, UrlOrPath, check_reference, check_url_login, resolve
 
 BUILT_IN = "ottla.connect.connectors."
 """The package of the connectors whose drivers are known."""
@@ -76,10 +76,10 @@ def check_setting(setting: ConnectorSetting, given: Any) -> None:
 
 
 def _value(setting: ConnectorSetting, given: Any, resolves: bool) -> Any:
-    if setting.type is Secret:
+    if setting.type in (Secret, UrlOrPath):
         if not isinstance(given, str):
             raise ConfigError(f"{setting.name} must be text.")
-        check_reference(setting.name, given)
+        check_reference(setting.name, given, may_be_path=setting.type is UrlOrPath)
         return Secret(resolve(setting.name, given), (setting.name, given)) if resolves else Secret(given)
     if resolves:
         given = _resolved(setting.name, given)
@@ -177,6 +177,7 @@ def _type_name(kind: Any) -> str:
     if (get_origin(kind) or kind) in (list, tuple, set):
         return "list"
     names = {str: "text", int: "number", float: "number", bool: "true or false", Secret: "secret text"}
+    names[UrlOrPath] = names[Secret]
     return names.get(kind, getattr(kind, "__name__", str(kind)))
 
 

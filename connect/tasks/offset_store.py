@@ -42,6 +42,8 @@ from ottla.client import (
     TopicNotFound,
     Transaction,
 )
+from ottla.client.produce.accumulator import smallest_batch_bytes
+from ottla.client.produce.encoding import header_list, header_size
 from ottla.client.records import timestamp_error
 
 from ..model import Bad, Headers, Record, Records
@@ -119,7 +121,7 @@ class _Outputs:
                 raise Bad(record, reason)
             self._valid_headers = record.headers
         limit = self._offset_store.limits.get(record.topic)
-        if limit is not None and (size := _size(value, key, record.headers)) + OVERHEAD_BYTES > limit:
+        if limit is not None and smallest_batch_bytes(size := _size(value, key, record.headers)) > limit:
             raise Bad(record, f"the record has {size} bytes, and {record.topic} has max.message.bytes={limit}")
         self._put(record.topic, value, key, record.headers, record.partition, record.timestamp_ms)
 
@@ -166,6 +168,7 @@ class _Outputs:
     async def drain(self) -> None:
         waiting, self._waiting = self._waiting, defaultdict(self._waiting.default_factory)
         self._offset_store.topics.update(topic for topic, _ in waiting)
+        await self._offset_store.fetch_metadata({topic for (topic, _), columns in waiting.items() if columns.values})
         for (topic, partition), columns in waiting.items():
             for part in _slices(columns.values):
                 values, keys, headers, times = columns
@@ -198,7 +201,7 @@ def _slices(values: list[bytes | None]) -> Iterator[slice]:
 
 
 def _size(value: bytes | None, key: bytes | None, headers: Headers) -> int:
-    return len(value or b"") + len(key or b"") + sum(len(name) + len(text or b"") for name, text in headers)
+    return len(value or b"") + len(key or b"") + sum(header_size(*each) for each in header_list(headers))
 
 
 class ClusterOffsetStore:
@@ -211,7 +214,7 @@ class ClusterOffsetStore:
     def __init__(self, client: Client, name: str, group: str = "connect", offsets: str = OFFSETS) -> None:
         self._client = client
         self._name = name
-        self._id = f"{group}-{name}"
+        self.transactional_id = f"{group}-{name}"
         self.group = group
         self.offsets = offsets
         self.partitions: Mapping[bytes, Collection[int]] = {}  # those of ``offsets`` that have each key
@@ -220,7 +223,7 @@ class ClusterOffsetStore:
 
     async def positions(self) -> Mapping[bytes, Any]:
         await create_compacted(self._client, self.offsets, OFFSETS_PARTITIONS)
-        async with self._client.transaction(self._id):
+        async with self._client.transaction(self.transactional_id):
             pass  # aborts the open transaction of an earlier task, and fences that task
         if self.limits:  # a record that is too large for its topic is kept whole as a dead letter
             dead_letters = dead_letter_topic(self._name)
@@ -229,9 +232,18 @@ class ClusterOffsetStore:
         self.partitions = copies = await _read_copies(self._client, self._name, self.offsets)
         return {unit_key("", unit): position for unit, position in _newest(copies)}
 
+    async def fetch_metadata(self, topics: Collection[str]) -> None:
+        """Let the producer know these topics, so that it refuses a large record at once, and ``limits`` learns of it.
+
+        The task of a worker is a new process in each attempt, and would otherwise fail at that record for ever.
+        """
+        if unknown := [topic for topic in topics if self._client.cluster.known_topic(topic) is None]:
+            with suppress(OttlaError):  # the producer tries again, and reports the error
+                await self._client.cluster.refresh(unknown, auto_create=True)
+
     @asynccontextmanager
     async def begin(self) -> AsyncIterator[_Outputs]:
-        async with self._client.transaction(self._id, timeout_s=TRANSACTION_S) as transaction:
+        async with self._client.transaction(self.transactional_id, timeout_s=TRANSACTION_S) as transaction:
             yield _Outputs(self._name, transaction, self)
 
 

@@ -79,7 +79,7 @@ class SourceTask:
         self._transform = transform
         self._form = form
         self._poll_interval_s = poll_interval_s
-        self._quiet_commit_s = quiet_commit_s
+        self._quiet_commit_s = 0.0 if source.commits_at_once else quiet_commit_s
         self._positions: dict[bytes, Any] = {}  # up to which each unit was read
         self._stored: dict[bytes, Any] = {}  # up to which it was written
         self._waiting: deque[tuple[Any, Any]] = deque()  # units with what they yielded
@@ -88,7 +88,7 @@ class SourceTask:
         self._readers: dict[bytes, asyncio.Task[None]] = {}
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="ottla-connect")
         self._quiet: set[bytes] = set()  # units that had nothing new when they were read last
-        self._has_listed_units = self._is_open = False
+        self._has_listed_units = self._is_open = self._has_stopped = False
         self._waiting_bytes = 0
         self._caught_up_s: dict[bytes, float] = {}  # when each unit had last yielded everything
         self._requested_s: dict[bytes, float] = {}  # since when the next item of ``read`` is awaited
@@ -125,12 +125,12 @@ class SourceTask:
     @property
     def is_idle(self) -> bool:
         """Whether everything was read and stored, as far as is known."""
-        return (
-            self._has_listed_units and not self._waiting and not self._is_open and self._quiet >= self._readers.keys()
-        )
+        is_reading = self._has_listed_units and not self._has_stopped
+        return is_reading and not self._waiting and not self._is_open and self._quiet >= self._readers.keys()
 
     async def run(self) -> None:
         """Work until cancelled. Raises what the source raises."""
+        self._has_stopped = False
         watching = asyncio.create_task(self.progress.watch(self._sample))
         try:
             with self.progress.calling("the source to open"):
@@ -253,6 +253,7 @@ class SourceTask:
                 task.result()
 
     async def _stop(self, discovery: "asyncio.Task[None]") -> None:
+        self._has_stopped = True
         tasks = [discovery, *self._readers.values()]
         for task in tasks:
             task.cancel()

@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -115,3 +116,19 @@ def opensearch() -> Iterator[str]:
         ]
         with running(command, port, home):
             yield f"http://127.0.0.1:{port}"
+
+
+@contextmanager
+def pgbouncer(url: str) -> Iterator[str]:
+    """Yield the URL of a transaction pooler in front of a database. It forgets all state after each transaction."""
+    command, port, behind = program("pgbouncer"), free_ports(1)[0], urlsplit(url)
+    with tempfile.TemporaryDirectory(prefix="ottla-pgbouncer-") as directory:
+        settings = Path(directory) / "settings"
+        settings.write_text(
+            f"[databases]\n* = host=127.0.0.1 port={behind.port} user={behind.username}\n"
+            f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n"
+            "pool_mode = transaction\nserver_reset_query_always = 1\n"
+        )
+        as_user = ["-u", "nobody"] if os.getuid() == 0 else []  # it refuses to run as root
+        with running([command, *as_user, str(settings)], port, Path(directory)):
+            yield url.replace(f":{behind.port}/", f":{port}/")

@@ -9,13 +9,13 @@ from ottla.client.version import VERSION
 
 from ...configuration import find_connector, installed_connectors
 from ...connector import Connector, Sink
-from ...secrets import Secret
+from ...secrets import Secret, UrlOrPath
 from ...settings import check_setting, describe_settings, normal_name, settings_of
 from ..properties import CLASS, CONVERTERS, OF_KAFKA, checked, full_class
 from ..subprocess_runner import separately
 from .problems import RestError, body_of, json_response
 
-TYPES = {int: "INT", float: "DOUBLE", bool: "BOOLEAN", list: "LIST", Secret: "PASSWORD"}
+TYPES = {int: "INT", float: "DOUBLE", bool: "BOOLEAN", list: "LIST", Secret: "PASSWORD", UrlOrPath: "PASSWORD"}
 """Kafka Connect's names for the types of settings. All others are STRING."""
 TEXTS = {
     "name": ("STRING", None, "The connector's name."),

@@ -1,0 +1,81 @@
+"""The statements that claim, read and delete the batches of an outbox table. They are the same in both databases."""
+
+from abc import ABC, abstractmethod
+from typing import Any, NamedTuple
+
+from ottla.client.outbox.table import RECORD_COLUMNS, quoted
+
+BATCH_ROWS, BATCH_BYTES = 5_000, 8 << 20
+"""A batch ends with the row that reaches one of these limits. They bound the relay's memory."""
+SIZE = "coalesce(length(key), 0) + coalesce(length(value), 0) + coalesce(length(headers), 0)"
+
+
+class Unavailable(Exception):
+    """The table cannot be used at present. The message names what the relay waits for."""
+
+
+class BatchClaim(NamedTuple):
+    """The random number of a batch, and the transactional id of the relay that must send it."""
+
+    batch: int
+    relay: str
+
+
+class OutboxTable(ABC):
+    """An outbox table. Its methods raise Unavailable, and the errors of the driver."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._table = quoted(name)
+
+    @abstractmethod
+    async def _execute(self, statement: str, *, is_claim: bool = False) -> list[Any]:
+        """Run a statement in a transaction of its own, and return its rows.
+
+        A claim must be durable when this returns, and must see all earlier claims, also those of concurrent calls.
+        """
+
+    @abstractmethod
+    def _literal(self, text: str) -> str:
+        """Return a text for SQL."""
+
+    @abstractmethod
+    async def close(self) -> None:
+        """Disconnect."""
+
+    def _missing(self) -> Unavailable:
+        return Unavailable(f"the table {self._name}, which Outbox.create_table or a migration creates")
+
+    async def claim(self, new: BatchClaim) -> BatchClaim | None:
+        """Return the table's batch, or None if it has no rows. If it has no batch, its first rows become ``new``."""
+        table = self._table
+        if not await self._execute(f"SELECT id FROM {table} ORDER BY id LIMIT 1"):  # an idle relay never writes
+            return None
+        claimed = f"FROM {table} WHERE batch > 0 ORDER BY batch LIMIT 1"
+        if not (found := await self._execute(f"SELECT batch, relay {claimed}")):
+            first = f"SELECT id, {SIZE} AS size FROM {table} ORDER BY id LIMIT {BATCH_ROWS}"
+            summed = f"SELECT id, sum(size) OVER (ORDER BY id) - size AS bytes_before FROM ({first}) AS first_rows"
+            last = f"SELECT max(id) FROM ({summed}) AS summed WHERE bytes_before < {BATCH_BYTES}"
+            await self._execute(
+                f"UPDATE {table} SET batch = {new.batch}, relay = {self._literal(new.relay)} "
+                f"WHERE id <= ({last}) AND (SELECT batch {claimed}) IS NULL",
+                is_claim=True,
+            )
+            found = await self._execute(f"SELECT batch, relay {claimed}")
+        return BatchClaim(*found[0]) if found else None
+
+    async def rows(self, batch: int) -> tuple[list[Any], bool]:
+        """Return the rows of a batch in order, and whether they reach a limit, so that more may be waiting."""
+        columns = ", ".join(RECORD_COLUMNS)
+        rows = await self._execute(f"SELECT {columns}, {SIZE} FROM {self._table} WHERE batch = {batch} ORDER BY id")
+        return [row[:-1] for row in rows], len(rows) >= BATCH_ROWS or sum(row[-1] for row in rows) >= BATCH_BYTES
+
+    async def first_rows(self, count: int) -> list[Any]:
+        """Return the first rows, without claiming them."""
+        return await self._execute(f"SELECT {', '.join(RECORD_COLUMNS)} FROM {self._table} ORDER BY id LIMIT {count}")
+
+    async def delete(self, batch: int) -> None:
+        """Delete the rows of a batch."""
+        await self._execute(f"DELETE FROM {self._table} WHERE batch = {batch}")
+        if await self._execute(f"SELECT id FROM {self._table} WHERE batch = {batch} LIMIT 1"):
+            raise Unavailable(f"the removal of a trigger or rule that keeps deleted rows in {self._name}")
