@@ -19,7 +19,7 @@ from pydantic import AfterValidator, AliasPath, BaseModel, ConfigDict, Field, Pl
 
 from ottla.client.serializers import codec_for
 from tests.client.typed.formats import JSON, TOPICS, plain, with_avro
-from tests.released.typed_records import CAMEL, Camel, Point, Swapped, Validated
+from tests.released.typed_records import CAMEL, Camel, Mixed, Point, Swapped, Validated
 
 T = TypeVar("T")
 NOON = datetime(2026, 1, 2, 12, 0, 0, 5, tzinfo=UTC)
@@ -145,6 +145,7 @@ STRICT = ConfigDict(strict=True, alias_generator=str.upper)
 EQUAL = [
     (TOPICS, Tree(subTrees=[Tree(subTrees=[Tree()])])),
     (TOPICS, Computed(x=1)),
+    (TOPICS, Mixed(Inner=CAMEL, total=3)),
     (TOPICS, WithInit(itemCount=2)),
     (TOPICS, OwnPath(name={"first": "Ada"})),
     (TOPICS, Validated(b"\xff", 2)),
