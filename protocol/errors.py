@@ -1,5 +1,7 @@
 """The base class of errors with a stable code, and the error for a wrong setting."""
 
+from typing import Any
+
 
 class OttlaError(Exception):
     """Base class of all errors of the SDK and the command line.
@@ -22,6 +24,27 @@ class OttlaError(Exception):
     def __str__(self) -> str:
         message = super().__str__()
         return f"{end_sentence(message)} {self.hint}" if self.hint else message
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # The default calls the class with the message, but many subclasses build theirs from other arguments.
+        state = {name: _picklable(value) for name, value in vars(self).items()}
+        return _restored, (type(self), self.args), state
+
+
+def _restored(kind: type[OttlaError], arguments: tuple[object, ...]) -> OttlaError:
+    return Exception.__new__(kind, *arguments)
+
+
+def _picklable(value: object) -> object:
+    """Return an attribute as it is, unless it is another library's exception that would fail to unpickle."""
+    if isinstance(value, BaseException):
+        import pickle
+
+        try:
+            pickle.loads(pickle.dumps(value))
+        except Exception:
+            return RuntimeError(f"{type(value).__name__}: {value}")
+    return value
 
 
 class ConfigError(OttlaError):
