@@ -24,7 +24,7 @@ from .consume.arguments import GroupStart, Subscribed, chosen_functions, chosen_
 from .consume.options import ConsumerOptions, check_name
 from .consume.reader import Decoding, OnConsume, OnError
 from .consumer import Consumer
-from .errors import ConfigError
+from .errors import ConfigError, DeliveryFailed
 from .group.classic_membership import ClassicMembership, ClassicSubscription
 from .group.consumer_member import Subscription
 from .group.consumer_membership import ConsumerMembership
@@ -36,7 +36,7 @@ from .pattern_consumer import PatternConsumer
 from .produce.encoding import OnSend, RecordEncoding
 from .produce.options import ProducerOptions
 from .produce.transactional_id import TransactionalIds, check_transactional_id
-from .producer import Producer
+from .producer import CANCELLED_FLUSH_S, Producer
 from .queue.queue import Queue
 from .queue.shared_fetcher import SharedFetchers
 from .records import K, V
@@ -97,9 +97,13 @@ def connect(
         login = None if credentials is None else Login(credentials, scheme_of(tls))
         return Cluster(addresses, clock=clock, rng=rng, login=login, tls=tls)
 
-    client = Client(cluster(clock, chance if random_source is None else random_source))
-    client._shared_fetchers = SharedFetchers(client.cluster, cluster)
-    return client
+    def create() -> Client:
+        client = Client(cluster(clock, chance if random_source is None else random_source))
+        client._shared_fetchers = SharedFetchers(client.cluster, cluster)
+        client._another = create
+        return client
+
+    return create()
 
 
 class Client:
@@ -108,7 +112,7 @@ class Client:
     Use it as a context manager. Entering raises ConnectFailed if no node responds, and AuthenticationFailed if the
     cluster does not let the client in.
 
-    Close producers and consumers before the client. Closing the client also closes consumers that are still open.
+    Close producers and consumers before the client. Closing the client also closes those that are still open.
     """
 
     def __init__(self, cluster: Cluster) -> None:
@@ -120,6 +124,7 @@ class Client:
         self._consumers: set[Consumer[Any, Any] | GroupConsumer[Any, Any]] = set()
         self._shared_fetchers = SharedFetchers(self.cluster)
         self._transactional_ids = TransactionalIds(self.cluster)
+        self._another: Callable[[], Client] | None = None  # with the same arguments, for a forked process
 
     async def __aenter__(self) -> Self:
         self.cluster.check_loop()
@@ -133,7 +138,11 @@ class Client:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self.close()
+        try:
+            await self.close()
+        except DeliveryFailed:  # it is logged, and must not replace the block's own exception
+            if kind is None:
+                raise
 
     def producer(
         self,
@@ -406,17 +415,22 @@ class Client:
         )
 
     async def close(self) -> None:
-        """Close all open consumers and all connections. Idempotent.
+        """Close all open consumers, producers and connections. Idempotent.
 
-        The consumers close as if their ``async with`` blocks were cancelled.
+        They close as if their ``async with`` blocks were cancelled, so producers flush for at most 5 s. Raises the
+        errors of callbacks, and DeliveryFailed as ``Producer.close`` does.
         """
         consumers = [each for each in (*self._consumers, *self._queues) if not each.closed]
-        leave = (consumer.__aexit__(asyncio.CancelledError, None, None) for consumer in consumers)
         try:
-            failures = [found for found in await asyncio.gather(*leave, return_exceptions=True) if found is not None]
+            leave = (consumer.__aexit__(asyncio.CancelledError, None, None) for consumer in consumers)
+            failures = await asyncio.gather(*leave, return_exceptions=True)
+            # Only now, since ``on_revoked`` may send. A transaction closes its producer itself.
+            producers = [each for each in self._producers if not each.closed and each._transaction is None]
+            flush = (producer.close(timeout_s=CANCELLED_FLUSH_S) for producer in producers)
+            failures += await asyncio.gather(*flush, return_exceptions=True)
         finally:
             await self.cluster.close()
-        for failure in failures:  # errors of callbacks
+        for failure in filter(None, failures):
             raise failure
 
 

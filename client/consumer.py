@@ -28,6 +28,7 @@ from .consume.offsets import list_offsets, offsets_for_time
 from .consume.options import ConsumerOptions, LogTruncated, PartitionState, consumer_closed
 from .consume.reader import Decode, Decoding, RecordReader, corrupt
 from .consume.single_reader import Loop, ReaderGuard
+from .durations import Duration, seconds_from_zero
 from .errors import ConfigError, OttlaError, TopicNotFound
 from .metrics import ConsumerMetrics
 from .records import ConsumerRecord, K, RecordColumns, V
@@ -171,6 +172,15 @@ class Consumer(Generic[K, V]):
                 record = await self._reader.next()
         return record
 
+    async def poll(self, timeout_s: Duration) -> ConsumerRecord[K, V] | None:
+        """Return the next record, or None if there is none within ``timeout_s``. Raises as iteration does."""
+        return next(iter(await self.take_records(1, seconds_from_zero("timeout_s", timeout_s))), None)
+
+    async def take_records(self, max_records: int, timeout_s: float | None) -> list[ConsumerRecord[K, V]]:
+        """Return the records that have arrived, after waiting up to ``timeout_s`` for the first one."""
+        await self._ready()
+        return await self._next_batch(max_records, 0.0, timeout_s)
+
     def batches(self, max_records: int = 500, max_wait: float = 0.2) -> AsyncIterator[list[ConsumerRecord[K, V]]]:
         """Iterate over lists of 1 to ``max_records`` records.
 
@@ -186,19 +196,25 @@ class Consumer(Generic[K, V]):
         await self._ready()
         self._alone.enter(loop)
         while True:
-            with self._alone:
-                batch: list[ConsumerRecord[K, V]] = [self._reader.take() or await self._reader.next()]
-                self._filling = batch
-                try:
-                    await self._reader.fill(batch, max_records, max_wait)
-                    self._check_open()  # by another task
-                except BaseException:
-                    self._give_back(batch)
-                    raise
-                finally:
-                    self._filling = []
-            if batch:
+            if batch := await self._next_batch(max_records, max_wait, None):
                 yield batch
+
+    async def _next_batch(
+        self, max_records: int, max_wait: float, timeout_s: float | None
+    ) -> list[ConsumerRecord[K, V]]:
+        with self._alone:
+            if (first := self._reader.take() or await self._reader.poll(timeout_s)) is None:
+                return []
+            batch = self._filling = [first]
+            try:
+                await self._reader.fill(batch, max_records, max_wait)
+                self._check_open()  # by another task
+            except BaseException:
+                self._give_back(batch)
+                raise
+            finally:
+                self._filling = []
+        return batch
 
     def columns(self, max_records: int = 5_000) -> AsyncIterator[RecordColumns[K, V]]:
         """Iterate over records as columns: lists of 1 to ``max_records`` keys, values and so on, of one partition.

@@ -27,3 +27,8 @@ def seconds_of(name: str, given: Duration) -> float:
             f"{name} is {given!r:.100}.", hint='Give seconds, a timedelta, or text such as "90s" or "10m".'
         )
     return found
+
+
+def seconds_from_zero(name: str, given: Duration) -> float:
+    """Return a duration, which may be 0, in seconds. Raises ConfigError."""
+    return seconds_of(name, given) if given not in (0, "0", "0s", timedelta(0)) else 0.0

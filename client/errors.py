@@ -11,6 +11,7 @@ __all__ = [
     "ConfigError",
     "ConnectFailed",
     "CorruptBatchError",
+    "DeliveryFailed",
     "DeliveryTimeout",
     "Fenced",
     "LockLost",
@@ -101,6 +102,19 @@ class DeliveryTimeout(OttlaError):
     """A record was not acknowledged within the delivery timeout. It may or may not have been stored."""
 
     code = "OTTLA-DELIVERY-TIMEOUT"
+
+
+class DeliveryFailed(OttlaError):
+    """Records of ``send_nowait`` have failed. ``count`` is their number, and ``__cause__`` the error of the last one.
+
+    A producer with ``on_error="raise"`` raises this in ``flush``, in ``close`` and at the end of its block.
+    """
+
+    code = "OTTLA-DELIVERY-FAILED"
+
+    def __init__(self, message: str, count: int) -> None:
+        super().__init__(message)
+        self.count = count
 
 
 class BufferFull(OttlaError):

@@ -4,11 +4,14 @@ The functions at the end give Connect and Streams access to state that is not pa
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
+import logging
+import sys
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import aclosing, suppress
+from functools import partial
 from operator import itemgetter
 from types import TracebackType
-from typing import Any, Generic, Self
+from typing import Any, Generic, Self, cast
 
 from ottla.log.model import Offset, TopicPartition
 from ottla.protocol.log_ends import with_plain_end
@@ -21,13 +24,21 @@ from .consume.options import ConsumerOptions, NotAssigned, PartitionState, check
 from .consume.reader import Decode, Decoding
 from .consume.single_reader import Loop, ReaderGuard
 from .consume.unfinished_records import ColumnLease, Lease
+from .durations import Duration, seconds_from_zero
 from .errors import ConfigError, ConnectFailed, OttlaError
 from .group.commits import OffsetAndMetadata
 from .group.options import GroupOptions
 from .group.partitions import Consumed, GroupPartitions, MakeMembership, in_callback
+from .handlers import Around, describe, run_handler, with_hook
+from .holders import Holder, current_holder
 from .metrics import ConsumerMetrics
 from .records import ConsumerRecord, K, RecordColumns, V
+from .signals import stopping_on_sigterm
 
+log = logging.getLogger("ottla.client")
+
+STOP_CHECK_S = 0.2
+"""How soon an idle ``run`` notices ``stop``."""
 TOPIC_PARTITION_OF = itemgetter(0, 1)
 """Returns a record's topic and partition."""
 CANCELLED_COMMIT_S = 2.0
@@ -41,11 +52,12 @@ def _bytes_of(columns: RecordColumns[Any, Any]) -> int:
 class GroupConsumer(Generic[K, V]):
     """A consumer in a group, created by ``Client.consumer``.
 
-    Use it as a context manager and iterate over it, in one task.
+    Use it as a context manager, and call ``run`` or iterate over it, in one task.
 
-    A record is finished when the next one is requested, or when the block ends without an exception. Automatic commits
-    cover only finished records, so each record is handled at least once. Heartbeats run in their own task, so a
-    consumer with a slow handler stays in the group.
+    With ``run``, a record is finished when its handler returns. In a loop, it is finished when the next one is
+    requested, or when the block ends without an exception, unless the loop's task was cancelled, has failed or still
+    runs. Automatic commits cover only finished records, so each record is handled at least once. Heartbeats run in
+    their own task, so a consumer with a slow handler stays in the group.
     """
 
     def __init__(
@@ -79,9 +91,9 @@ class GroupConsumer(Generic[K, V]):
         self._unfinished, self._commits = self._assigned.unfinished, self._assigned.commits
         self._membership = self._assigned.membership
         self._fetcher.continues_without = self._continues_without
-        self._alone = ReaderGuard()
+        self._alone = ReaderGuard(self._assigned.note_cancellation)
         self._tasks: set[asyncio.Task[Any]] = set()
-        self._started = self._closed = self._gone = False
+        self._started = self._closed = self._gone = self.is_stopped = False
 
     # --- lifecycle ----------------------------------------------------------------------------------------------------
 
@@ -137,9 +149,10 @@ class GroupConsumer(Generic[K, V]):
     async def close(self) -> None:
         """Commit the finished records, leave the group and stop fetching. Idempotent.
 
-        The current record counts as finished. If it is not, leave the ``async with`` block with an exception instead.
+        The current record counts as finished, as at the normal end of the block, unless an exception is being handled.
         """
-        self._unfinished.show_done()
+        if sys.exception() is None:
+            self._assigned.finish_at_close()
         if not self._closed:
             await self._close(self._group_options.commit_timeout_s)
             self._assigned.raise_unreported()
@@ -184,7 +197,7 @@ class GroupConsumer(Generic[K, V]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         if kind is None:
-            self._unfinished.show_done()
+            self._assigned.finish_at_close()
         interrupted = kind is not None and not issubclass(kind, Exception)
         await self._close(CANCELLED_COMMIT_S if interrupted else self._group_options.commit_timeout_s)
         if kind is None:
@@ -207,6 +220,7 @@ class GroupConsumer(Generic[K, V]):
         self._alone.enter(loop)
         unfinished = self._unfinished
         while True:
+            self._assigned.hand_to(current_holder())
             for record in self._reader.here():
                 unfinished.record = record  # finishes the previous record
                 yield record
@@ -214,20 +228,87 @@ class GroupConsumer(Generic[K, V]):
             with self._alone:
                 await self._reader.turn()
 
-    async def __anext__(self) -> ConsumerRecord[K, V]:
+    def __anext__(self) -> Coroutine[Any, Any, ConsumerRecord[K, V]]:
         """Return the next record, and mark the previous one as finished. Waits without a timeout.
 
         Raises CorruptBatchError, UndecodableRecord, LogTruncated, TopicNotFound, or RequestFailed with
         OFFSET_OUT_OF_RANGE. After each of these, ``seek`` continues the consumer. Also raises the error that ended the
         membership, and ConsumerBusy if another task reads.
         """
+        # The holder is the caller, and not the short task in which ``asyncio.wait_for`` may run the coroutine.
+        return cast("Coroutine[Any, Any, ConsumerRecord[K, V]]", self._next_record(current_holder(), None))
+
+    async def poll(self, timeout_s: Duration) -> ConsumerRecord[K, V] | None:
+        """Return the next record, or None if there is none within ``timeout_s``. The previous one is then finished.
+
+        Raises as iteration does.
+        """
+        return await self._next_record(current_holder(), seconds_from_zero("timeout_s", timeout_s))
+
+    async def _next_record(self, holder: Holder, timeout_s: float | None) -> ConsumerRecord[K, V] | None:
         await self._ready()
         record = self._reader.take()
         if record is None:
             with self._alone:
-                record = await self._reader.next()
+                record = await self._reader.poll(timeout_s)
         self._unfinished.record = record
+        self._assigned.hand_to(holder)
         return record
+
+    async def run(
+        self,
+        handler: Callable[[ConsumerRecord[K, V]], Awaitable[object] | object],
+        *,
+        stop_on_sigterm: bool | None = None,
+        around: Around[ConsumerRecord[K, V]] | None = None,
+    ) -> None:
+        """Call ``handler`` with each record, one after the other, until ``stop``, SIGTERM or a cancellation.
+
+        A record is finished only when the handler returns. If it raises an exception, ``run`` logs and raises that, and
+        the record is the next to be read. So it is after a cancellation, such as that of Ctrl-C. A handler that is no
+        coroutine function runs in a thread. ``around`` is a hook, as for ``Queue.run``.
+
+        SIGTERM calls ``stop``, and a second one raises SystemExit. By default that applies unless the program, or its
+        web server, has a handler of its own for the signal.
+        """
+        hooked = with_hook(handler, around)
+        loop = asyncio.get_running_loop()
+        with stopping_on_sigterm(stop_on_sigterm, self.stop, partial(loop.call_soon_threadsafe, sys.exit)):
+            await run_handler(self._poll_for_run, hooked, self._handled)
+        await self.commit_finished()
+
+    async def _poll_for_run(self) -> ConsumerRecord[K, V] | None:
+        """Return the next record, or None after ``stop``."""
+        while not self.is_stopped:
+            if (record := await self._next_record(current_holder(), STOP_CHECK_S)) is not None:
+                return record
+        return None
+
+    def _handled(self, record: ConsumerRecord[K, V], error: BaseException | None) -> None:
+        if error is None:
+            self._unfinished.show_done()
+        else:
+            self.handler_failed(record, error)
+
+    def handler_failed(self, record: ConsumerRecord[K, V] | None, error: BaseException) -> None:
+        """Make the record whose handler has not returned the next to be read."""
+        self._assigned.rewind()
+        if record is not None and isinstance(error, Exception):  # ``run`` may be in a task that nobody awaits
+            log.error(
+                "The consumer of group %s stops at %s-%d, offset %d, because its handler has raised %s",
+                *(self.group, record.topic, record.partition, record.offset, describe(error)),
+            )
+
+    async def commit_finished(self) -> None:
+        """Commit at the end of ``run``, for a program that ends without closing the consumer."""
+        self._unfinished.show_done()
+        if self._assigned.auto_commit and not self._closed:
+            finished = self._assigned.finished(self._fetcher.partitions)
+            await self._assigned.try_commit(finished, self._group_options.commit_timeout_s)
+
+    def stop(self) -> None:
+        """Let ``run`` return after the current record. Returns at once. Any thread or signal handler may call this."""
+        self.is_stopped = True
 
     def batches(self, max_records: int = 500, max_wait: float = 0.2) -> AsyncIterator[list[ConsumerRecord[K, V]]]:
         """Iterate over lists of 1 to ``max_records`` records.
@@ -277,6 +358,7 @@ class GroupConsumer(Generic[K, V]):
                 await self._reader.turn()
         # The first record stands for all of them, since they are finished together.
         self._unfinished.record = next(found.records())
+        self._assigned.hand_to(current_holder())
         return found
 
     def column_batches(
@@ -327,12 +409,17 @@ class GroupConsumer(Generic[K, V]):
             except BaseException:
                 self._give_back(lease)
                 raise
+        self._assigned.hand_to(current_holder())
         return lease.columns
 
-    async def _next_batch(self, max_records: int, max_wait: float | None) -> list[ConsumerRecord[K, V]]:
+    async def _next_batch(
+        self, max_records: int, max_wait: float | None, timeout_s: float | None = None
+    ) -> list[ConsumerRecord[K, V]]:
         await self._ready()
         with self._alone:
-            batch: list[ConsumerRecord[K, V]] = [self._reader.take() or await self._reader.next()]
+            if (first := self._reader.take() or await self._reader.poll(timeout_s)) is None:
+                return []
+            batch = [first]
             lease = Lease(batch, filling=True)  # ``fill`` adds more records
             self._unfinished.lease(lease)
             try:
@@ -342,6 +429,7 @@ class GroupConsumer(Generic[K, V]):
             except BaseException:
                 self._give_back(lease)
                 raise
+        self._assigned.hand_to(current_holder())
         revoked = set(map(TOPIC_PARTITION_OF, batch)) - self._fetcher.partitions.keys()  # meanwhile
         if not revoked:
             return batch
@@ -362,13 +450,15 @@ class GroupConsumer(Generic[K, V]):
         """Leave decoding to another thread, as ``RecordReader.decode_elsewhere`` does."""
         return self._reader.decode_elsewhere()
 
-    async def take_lease(self, max_records: int, max_wait: float | None = 0.0) -> Lease:
-        """Return at least one record for a handler in another thread, which handles them one by one.
+    async def take_lease(self, max_records: int, max_wait: float | None = 0.0, timeout_s: float | None = None) -> Lease:
+        """Return records for a handler in another thread, which handles them one by one, or none after a timeout.
 
         The caller advances ``Lease.index``. If records were taken back, it must also call ``lease_moved``.
         """
-        while not (batch := await self._next_batch(max_records, max_wait)):
-            pass
+        while not (batch := await self._next_batch(max_records, max_wait, timeout_s)):
+            if timeout_s is not None:
+                self._unfinished.finish()
+                return Lease([])
         lease = Lease(batch, one_by_one=True)
         lease.index = -1  # the handler has not reached the first record
         self._unfinished.lease(lease)
@@ -399,6 +489,8 @@ class GroupConsumer(Generic[K, V]):
         if self._alone.may_be_taken:
             await self.start()
             self._alone.check()
+        self._assigned.rewind_interrupted()
+        self._assigned.hand_to(None)
         self._assigned.handler_is_back()
 
     # --- commits -----------------------------------------------------------------------------------------------------
@@ -412,8 +504,9 @@ class GroupConsumer(Generic[K, V]):
         """Commit all records returned so far, including the current one, or the given offsets.
 
         ``offsets`` has the offset of the next record by (topic, partition). In a callback, the current record is not
-        committed, since the handler may still be working on it. Raises CommitFailed if the group has continued without
-        this member, or OttlaError if the coordinator is not reachable within ``commit_timeout_s``.
+        committed, since the handler may still be working on it; nor is one whose task was interrupted. Raises
+        CommitFailed if the group has continued without this member, or OttlaError if the coordinator is not reachable
+        within ``commit_timeout_s``.
         """
         await self._commits.commit(self._offsets_to_commit(offsets), timeout_s=self._group_options.commit_timeout_s)
 
@@ -430,6 +523,9 @@ class GroupConsumer(Generic[K, V]):
         self._check_open()
         self._fetcher.check()
         if offsets is None:
+            if isinstance(sys.exception(), asyncio.CancelledError):  # in a ``finally`` clause
+                self._assigned.note_cancellation()
+            self._assigned.rewind_interrupted()
             if not in_callback.get():
                 self._unfinished.show_done()
             return self._assigned.finished(self._fetcher.partitions)
@@ -579,6 +675,11 @@ class GroupConsumer(Generic[K, V]):
 
 
 # --- access for Connect and Streams -----------------------------------------------------------------------------------
+
+
+def hand_records_on(consumer: GroupConsumer[Any, Any]) -> None:
+    """Declare that records outlive the task that reads them, so they do not come again if that task is cancelled."""
+    consumer._assigned.watches_holder = False
 
 
 def topic_id_of(consumer: GroupConsumer[Any, Any], topic: str, partition: int) -> str:

@@ -84,6 +84,7 @@ class ProducerCounters:
         self.sent_bytes = 0
         self.acknowledged = 0
         self.failed = 0
+        self.refused = 0  # failed before they were buffered, so they are not in ``sent``
         self.batches = 0
         self._latencies_s = Latencies()
 
@@ -98,7 +99,7 @@ class ProducerCounters:
         return ProducerMetrics(
             records_sent=self.sent,
             records_acknowledged=self.acknowledged,
-            records_failed=self.failed,
+            records_failed=self.failed + self.refused,
             batches_acknowledged=self.batches,
             bytes_sent=self.sent_bytes,
             buffered_bytes=buffered_bytes,

@@ -2,12 +2,13 @@
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, NamedTuple, Self
+from typing import Any, Generic, NamedTuple, Self, TypeVar
 
 from ottla.log.batch.batch_format import Header
 from ottla.protocol.error_codes import ErrorCode
@@ -15,7 +16,7 @@ from ottla.protocol.error_codes import ErrorCode
 from .cluster.metadata import Cluster
 from .errors import BufferFull, OttlaError, RequestFailed
 from .metrics import ProducerCounters, ProducerMetrics
-from .produce.accumulator import Accumulator, DeliveryProgress, FailureReporter, SendWaiter, SharedResult
+from .produce.accumulator import Accumulator, DeliveryProgress, SendWaiter, SharedResult
 from .produce.encoding import (
     EncodedColumns,
     HeadersLike,
@@ -27,6 +28,7 @@ from .produce.encoding import (
     header_list,
     header_size,
 )
+from .produce.failures import FailureReporter
 from .produce.options import ProducerOptions, with_delivery
 from .produce.partitioner import StickyChoice
 from .produce.record_placement import EncodedRecord, EncodedRecords, Placement, ProducerTopic, Staging
@@ -36,6 +38,8 @@ from .produce.unflushed import warn_of_unflushed
 from .records import TEN_DIGITS, K, V, timestamp_error
 from .serializers import Unframed, encode_with
 from .tables import require_arrow
+
+T = TypeVar("T")
 
 # --- column methods, shared with transactions -------------------------------------------------------------------------
 
@@ -167,7 +171,7 @@ class Producer(SendsColumns[K, V]):
         self._clock = cluster.clock
         self._options = options
         self._transaction = transaction
-        self._failures = FailureReporter(self._tally, transaction)
+        self._failures = FailureReporter(self._tally, cluster.clock, transaction)
         limits = replace(options.limits(), transactional=transaction is not None)
         self._accumulator: Accumulator[SendWaiter] = Accumulator(limits)
         if transaction is not None:
@@ -225,8 +229,10 @@ class Producer(SendsColumns[K, V]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        interrupted = kind is not None and not issubclass(kind, Exception)
-        await self.close(timeout_s=CANCELLED_FLUSH_S if interrupted else None)
+        if kind is None:
+            await self.close()
+        else:  # the block's own exception is raised, and failed records are only logged
+            await self._close(None if issubclass(kind, Exception) else CANCELLED_FLUSH_S)
 
     @property
     def closed(self) -> bool:
@@ -234,13 +240,21 @@ class Producer(SendsColumns[K, V]):
         return self._closing
 
     async def close(self, *, timeout_s: float | None = None) -> None:
-        """Flush, for at most ``timeout_s`` or the delivery timeout. Records that are left then fail. Idempotent."""
+        """Flush, for at most ``timeout_s`` or the delivery timeout. Records that are left then fail. Idempotent.
+
+        Raises DeliveryFailed as ``flush`` does.
+        """
+        flushed = self._failures.flushed
+        await self._close(timeout_s)
+        self._check_failures(flushed)
+
+    async def _close(self, timeout_s: float | None) -> None:
         if self._closing:
             return
         self._cluster.check_loop()
         try:
             async with asyncio.timeout(timeout_s):
-                await self.flush()
+                await self._drain()
         except TimeoutError:
             pass
         finally:
@@ -255,6 +269,7 @@ class Producer(SendsColumns[K, V]):
             if sender is not None:
                 await sender.close(error)
             self.at_end.detach()
+            await self._failures.log_all()
 
     # --- sending -----------------------------------------------------------------------------------------------------
 
@@ -282,13 +297,35 @@ class Producer(SendsColumns[K, V]):
         if delay_s is not None or deliver_at is not None:
             headers = with_delivery(headers, delay_s, deliver_at, self._cluster.clock)
         if self._encoding is not None:
-            return await self.send_encoded(*self.encoded(topic, value, key, headers, partition, timestamp_ms))
+            topic, value, key, headers, partition, timestamp_ms = self.encoded(
+                topic, value, key, headers, partition, timestamp_ms
+            )
+        return await self._acknowledged(self._send_encoded_nowait, topic, value, key, headers, partition, timestamp_ms)
+
+    async def _acknowledged(
+        self, buffer: Callable[..., "asyncio.Future[T]"], *arguments: Any, unattended: tuple[str, int] | None = None
+    ) -> T:
+        """Call ``buffer`` as soon as there is space, and wait for its future.
+
+        ``unattended`` has the topic and the number of records, if the error of this call may reach nobody.
+        """
+        future = None
         try:
-            future = self.send_nowait(topic, value, key, headers, partition, timestamp_ms)
-        except BufferFull:
-            again = partial(self._send_encoded_nowait, topic, value, key, headers, partition, timestamp_ms)
-            future = await self._progress.with_backpressure(again, self._options.delivery_timeout_s)
-        return await future
+            if not self._progress.held_back:  # otherwise a small record would overtake those that wait
+                try:  # noqa: SIM105, since suppress() would slow down each record
+                    future = buffer(*arguments)
+                except BufferFull:
+                    pass
+            if future is None:
+                again = partial(buffer, *arguments)
+                future = await self._progress.with_backpressure(again, self._options.delivery_timeout_s)
+            return await future
+        except Exception as error:
+            if unattended is None and future is not None:
+                self._failures.note_raised(future)
+            elif unattended is not None and future is None:
+                self._failures.refuse(*unattended, error)
+            raise
 
     def encoded(
         self,
@@ -327,12 +364,20 @@ class Producer(SendsColumns[K, V]):
         timestamp_ms: int | None,
     ) -> RecordMetadata:
         """Send a record that ``encoded`` has prepared, and wait for its acknowledgement, as ``send`` does."""
-        try:
-            future = self._send_encoded_nowait(topic, value, key, headers, partition, timestamp_ms)
-        except BufferFull:
-            again = partial(self._send_encoded_nowait, topic, value, key, headers, partition, timestamp_ms)
-            future = await self._progress.with_backpressure(again, self._options.delivery_timeout_s)
-        return await future
+        return await self._acknowledged(self._send_encoded_nowait, topic, value, key, headers, partition, timestamp_ms)
+
+    def _send_unattended(self, record: Encoded) -> Coroutine[Any, Any, RecordMetadata]:
+        """Send a record of the blocking ``send_nowait``."""
+        return self._acknowledged(self._send_encoded_nowait, *record, unattended=(record[0], 1))
+
+    def _send_columns_unattended(self, columns: EncodedColumns) -> Coroutine[Any, Any, None]:
+        """Send the records of the blocking ``send_columns_nowait``."""
+        unattended = columns.topic, len(columns.sizes)
+        return self._acknowledged(self._send_encoded_columns_nowait, columns, unattended=unattended)
+
+    def _refuse(self, topic: str, count: int, error: Exception) -> None:
+        """Report records that the blocking ``send_nowait`` could not encode."""
+        self._failures.refuse(topic, count, error)
 
     def send_nowait(
         self,
@@ -447,12 +492,7 @@ class Producer(SendsColumns[K, V]):
 
     async def send_encoded_columns(self, columns: EncodedColumns) -> None:
         """Send what ``encoded_columns`` has prepared, and wait until all records are acknowledged."""
-        try:
-            future = self._send_encoded_columns_nowait(columns)
-        except BufferFull:
-            again = partial(self._send_encoded_columns_nowait, columns)
-            future = await self._progress.with_backpressure(again, self._options.delivery_timeout_s)
-        await future
+        await self._acknowledged(self._send_encoded_columns_nowait, columns)
 
     def _send_encoded_columns_nowait(self, columns: EncodedColumns) -> "asyncio.Future[None]":
         sender = self._sender or self._started()
@@ -492,15 +532,36 @@ class Producer(SendsColumns[K, V]):
         self._progress.note()
 
     def _on_failed(self, batch: ProducerBatch, error: OttlaError) -> None:
-        self._failures.report(batch.waiters, error)
+        topic_id = batch.target.topic_id
+        self._failures.report(self._placement.names.get(topic_id, topic_id), batch.waiters, error)
         self._progress.note()
 
     async def flush(self) -> None:
         """Wait until all records sent so far are acknowledged or failed, which the delivery timeout bounds.
 
-        The records' errors are in their futures, and are not raised here.
+        The errors of ``send_nowait`` are in its futures, and are logged. With ``on_error="raise"``, this raises
+        DeliveryFailed if such records have failed since the last flush, whichever task has sent them.
         """
+        flushed = self._failures.flushed
+        await self._drain()
+        await self._failures.log_all()
+        self._check_failures(flushed)
+
+    async def _flush_at_exit(self) -> None:
+        """Flush for a limited time, and warn of the records that are left. Later exit handlers may still send."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CANCELLED_FLUSH_S):
+                await self._drain()
+        await self._failures.log_all()
+        self.at_end()
+
+    def _check_failures(self, flushed_before: int) -> None:
+        if self._options.on_error == "raise":
+            self._failures.check(flushed_before)
+
+    async def _drain(self) -> None:
         self._cluster.check_loop()
+        await self._progress.until_buffered()
         for topic in list(self._topics.values()):
             if topic.opening is not None:
                 await asyncio.wait([topic.opening])
@@ -511,3 +572,8 @@ class Producer(SendsColumns[K, V]):
             self._started().wake()
         while not self._accumulator.is_flushed(number):
             await self._progress.wait()
+
+
+def report_failures_elsewhere(producer: Producer[Any, Any]) -> None:
+    """Log no failures, for a caller within Ottla that reports the error of each future itself."""
+    producer._failures.logs = False

@@ -10,12 +10,15 @@
 
 A client runs the asyncio SDK in a background thread. Heartbeats are sent there, too, so a consumer whose handler blocks
 stays in its group. A consumer's callbacks run in another thread, one after the other, and may use the SDK. Threads may
-share all objects, but only one thread at a time may read from a consumer. Ctrl-C ends any call. In a coroutine, every
-call raises OTTLA-BLOCKING-IN-LOOP.
+share all objects, but only one thread at a time may read from a consumer. Ctrl-C ends any call. A call from an
+``async def`` raises OTTLA-BLOCKING-IN-LOOP.
+
+A client and its producers may be at module level. In a forked process they connect anew, without the parent's buffered
+records. At the program's exit, producers flush for up to 5 s.
 """
 
 import weakref
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from importlib import import_module
 from pathlib import Path
 from types import SimpleNamespace, TracebackType
@@ -33,7 +36,7 @@ from .blocking.wrapper import Admin, BlockingWrapper
 from .client import KeyKind, ValueKind
 from .cluster.login import TokenFunction
 from .cluster.option_names import only_known_arguments
-from .consume.arguments import GroupStart
+from .consume.arguments import GroupStart, chosen_functions
 from .consume.reader import Decode, OnConsume, OnError
 from .metrics import ClientMetrics
 from .produce.encoding import OnSend
@@ -60,6 +63,7 @@ if TYPE_CHECKING:
         ConsumerOptions,
         ConsumerRecord,
         CorruptBatchError,
+        DeliveryFailed,
         DeliveryTimeout,
         Digits,
         ErrorCode,
@@ -151,6 +155,19 @@ class Client(BlockingWrapper):
         super().__init__(inner, LoopThread())
         self.admin = Admin(inner.admin, self._background)
         self._workers: weakref.WeakSet[CallbackThread] = weakref.WeakSet()
+        self._producers: weakref.WeakKeyDictionary[Producer[Any, Any], Callable[[_client.Client], object]]
+        self._producers = weakref.WeakKeyDictionary()  # with the function that creates each in an asyncio client
+
+    def _after_fork(self) -> None:
+        """Continue with a new asyncio client and new producers, which have no connections and no records yet."""
+        if self._inner._another is None:
+            return
+        self._move_to(self._inner._another(), LoopThread())
+        self.admin._move_to(self._inner.admin, self._background)
+        self._workers = weakref.WeakSet()
+        for producer, create in self._producers.items():
+            if not producer.closed:
+                producer._move_to(create(self._inner), self._background)
 
     def __enter__(self) -> Self:
         try:
@@ -162,7 +179,7 @@ class Client(BlockingWrapper):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self.close()
+        self._close(lambda: self._inner.__aexit__(kind, error, trace))
 
     def producer(
         self,
@@ -173,10 +190,17 @@ class Client(BlockingWrapper):
         **options: Any,
     ) -> Producer[K, V]:
         """Create a producer, as ``ottla.client.Client.producer`` does. Raises ConfigError."""
-        make = self._inner.producer
-        return self._background.call(
-            lambda: Producer(make(key=key, value=value, interceptors=interceptors, **options), self._background)
-        )
+        chain = chosen_functions("interceptors", interceptors)
+
+        def create(client: _client.Client) -> Any:
+            return client.producer(key=key, value=value, interceptors=chain, **options)
+
+        def wrap() -> Producer[K, V]:
+            producer: Producer[K, V] = Producer(create(self._inner), self._background, self)
+            self._producers[producer] = create
+            return producer
+
+        return self._background.call_without_starting(wrap)
 
     def transaction(
         self,
@@ -332,11 +356,18 @@ class Client(BlockingWrapper):
         return self._background.call(inner.metrics)
 
     def close(self) -> None:
-        """Close all open consumers and all connections, and end the threads. Idempotent."""
-        if not self._background.stopped:
-            for worker in list(self._workers):
-                worker.refuse_inside("close the client")
-            self._background.run(self._inner.close)
+        """Close all open consumers, producers and connections, and end the threads. Idempotent."""
+        self._close(self._inner.close)
+
+    def _close(self, close: Callable[[], Awaitable[None]]) -> None:
+        if self._background.stopped:
+            return
+        for worker in list(self._workers):
+            worker.refuse_inside("close the client")
+        self._background.check_caller()
+        try:
+            self._background.run(close)
+        finally:
             self._background.stop()
             for worker in list(self._workers):
                 worker.stop()
@@ -372,6 +403,7 @@ __all__ = [
     "ConsumerOptions",
     "ConsumerRecord",
     "CorruptBatchError",
+    "DeliveryFailed",
     "DeliveryTimeout",
     "Digits",
     "ErrorCode",

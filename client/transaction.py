@@ -20,6 +20,7 @@ the outcome of the commit is unknown, its positions are unknown, too, and the co
 """
 
 import asyncio
+import logging
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import closing
 from datetime import datetime, timedelta
@@ -42,6 +43,8 @@ from .produce.options import ProducerOptions, with_delivery
 from .produce.transactional_id import CurrentTransaction, TransactionalId
 from .producer import Encoded, Producer, RecordFuture, RecordMetadata, SendsColumns
 from .records import K, V
+
+log = logging.getLogger("ottla.client")
 
 GROUP_MAX = 255
 T = TypeVar("T")
@@ -327,6 +330,20 @@ class Transaction(SendsColumns[K, V]):
     async def _fail(self, error: BaseException) -> None:
         """Make the transaction abort-only, for an error in another thread."""
         if self._open is not None:
+            self._open.fail(error)
+
+    def _send_unattended(self, record: Encoded) -> Coroutine[Any, Any, RecordMetadata]:
+        """Send a record of the blocking ``send_nowait``. If it fails, the end of the block raises that."""
+        return self.send_encoded(*record)
+
+    def _send_columns_unattended(self, columns: EncodedColumns) -> Coroutine[Any, Any, None]:
+        return self.send_encoded_columns(columns)
+
+    def _refuse(self, topic: str, count: int, error: Exception) -> None:
+        """Report records that the blocking ``send_nowait`` could not encode, or that came outside the block."""
+        if self._open is None:
+            log.error("A record for %s was not sent: %s", topic, error)
+        else:
             self._open.fail(error)
 
     def _send_given_nowait(self, given: OutgoingColumns) -> "asyncio.Future[None]":

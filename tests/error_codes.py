@@ -138,6 +138,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "This data directory's node was removed from the cluster.",
         "Move the directory aside, and start the node.",
     ),
+    "DELIVERY-FAILED": (
+        'Records of `send_nowait` have failed, and the producer has `on_error="raise"`.',
+        "See the cause in the message, and send them again.",
+    ),
     "DELIVERY-TIMEOUT": ("A record was not acknowledged in time. It may be stored.", "`ottla doctor`"),
     "DEMO-FAILED SEND-FAILED UNKNOWN-SERVER-ERROR": (
         "An internal error, which is a bug in Ottla.",

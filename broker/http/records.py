@@ -12,7 +12,7 @@ from aiohttp import web
 
 from ottla.client.client import Client
 from ottla.client.last_records import in_time_order
-from ottla.client.producer import Producer
+from ottla.client.producer import Producer, report_failures_elsewhere
 from ottla.client.records import ConsumerRecord
 from ottla.log.environment.clock import Clock
 from ottla.protocol.features import EVENT_ID_STATES_LEVEL
@@ -129,6 +129,7 @@ class RecordHandlers:
         async with self._opening:
             if self._producer is None:
                 self._producer = client.producer(linger_ms=0, delivery_timeout_s=30, wait_for_space=False)
+                report_failures_elsewhere(self._producer)  # in the response
                 await self._producer.start()
             return self._producer
 

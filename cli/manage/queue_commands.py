@@ -122,11 +122,14 @@ def _work(
         typer.Option(metavar="S", parser=seconds, help="After SIGTERM, running jobs have S seconds (default: 25)."),
     ] = None,
     limit: Annotated[int | None, typer.Option("-n", "--limit", min=1, metavar="N", help="Exit after N jobs.")] = None,
+    around: Annotated[
+        str, typer.Option(metavar="MODULE:FUNCTION", help="Run each job in the context manager that this returns.")
+    ] = "",
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from ..records.queue_jobs import WorkOptions, work
 
-    options = WorkOptions(topic, group, tuple(program), concurrency, timeout, limit, processes, rate, grace)
+    options = WorkOptions(topic, group, tuple(program), concurrency, timeout, limit, processes, rate, grace, around)
     if code := work(servers, options):
         raise typer.Exit(code)
 

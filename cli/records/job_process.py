@@ -8,7 +8,6 @@ import asyncio
 import contextvars
 import importlib
 import importlib.util
-import inspect
 import os
 import pickle
 import re
@@ -24,8 +23,8 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from ottla.client.errors import OttlaError
-from ottla.client.queue.job import JobFields, Reject, Retry, describe
-from ottla.client.queue.runner import check_handler, end_if_forked, needs_await
+from ottla.client.handlers import completed, describe, end_if_forked, needs_await, with_hook
+from ottla.client.queue.job import JobFields, Reject, Retry
 from ottla.log.environment.system import signal_at_parent_exit, watch_parent
 
 TARGET = re.compile(r"[^:\s][^:]*:[^\W\d][\w.]*")
@@ -53,8 +52,13 @@ def signal_group(process: asyncio.subprocess.Process, number: int) -> None:
         os.killpg(process.pid, number)
 
 
-def load_function(target: str) -> Callable[[Any], Any]:
-    """Import a handler. Modules are also searched in the current directory. Raises NotLoaded and ConfigError."""
+def load_function(target: str, around: str = "") -> Callable[[Any], Any]:
+    """Import a handler, and its hook if ``around`` names one. Raises NotLoaded and ConfigError."""
+    return with_hook(_load(target), _load(around) if around else None)
+
+
+def _load(target: str) -> Callable[[Any], Any]:
+    """Import a function. Modules are also searched in the current directory."""
     location, _, name = target.rpartition(":")
     try:
         found: Callable[[Any], Any] = reduce(getattr, name.split("."), _load_module(location))
@@ -62,7 +66,6 @@ def load_function(target: str) -> Callable[[Any], Any]:
         frames = [frame for frame in traceback.extract_tb(error.__traceback__) if frame.name == "<module>"]
         line = f" ({frames[-1].filename}:{frames[-1].lineno})" if frames else ""
         raise NotLoaded(f"{target} cannot be loaded: {describe(error)}{line}.") from error
-    check_handler(found)
     return found
 
 
@@ -71,6 +74,8 @@ def _load_module(location: str) -> Any:
         sys.path.insert(0, os.getcwd())
         return importlib.import_module(location)
     path = Path(location).resolve()
+    if getattr(loaded := sys.modules.get(path.stem), "__file__", None) == str(path):
+        return loaded  # the handler and its hook share the file's variables
     sys.path.insert(0, str(path.parent))
     spec = importlib.util.spec_from_file_location(path.stem, path)
     assert spec is not None
@@ -104,11 +109,11 @@ class _Child:
         self._writer = writer
 
     @classmethod
-    async def start(cls, target: str) -> "_Child":
+    async def start(cls, target: str, around: str) -> "_Child":
         """Return a child that is ready for a job. Raises NotLoaded."""
         own, other = socket.socketpair()
         with other:
-            command = sys.executable, "-P", "-m", __name__, target, str(other.fileno())
+            command = sys.executable, "-P", "-m", __name__, target, str(other.fileno()), around
             options: dict[str, Any] = {"pass_fds": (other.fileno(),), "start_new_session": True}
             process = await asyncio.create_subprocess_exec(*command, stdin=asyncio.subprocess.DEVNULL, **options)
         child = cls(process, *await asyncio.open_connection(sock=own))
@@ -162,8 +167,9 @@ class _Child:
 class ProcessPool:
     """Calls a function in ``size`` processes. One that dies, or exceeds ``timeout_s``, is replaced."""
 
-    def __init__(self, target: str, size: int, timeout_s: float | None) -> None:
+    def __init__(self, target: str, size: int, timeout_s: float | None, around: str = "") -> None:
         self._target = target
+        self._around = around
         self._size = size
         self._timeout_s = timeout_s
         self._idle: list[_Child] = []
@@ -172,7 +178,7 @@ class ProcessPool:
         """Start all processes. Raises NotLoaded."""
 
         async def add() -> None:
-            self._idle.append(await _Child.start(self._target))
+            self._idle.append(await _Child.start(self._target, self._around))
 
         try:
             errors = await asyncio.gather(*(add() for _ in range(self._size)), return_exceptions=True)
@@ -216,13 +222,13 @@ class ProcessPool:
             if child.process.returncode is None:
                 return child
             await child.kill()
-        return await _Child.start(self._target)
+        return await _Child.start(self._target, self._around)
 
 
 # --- The child --------------------------------------------------------------------------------------------------------
 
 
-def _serve(target: str, stream: BinaryIO) -> None:
+def _serve(target: str, around: str, stream: BinaryIO) -> None:
     def respond(*message: object) -> None:
         for output in (sys.stdout, sys.stderr):
             with suppress(OSError, ValueError):
@@ -232,7 +238,7 @@ def _serve(target: str, stream: BinaryIO) -> None:
         stream.flush()
 
     try:
-        function = load_function(target)
+        function = load_function(target, around)
     except OttlaError as error:
         respond(FAILED, str(error), None)
         return
@@ -270,11 +276,6 @@ class _Caller:
         return DONE, "", None
 
     def _call(self, job: JobFields[Any, Any]) -> None:
-        async def completed(result: Any) -> None:
-            result = await result
-            while needs_await(result) and inspect.iscoroutine(result):
-                result = await result
-
         try:
             context = contextvars.copy_context()
             if needs_await(result := context.run(self._function, job)):
@@ -290,7 +291,7 @@ def _default_signals() -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
-def main(target: str, descriptor: str) -> None:
+def main(target: str, descriptor: str, around: str = "") -> None:
     """Run a child until its parent closes the socket."""
     die_with_parent()
     watch_parent(os.getppid(), signal.SIGKILL)
@@ -299,7 +300,7 @@ def main(target: str, descriptor: str) -> None:
     os.register_at_fork(after_in_child=_default_signals)  # ``multiprocessing`` ends its processes with SIGTERM
     with socket.socket(fileno=int(descriptor)) as own, own.makefile("rwb") as stream:
         own.set_inheritable(False)
-        _serve(target, stream)  # type: ignore[arg-type]
+        _serve(target, around, stream)  # type: ignore[arg-type]
 
 
 if __name__ == "__main__":

@@ -303,8 +303,11 @@ async def _send(
     bar: Bar,
     inputs: Sequence[ProduceInput],
 ) -> InputSender | TransactionalInputSender:
+    from ottla.client.producer import report_failures_elsewhere
+
     if options.transaction is None:
         async with client.producer(acks=options.acks, compression=options.compression) as producer:
+            report_failures_elsewhere(producer)
             sending = InputSender(producer, options, fixed, client.cluster.clock, bar)
             await sending.send_all(inputs)
             return sending

@@ -46,6 +46,7 @@ class WorkOptions(NamedTuple):
     processes: int | None
     rate: float | None
     grace_s: float | None
+    around: str = ""
 
 
 def put(servers: str, topic: str, delay_s: float | None, separator: str | None) -> None:
@@ -69,7 +70,9 @@ def work(servers: str, options: WorkOptions) -> int:
         raise UsageProblem("--processes is for Python functions.", hint="Each job of a program has a process. Use -c.")
     if options.processes is not None and options.concurrency not in (1, options.processes):
         raise UsageProblem("each process runs one job at a time.", hint="Give either --processes or --concurrency.")
-    function = None if is_program or options.processes else load_function(name)
+    if options.around and (is_program or not TARGET.fullmatch(options.around)):
+        raise UsageProblem("--around is for Python functions.", hint="Name both as module:function.")
+    function = None if is_program or options.processes else load_function(name, options.around)
     return with_client(servers, lambda client: _Worker(options, function).run(client))
 
 
@@ -91,7 +94,7 @@ class _Worker:
         options = self._options
         async with AsyncExitStack() as opened:
             if options.processes is not None:
-                pool = ProcessPool(options.program[0], options.processes, options.timeout_s)
+                pool = ProcessPool(options.program[0], options.processes, options.timeout_s, options.around)
                 self._pool = await opened.enter_async_context(pool)
             queue = self._queue = client.queue(options.topic, group=options.group)
             opened.callback(

@@ -1,21 +1,36 @@
 """The consumers of the blocking SDK (sync.py), with and without a group."""
 
+import sys
+import threading
 from collections import deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Self
 
+from ottla.log.environment.clock import Clock
 from ottla.log.model import TopicPartition
 
 from .. import consumer as _consumer, group_consumer as _group_consumer
 from ..consume.reader import Decode
 from ..consume.unfinished_records import Lease
-from ..errors import OttlaError
+from ..durations import Duration, seconds_from_zero
+from ..errors import ConfigError, OttlaError
+from ..group_consumer import STOP_CHECK_S
+from ..handlers import Around, is_async, needs_await, with_hook
 from ..records import ConsumerRecord, K, RecordColumns, V
+from ..signals import stopping_on_sigterm
 from .threads import CallbackThread, LoopThread, blocking, forwarded
 from .wrapper import AHEAD_MAX, BlockingWrapper, decode_records
+
+USE_ASYNCIO = "Write the handler with def, or use ottla.client."
+
+
+def _countdown(clock: Clock, timeout_s: Duration) -> Callable[[], float]:
+    """Return a function that gives the seconds that are left of a timeout. Raises ConfigError."""
+    deadline_s = clock.monotonic() + seconds_from_zero("timeout_s", timeout_s)
+    return lambda: max(0.0, deadline_s - clock.monotonic())
 
 
 class Consumer(BlockingWrapper, Generic[K, V]):
@@ -26,7 +41,7 @@ class Consumer(BlockingWrapper, Generic[K, V]):
         self._decode = decode
         self._ahead: deque[ConsumerRecord[K, V]] = inner.handed_over
 
-    def _drop_ahead(self) -> None:
+    def _after_fork(self) -> None:
         self._ahead.clear()
 
     start = blocking(_consumer.Consumer.start)
@@ -52,14 +67,27 @@ class Consumer(BlockingWrapper, Generic[K, V]):
 
     def __next__(self) -> ConsumerRecord[K, V]:
         """Return the next record. Waits for it without a timeout. Raises as the asyncio version does."""
+        while (record := self._take()) is None:
+            self._background.run(partial(self._some, None))
+        return record
+
+    def poll(self, timeout_s: Duration) -> ConsumerRecord[K, V] | None:
+        """Return the next record, or None if there is none within ``timeout_s``. Raises as iteration does."""
+        left_s = _countdown(self._inner._cluster.clock, timeout_s)
+        while (record := self._take()) is None:
+            if not self._background.run(partial(self._some, left_s())):
+                break
+        return record
+
+    def _take(self) -> ConsumerRecord[K, V] | None:
+        """Return the next record that was fetched from the event loop's thread, or None."""
         while True:
             try:
                 if self._decode is None:
                     return self._ahead.popleft()
                 record = self._ahead[0]  # it stays the next record if decoding fails
             except IndexError:
-                self._background.run(self._some)
-                continue
+                return None
             result = self._decode(record)
             if self._went(record) and result is not None:
                 return result
@@ -71,12 +99,10 @@ class Consumer(BlockingWrapper, Generic[K, V]):
         except IndexError:
             return False
 
-    async def _some(self) -> None:
-        batches = self._inner.batches(AHEAD_MAX, 0.0)
-        try:
-            self._ahead.extend(await anext(batches))  # not in the caller, which Ctrl-C may interrupt
-        finally:
-            await batches.aclose()
+    async def _some(self, timeout_s: float | None) -> bool:
+        records = await self._inner.take_records(AHEAD_MAX, timeout_s)
+        self._ahead.extend(records)  # not in the caller, which Ctrl-C may interrupt
+        return bool(records)
 
     def _give_back(self, before: Sequence[ConsumerRecord[K, V]] = ()) -> None:
         """Let the asyncio consumer read the queued records again. ``before`` has records that precede the queue."""
@@ -194,8 +220,9 @@ class GroupConsumer(BlockingWrapper, Generic[K, V]):
         self._worker = worker or CallbackThread()
         self._decode = decode
         self._lease: Lease | None = None
+        self._leased_to: threading.Thread | None = None
 
-    def _drop_ahead(self) -> None:
+    def _after_fork(self) -> None:
         self._lease = None
 
     start = blocking(_group_consumer.GroupConsumer.start)
@@ -221,10 +248,10 @@ class GroupConsumer(BlockingWrapper, Generic[K, V]):
             self._worker.stop()
 
     def close(self) -> None:
-        """Commit the finished records, leave the group and stop fetching. Idempotent."""
+        """Commit the finished records, leave the group and stop fetching, as the asyncio version does. Idempotent."""
         self._worker.refuse_inside("close it")
         try:
-            self._background.run(self._inner.close)
+            super().__exit__(*sys.exc_info())
         finally:
             self._worker.stop()
 
@@ -256,22 +283,85 @@ class GroupConsumer(BlockingWrapper, Generic[K, V]):
         return self._background.call(lambda: frozenset(self._inner.assignment))
 
     def __iter__(self) -> Self:
+        self._drop_lease_of_other_thread()
         return self
+
+    def _drop_lease_of_other_thread(self) -> None:
+        """Let the asyncio consumer decide where to continue, since that thread may have failed at its record."""
+        if self._leased_to is not threading.current_thread():
+            self._lease = None
 
     def __next__(self) -> ConsumerRecord[K, V]:
         """Return the next record, and mark the previous one as finished. Waits without a timeout.
 
         Raises as the asyncio version does.
         """
-        while True:
-            lease = self._lease
-            if lease is None:
-                self._worker.refuse_inside("wait for a record")
-                lease = self._lease = self._background.run(lambda: self._inner.take_lease(AHEAD_MAX))
+        while (record := self._take()) is None:
+            self._lease_more(None)
+        return record
+
+    def poll(self, timeout_s: Duration) -> ConsumerRecord[K, V] | None:
+        """Return the next record, or None if there is none within ``timeout_s``. The previous one is then finished.
+
+        Raises as iteration does.
+        """
+        left_s = _countdown(self._inner._cluster.clock, timeout_s)
+        self._drop_lease_of_other_thread()
+        while (record := self._take()) is None:
+            if not self._lease_more(left_s()):
+                break
+        return record
+
+    def run(
+        self,
+        handler: Callable[[ConsumerRecord[K, V]], object],
+        *,
+        stop_on_sigterm: bool | None = None,
+        around: Around[ConsumerRecord[K, V]] | None = None,
+    ) -> None:
+        """Call ``handler`` with each record, in this thread, until ``stop``, SIGTERM or Ctrl-C.
+
+        The rest is as in the asyncio version.
+        """
+        hooked = with_hook(handler, around)
+        if is_async(hooked):
+            raise ConfigError("the handler is a coroutine function.", hint=USE_ASYNCIO)
+        self._drop_lease_of_other_thread()
+        with stopping_on_sigterm(stop_on_sigterm, self.stop, sys.exit):
+            while not self._inner.is_stopped:
+                self._handle_next(hooked)
+        self._background.run(self._inner.commit_finished)
+
+    def _handle_next(self, handler: Callable[[ConsumerRecord[K, V]], object]) -> None:
+        record = None
+        try:  # Ctrl-C may also come after ``poll`` has taken a record, and before the handler has it
+            record = self._take() or self.poll(STOP_CHECK_S)
+            if record is not None and (result := handler(record)) is not None and needs_await(result):
+                raise ConfigError("the handler has returned a coroutine, which has not run.", hint=USE_ASYNCIO)
+        except BaseException as error:
+            self._lease = None
+            if not self._background.stopped:
+                self._background.call(partial(self._inner.handler_failed, record, error))
+            raise
+
+    def stop(self) -> None:
+        """Let ``run`` return after the current record. Returns at once. Any thread or signal handler may call this."""
+        self._inner.stop()
+
+    def _lease_more(self, timeout_s: float | None) -> bool:
+        """Fetch records from the event loop's thread. Returns False if there are none within the timeout."""
+        self._worker.refuse_inside("wait for a record")
+        self._lease = lease = self._background.run(partial(self._inner.take_lease, AHEAD_MAX, 0.0, timeout_s))
+        self._leased_to = threading.current_thread()
+        return bool(lease.records)
+
+    def _take(self) -> ConsumerRecord[K, V] | None:
+        """Move on to the next record of the lease, or return None if it has no more."""
+        while (lease := self._lease) is not None:
             index, records = lease.index + 1, lease.records
-            if index == len(records):
+            if index >= len(records):
                 self._lease = None
-                continue
+                break
             record = records[index] if self._decode is None else self._decoded(lease, index)
             lease.index = index
             if lease.taken_back:
@@ -280,6 +370,7 @@ class GroupConsumer(BlockingWrapper, Generic[K, V]):
                     continue
             if record is not None:
                 return record
+        return None
 
     def _decoded(self, lease: Lease, index: int) -> ConsumerRecord[K, V] | None:
         """Decode a record, or return None if it is skipped or was taken back.

@@ -2,8 +2,10 @@
 
 from collections.abc import Iterable, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
+from operator import length_hint
 from typing import Any, Generic
 
 from .. import producer as _producer, transaction as _transaction
@@ -11,11 +13,10 @@ from ..errors import BufferFull
 from ..metrics import ProducerCounters
 from ..produce.encoding import HeadersLike, OutgoingColumns
 from ..produce.options import with_delivery
-from ..produce.unflushed import warn_of_unflushed
 from ..producer import RecordMetadata
 from ..records import K, V
 from ..tables import require_arrow
-from .threads import LoopThread, blocking, forwarded
+from .threads import STOP_TIMEOUT_S, LoopThread, blocking, forwarded
 from .wrapper import BlockingWrapper
 
 UNRESOLVED_MAX = 100_000
@@ -62,20 +63,18 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
     ) -> "Future[RecordMetadata]":
         """Send one record and return a future with the result of ``send``, including errors of invalid records.
 
-        Raises BufferFull if UNRESOLVED_MAX records are not acknowledged yet.
+        Failures are also logged and counted; see ``flush``. Raises BufferFull if UNRESOLVED_MAX records are not
+        acknowledged yet.
         """
         self._check_capacity()
         inner: _producer.Producer[K, V] | _transaction.Transaction[K, V] = self._inner
-        future: Future[RecordMetadata]
         try:
             if delay_s is not None or deliver_at is not None:
                 headers = with_delivery(headers, delay_s, deliver_at, inner._cluster.clock)
             record = inner.encoded(topic, value, key, headers, partition, timestamp_ms)  # in this thread
         except Exception as error:
-            future = Future()
-            future.set_exception(error)
-            return future
-        future = self._background.begin(lambda: inner.send_encoded(*record))
+            return self._refused(topic, 1, error)
+        future = self._background.begin(partial(inner._send_unattended, record))
         self._tally.sent += 1
         future.add_done_callback(self._resolved)
         return future
@@ -112,14 +111,11 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         """
         self._check_capacity()
         inner: _producer.Producer[K, V] | _transaction.Transaction[K, V] = self._inner
-        future: Future[None]
         try:
             columns = inner.encoded_columns(OutgoingColumns(topic, values, keys, headers, partition, timestamps_ms))
         except Exception as error:
-            future = Future()
-            future.set_exception(error)
-            return future
-        future = self._background.begin(lambda: inner.send_encoded_columns(columns))
+            return self._refused(topic, length_hint(values) or 1, error)
+        future = self._background.begin(partial(inner._send_columns_unattended, columns))
         self._tally.sent += len(columns.sizes)
         future.add_done_callback(partial(self._resolved, count=len(columns.sizes)))
         return future
@@ -150,6 +146,13 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
                     sending.acknowledge()
         return sending.rows_sent
 
+    def _refused(self, topic: str, count: int, error: Exception) -> "Future[Any]":
+        """Report records that cannot be encoded, and return their future."""
+        self._background.call_soon(partial(self._inner._refuse, topic, count, error))
+        future: Future[Any] = Future()
+        future.set_exception(error)
+        return future
+
     def _check_capacity(self) -> None:
         if self._tally.sent - self._tally.acknowledged >= UNRESOLVED_MAX:
             raise BufferFull(f"{UNRESOLVED_MAX} records are not acknowledged yet.", hint="Use send() instead.")
@@ -161,10 +164,20 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
 class Producer(BlockingSender[K, V]):
     """The blocking version of ``ottla.client.Producer``."""
 
-    def __init__(self, inner: _producer.Producer[K, V], background: LoopThread) -> None:
+    def __init__(self, inner: _producer.Producer[K, V], background: LoopThread, client: object = None) -> None:
         super().__init__(inner, background)
-        inner.at_end.detach()  # a record may not have reached it yet
-        inner.at_end = warn_of_unflushed(self, self._tally)
+        self._client = client  # it renews this producer after a fork, so it must live as long
+        inner.at_end.atexit = False  # it warns only after ``_before_exit`` has flushed
+
+    def _move_to(self, inner: Any, background: LoopThread) -> None:
+        super()._move_to(inner, background)
+        self._tally = ProducerCounters(0.0)
+        inner.at_end.atexit = False  # it warns only after ``_before_exit`` has flushed
+
+    def _before_exit(self) -> None:
+        """Flush for a limited time. A producer at module level has no block whose end would do that."""
+        with suppress(TimeoutError):
+            self._background.run(self._inner._flush_at_exit, STOP_TIMEOUT_S)
 
     start = blocking(_producer.Producer.start)
     close = blocking(_producer.Producer.close)

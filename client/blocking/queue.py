@@ -7,9 +7,11 @@ from types import TracebackType
 from typing import Any, Generic, Self
 
 from ..durations import Duration
+from ..handlers import Around, with_hook
 from ..queue import job as _job, queue as _queue
-from ..queue.runner import GRACE_S, check_handler, grace_of, stopped_by_sigterm
+from ..queue.runner import GRACE_S, grace_of
 from ..records import K, V
+from ..signals import stopped_by_sigterm
 from .threads import LoopThread, blocking
 from .wrapper import BlockingWrapper
 
@@ -81,17 +83,18 @@ class Queue(BlockingWrapper, Generic[K, V]):
         limit: int | None = None,
         stop_on_sigterm: bool = False,
         grace_s: Duration = GRACE_S,
+        around: Around[Job[K, V]] | None = None,
     ) -> None:
         """Call ``handler`` with each job, in up to ``concurrency`` threads, until ``stop`` or Ctrl-C.
 
         The rest is as in the asyncio version. A thread cannot be cancelled: after ``timeout_s`` the job stays locked
         until its handler returns, and then counts as failed.
         """
+        hooked = with_hook(handler, around)
 
         def handle(job: _job.Job[Any, Any]) -> object:
-            return handler(Job(job, self._background))
+            return hooked(Job(job, self._background))
 
-        check_handler(handler)
         options = {"concurrency": concurrency, "timeout_s": timeout_s, "rate": rate, "limit": limit, "grace_s": grace_s}
         with stopped_by_sigterm(partial(self._soon, self._inner._stop_by_signal)) if stop_on_sigterm else nullcontext():
             self._background.run(lambda: self._inner.run(handle, **options))

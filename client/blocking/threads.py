@@ -4,19 +4,27 @@ Decision 0013 lists all threads of the SDK.
 """
 
 import asyncio
+import atexit
+import builtins
 import contextvars
 import functools
 import inspect
+import logging
 import os
+import sys
 import threading
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
-from queue import SimpleQueue
+from types import FrameType
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from ..errors import OttlaError
+from ..holders import calling_thread
+from ..native_threads import SimpleQueue, in_callers_thread, native_lock, new_event_loop, start_thread
+
+log = logging.getLogger("ottla.client")
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -29,40 +37,44 @@ class LoopThread:
     """An event loop in a daemon thread. The first call starts it, and ``stop`` ends it.
 
     A fork copies no threads. So in the child process every call raises OTTLA-OTHER-LOOP, unless the first call comes
-    after the fork. ``mirrors`` are the objects that use the thread; they drop their records there.
+    after the fork. ``mirrors`` are the objects that use the thread. They are told of a fork, and of the program's exit.
     """
 
     def __init__(self) -> None:
         self.mirrors: weakref.WeakSet[Any] = weakref.WeakSet()
         self._lost_by_fork = False
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._thread: threading.Thread | None = None
+        self._join: Callable[[float], object] | None = None
         self.stopped = False
-        self._starting = threading.Lock()
+        self._starting = native_lock()
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop | None:
         """The loop, if it runs. This takes no lock, so a signal handler may use it."""
         return self._loop
 
-    def run(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    def run(self, make: Callable[[], Awaitable[T]], timeout_s: float | None = None) -> T:
         """Run a coroutine in the loop and wait for its result. Ctrl-C cancels it.
 
-        Raises what the coroutine raises, and OTTLA-BLOCKING-IN-LOOP if the calling thread runs an event loop, which
-        would be blocked.
+        Raises what the coroutine raises, and OTTLA-BLOCKING-IN-LOOP if the caller is a coroutine.
         """
-        _refuse_in_loop()
+        self.check_caller()
         future = self.begin(make)
         try:
-            return future.result()
+            return future.result(timeout_s)
         except BaseException:
             future.cancel()
             raise
 
-    def begin(self, make: Callable[[], Coroutine[Any, Any, T]]) -> "Future[T]":
+    def check_caller(self) -> None:
+        """Raise OTTLA-BLOCKING-IN-LOOP if the caller must not wait for the loop."""
+        if (running := asyncio._get_running_loop()) is not None:
+            _check_blocking(is_own_loop=running is self._loop)
+
+    def begin(self, make: Callable[[], Awaitable[T]]) -> "Future[T]":
         """Start a coroutine in the loop, and return its future. Coroutines start in the order of the calls."""
         loop = self._started()
-        return asyncio.run_coroutine_threadsafe(make(), loop)
+        return _submit(loop, _on_behalf_of(threading.current_thread(), make))
 
     def call(self, function: Callable[[], T]) -> T:
         """Call a function in the loop's thread and wait for its result."""
@@ -72,6 +84,16 @@ class LoopThread:
 
         return self.run(work)
 
+    def call_without_starting(self, function: Callable[[], T]) -> T:
+        """Call a function that needs no loop as ``call`` does, or in this thread if the loop's has not started.
+
+        So a module that creates a producer starts no thread in a process that will fork.
+        """
+        with self._starting:
+            if self._loop is None and not self.stopped:
+                return function()
+        return self.call(function)
+
     def clean_up(self, make: Callable[[], Coroutine[Any, Any, object]]) -> None:
         """Run a coroutine that ends a generator, unless the loop has stopped.
 
@@ -79,7 +101,7 @@ class LoopThread:
         """
         if self.stopped:
             return
-        if _is_in_loop():
+        if asyncio._get_running_loop() is not None:
             self.begin(make)
         else:
             self.run(make)
@@ -93,48 +115,101 @@ class LoopThread:
             if self.stopped:
                 raise _created_before_fork() if self._lost_by_fork else OttlaError(CLOSED, code="OTTLA-CLOSED")
             if self._loop is None:
-                _started.add(self)
-                self._loop = asyncio.new_event_loop()
-                self._thread = threading.Thread(target=self._run, args=(self._loop,), name="ottla-client", daemon=True)
-                self._thread.start()
+                self._loop = self._start()
             return self._loop
 
-    @staticmethod
-    def _run(loop: asyncio.AbstractEventLoop) -> None:
-        asyncio.set_event_loop(loop)
-        try:
-            loop.run_forever()
-        finally:
-            for task in (left := asyncio.all_tasks(loop)):
-                task.cancel()
-            if left:
-                loop.run_until_complete(asyncio.wait(left, timeout=STOP_TIMEOUT_S / 2))
-            # A closed TLS connection keeps its socket until the peer's close_notify arrives. No public call lists
-            # these.
-            for transport in list(getattr(loop, "_transports", {}).values()):
-                transport.abort()
-            loop.run_until_complete(loop.shutdown_asyncgens())
-            loop.close()
+    def _start(self) -> asyncio.AbstractEventLoop:
+        created: SimpleQueue[asyncio.AbstractEventLoop | Exception] = SimpleQueue()
+        self._join = start_thread(functools.partial(_run_loop, created.put), "ottla-client")
+        if isinstance(loop := created.get(), Exception):
+            raise loop
+        _started.add(self)
+        _watch_exit(os.getpid())
+        return loop
 
     def lose_thread(self) -> None:
         """Note in a forked process that the thread is missing."""
-        self._starting = threading.Lock()  # another thread may have held the old one
+        self._starting = native_lock()  # another thread may have held the old one
         if not self.stopped:
             self.stopped = self._lost_by_fork = True
+            _inherited.append((self._loop, [mirror._inner for mirror in self.mirrors]))
+            self._loop = None
             for mirror in list(self.mirrors):
-                mirror._drop_ahead()
+                mirror._after_fork()
 
     def stop(self) -> None:
         """End the loop and its thread. Idempotent."""
         with self._starting:
             self.stopped = True
             loop, self._loop = self._loop, None
-        if loop is not None and self._thread is not None:
+        if loop is not None and self._join is not None:
             loop.call_soon_threadsafe(loop.stop)
-            self._thread.join(STOP_TIMEOUT_S)
+            self._join(STOP_TIMEOUT_S)
 
+
+def _run_loop(publish: Callable[[asyncio.AbstractEventLoop | Exception], None]) -> None:
+    try:
+        loop = new_event_loop()  # in this thread, because gevent binds a selector to the thread that creates it
+    except Exception as error:
+        publish(error)
+        return
+    publish(loop)
+    try:
+        loop.run_forever()
+    finally:
+        for task in (left := asyncio.all_tasks(loop)):
+            task.cancel()
+        if left:
+            loop.run_until_complete(asyncio.wait(left, timeout=STOP_TIMEOUT_S / 2))
+        # A closed TLS connection keeps its socket until the peer's close_notify arrives. No public call lists these.
+        for transport in list(getattr(loop, "_transports", {}).values()):
+            transport.abort()
+        loop.run_until_complete(loop.shutdown_asyncgens())
+        loop.close()
+
+
+def _submit(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> "Future[T]":
+    """Do what ``asyncio.run_coroutine_threadsafe`` does, which cannot wake a greenlet."""
+    future: Future[T] = Future()
+    task: asyncio.Task[T] | None = None
+
+    def begin(finish: Callable[[Any], object]) -> None:
+        nonlocal task
+        task = loop.create_task(work)
+        task.add_done_callback(finish)
+
+    def pass_on_cancellation(done: "Future[T]") -> None:
+        if done.cancelled():
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(lambda: task and task.cancel())
+
+    future.add_done_callback(pass_on_cancellation)
+    loop.call_soon_threadsafe(begin, in_callers_thread(functools.partial(_resolve, future)))
+    return future
+
+
+def _resolve(future: "Future[T]", task: "asyncio.Task[T]") -> None:
+    error = None if task.cancelled() else task.exception()
+    if task.cancelled():
+        future.cancel()
+    if not future.set_running_or_notify_cancel():
+        return
+    if error is None:
+        future.set_result(task.result())
+    else:
+        future.set_exception(error)
+
+
+async def _on_behalf_of(caller: threading.Thread, make: Callable[[], Awaitable[T]]) -> T:
+    calling_thread.set(caller)
+    return await make()
+
+
+# --- forks and exit ---------------------------------------------------------------------------------------------------
 
 _started: "weakref.WeakSet[LoopThread]" = weakref.WeakSet()
+_inherited: list[object] = []
+"""The parent's loops and objects in a forked process. Freeing them would run their clean-up on the parent's sockets."""
 
 
 def _after_fork() -> None:
@@ -146,12 +221,29 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork)
 
 
+@functools.cache
+def _watch_exit(process: int) -> None:
+    """Register ``_before_exit``, once in each process."""
+    atexit.register(_before_exit)
+    if (multiprocessing := sys.modules.get("multiprocessing.util")) is not None:
+        multiprocessing.Finalize(None, _before_exit, exitpriority=0)  # its forked processes skip ``atexit``
+
+
+def _before_exit() -> None:
+    for background in list(_started):
+        for mirror in [] if background.stopped else list(background.mirrors):
+            mirror._before_exit()
+
+
 def _created_before_fork() -> OttlaError:
     return OttlaError(
-        "this client was first used in another process, before a fork.",
+        "this consumer, queue, table or transaction was created in another process, before a fork.",
         code="OTTLA-OTHER-LOOP",
-        hint="Call ottla.client.sync.connect in the new process. With gunicorn --preload, do it in post_fork.",
+        hint="Create it in the new process. The client and its producers work there as they are.",
     )
+
+
+# --- callbacks --------------------------------------------------------------------------------------------------------
 
 
 class CallbackThread:
@@ -164,7 +256,8 @@ class CallbackThread:
     def __init__(self) -> None:
         self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._thread: threading.Thread | None = None
-        self._starting = threading.Lock()
+        self._join: Callable[[float], object] | None = None
+        self._starting = native_lock()
         self._stopped = False
         self._turn: asyncio.Lock | None = None
         self._running: asyncio.Future[_Outcome] | None = None  # the current call, even if its caller was cancelled
@@ -216,12 +309,12 @@ class CallbackThread:
         with self._starting:
             if self._stopped:
                 raise OttlaError("the consumer is closed.", code="OTTLA-CLOSED")
-            if self._thread is None:
-                self._thread = threading.Thread(target=self._run, name="ottla-callbacks", daemon=True)
-                self._thread.start()
+            if self._join is None:
+                self._join = start_thread(self._run, "ottla-callbacks")
             self._calls.put(work)
 
     def _run(self) -> None:
+        self._thread = threading.current_thread()
         while (work := self._calls.get()) is not None:
             work()
 
@@ -237,32 +330,45 @@ class CallbackThread:
     def stop(self) -> None:
         """End the thread after its current function, without waiting for that. Idempotent."""
         with self._starting:
-            thread = None if self._stopped else self._thread
+            join = None if self._stopped else self._join
             self._stopped = True
-        if thread is not None:
+        if join is not None:
             self._calls.put(None)
             if self._running is None:
-                thread.join(STOP_TIMEOUT_S)
+                join(STOP_TIMEOUT_S)
 
 
 _Outcome = tuple[Any, Exception | None]
 
 
-def _is_in_loop() -> bool:
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return False
-    return True
+# --- calls in an event loop -------------------------------------------------------------------------------------------
 
 
-def _refuse_in_loop() -> None:
-    if not _is_in_loop():
-        return
-    raise OttlaError(
-        "the blocking SDK was called from a coroutine, whose event loop it would block.",
-        code="OTTLA-BLOCKING-IN-LOOP",
-        hint="Use ottla.client instead, or a thread: await asyncio.to_thread(...).",
+def _check_blocking(*, is_own_loop: bool) -> None:
+    """Refuse a call in a running event loop if an ``async def`` makes it, or if it would wait for itself.
+
+    Other code cannot await. A notebook runs its cells in an event loop, and uvicorn imports the application in one.
+    """
+    frame: FrameType | None = sys._getframe()
+    while frame is not None and frame.f_globals.get("__name__", "").startswith("ottla.client."):
+        frame = frame.f_back
+    code = None if frame is None else frame.f_code
+    is_module = code is not None and code.co_name == "<module>"  # a cell with ``await`` is compiled as a coroutine
+    is_coroutine = code is not None and code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR)
+    if is_own_loop or (is_coroutine and not is_module):
+        raise OttlaError(
+            "the blocking SDK was called from a coroutine, whose event loop it would block.",
+            code="OTTLA-BLOCKING-IN-LOOP",
+            hint="Use ottla.client instead, or a thread: await asyncio.to_thread(...).",
+        )
+    if code is not None and not is_module and not hasattr(builtins, "__IPYTHON__"):
+        _warn_of_blocking(code.co_qualname, code.co_filename)
+
+
+@functools.cache
+def _warn_of_blocking(function: str, file: str) -> None:
+    log.warning(
+        "%s (%s) calls the blocking SDK, which blocks the running event loop. Use ottla.client.", function, file
     )
 
 

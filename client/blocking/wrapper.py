@@ -37,8 +37,15 @@ class BlockingWrapper:
         self._background = background
         background.mirrors.add(self)
 
-    def _drop_ahead(self) -> None:
-        """Drop the records that were fetched from the event loop's thread."""
+    def _move_to(self, inner: Any, background: LoopThread) -> None:
+        """Continue with another object and thread, in a forked process."""
+        BlockingWrapper.__init__(self, inner, background)
+
+    def _after_fork(self) -> None:
+        """Called in a forked process, which must not get the records that the parent has fetched."""
+
+    def _before_exit(self) -> None:
+        """Called when the program ends while the client is open."""
 
     def __enter__(self) -> Self:
         self._background.run(self._inner.__aenter__)

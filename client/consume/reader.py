@@ -270,15 +270,28 @@ class RecordReader:
             await self.turn()
         return record
 
-    async def turn(self) -> None:
-        """Open the next batch. Waits for it without a timeout. Raises as ``Fetcher.next`` and ``open`` do.
+    async def poll(self, timeout_s: float | None) -> ConsumerRecord[Any, Any] | None:
+        """Return the next record, or None if there is none within ``timeout_s``."""
+        if timeout_s is None:
+            return await self.next()
+        deadline_s = self._clock.monotonic() + timeout_s
+        while (record := self.take()) is None:
+            if not await self.turn(max(0.0, deadline_s - self._clock.monotonic())):
+                break
+        return record
+
+    async def turn(self, timeout_s: float | None = None) -> bool:
+        """Open the next batch. Returns False after ``timeout_s``. Raises as ``Fetcher.next`` and ``open`` do.
 
         Before a batch with schemas is read, this fetches them. If that fails, the next call tries again.
         """
         if not self._unlearnt:
             self.free_batch()
-            self.open(await self._fetcher.next(None))
+            if (fetched := await self._fetcher.next(timeout_s)) is None:
+                return False
+            self.open(fetched)
         await self.learn()
+        return True
 
     def free_batch(self) -> None:
         """Forget the batch whose records have all been returned, if memory is limited."""

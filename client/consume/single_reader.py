@@ -45,12 +45,14 @@ class Loop:
 class ReaderGuard:
     """The guard of one consumer. Use it as a context manager around each wait for records.
 
-    If ``may_be_taken`` is True, another task may be reading: call ``check`` before reading a record.
+    If ``may_be_taken`` is True, another task may be reading: call ``check`` before reading a record. ``on_left`` is
+    called at the moment when a task leaves its loop, before the task can catch the exception that has ended the loop.
     """
 
-    __slots__ = ("_loop", "_waits", "may_be_taken")
+    __slots__ = ("_loop", "_on_left", "_waits", "may_be_taken")
 
-    def __init__(self) -> None:
+    def __init__(self, on_left: Callable[[], object] = lambda: None) -> None:
+        self._on_left = on_left
         self.may_be_taken = True
         self._waits = False
         self._loop: Loop | None = None
@@ -70,7 +72,7 @@ class ReaderGuard:
         """Return the generator that ``begin`` makes for a new loop. The generator must call ``enter`` with the loop."""
         loop = Loop()
         generator = begin(loop)
-        loop.generator = weakref.ref(generator)
+        loop.generator = weakref.ref(generator, lambda _: self._on_left())
         return generator
 
     def enter(self, loop: Loop) -> None:

@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any
 
 from ottla.log.environment.randomness import new_id
@@ -57,7 +57,7 @@ class ConsumerMembership:
 
     def start(self) -> None:
         """Start to join the group."""
-        for work, name in ((self._beat(), "heartbeats"), (self._reconcile(), "partitions")):
+        for work, name in ((self._beat, "heartbeats"), (self._reconcile, "partitions")):
             self._tasks.append(asyncio.create_task(self._guarded(work), name=f"ottla-group-{name}"))
 
     def heartbeat_soon(self) -> None:
@@ -82,9 +82,9 @@ class ConsumerMembership:
                         request, ConsumerGroupHeartbeatResponse, timeout_s=LEAVE_TIMEOUT_S
                     )
 
-    async def _guarded(self, work: Coroutine[Any, Any, None]) -> None:
+    async def _guarded(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         try:
-            await work
+            await work()
         except CallbackFailed as error:
             self._reader.end(error)
             await self._reader.give_up()

@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import logging
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from contextvars import ContextVar
@@ -18,9 +19,12 @@ from ..consume.options import ConsumerOptions, PartitionState, consumer_closed
 from ..consume.reader import Decoding, RecordReader
 from ..consume.unfinished_records import UnfinishedRecords
 from ..errors import CommitUnknown, OttlaError
+from ..holders import Holder
 from .commits import CommitFailed, Commits, MemberIdentity, NoCommits, OffsetAndMetadata, commit_in_transaction
 from .membership import Membership, PartitionNames, RebalanceListener
 from .options import GroupOptions, OnPartitions
+
+log = logging.getLogger("ottla.client")
 
 # --- records consumed in a transaction --------------------------------------------------------------------------------
 # They are committed together with the transaction, or returned again.
@@ -174,10 +178,48 @@ class GroupPartitions:
         self.rewound_from: dict[TopicPartition, int | None] = {}  # the positions before the last abort
         self.last_commit_error: OttlaError | None = None
         self.failure: CallbackFailed | None = None
+        self.watches_holder = True
+        self._holder: Holder | None = None  # of the unfinished records
         self._slow = False  # whether the handler exceeds max_poll_interval_s, so that all partitions are held back
         self._in_transit: set[TopicPartition] = set()  # being assigned or revoked, and held back until that is done
 
     # --- the handler -------------------------------------------------------------------------------------------------
+
+    def hand_to(self, holder: Holder | None) -> None:
+        """Note who has received the unfinished records, or that nobody has any."""
+        self._holder = holder if self.watches_holder else None
+
+    def note_cancellation(self) -> None:
+        """Count the unfinished records as interrupted if their task is being cancelled."""
+        if self._holder is not None:
+            self._holder.note_cancellation()
+
+    def finish_at_close(self) -> None:
+        """Count the unfinished records as finished, unless their holder was interrupted or still works on them."""
+        self.note_cancellation()
+        self.rewind_interrupted()
+        if self._holder is None or self._holder.has_finished():
+            self.unfinished.show_done()
+
+    def rewind_interrupted(self) -> None:
+        """Return the unfinished records again if their holder was interrupted. An open transaction decides itself."""
+        if self._holder is None or self.consumed is not None or (error := self._holder.interruption) is None:
+            return
+        if (rewound := self.rewind()) and isinstance(error, Exception):
+            log.error("The handler of %s has failed, so the group reads it again.", rewound[0], exc_info=error)
+
+    def rewind(self) -> list[str]:
+        """Make the unfinished records the next to be read. Returns the first of each partition, for a message."""
+        partitions = list(self.fetcher.partitions.values())
+        self.take_back(partitions)
+        rewound = []
+        for partition in partitions:
+            if (offset := self.unfinished.first_of(partition.key)) is not None:
+                self.fetcher.seek(partition, Offset(offset))
+                rewound.append(f"{partition.topic}-{partition.number} at offset {offset}")
+        self._holder = None
+        self.unfinished.finish()
+        return rewound
 
     def handler_is_back(self) -> None:
         """Note that the handler requests more records, so its previous ones are finished."""
@@ -225,6 +267,7 @@ class GroupPartitions:
         options = self._options
         while True:
             await asyncio.sleep(options.commit_interval_s)
+            self.rewind_interrupted()  # a rebalance would wait for them
             self._check_handler()
             if self.auto_commit:
                 await self.try_commit(self.finished(self.fetcher.partitions), options.commit_timeout_s)
@@ -250,6 +293,7 @@ class GroupPartitions:
             raise consumer_closed()
         if self.consumed is not None:
             raise OttlaError("the consumer is part of another open transaction.", code="OTTLA-TXN-BUSY")
+        self.rewind_interrupted()
         if self.unfinished.is_at_mark() and not self._has_caught_up():
             raise OttlaError(
                 "the last transaction was aborted, so the consumer will return its records again.",

@@ -40,9 +40,7 @@ from ottla.log.batch.compression import Compression
 from ottla.log.model import ProducerIdAndEpoch, TopicIdPartition
 
 from ..errors import BufferFull, DeliveryTimeout
-from ..metrics import ProducerCounters
 from .encoding import EncodedColumns
-from .transactional_id import CurrentTransaction
 
 # --- batches and partition queues -------------------------------------------------------------------------------------
 
@@ -674,6 +672,7 @@ class DeliveryProgress:
     def __init__(self) -> None:
         self._changed = asyncio.Event()
         self._turn = asyncio.Lock()
+        self.held_back = 0  # the calls that wait for space in the buffer
 
     def note(self) -> None:
         """Note that a batch is resolved."""
@@ -686,6 +685,7 @@ class DeliveryProgress:
 
     async def with_backpressure(self, send: "Callable[[], asyncio.Future[T]]", timeout_s: float) -> "asyncio.Future[T]":
         """Call ``send`` until it raises BufferFull no more, and return its result. Raises DeliveryTimeout."""
+        self.held_back += 1
         try:
             async with asyncio.timeout(timeout_s), self._turn:  # in the order of the calls
                 while True:
@@ -697,6 +697,13 @@ class DeliveryProgress:
             raise DeliveryTimeout(
                 f"the producer's buffer was full for {timeout_s:g} s; the record was never sent."
             ) from None
+        finally:
+            self.held_back -= 1
+
+    async def until_buffered(self) -> None:
+        """Wait until the calls that wait for space now have got it, or have failed."""
+        async with self._turn:
+            pass
 
 
 # --- results ----------------------------------------------------------------------------------------------------------
@@ -729,37 +736,6 @@ class SharedResult:
         if not self._left:
             self.future.set_result(None)
 
-    def set_exception(self, error: Exception) -> None:
-        """Note that one of the batches has failed."""
-        self.future.set_exception(error)
-
-    def exception(self) -> BaseException | None:
-        """Return the error, which asyncio then does not report."""
-        return self.future.exception()
-
 
 SendWaiter = asyncio.Future[Any] | SharedResult
 """The object to which a producer reports the outcome of a record."""
-
-
-class FailureReporter:
-    """Resolves the futures of records that were not stored, and counts them."""
-
-    def __init__(self, tally: ProducerCounters, transaction: CurrentTransaction | None = None) -> None:
-        self._tally = tally
-        self._transaction = transaction
-
-    def report(self, futures: Sequence[SendWaiter | None], error: Exception) -> None:
-        """Fail these futures. None stands for a record whose outcome another future reports.
-
-        In a transaction they all get its first error.
-        """
-        self._tally.failed += len(futures)
-        if self._transaction is not None:
-            error = self._transaction.fail(error)
-        for future in futures:
-            if future is not None and not future.done():
-                future.set_exception(error)
-                if self._transaction is not None:
-                    # The transaction raises it, so asyncio need not warn that it was never retrieved.
-                    future.exception()

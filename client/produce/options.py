@@ -3,7 +3,7 @@
 import math
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, Literal
 
 from ottla.log.batch.compression import Compression
 from ottla.log.environment.clock import Clock
@@ -33,6 +33,8 @@ class ProducerOptions:
     * ``delivery_timeout_s``: the time after which a record's future fails with DeliveryTimeout.
     * ``partitioner``: the function that chooses the partition of records with a key.
     * ``wait_for_space``: retry while the leader's disk is full. With False, such records fail at once.
+    * ``on_error``: records of ``send_nowait`` that fail are always logged. With "raise", the next ``flush`` or the end
+      of the block also raises DeliveryFailed.
     """
 
     acks: str | int = "all"
@@ -46,6 +48,7 @@ class ProducerOptions:
     max_in_flight: int = 5
     partitioner: Partitioner = partition_for_key
     wait_for_space: bool = True
+    on_error: Literal["log", "raise"] = "log"
 
     @property
     def acks_number(self) -> int:
@@ -69,6 +72,8 @@ class ProducerOptions:
             raise ConfigError(f"compression is {self.compression!r}.", hint=f"Give one of {names}.")
         if self.idempotent not in (None, True, False):
             raise ConfigError(f"idempotent is {self.idempotent!r}.", hint="Set it to True or False, or leave it out.")
+        if self.on_error not in ("log", "raise"):
+            raise ConfigError(f"on_error is {self.on_error!r:.100}.", hint='Give "log" or "raise".')
         if not callable(self.partitioner):
             raise ConfigError(f"partitioner is {self.partitioner!r}.", hint="Give a function of a key and a count.")
         for name in NUMBERS:

@@ -19,12 +19,12 @@ from .accumulator import (
     RECORD_OVERHEAD_BYTES,
     Accumulator,
     DeliveryProgress,
-    FailureReporter,
     SendWaiter,
     SharedResult,
     smallest_batch_bytes,
 )
 from .encoding import EncodedColumns
+from .failures import FailureReporter
 from .options import ProducerOptions
 from .partitioner import RecentKeys, StickyChoice
 from .sender import ProducerBatch, unsent
@@ -359,7 +359,7 @@ class Staging:
                 await self._progress.wait()
                 continue
             except Exception as error:  # only this record is faulty, or the partitioner failed for it
-                self._failures.report(record.waiters, error)
+                self._failures.report(topic.name, record.waiters, error)
             self.held_bytes -= topic.staged.popleft().cost
         self._wake()
 
@@ -368,5 +368,5 @@ class Staging:
         while topic.staged:
             record = topic.staged.popleft()
             self.held_bytes -= record.cost
-            self._failures.report(record.waiters, error)
+            self._failures.report(topic.name, record.waiters, error)
         self._progress.note()

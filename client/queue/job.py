@@ -15,6 +15,7 @@ from ottla.protocol.jobs import ACK, REJECT, RENEW, RETRY, TakeResult
 
 from ..cluster.metadata import Cluster
 from ..errors import ConfigError, TopicNotFound
+from ..handlers import describe
 from ..records import ConsumerRecord, K, V
 
 log = logging.getLogger("ottla.client")
@@ -76,6 +77,9 @@ class Settles(Protocol):
 
     async def settle(self, job: "Job[Any, Any]", how: str, delay_ms: int | None, reason: str) -> None:
         """Return when the cluster has committed it. Raises LockLost."""
+
+    def interrupted(self, job: "Job[Any, Any]", error: BaseException) -> None:
+        """Note that a cancellation has ended the job's block, so that the job is released."""
 
 
 class JobFields(Generic[K, V]):
@@ -213,7 +217,8 @@ class Job(JobFields[K, V]):
             await self.ack()
             return False
         if not isinstance(error, Exception):
-            return False  # the queue gives back what it has when it is left
+            self._settles.interrupted(self, error)
+            return False
         await self.failed(error)
         return True
 
@@ -271,15 +276,6 @@ class JobInThread(Job[Any, Any]):
                 except Exception as error:
                     errors.append(error)
         return errors[0] if errors else None
-
-
-def describe(error: BaseException, *, named: bool = True) -> str:
-    """Return the message of any exception, with ``named`` behind the name of its type."""
-    try:
-        text = str(error)
-    except Exception:
-        text = "(its message cannot be shown)"
-    return f"{type(error).__name__}: {text}".removesuffix(": ") if named else text
 
 
 def delay_ms_of(delay_s: float | timedelta | None) -> int | None:

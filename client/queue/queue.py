@@ -2,8 +2,9 @@
 
 import asyncio
 import logging
+import weakref
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import nullcontext, suppress
 from functools import partial
 from math import inf
@@ -18,11 +19,14 @@ from ..consume.arguments import GroupStart, start_of
 from ..consume.reader import Decoding, decoded
 from ..durations import Duration
 from ..errors import LockLost, OttlaError, TopicNotFound, error_for
+from ..handlers import Around, describe, with_hook
+from ..holders import Holder, current_holder
 from ..records import K, V
 from ..serializers import UndecodableRecord
-from .job import AcquiredJob, Job, QueueTopic, describe
+from ..signals import stopped_by_sigterm
+from .job import AcquiredJob, Job, QueueTopic
 from .job_fetcher import OnAcknowledged
-from .runner import GRACE_S, JobSource, Outcomes, Runner, grace_of, run_options, stopped_by_sigterm
+from .runner import GRACE_S, JobSource, Outcomes, Runner, grace_of, run_options
 from .shared_fetcher import QueueCallbacks, SharedFetcher, SharedFetchers
 
 log = logging.getLogger("ottla.client")
@@ -74,7 +78,7 @@ class Queue(Generic[K, V]):
         self._ready: deque[Job[K, V]] = deque()
         self._waiting: deque[asyncio.Future[Job[K, V] | None]] = deque()
         self._in_progress: dict[Job[K, V], float] = {}  # and since when
-        self._current: Job[K, V] | None = None  # of an ``async for`` loop
+        self._holders: dict[Job[K, V], Holder] = {}  # of the jobs of loops, and of interrupted blocks
         self._failure: OttlaError | None = None
         self._renewing: asyncio.Task[None] | None = None
         self._opening: asyncio.Task[None] | None = None
@@ -136,13 +140,11 @@ class Queue(Generic[K, V]):
         if self._closed or self._fetcher is None:
             return
         self._closed = True
-        if (
-            self._current is not None
-            and self._current in self._in_progress
-            and (kind is None or issubclass(kind, Exception))
-        ):
-            how = ACK if kind is None else RETRY
-            self._acknowledge(self._current, how, None, "" if error is None else describe(error))
+        for holder in self._holders.values():
+            holder.note_cancellation()
+            if error is not None and (holder.is_caller() or holder.has_finished()):
+                holder.interrupt(error)
+        self._settle_held(finishes=kind is None)
         for job in self._jobs():
             self._acknowledge(job, GIVE_BACK)
         self._ready.clear()
@@ -320,18 +322,53 @@ class Queue(Generic[K, V]):
                 self._acknowledge(job, GIVE_BACK)
             raise
 
-    def __aiter__(self) -> Self:
-        return self
+    def __aiter__(self) -> AsyncIterator[Job[K, V]]:
+        jobs = _JobLoop(self)
+        weakref.finalize(jobs, self._note_cancellations).atexit = False  # before the task can catch the cancellation
+        return jobs
 
-    async def __anext__(self) -> Job[K, V]:
-        """Return the next job, and acknowledge the one before unless it was settled. Raises as ``take`` does."""
-        if (before := self._current) is not None and not before.settled:
-            self._current = None
-            self._finish(before)
-        self._current = job = await self._next_job()
-        if job is None:
+    def _note_cancellations(self) -> None:
+        for holder in list(self._holders.values()):
+            if holder.is_caller():
+                holder.note_cancellation()
+
+    def __anext__(self) -> Coroutine[Any, Any, Job[K, V]]:
+        """Return the next job, and acknowledge the caller's last one unless it was settled. Raises as ``take`` does."""
+        # The holder is the caller, and not the short task in which ``asyncio.wait_for`` may run the coroutine.
+        holder = current_holder()
+        self._settle_held(finishes=True)
+        return self._next_for(holder)
+
+    async def _next_for(self, holder: Holder) -> Job[K, V]:
+        if (job := await self._next_job()) is None:
             raise StopAsyncIteration
+        self._holders[job] = holder
         return job
+
+    def interrupted(self, job: Job[Any, Any], error: BaseException) -> None:
+        self._holders.setdefault(job, current_holder()).interrupt(error)
+
+    def _settle_held(self, *, finishes: bool) -> None:
+        """Release the jobs whose holders were interrupted. With ``finishes``, acknowledge those that are finished."""
+        for job, holder in list(self._holders.items()):
+            if job.settled:
+                pass
+            elif (error := holder.interruption) is not None:
+                self._release(job, error, goes_on=not (holder.has_ended or self._closed or self._stopped))
+            elif finishes and holder.has_finished():
+                self._finish(job)
+            else:
+                continue
+            del self._holders[job]
+
+    def _release(self, job: Job[K, V], error: BaseException, *, goes_on: bool) -> None:
+        """Release an interrupted job. If its worker goes on, as after a timeout of its own, the attempt counts."""
+        if isinstance(error, Exception) or goes_on:
+            if not self._closed:
+                log.error("%r was interrupted, and is tried again.", job, exc_info=error)
+            self._acknowledge(job, RETRY, None, describe(error))
+        else:
+            self._acknowledge(job, GIVE_BACK)
 
     def _finish(self, job: Job[K, V]) -> None:
         """Acknowledge a job without waiting for the response. A lost lock is only logged."""
@@ -391,6 +428,7 @@ class Queue(Generic[K, V]):
         locks_s: dict[Job[K, V], float] = {}
         while True:
             now_s = clock.monotonic()
+            self._settle_held(finishes=False)
             self._give_back_unused(now_s)
             self._limit_drain(now_s)
             held = self._jobs()
@@ -447,6 +485,7 @@ class Queue(Generic[K, V]):
         limit: int | None = None,
         stop_on_sigterm: bool = False,
         grace_s: Duration = GRACE_S,
+        around: Around[Job[K, V]] | None = None,
     ) -> None:
         """Call ``handler`` with each job, for up to ``concurrency`` jobs at a time, until stopped or cancelled.
 
@@ -457,8 +496,12 @@ class Queue(Generic[K, V]):
 
         After ``stop``, running jobs have ``grace_s`` to end. With ``stop_on_sigterm`` that signal calls ``stop``, and a
         second one ends the grace period.
+
+        ``around`` is called with each job, and returns a context manager. The handler runs in its block, in the same
+        thread or task. An exception of the hook fails the job.
         """
-        runner = Runner(self._source, handler, run_options(handler, concurrency, timeout_s, grace_s, rate, limit))
+        hooked = with_hook(handler, around)
+        runner = Runner(self._source, hooked, run_options(concurrency, timeout_s, grace_s, rate, limit))
         loop = asyncio.get_running_loop()
 
         def stop(seconds: float | None) -> None:
@@ -503,3 +546,13 @@ class Queue(Generic[K, V]):
                 waiting.set_result(None)
         for runner in self._runners:
             runner.stop(seconds)
+
+
+class _JobLoop(AsyncIterator[Job[K, V]]):
+    """An ``async for`` over a queue. This object ends at the moment when the loop is left."""
+
+    def __init__(self, queue: Queue[K, V]) -> None:
+        self._queue = queue
+
+    def __anext__(self) -> Coroutine[Any, Any, Job[K, V]]:
+        return self._queue.__anext__()

@@ -10,27 +10,23 @@ import inspect
 import logging
 import os
 import signal
-import threading
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass
-from datetime import timedelta
 from math import inf
-from queue import SimpleQueue
 from time import monotonic
 from typing import Any, NamedTuple
 
-from ..durations import Duration, seconds_of
+from ..durations import Duration, seconds_from_zero, seconds_of
 from ..errors import ConfigError, LockLost, OttlaError
-from .job import Job, JobInThread, describe
+from ..handlers import TURN_S, HandlerThreads, Outcome, completed, describe, end_if_forked, is_async, needs_await
+from .job import Job, JobInThread
 
 log = logging.getLogger("ottla.client")
 
 GRACE_S = 25.0
 """Kubernetes kills a process 30 s after SIGTERM, so unfinished jobs are given back before that."""
 CONCURRENCY_MAX = 10_000
-TURN_S = 0.005
-"""After handlers have kept the event loop for this long, it gets to send acknowledgements and to notice signals."""
 TURNS = 4
 CANCEL_S = 6.0
 """How long handlers have to clean up after their cancellation."""
@@ -64,7 +60,6 @@ class Outcomes:
 
 
 def run_options(
-    handler: object,
     concurrency: int,
     timeout_s: Duration | None,
     grace_s: Duration,
@@ -72,7 +67,6 @@ def run_options(
     limit: int | None,
 ) -> RunOptions:
     """Check the arguments of ``Queue.run``. Raises ConfigError."""
-    check_handler(handler)
     if isinstance(concurrency, bool) or not isinstance(concurrency, int) or not 0 < concurrency <= CONCURRENCY_MAX:
         raise ConfigError(f"concurrency is {concurrency!r:.100}.", hint="Give a number from 1 to 10,000.")
     if rate is not None and (isinstance(rate, bool) or not isinstance(rate, int | float) or not 0 < rate < 1e9):
@@ -85,38 +79,11 @@ def run_options(
 
 def grace_of(grace_s: Duration) -> float:
     """Return a grace period, which may be 0, in seconds. Raises ConfigError."""
-    return seconds_of("grace_s", grace_s) if grace_s not in (0, "0", "0s", timedelta(0)) else 0.0
-
-
-def check_handler(handler: object) -> None:
-    """Refuse what cannot handle a job. Raises ConfigError."""
-    if not callable(handler):
-        raise ConfigError(f"the handler is {handler!r:.100}.", hint="Give a function that takes a job.")
-    if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
-        raise ConfigError("the handler is a generator, so a call would do nothing.", hint="Remove its yield.")
-
-
-def needs_await(result: object) -> bool:
-    """Return whether the result of a handler still has the work to do. Raises TypeError if nothing would do it."""
-    if inspect.isgenerator(result) or inspect.isasyncgen(result):
-        raise TypeError("the handler has returned a generator, whose body has not run")
-    return inspect.isawaitable(result)
-
-
-def end_if_forked(pid: int, error: BaseException | None) -> None:
-    """End a process that a handler has forked, and that has left the handler. It must not settle or take jobs."""
-    if os.getpid() != pid:
-        code = error.code or 0 if isinstance(error, SystemExit) else int(error is not None)
-        os._exit(code if isinstance(code, int) else 1)
+    return seconds_from_zero("grace_s", grace_s)
 
 
 class NotBegun(Exception):
     """A handler of Ottla's own could not begin its job, which is given back."""
-
-
-def is_async(handler: object) -> bool:
-    """Return whether a call of the handler only creates a coroutine."""
-    return inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(type(handler).__call__)
 
 
 class JobSource(NamedTuple):
@@ -141,7 +108,7 @@ class Runner:
         self._source = source
         self._handler = handler
         self._options = options
-        self._threads = None if is_async(handler) else _Threads()
+        self._threads = None if is_async(handler) else HandlerThreads()
         self._loop = asyncio.get_running_loop()
         self._task = asyncio.current_task()
         self._cancels = 0 if self._task is None else self._task.cancelling()
@@ -304,7 +271,7 @@ class Runner:
             has_succeeded.set_result(is_ok and not job.settled)  # a handler that called retry() returns, too
 
         error: Exception | None = RuntimeError()
-        thread: asyncio.Future[_Outcome] | None = None
+        thread: asyncio.Future[Outcome] | None = None
         try:
             if self._threads is None:
                 error = await self._awaited(self._handler, job, self._options.timeout_s)
@@ -351,15 +318,14 @@ class Runner:
 
     async def _completed(self, call: Callable[[AnyJob], Any], job: AnyJob) -> None:
         try:
-            result = await call(job)
-            while result is not None and needs_await(result) and inspect.iscoroutine(result):  # a forgotten await
-                result = await result
+            if (result := await call(job)) is not None and needs_await(result) and inspect.iscoroutine(result):
+                await completed(result)
         except BaseException as error:
             end_if_forked(self._pid, error)
             raise
         end_if_forked(self._pid, None)
 
-    async def _in_thread(self, outcome: "asyncio.Future[_Outcome]", job: AnyJob) -> Exception | None:
+    async def _in_thread(self, outcome: "asyncio.Future[Outcome]", job: AnyJob) -> Exception | None:
         limit_s, began_s = self._options.timeout_s, self._loop.time()
         is_late = not (await asyncio.wait([outcome], timeout=limit_s))[0]
         if is_late:
@@ -405,111 +371,3 @@ def _has_changed(clean: contextvars.Context) -> bool:
 
 def _has_default_ctrl_c() -> bool:
     return signal.getsignal(signal.SIGINT) is signal.default_int_handler
-
-
-# --- threads ---------------------------------------------------------------------------------------------------------
-
-_Outcome = tuple[Any, BaseException | None]
-
-
-class _Threads:
-    """Calls functions in as many threads as there are calls.
-
-    They are daemon threads, unlike those of an executor, so a handler that hangs does not keep the process from ending.
-    """
-
-    def __init__(self) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-        self._count = self._busy = 0
-
-    def call(self, function: Callable[[AnyJob], object], job: AnyJob) -> "asyncio.Future[_Outcome]":
-        """Begin a call. The future has its result and its exception."""
-        outcome: asyncio.Future[_Outcome] = self._loop.create_future()
-        context = contextvars.copy_context()
-
-        def call() -> None:
-            pid = os.getpid()
-            try:
-                result = context.run(function, job)
-                found: _Outcome = result if needs_await(result) else None, None
-            except BaseException as error:
-                found = None, error
-            end_if_forked(pid, found[1])
-            with suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(self._returned, outcome, found)
-
-        if self._busy == self._count:
-            threading.Thread(target=self._serve, name="ottla-job", daemon=True).start()
-            self._count += 1
-        self._busy += 1
-        self._calls.put(call)
-        return outcome
-
-    def _serve(self) -> None:
-        while (call := self._calls.get()) is not None:
-            call()
-            del call  # it has the job
-
-    def _returned(self, outcome: "asyncio.Future[_Outcome]", found: _Outcome) -> None:
-        self._busy -= 1
-        outcome.set_result(found)
-
-    def close(self) -> None:
-        """End the threads after their calls."""
-        for _ in range(self._count):
-            self._calls.put(None)
-
-
-# --- signals ---------------------------------------------------------------------------------------------------------
-
-
-class _Sigterm:
-    """The handler of SIGTERM for all queues of the process that have requested it."""
-
-    def __init__(self) -> None:
-        self.stops: list[Callable[[float | None], None]] = []
-        self.previous: Any = signal.SIG_DFL
-        self.count = 0
-
-    def __call__(self, number: int, frame: object) -> None:
-        self.count += 1
-        if self.count > 1:  # so that a third signal ends a process whose event loop is blocked
-            signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        for stop in list(self.stops):
-            stop(None if self.count == 1 else 0.0)
-
-    def restore(self) -> None:
-        """Give the signal back to the handler that had it before."""
-        signal.signal(signal.SIGTERM, signal.SIG_DFL if self.previous is None else self.previous)
-
-    def after_fork(self) -> None:
-        """Let SIGTERM end a forked process, as ``multiprocessing`` expects."""
-        if self.stops:
-            self.stops = []
-            self.restore()
-
-
-_sigterm = _Sigterm()
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_sigterm.after_fork)
-
-
-@contextmanager
-def stopped_by_sigterm(stop: Callable[[float | None], None]) -> Iterator[None]:
-    """Call ``stop`` with None at the first SIGTERM, and with a grace period of 0 at the second. Raises ConfigError."""
-    if threading.current_thread() is not threading.main_thread():
-        raise ConfigError("only the main thread gets signals.", hint="Call queue.stop() from your signal handler.")
-    if not _sigterm.stops:
-        _sigterm.count = 0
-        _sigterm.previous = signal.signal(signal.SIGTERM, _sigterm)
-    elif _sigterm.count:
-        stop(None)
-    _sigterm.stops.append(stop)
-    try:
-        yield
-    finally:
-        if stop in _sigterm.stops:  # not so after a fork
-            _sigterm.stops.remove(stop)
-            if not _sigterm.stops:
-                _sigterm.restore()

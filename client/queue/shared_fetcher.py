@@ -95,7 +95,7 @@ class LockRenewalThread(threading.Thread):
             return
         self._logged_s = time.monotonic()
         frames = traceback.extract_stack(sys._current_frames().get(self._loop_thread))
-        own = [index for index, frame in enumerate(frames) if frame.name == "_completed"]
+        own = [index for index, frame in enumerate(frames) if frame.name in ("_completed", "completed")]
         locations = frames[own[-1] + 1 :] if own else []
         names = [f"{frame.name} ({frame.filename}:{frame.lineno})" for frame in (locations or frames[-1:])]
         log.warning(

@@ -12,7 +12,7 @@ import msgspec
 
 from ottla.client import Client, GroupConsumer, OttlaError, TopicNotFound
 from ottla.client.cluster.tasks import CallbackFailed
-from ottla.client.group_consumer import has_backlog, has_unfinished, stable_offsets
+from ottla.client.group_consumer import hand_records_on, has_backlog, has_unfinished, stable_offsets
 from ottla.client.records import TopicPartitionKey
 from ottla.client.schemas.readable import JsonRow, Readable, ReadableCodec
 from ottla.client.table_headers import BLOBS, QUOTED, UNSET
@@ -52,6 +52,7 @@ class BatchReader:
         bytes_max = max(READ_BYTES, sink.batch_bytes)
         self._batches = consumer.column_batches(sink.batch_records, sink.batch_s, max_bytes=bytes_max)
         self._bytes_max = sink.batch_bytes
+        hand_records_on(consumer)
         self.buffered: Sequence[Columns] = ()  # fetched, but not returned yet
         self.is_fetching = False  # then all records that were returned are committed
 

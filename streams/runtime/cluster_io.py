@@ -16,7 +16,7 @@ from ottla.client import (
     Transaction,
     TransactionAborted,
 )
-from ottla.client.group_consumer import is_at_end, uncommitted_offsets
+from ottla.client.group_consumer import hand_records_on, is_at_end, uncommitted_offsets
 from ottla.client.records import TopicPartitionKey
 
 from ..dsl.topic_codecs import TopicCodec, learn
@@ -38,6 +38,7 @@ class GroupInputs:
         self._consumer = consumer
         self._codecs = codecs
         self._read: InputBatch | None = None  # its schemas are not known yet
+        hand_records_on(consumer)
         self._columns = consumer.columns(RECORDS_AT_ONCE)
 
     async def read(self) -> Sequence[InputBatch]:

@@ -1,4 +1,4 @@
-"""A client of the blocking SDK in a forked process reports the mistake at once, or works if it was not used before."""
+"""A blocking client and its producers connect anew in a forked process. Its consumers refuse to work there."""
 
 import subprocess
 import sys
@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 
 MADE = """
@@ -15,14 +16,14 @@ from ottla.client.errors import OttlaError
 client = ottla.connect(sys.argv[1])
 """
 USED = """
-producer = client.producer()
-for value in (b"a", b"b"):
+producer = client.producer(value=str)
+for value in ("a", "b"):
     producer.send("forked", value)
 reader, member = client.consumer("forked"), client.consumer("forked", group=sys.argv[2])
 next(reader), next(member)
 def work():
-    for use in (lambda: producer.send("forked", b"c"), lambda: producer.send_nowait("forked", b"c"),
-                lambda: next(reader), lambda: next(member), client.admin.list_topics, client.producer):
+    print(producer.send("forked", "c").topic, client.admin.describe_topic("forked").name, flush=True)
+    for use in (lambda: next(reader), lambda: next(member)):
         try:
             use()
         except OttlaError as error:
@@ -59,12 +60,51 @@ def servers() -> Iterator[LocalCluster]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("fork", [MULTIPROCESSING, PRELOADED])
-@pytest.mark.parametrize(("use", "printed"), [(USED, ["OTTLA-OTHER-LOOP"] * 6), (UNUSED, ["forked"])])
+@pytest.mark.parametrize(("use", "printed"), [(USED, ["forked"] * 2 + ["OTTLA-OTHER-LOOP"] * 2), (UNUSED, ["forked"])])
 def test_a_client_after_a_fork(servers: LocalCluster, fork: str, use: str, printed: list[str]) -> None:
     command = [sys.executable, "-W", "ignore", "-c", MADE + use + fork, ",".join(servers), str(len(fork))]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert done.stdout.split() == printed, done.stderr
-    assert done.returncode == 0
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+BUFFERED = """
+import multiprocessing, os, sys, threading
+import ottla.client.sync as ottla
+topic = sys.argv[2]
+producer = ottla.connect(sys.argv[1]).producer(value=str, linger_ms=600_000)
+assert threading.active_count() == 1, "a module that only creates a producer starts no thread"
+producer.send_nowait(topic, "flushed")
+producer.flush()
+producer.send_nowait(topic, "buffered")
+assert producer.metrics().records_sent == 2
+def work(name, then=None):
+    producer.send_nowait(topic, name)  # with no flush
+    if then:
+        fork(then)
+def fork(*arguments):
+    if topic == "multiprocessing":
+        child = multiprocessing.get_context("fork").Process(target=work, args=arguments)
+        child.start()
+        child.join()
+    elif os.fork():
+        os.wait()
+    else:
+        work(*arguments)
+        sys.exit()
+fork("child", "grandchild")
+producer.send_nowait(topic, "parent")
+"""
+
+
+@pytest.mark.parametrize("topic", ["multiprocessing", "fork"])
+def test_each_process_sends_its_own_records_once(servers: LocalCluster, topic: str) -> None:
+    command = [sys.executable, "-W", "ignore", "-c", BUFFERED, ",".join(servers), topic]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+    with sync.connect(servers) as client, client.consumer(topic, value=str) as consumer:
+        stored = [record.value for record in consumer.read_to_end()]
+    assert stored == ["flushed", "grandchild", "child", "buffered", "parent"]
 
 
 OF_ASYNCIO = """

@@ -42,10 +42,11 @@ PAIRS = [
 ]
 NOT_FOR_USERS = {
     consumer.Consumer: {"take_back", "decode_elsewhere", "stretches_to_end", "limit_memory"}
-    | {"continue_at", "leader_epoch", "failure"},
-    group_consumer.GroupConsumer: {"take_lease", "lease_moved", "show", "decode_elsewhere", "take_part"},
+    | {"continue_at", "leader_epoch", "failure", "take_records"},
+    group_consumer.GroupConsumer: {"take_lease", "lease_moved", "show", "decode_elsewhere", "take_part"}
+    | {"handler_failed", "commit_finished"},
     producer.Producer: {"encoded", "send_encoded", "encoded_columns", "send_encoded_columns"},
-    queue.Queue: {"settle"},
+    queue.Queue: {"settle", "interrupted"},
     transaction.Transaction: {"encoded", "send_encoded", "encoded_columns", "send_encoded_columns"},
 }
 SECONDS_MAX = 120
@@ -265,7 +266,7 @@ def test_a_record_that_is_revoked_while_the_handler_advances_to_it_is_handled_or
         return lease
 
     background = SimpleNamespace(run=run, call_soon=lambda call: None, mirrors=set())
-    consumer = GroupConsumer(SimpleNamespace(lease_moved=None), background)
+    consumer = GroupConsumer(SimpleNamespace(lease_moved=None, take_lease=print), background)
     handled = []
     with contextlib.suppress(LookupError):
         while True:

@@ -1,4 +1,4 @@
-"""A program that ends before its records are acknowledged says how many there are."""
+"""A program that ends before its records are acknowledged flushes them, or says how many are lost."""
 
 import subprocess
 import sys
@@ -6,7 +6,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
+from tests.nobody import NOBODY
 
 BLOCKING = """
 import sys
@@ -41,9 +43,22 @@ def stderr_of(program: str, servers: LocalCluster) -> str:
     return done.stderr
 
 
-@pytest.mark.parametrize("program", [BLOCKING, ASYNCIO, ASYNCIO + "gc.collect()", FORKED])
+@pytest.mark.parametrize("program", [ASYNCIO, ASYNCIO + "gc.collect()"])
 def test_lost_records_are_counted_once(servers: LocalCluster, program: str) -> None:
     assert stderr_of(program, servers).count(LOST) == 1
+
+
+@pytest.mark.parametrize("program", [BLOCKING, FORKED])
+def test_records_that_cannot_be_flushed_at_exit_are_counted_once(program: str) -> None:
+    impatient = "import ottla.client.producer\nottla.client.producer.CANCELLED_FLUSH_S = 0.1\n"
+    assert stderr_of(impatient + program, [NOBODY]).count(LOST) == 1
+
+
+def test_a_blocking_producer_flushes_at_exit(servers: LocalCluster) -> None:
+    by_name = [address.replace("127.0.0.1", "localhost") for address in servers]  # which needs a thread to resolve
+    assert stderr_of(BLOCKING.replace("forgotten", "at-exit"), by_name) == ""
+    with sync.connect(servers) as client, client.consumer("at-exit") as consumer:
+        assert sorted(record.value for record in consumer.read_to_end()) == [b"0", b"1", b"2", b"3", b"4"]
 
 
 @pytest.mark.long

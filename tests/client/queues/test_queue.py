@@ -255,6 +255,5 @@ def test_a_blocking_worker_uses_threads_and_loops(servers):
 def end_when(over, queue):
     """End ``run`` from another thread, as Ctrl-C would."""
     assert over.wait(SECONDS_MAX)
-    for task in queue._background.call(asyncio.all_tasks):
-        if task.get_coro().__name__ == "run":
-            queue._background.call_soon(task.cancel)
+    for runner in queue._inner._runners:
+        queue._background.call_soon(runner._task.cancel)

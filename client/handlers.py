@@ -1,0 +1,203 @@
+"""Calls the handlers that users give to ``run`` of a queue or a consumer, with their hooks."""
+
+import asyncio
+import contextvars
+import inspect
+import os
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, ExitStack, closing, suppress
+from time import monotonic
+from typing import Any, TypeVar
+
+from .errors import ConfigError
+from .native_threads import SimpleQueue, start_thread
+
+T = TypeVar("T")
+
+TURN_S = 0.005
+"""After handlers have kept the event loop for this long, it gets to send acknowledgements and to notice signals."""
+
+Around = Callable[[T], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
+"""A hook: it returns the context manager in whose block the handler gets a job or record."""
+
+
+def check_handler(handler: object) -> None:
+    """Refuse what cannot handle a job or record. Raises ConfigError."""
+    if not callable(handler):
+        raise ConfigError(f"the handler is {handler!r:.100}.", hint="Give a function that takes one job or record.")
+    if _is_generator(handler):
+        raise ConfigError("the handler is a generator, so a call would do nothing.", hint="Remove its yield.")
+
+
+def needs_await(result: object) -> bool:
+    """Return whether the result of a handler still has the work to do. Raises TypeError if nothing would do it."""
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError("the handler has returned a generator, whose body has not run")
+    return inspect.isawaitable(result)
+
+
+def end_if_forked(pid: int, error: BaseException | None) -> None:
+    """End a process that a handler has forked, and that has left the handler. It must not settle or take jobs."""
+    if os.getpid() != pid:
+        code = error.code or 0 if isinstance(error, SystemExit) else int(error is not None)
+        os._exit(code if isinstance(code, int) else 1)
+
+
+def is_async(handler: object) -> bool:
+    """Return whether a call of the handler only creates a coroutine."""
+    return inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(type(handler).__call__)
+
+
+def describe(error: BaseException, *, named: bool = True) -> str:
+    """Return the message of any exception, with ``named`` behind the name of its type."""
+    try:
+        text = str(error)
+    except Exception:
+        text = "(its message cannot be shown)"
+    return f"{type(error).__name__}: {text}".removesuffix(": ") if named else text
+
+
+async def completed(result: Any) -> None:
+    """Await the result of a handler, and any coroutine that it returns because of a forgotten ``await``."""
+    result = await result
+    while result is not None and needs_await(result) and inspect.iscoroutine(result):
+        result = await result
+
+
+def with_hook(handler: Callable[[T], object], around: Around[T] | None) -> Callable[[T], object]:
+    """Return a handler that runs in the block of ``around``, both in the same thread or task. Raises ConfigError."""
+    check_handler(handler)
+    if around is None:
+        return handler
+    if not callable(around) or is_async(around) or _is_generator(around):
+        hint = "Give a function of one argument with the decorator @contextmanager or @asynccontextmanager."
+        raise ConfigError(f"around is {around!r:.100}.", hint=hint)
+    if is_async(handler):
+        return _async_with_hook(handler, around)
+    if inspect.isasyncgenfunction(inspect.unwrap(around)):
+        raise ConfigError("around is async, but the handler is not.", hint="Use @contextmanager.")
+
+    async def finish(block: ExitStack, result: object) -> None:
+        with block:
+            await completed(result)
+
+    def call(item: T) -> object:
+        rest = None
+        with ExitStack() as block:
+            block.enter_context(around(item))  # type: ignore[arg-type]
+            if needs_await(result := handler(item)):  # as from a lambda
+                rest = finish(block.pop_all(), result)
+        return rest
+
+    return call
+
+
+def _async_with_hook(handler: Callable[[T], object], around: Around[T]) -> Callable[[T], object]:
+    async def call(item: T) -> None:
+        async with AsyncExitStack() as block:
+            if isinstance(hook := around(item), AbstractAsyncContextManager):
+                await block.enter_async_context(hook)
+            else:
+                block.enter_context(hook)
+            await completed(handler(item))
+
+    return call
+
+
+def _is_generator(function: object) -> bool:
+    return inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
+
+
+Outcome = tuple[Any, BaseException | None]
+"""What a handler has returned, if that must be awaited, and what it has raised."""
+
+
+class HandlerThreads:
+    """Calls functions in as many threads as there are calls.
+
+    They are daemon threads, unlike those of an executor, so a handler that hangs does not keep the process from ending.
+    """
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self._count = self._busy = 0
+
+    def call(self, function: Callable[[T], object], item: T) -> "asyncio.Future[Outcome]":
+        """Begin a call. The future has its result and its exception."""
+        outcome: asyncio.Future[Outcome] = self._loop.create_future()
+        context = contextvars.copy_context()
+
+        def call() -> None:
+            pid = os.getpid()
+            try:
+                result = context.run(function, item)
+                found: Outcome = result if needs_await(result) else None, None
+            except BaseException as error:
+                found = None, error
+            end_if_forked(pid, found[1])
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(self._returned, outcome, found)
+
+        if self._busy == self._count:
+            start_thread(self._serve, "ottla-job")
+            self._count += 1
+        self._busy += 1
+        self._calls.put(call)
+        return outcome
+
+    def _serve(self) -> None:
+        while (call := self._calls.get()) is not None:
+            call()
+            del call  # it has the record or job
+
+    def _returned(self, outcome: "asyncio.Future[Outcome]", found: Outcome) -> None:
+        self._busy -= 1
+        outcome.set_result(found)
+
+    def close(self) -> None:
+        """End the threads after their calls."""
+        for _ in range(self._count):
+            self._calls.put(None)
+
+
+async def run_handler(
+    take: Callable[[], Awaitable[T | None]],
+    handler: Callable[[T], object],
+    handled: Callable[[T, BaseException | None], None],
+) -> None:
+    """Call the handler with each record of ``take``, until that returns None or the handler raises an exception.
+
+    ``handled`` gets each record with that exception, or None. A handler that catches the cancellation of this call has
+    not finished its record.
+    """
+    caller = asyncio.current_task()
+    assert caller is not None
+    cancellations = caller.cancelling()
+
+    async def call(record: T, threads: HandlerThreads) -> None:
+        result, error = (handler(record), None) if is_coroutine else await asyncio.shield(threads.call(handler, record))
+        if error is not None:
+            raise error
+        if result is not None:
+            await completed(result)
+        if caller.cancelling() > cancellations:
+            raise asyncio.CancelledError
+
+    async def work(threads: HandlerThreads) -> None:
+        turn_ends_s = 0.0
+        while (record := await take()) is not None:
+            try:
+                await call(record, threads)
+            except BaseException as error:
+                handled(record, error)
+                raise
+            handled(record, None)
+            if monotonic() > turn_ends_s:  # a handler that never waits would stop heartbeats, commits and requests
+                await asyncio.sleep(0)
+                turn_ends_s = monotonic() + TURN_S
+
+    is_coroutine = is_async(handler)
+    with closing(HandlerThreads()) as threads:
+        # In a task of its own, the handler's timeouts and task groups do not count as cancellations of the caller.
+        await asyncio.create_task(work(threads), name="ottla-handler")

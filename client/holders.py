@@ -1,0 +1,147 @@
+"""Knows whether the task or thread that has received a record or job has finished it.
+
+A loop finishes a record by requesting the next one, or by leaving the consumer's block normally. But the block and the
+loop may be in different tasks: a web service opens the consumer at its start, reads in a background task, and cancels
+that at shutdown. So each record has a *holder*, and is finished only if its holder was not interrupted, and either is
+the caller or has returned.
+
+An exception that the holder itself catches around its loop looks like ``break``. ``GroupConsumer.run`` avoids that.
+"""
+
+import asyncio
+import threading
+import weakref
+from abc import ABC, abstractmethod
+from contextvars import ContextVar
+from typing import Any
+
+calling_thread: ContextVar[threading.Thread | None] = ContextVar("calling_thread", default=None)
+"""The thread of the blocking SDK's user that waits for the current task."""
+_reading_task: ContextVar[int] = ContextVar("reading_task", default=0)
+"""The id of the task that reads. Its children inherit it, as that of ``asyncio.wait_for(consumer.close(), 5)`` does."""
+
+
+class Holder(ABC):
+    """The task or thread that has received a record or job."""
+
+    __slots__ = ("_interruption",)
+
+    def __init__(self) -> None:
+        self._interruption: BaseException | None = None
+
+    @property
+    @abstractmethod
+    def has_ended(self) -> bool:
+        """Whether the task or thread has ended, in whatever way."""
+
+    @abstractmethod
+    def is_caller(self) -> bool:
+        """Return whether the current task acts for this task or thread."""
+
+    @abstractmethod
+    def _ending(self) -> BaseException | None:
+        """Return the exception with which the task or thread has ended, or None."""
+
+    def note_cancellation(self) -> None:  # noqa: B027
+        """Count a cancellation that is in progress as an interruption, even if the task will catch it."""
+
+    def interrupt(self, error: BaseException) -> None:
+        """Note that this exception has interrupted the work."""
+        self._interruption = error
+
+    @property
+    def interruption(self) -> BaseException | None:
+        """The cancellation or exception that has interrupted the work, or None."""
+        return self._ending() if self._interruption is None and self.has_ended else self._interruption
+
+    def has_finished(self) -> bool:
+        """Return whether the work is finished, now that the caller closes, or requests more."""
+        return self.interruption is None and (self.is_caller() or self.has_ended)
+
+
+def current_holder() -> Holder:
+    """Return the holder for what the caller receives now."""
+    thread = calling_thread.get()
+    return _TaskHolder() if thread is None else _ThreadHolder(thread)
+
+
+class _TaskHolder(Holder):
+    __slots__ = ("_cancellations", "_task")
+
+    def __init__(self) -> None:
+        self._interruption = None
+        self._task = task = _current_task()
+        self._cancellations = 0 if task is None else task.cancelling()
+        if _reading_task.get() != id(task):
+            _reading_task.set(id(task))
+
+    @property
+    def has_ended(self) -> bool:
+        return self._task is None or self._task.done()
+
+    def is_caller(self) -> bool:
+        return _reading_task.get() == id(self._task)
+
+    def _was_cancelled(self) -> bool:
+        return self._task is not None and self._task.cancelling() > self._cancellations
+
+    def note_cancellation(self) -> None:
+        if self._was_cancelled() and self.interruption is None:
+            self.interrupt(asyncio.CancelledError())
+
+    def _ending(self) -> BaseException | None:
+        if self._task is None:
+            return None
+        return asyncio.CancelledError() if self._task.cancelled() or self._was_cancelled() else self._task.exception()
+
+
+def _current_task() -> "asyncio.Task[Any] | None":
+    try:
+        return asyncio.current_task()
+    except RuntimeError:  # as in ``loop.run_until_complete(anext(consumer))``
+        return None
+
+
+class _ThreadHolder(Holder):
+    __slots__ = ("_thread",)
+
+    def __init__(self, thread: threading.Thread) -> None:
+        self._interruption = None
+        self._thread = thread
+        if thread is not threading.main_thread():
+            _watch_threads()
+
+    @property
+    def has_ended(self) -> bool:
+        try:
+            return not self._thread.is_alive()
+        except (AssertionError, RuntimeError):  # Python does not know the end of a thread that it has not started
+            return False
+
+    def is_caller(self) -> bool:
+        return self._thread is calling_thread.get()
+
+    def _ending(self) -> BaseException | None:
+        return _failed_threads.get(self._thread)
+
+
+_failed_threads: "weakref.WeakKeyDictionary[threading.Thread, BaseException]" = weakref.WeakKeyDictionary()
+
+
+class _ExceptHook:
+    """Wraps ``threading.excepthook``, the only place that tells a thread that failed from one that returned."""
+
+    def __init__(self) -> None:
+        self._previous = threading.excepthook
+
+    def __call__(self, failure: threading.ExceptHookArgs) -> None:
+        if failure.thread is not None:
+            # Not the exception itself, whose traceback would keep the thread alive.
+            kind = RuntimeError if issubclass(failure.exc_type, Exception) else SystemExit
+            _failed_threads[failure.thread] = kind(f"its thread ended with {failure.exc_type.__name__}")
+        self._previous(failure)
+
+
+def _watch_threads() -> None:
+    if not isinstance(threading.excepthook, _ExceptHook):
+        threading.excepthook = _ExceptHook()

@@ -1,0 +1,107 @@
+"""Threads of the operating system, also in a program that gevent has patched.
+
+There ``threading.Thread`` is a greenlet in the caller's thread. asyncio knows one running loop for each thread, so an
+event loop in a greenlet would make all other greenlets look like coroutines, and Django would refuse their queries.
+Heartbeats would also stop while another greenlet computes. So the SDK uses what gevent has replaced.
+"""
+
+import _queue
+import asyncio
+import sys
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import AbstractContextManager
+from functools import partial
+from typing import Any, ParamSpec, TypeVar
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+SimpleQueue = _queue.SimpleQueue
+"""The queue of the standard library. gevent replaces ``queue.SimpleQueue`` with one for greenlets."""
+KEEP_ALIVE_S = 86_400.0
+
+
+def _original(name: str) -> Any:
+    """Return the function of ``_thread`` that gevent has replaced, or None if it has not."""
+    monkey = sys.modules.get("gevent.monkey")
+    is_patched = monkey is not None and monkey.is_module_patched("threading")
+    return monkey.get_original("_thread", name) if monkey is not None and is_patched else None
+
+
+def native_lock() -> AbstractContextManager[Any]:
+    """Return a lock for threads. Its holder must not wait for a greenlet."""
+    return (_original("allocate_lock") or threading.Lock)()
+
+
+def start_thread(function: Callable[[], object], name: str) -> Callable[[float], object]:
+    """Call a function in a new daemon thread. Returns a function that waits for its end, with a timeout in seconds."""
+    if (start := _original("start_new_thread")) is None:
+        thread = threading.Thread(target=function, name=name, daemon=True)
+        thread.start()
+        return thread.join
+    running = _original("allocate_lock")()
+    running.acquire()
+
+    def run() -> None:
+        try:
+            function()
+        finally:
+            running.release()
+
+    start(run, ())
+    return lambda timeout_s: running.acquire(timeout=timeout_s)
+
+
+def in_callers_thread(finish: Callable[[T], object]) -> Callable[[T], object]:
+    """Return a function that another thread calls once, to ``finish`` something for which the caller waits.
+
+    Under gevent the waiter is a greenlet, which only its own thread can wake. The timer tells that thread's hub that
+    it has something to wait for; it would raise LoopExit otherwise.
+    """
+    if "gevent.monkey" not in sys.modules or _original("allocate_lock") is None:
+        return finish
+    gevent = sys.modules["gevent"]
+    hub_loop = gevent.get_hub().loop
+    timer = hub_loop.timer(KEEP_ALIVE_S, KEEP_ALIVE_S)
+    timer.start(lambda: None)
+
+    def in_hub(outcome: T) -> None:
+        timer.close()
+        gevent.spawn(finish, outcome)  # a future's callbacks may block, which the hub must not
+
+    return partial(hub_loop.run_callback_threadsafe, in_hub)
+
+
+class _ThreadPerCall(ThreadPoolExecutor):
+    """The default executor of a client's event loop, which resolves host names and hashes passwords.
+
+    The standard one would use greenlets under gevent, and refuses work during the flush at the program's exit.
+    """
+
+    def submit(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> "Future[T]":
+        future: Future[T] = Future()
+        finish: Callable[[Callable[[], object]], object] = asyncio.get_running_loop().call_soon_threadsafe
+
+        def call() -> None:
+            try:
+                outcome = partial(future.set_result, function(*args, **kwargs))
+            except BaseException as error:
+                outcome = partial(future.set_exception, error)
+            try:
+                finish(outcome)
+            except RuntimeError:  # the loop is closed, and nobody waits
+                return
+
+        future.set_running_or_notify_cancel()
+        start_thread(call, "ottla-lookup")
+        return future
+
+
+def new_event_loop() -> asyncio.AbstractEventLoop:
+    """Create the event loop of the calling thread, which ``start_thread`` has started."""
+    loop = asyncio.new_event_loop()
+    loop.set_default_executor(_ThreadPerCall())
+    asyncio.set_event_loop(loop)
+    return loop

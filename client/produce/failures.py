@@ -1,0 +1,115 @@
+"""Reports the records that a producer could not store: in their futures, its metrics, the log, and ``flush``.
+
+An error that ``send`` raises has reached its caller. Whether anybody looks at the future of ``send_nowait`` is unknown,
+so such a failure is *unraised*: it is logged, and with ``on_error="raise"`` the next ``flush`` raises it.
+"""
+
+import asyncio
+import logging
+import weakref
+from collections.abc import Sequence
+from typing import Any
+
+from ottla.log.environment.clock import Clock
+
+from ..errors import DeliveryFailed
+from ..handlers import describe
+from ..metrics import ProducerCounters
+from .accumulator import SendWaiter, SharedResult
+from .transactional_id import CurrentTransaction
+
+log = logging.getLogger("ottla.client")
+
+LOG_INTERVAL_S = 10.0
+"""Failures of one topic and kind are logged at most this often, with their number."""
+
+
+class FailureReporter:
+    """The failures of one producer. In a transaction, the first one aborts it, and its block raises that."""
+
+    def __init__(self, tally: ProducerCounters, clock: Clock, transaction: CurrentTransaction | None = None) -> None:
+        self._tally = tally
+        self._clock = clock
+        self._transaction = transaction
+        self._raised: weakref.WeakSet[asyncio.Future[Any]] = weakref.WeakSet()
+        self._fresh: list[tuple[asyncio.Future[Any], str, int, Exception]] = []
+        self._logged_s: dict[tuple[str, type], float] = {}
+        self._unlogged: dict[tuple[str, type], tuple[int, Exception]] = {}
+        self._last: tuple[str, Exception] | None = None
+        self._unraised = 0
+        self.flushed = 0  # the unraised failures that a flush has raised; it never exceeds ``_unraised``
+        self.logs = True
+
+    def report(self, topic: str, waiters: Sequence[SendWaiter | None], error: Exception) -> None:
+        """Fail these waiters. None stands for a record whose outcome the next waiter reports."""
+        self._tally.failed += len(waiters)
+        if self._transaction is not None:
+            error = self._transaction.fail(error)
+        count = 0
+        for waiter in waiters:
+            count += 1
+            if waiter is None:
+                continue
+            future = waiter.future if isinstance(waiter, SharedResult) else waiter
+            if not future.done():
+                future.set_exception(error)
+                future.exception()  # asyncio would log a traceback for each record
+            if self._transaction is None:
+                self._fresh.append((future, topic, count, error))
+            count = 0
+        if self._fresh:
+            asyncio.get_running_loop().call_soon(self._sort_fresh)  # after the tasks that await these futures
+
+    def note_raised(self, future: "asyncio.Future[Any]") -> None:
+        """Note that ``send`` has raised the error of this future."""
+        self._raised.add(future)
+
+    def refuse(self, topic: str, count: int, error: Exception) -> None:
+        """Report records of the blocking ``send_nowait`` that have failed before they were buffered."""
+        self._tally.refused += count
+        self._note_unraised(topic, count, error)
+
+    def _sort_fresh(self) -> None:
+        fresh, self._fresh = self._fresh, []
+        for future, topic, count, error in fresh:
+            if future not in self._raised:
+                self._note_unraised(topic, count, error)
+
+    def _note_unraised(self, topic: str, count: int, error: Exception) -> None:
+        self._unraised += count
+        self._last = topic, error
+        kind = str(topic), type(error)
+        earlier, _ = self._unlogged.get(kind, (0, error))
+        self._unlogged[kind] = earlier + count, error
+        if not earlier:
+            wait_s = self._logged_s.get(kind, -LOG_INTERVAL_S) + LOG_INTERVAL_S - self._clock.monotonic()
+            asyncio.get_running_loop().call_later(max(0.0, wait_s), self._log, kind)
+
+    def _log(self, kind: tuple[str, type]) -> None:
+        if (found := self._unlogged.pop(kind, None)) is not None and self.logs:
+            self._logged_s[kind] = self._clock.monotonic()
+            log.error("%s for %s failed: %s", _records(found[0]), kind[0], describe(found[1]))
+
+    async def log_all(self) -> None:
+        """Log the failures that are not logged yet."""
+        try:
+            if self._fresh:
+                await asyncio.sleep(0)
+        finally:
+            for kind in list(self._unlogged):
+                self._log(kind)
+
+    def check(self, flushed_before: int) -> None:
+        """Raise DeliveryFailed for the unraised failures after those that were flushed when the caller began.
+
+        So all tasks that flush at the same time learn of a failure, and not only the first.
+        """
+        self.flushed = self._unraised
+        if self._last is not None and (count := self._unraised - flushed_before):
+            topic, error = self._last
+            message = f"{_records(count)} failed. The last one was for {topic}: {describe(error)}"
+            raise DeliveryFailed(message, count) from error
+
+
+def _records(count: int) -> str:
+    return "1 record" if count == 1 else f"{count} records"

@@ -1,0 +1,191 @@
+"""The blocking SDK works under gevent and in a notebook, and ``run`` of both SDKs ends cleanly on a signal."""
+
+import asyncio
+import signal
+import subprocess
+import sys
+
+import pytest
+from jupyter_client.manager import start_new_kernel
+
+from ottla.client import sync
+from ottla.client.testing import cluster
+
+SECONDS_MAX = 120
+
+
+@pytest.fixture(scope="module")
+def servers():
+    with cluster(num_partitions=1) as running:
+        yield running
+
+
+def command(program, servers, *arguments):
+    by_name = ",".join(servers).replace("127.0.0.1", "localhost")
+    return [sys.executable, "-W", "ignore", "-c", program, by_name, *arguments]
+
+
+# --- gevent -----------------------------------------------------------------------------------------------------------
+
+PATCH = "from gevent import monkey; monkey.patch_all()\n"
+MODULE = """
+import asyncio, os, sys
+import ottla.client.sync as ottla
+topic = sys.argv[2]
+client = ottla.connect(sys.argv[1])
+producer = client.producer(linger_ms=0)
+producer.send(topic, b"first")
+"""
+FORK = "if pid := os.fork():\n    sys.exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))\n"
+REQUESTS = """
+import gevent
+def request(number):
+    producer.send(topic, b"sent")
+    producer.send_nowait(topic, b"future").result()
+    assert asyncio._get_running_loop() is None, "Django would refuse its queries"
+gevent.joinall([gevent.spawn(request, number) for number in range(50)], raise_error=True)
+
+with ottla.connect(sys.argv[1]) as second, second.consumer(topic, start=101) as waiting:
+    reader = gevent.spawn(next, waiting)
+    gevent.idle()  # the reader waits, and must let this greenlet run
+    producer.send(topic, b"last")
+    assert reader.get().value == b"last"
+
+assigned = []
+with client.consumer(topic, group=topic, on_assigned=lambda _: assigned.append(consumer.committed())) as consumer:
+    consumer.run(lambda record: record.offset == 101 and consumer.stop())
+assert assigned
+with client.queue(topic, group=topic + "-jobs") as queue:
+    queue.run(lambda job: producer.send(topic + "-done", job.value), limit=102)
+print(queue.outcomes.done)
+producer.send_nowait(topic, b"at exit")
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("topic", ["patched", "preloaded"])
+def test_greenlets_share_a_client(servers, topic):
+    """gunicorn --preload imports the application, forks, and patches only then."""
+    program = (PATCH + MODULE if topic == "patched" else MODULE + FORK + PATCH) + REQUESTS
+    done = subprocess.run(command(program, servers, topic), capture_output=True, text=True, timeout=SECONDS_MAX)
+    assert (done.returncode, done.stdout, done.stderr) == (0, "102\n", "")
+    with sync.connect(servers) as client, client.consumer(topic) as consumer:
+        assert len(list(consumer.read_to_end())) == 103
+
+
+# --- event loops of others --------------------------------------------------------------------------------------------
+
+
+@pytest.mark.long
+def test_the_cells_of_a_notebook_share_a_client(servers, tmp_path, monkeypatch):
+    for variable in ("IPYTHONDIR", "JUPYTER_RUNTIME_DIR"):
+        monkeypatch.setenv(variable, str(tmp_path))
+    cells = [
+        f"import asyncio, ottla.client.sync as ottla\nclient = ottla.connect({list(servers)})",
+        "def send(value):\n    with client.producer() as producer:\n        producer.send('cells', value)\nsend(b'a')",
+        "await asyncio.sleep(0)\nprint(client.consumer('cells', group='cells').poll(60).value)\nclient.close()",
+    ]
+    manager, kernel = start_new_kernel(startup_timeout=SECONDS_MAX)
+    messages = []
+    try:
+        for cell in cells:
+            reply = kernel.execute_interactive(cell, timeout=SECONDS_MAX, output_hook=messages.append)
+            assert reply["content"]["status"] == "ok", reply["content"]
+    finally:
+        kernel.stop_channels()
+        manager.shutdown_kernel(now=True)
+    assert "".join(each["content"]["text"] for each in messages if each["msg_type"] == "stream") == "b'a'\n"
+
+
+async def test_a_plain_function_in_an_event_loop_works_and_is_named_once(servers, caplog):
+    def helper():
+        with sync.connect(servers) as client:
+            return client.admin.list_topics()
+
+    assert helper() == await asyncio.to_thread(helper)
+    [warning] = caplog.messages
+    assert "helper" in warning
+
+
+# --- signals ----------------------------------------------------------------------------------------------------------
+
+BLOCKING = """
+import os, sys
+import ottla.client.sync as ottla
+def handle(record):
+    if record.offset == 3:
+        print("handling", flush=True)
+        sys.stdin.readline()
+with ottla.connect(sys.argv[1]) as client, client.consumer("signals", group=sys.argv[2]) as consumer:
+    stop = consumer.stop
+    consumer.stop = lambda: (stop(), os.write(1, b"stopping\\n"))
+    try:
+        consumer.run(handle)
+    except KeyboardInterrupt:
+        pass
+"""
+ASYNCIO = """
+import asyncio, os, sys
+import ottla.client as ottla
+async def handle(record):
+    if record.offset == 3:
+        is_readable = asyncio.Event()
+        asyncio.get_running_loop().add_reader(0, is_readable.set)
+        print("handling", flush=True)
+        await is_readable.wait()
+async def main():
+    async with ottla.connect(sys.argv[1]) as client, client.consumer("signals", group=sys.argv[2]) as consumer:
+        stop = consumer.stop
+        consumer.stop = lambda: (stop(), os.write(1, b"stopping\\n"))
+        try:
+            await consumer.run(handle)
+        except asyncio.CancelledError:
+            pass
+asyncio.run(main())
+"""
+
+
+@pytest.fixture(scope="module")
+def records(servers):
+    with sync.connect(servers) as client, client.producer() as producer:
+        producer.send_columns("signals", [b"v"] * 10)
+
+
+@pytest.mark.usefixtures("records")
+@pytest.mark.parametrize("sdk", ["blocking", "asyncio"])
+@pytest.mark.parametrize(("how", "code", "offset"), [("SIGTERM", 0, 4), ("twice", 143, 3), ("Ctrl-C", 0, 3)])
+def test_run_commits_only_finished_records_after_a_signal(servers, sdk, how, code, offset):
+    group = f"{sdk}-{how}"
+    default_ctrl_c = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)\n"
+    program = command(default_ctrl_c + (BLOCKING if sdk == "blocking" else ASYNCIO), servers, group)
+    with subprocess.Popen(program, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as worker:
+        try:
+            assert worker.stdout.readline() == "handling\n"
+            worker.send_signal(signal.SIGINT if how == "Ctrl-C" else signal.SIGTERM)
+            if how != "Ctrl-C":
+                assert worker.stdout.readline() == "stopping\n"
+                worker.send_signal(signal.SIGTERM) if how == "twice" else worker.stdin.close()
+            assert worker.wait(SECONDS_MAX) == code
+        finally:
+            worker.kill()
+    with sync.connect(servers) as client:
+        found = client.admin.describe_group(group)
+    assert ([each.committed for each in found.partitions], list(found.members)) == ([offset], [])
+
+
+@pytest.mark.usefixtures("records")
+def test_run_leaves_sigterm_to_a_web_server(servers):
+    def of_server(number, frame):
+        pass
+
+    def handle(record):
+        seen.append(signal.getsignal(signal.SIGTERM))
+        consumer.stop()
+
+    seen, before = [], signal.signal(signal.SIGTERM, of_server)
+    try:
+        with sync.connect(servers) as client, client.consumer("signals", group="server") as consumer:
+            consumer.run(handle)
+    finally:
+        signal.signal(signal.SIGTERM, before)
+    assert seen == [of_server]

@@ -1,0 +1,168 @@
+"""A job whose task was cancelled or has failed is delivered again, and hooks run around each job."""
+
+import asyncio
+import threading
+from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
+
+import pytest
+
+import ottla.client as ottla
+from ottla.client import sync
+from ottla.client.testing import cluster
+
+from .test_queue import SECONDS_MAX, put
+
+
+@pytest.fixture(scope="module")
+def servers():
+    with cluster() as running:
+        yield running
+
+
+@pytest.fixture
+async def client(servers):
+    async with asyncio.timeout(SECONDS_MAX), ottla.connect(servers) as connected:
+        yield connected
+
+
+@pytest.fixture
+async def topic(client, request):
+    name = "".join(filter(str.isalnum, request.node.name))
+    await put(client, name, b"first", partitions=1)
+    return name
+
+
+async def next_delivery(client, topic):
+    """Return the value and attempt of the next job. It is a later one if the first was acknowledged."""
+    async with client.producer() as producer:
+        await producer.send(topic, b"later")
+    async with client.queue(topic, group=topic) as queue, await queue.take() as job:
+        return job.value, job.attempt
+
+
+@pytest.mark.parametrize("in_block", [False, True])
+@pytest.mark.parametrize("awaits", [False, True])
+async def test_a_lifespan_gives_back_the_job_in_progress(client, topic, in_block, awaits):
+    has_begun = asyncio.Event()
+
+    async def work():
+        async for job in queue:
+            async with job if in_block else nullcontext():
+                has_begun.set()
+                await asyncio.Event().wait()
+
+    async with client.queue(topic, group=topic) as queue:
+        task = asyncio.create_task(work())
+        await has_begun.wait()
+        task.cancel()
+        if awaits:
+            await asyncio.wait([task])
+    await asyncio.wait([task])
+    assert await next_delivery(client, topic) == (b"first", 1)
+
+
+async def test_the_job_of_a_failed_task_is_retried_while_the_queue_is_open(client, topic, caplog):
+    async def work():
+        async for _ in queue:
+            raise LookupError("no such customer")
+
+    async with client.queue(topic, group=topic) as queue:
+        await asyncio.gather(work(), return_exceptions=True)
+        assert (await queue.take()).attempt == 2
+    assert "no such customer" in caplog.text
+
+
+@pytest.mark.parametrize("form", ["loop", "take"])
+async def test_a_timeout_around_a_job_costs_it_an_attempt(client, topic, form):
+    async with client.queue(topic, group=topic) as queue:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None) as timeout:
+                if form == "take":
+                    async with await queue.take():
+                        timeout.reschedule(0)
+                        await asyncio.Event().wait()
+                async for _ in queue:
+                    timeout.reschedule(0)
+                    await asyncio.Event().wait()
+        assert (await anext(queue)).attempt == 2
+
+
+async def test_one_loop_does_not_acknowledge_the_job_of_another(client, topic):
+    has_begun = asyncio.Event()
+
+    async def work():
+        async for _ in queue:
+            has_begun.set()
+            await asyncio.Event().wait()
+
+    async with client.queue(topic, group=topic) as queue, client.producer() as producer:
+        task = asyncio.create_task(work())
+        await has_begun.wait()
+        await producer.send(topic, b"second")
+        assert (await anext(queue)).value == b"second"
+    task.cancel()
+    await asyncio.wait([task])
+    assert await next_delivery(client, topic) == (b"first", 1)
+
+
+async def test_break_in_another_task_acknowledges_the_job(client, topic):
+    async def work():
+        async for _ in queue:
+            break
+
+    async with client.queue(topic, group=topic) as queue:
+        await asyncio.create_task(work())
+    assert await next_delivery(client, topic) == (b"later", 1)
+
+
+async def test_the_job_of_a_failed_thread_is_retried(servers, client, topic, monkeypatch):
+    monkeypatch.setattr(threading, "excepthook", lambda _: None)
+
+    def serve():
+        with sync.connect(servers) as blocking, blocking.queue(topic, group=topic) as queue:
+            thread = threading.Thread(target=lambda: [1 / 0 for _ in queue])
+            thread.start()
+            thread.join()
+
+    await asyncio.to_thread(serve)
+    assert await next_delivery(client, topic) == (b"first", 2)
+
+
+async def test_an_async_hook_sees_each_attempt_and_its_exception(client, topic):
+    events = []
+
+    @asynccontextmanager
+    async def around(job):
+        try:
+            yield
+        except LookupError:
+            events.append(f"{job.attempt} failed")
+            raise
+        events.append(f"{job.attempt} done")
+
+    async def handle(job):
+        if job.attempt == 1:
+            raise LookupError
+
+    async with client.queue(topic, group=topic) as queue:
+        await queue.run(handle, around=around, limit=2, concurrency=1)
+    assert events == ["1 failed", "2 done"]
+
+
+async def test_a_hook_runs_in_the_thread_of_its_handler_and_can_fail_the_job(servers, topic):
+    local, seen = threading.local(), []
+
+    @contextmanager
+    def around(job):
+        local.connection = job.attempt
+        yield
+        if job.attempt == 1:
+            raise ConnectionError("the commit failed")
+
+    def serve():
+        with sync.connect(servers) as blocking, blocking.queue(topic, group=topic) as queue:
+            queue.run(lambda job: seen.append(local.connection), around=around, limit=2, concurrency=1)
+            return queue.outcomes
+
+    outcomes = await asyncio.to_thread(serve)
+    assert (seen, outcomes.failed, outcomes.done) == ([1, 2], 1, 1)
