@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from ottla.client import Codec
 from ottla.client.records import timestamp_error
+from ottla.client.serializers import JsonCodec
 
 from ..awaitables import refuse_awaitables, synchronous
 from ..rows import InputBatch, Rows, TimedBatch
@@ -132,7 +133,8 @@ class SourceStep(PlainStep):
 
 def _decoder(codec: Codec[Any]) -> UserFunction:
     """Return the function that decodes. Only that of a codec which is not built in may return an awaitable."""
-    return codec.decode if format_of(codec) else synchronous(codec.decode, "a codec")
+    is_built_in = isinstance(codec, JsonCodec) or format_of(codec)
+    return codec.decode if is_built_in else synchronous(codec.decode, "a codec")
 
 
 def unless_none(function: UserFunction, column: Sequence[Any]) -> UserFunction:
