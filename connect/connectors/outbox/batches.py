@@ -52,16 +52,15 @@ class OutboxTable(ABC):
         if not await self._execute(f"SELECT id FROM {table} ORDER BY id LIMIT 1"):  # an idle relay never writes
             return None
         claimed = f"FROM {table} WHERE batch > 0 ORDER BY batch LIMIT 1"
-        if not (found := await self._execute(f"SELECT batch, relay {claimed}")):
-            first = f"SELECT id, {SIZE} AS size FROM {table} ORDER BY id LIMIT {BATCH_ROWS}"
-            summed = f"SELECT id, sum(size) OVER (ORDER BY id) - size AS bytes_before FROM ({first}) AS first_rows"
-            last = f"SELECT max(id) FROM ({summed}) AS summed WHERE bytes_before < {BATCH_BYTES}"
-            await self._execute(
-                f"UPDATE {table} SET batch = {new.batch}, relay = {self._literal(new.relay)} "
-                f"WHERE id <= ({last}) AND (SELECT batch {claimed}) IS NULL",
-                is_claim=True,
-            )
-            found = await self._execute(f"SELECT batch, relay {claimed}")
+        first = f"SELECT id, {SIZE} AS size FROM {table} ORDER BY id LIMIT {BATCH_ROWS}"
+        summed = f"SELECT id, sum(size) OVER (ORDER BY id) - size AS bytes_before FROM ({first}) AS first_rows"
+        last = f"SELECT max(id) FROM ({summed}) AS summed WHERE bytes_before < {BATCH_BYTES}"
+        await self._execute(
+            f"UPDATE {table} SET batch = {new.batch}, relay = {self._literal(new.relay)} "
+            f"WHERE id <= ({last}) AND (SELECT batch {claimed}) IS NULL",
+            is_claim=True,
+        )
+        found = await self._execute(f"SELECT batch, relay {claimed}")
         return BatchClaim(*found[0]) if found else None
 
     async def rows(self, batch: int) -> tuple[list[Any], bool]:
