@@ -19,6 +19,7 @@ nav:
   - index.md
   - Guides:
       - guides/python.md
+      - guides/web-services.md
       - guides/tables.md
       - guides/groups.md
       - guides/queues.md
@@ -40,6 +41,7 @@ nav:
       - reference/cli.md
       - reference/configuration.md
       - reference/python-api.md
+      - reference/sdk-rules.md
       - reference/typed-records.md
       - reference/http.md
       - reference/kafka.md

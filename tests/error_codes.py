@@ -34,7 +34,7 @@ OTTLA-NOT-COORDINATOR. Clients retry these automatically:
 SENTENCES: dict[str, tuple[str, str]] = {
     # ours
     "CONSUMER-BUSY OTHER-LOOP": (
-        "Two tasks share a consumer, or two event loops or processes share a client.",
+        "Two tasks share a consumer, two event loops share a client, or a forked process uses its parent's consumer.",
         "Create one for each.",
     ),
     "ADDRESS-CHANGED": (
@@ -106,7 +106,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "`ottla produce` cannot read a record. Nothing was sent, unless the message says so.",
         "Correct it.",
     ),
-    "BLOCKING-IN-LOOP": ("A coroutine called `ottla.client.sync`.", "Use `ottla.client` there."),
+    "BLOCKING-IN-LOOP": ("An `async def` called `ottla.client.sync`.", "Use `ottla.client` there."),
     "BUFFER-FULL": ("The producer's buffer is full in `send_nowait`.", "Use `await send(...)`, which waits."),
     "CALLBACK-FAILED": ("Your callback, assignor or interceptor raised an error.", "See `__cause__`."),
     "CANNOT-LISTEN": ("The node cannot listen on this address.", "Use an address of this machine."),
