@@ -29,7 +29,7 @@ from .errors import ConfigError, ConnectFailed, OttlaError
 from .group.commits import OffsetAndMetadata
 from .group.options import GroupOptions
 from .group.partitions import Consumed, GroupPartitions, MakeMembership, in_callback
-from .handlers import Around, describe, run_handler, with_hook
+from .handlers import Around, run_handler, with_hook
 from .holders import Holder, current_holder
 from .metrics import ConsumerMetrics
 from .records import ConsumerRecord, K, RecordColumns, V
@@ -295,8 +295,9 @@ class GroupConsumer(Generic[K, V]):
         self._assigned.rewind()
         if record is not None and isinstance(error, Exception):  # ``run`` may be in a task that nobody awaits
             log.error(
-                "The consumer of group %s stops at %s-%d, offset %d, because its handler has raised %s",
-                *(self.group, record.topic, record.partition, record.offset, describe(error)),
+                "The consumer of group %s stops at %s-%d, offset %d, because its handler has failed.",
+                *(self.group, record.topic, record.partition, record.offset),
+                exc_info=error,
             )
 
     async def commit_finished(self) -> None:

@@ -24,6 +24,7 @@ _TYPES = {
     "postgresql": ("bigint GENERATED ALWAYS AS IDENTITY", "bytea"),
     "sqlite": ("INTEGER", "BLOB"),
 }
+DIALECTS = frozenset(_TYPES)
 _HEADERS = msgspec.msgpack.Decoder(tuple[tuple[str, bytes | None], ...])
 
 

@@ -1,0 +1,107 @@
+"""The backend for Django's Tasks API. Each queue of Django is a topic, and each call of a task is a job in it."""
+
+import functools
+import json
+import os
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+from typing import Any
+
+from django.core.exceptions import ImproperlyConfigured
+from django.db import DEFAULT_DB_ALIAS, connections, transaction
+from django.utils import timezone
+from django.utils.crypto import get_random_string
+
+from .. import sync
+from ..outbox.writer import AutocommitOutbox
+from .tasks_api import BaseTaskBackend, base, signals
+
+SERVERS = "127.0.0.1:7080"
+DELIVERY_TIMEOUT_S = 15
+"""A request gets the error before gunicorn kills its worker, which it does after 30 s."""
+LATER = ".later"
+LATER_FROM = timedelta(days=1)
+"""A task that runs later than this has its own topic, since retention would delete it before its time."""
+_OPTIONS: dict[str, Any] = {"servers": str | list, "outbox": bool, "database": str, "prefix": str}
+
+
+class OttlaBackend(BaseTaskBackend):
+    """Sends tasks to Ottla's queues, directly or through the outbox.
+
+    Either way, a task that is enqueued in a transaction is sent only if that commits. Django creates a backend for each
+    thread or greenlet, so this object owns no connection.
+    """
+
+    supports_defer = True
+    supports_async_task = True
+
+    def __init__(self, alias: str, params: dict[str, Any]) -> None:
+        super().__init__(alias, params)
+        for name, value in self.options.items():
+            if not isinstance(value, _OPTIONS.get(name, ())):
+                raise ImproperlyConfigured(
+                    f'TASKS["{alias}"]["OPTIONS"] has {name}={value!r:.100}. The options are servers, database and '
+                    "prefix, which are strings, and outbox, which is True or False."
+                )
+        servers = self.options.get("servers") or os.environ.get("OTTLA_SERVERS") or SERVERS
+        self.servers: str = servers if isinstance(servers, str) else ",".join(servers)
+        self.queue_names: list[str] = list(params.get("QUEUES") or self.queues)  # in their order, unlike ``queues``
+        self._database: str = self.options.get("database", DEFAULT_DB_ALIAS)
+        self._prefix: str = self.options.get("prefix", "tasks.")
+        self._outbox = AutocommitOutbox(value=str) if self.options.get("outbox") else None
+
+    @property
+    def group(self) -> str:
+        """The group of the workers."""
+        return f"{self._prefix}workers"
+
+    def topic_of(self, queue_name: str) -> str:
+        """Return the topic of a queue."""
+        return self._prefix + queue_name
+
+    def enqueue(self, task: Any, args: Sequence[Any], kwargs: dict[str, Any]) -> Any:
+        """Send a task, and return its result with the status READY. Raises Django's errors and those of ``send``."""
+        self.validate_task(task)
+        now = timezone.now()
+        result = self.result_of(task, get_random_string(32), args, kwargs, now)
+        topic, run_after = self.topic_of(task.queue_name), task.run_after
+        if run_after is not None and run_after.timestamp() > (now + LATER_FROM).timestamp():
+            topic += LATER
+        call = {"id": result.id, "task": task.module_path, "args": result.args, "kwargs": result.kwargs}
+        value = json.dumps(call, ensure_ascii=True)  # as Django's own backends do it, NaN included
+        connection = connections[self._database]
+        if self._outbox is not None:
+            self._outbox.send(connection, topic, value, deliver_at=run_after)
+        elif connection.in_atomic_block:  # a worker would not see the transaction's rows yet
+            transaction.on_commit(lambda: self._send(topic, value, run_after), using=self._database)
+        else:
+            self._send(topic, value, run_after)
+        signals.task_enqueued.send(type(self), task_result=result)
+        return result
+
+    def _send(self, topic: str, value: str, run_after: datetime | None) -> None:
+        _producer(self.servers).send(topic, value, deliver_at=run_after)
+
+    def result_of(
+        self, task: Any, name: str, args: Sequence[Any], kwargs: dict[str, Any], enqueued_at: datetime
+    ) -> Any:
+        """Return the TaskResult of a call that has not begun. Raises TypeError for arguments that JSON cannot hold."""
+        return base.TaskResult(
+            task=task,
+            id=name,
+            status=base.TaskResultStatus.READY,
+            enqueued_at=enqueued_at,
+            started_at=None,
+            last_attempted_at=None,
+            finished_at=None,
+            args=args,
+            kwargs=kwargs,
+            backend=self.alias,
+            errors=[],
+            worker_ids=[],
+        )
+
+
+@functools.cache
+def _producer(servers: str) -> sync.Producer[bytes, str]:
+    return sync.connect(servers).producer(value=str, linger_ms=0, delivery_timeout_s=DELIVERY_TIMEOUT_S)

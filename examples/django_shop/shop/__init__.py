@@ -1,0 +1,1 @@
+"""A shop that publishes each order through the outbox, and sends its receipt in a task."""

@@ -1,0 +1,241 @@
+"""Django's Tasks API works on Ottla's queues, directly and through the outbox, in a real project with its worker."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from contextlib import contextmanager
+
+import pytest
+
+from ottla.client import sync
+from ottla.client.testing import cluster
+from tests.connect.postgres_server import server
+
+SECONDS_MAX = 120
+SETTINGS = """
+import json, os
+INSTALLED_APPS = ["ottla.client.django"]
+DATABASES = {"default": json.loads(os.environ["DATABASE"])}
+TASKS = {"default": {"BACKEND": "ottla.client.django.tasks.OttlaBackend", "QUEUES": ["default", "mail"],
+                     "OPTIONS": json.loads(os.environ["OPTIONS"])}}
+"""
+JOBS = """
+import json, sys
+from datetime import timedelta
+from django.db import connection, transaction
+from django.utils import timezone
+try:
+    from django.tasks import signals, task
+except ImportError:
+    from django_tasks import signals, task
+
+def say(*values):
+    print(json.dumps(values), flush=True)
+
+@task
+def plain(*args, **kwargs):
+    say("plain", args, kwargs)
+
+@task(queue_name="mail")
+async def coroutine(text):
+    say("coroutine", text)
+
+@task(takes_context=True)
+def fails_once(context):
+    say("attempt", context.attempt)
+    if context.attempt == 1:
+        raise LookupError("no such customer")
+
+@task
+def waits():
+    say("waiting")
+    sys.stdin.readline()
+
+@task
+def queries():
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT pg_backend_pid()")
+        say("backend", cursor.fetchone()[0])
+
+def is_no_task():
+    say("called")
+
+def finished(task_result, **_):
+    if task_result.task.name == "fails_once":
+        say(task_result.status, [error.exception_class_path for error in task_result.errors])
+
+signals.task_finished.connect(finished)
+"""
+IN_TRANSACTIONS = """
+with transaction.atomic():
+    plain.enqueue("committed")
+    try:
+        with transaction.atomic():
+            plain.enqueue("rolled back")
+            raise LookupError
+    except LookupError:
+        pass
+plain.enqueue("without a transaction")
+"""
+
+
+@pytest.fixture(scope="module")
+def servers():
+    with cluster(num_partitions=1) as running:
+        yield running
+
+
+class Project:
+    """A Django project with topics of its own."""
+
+    def __init__(self, directory, servers):
+        self.directory, self.prefix = directory, f"{directory.name}."
+        (directory / "settings.py").write_text(SETTINGS)
+        (directory / "jobs.py").write_text(JOBS)
+        self.servers = ",".join(servers)
+        self.options = {"prefix": self.prefix}
+        self.database = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(directory / "db.sqlite3")}
+
+    @contextmanager
+    def started(self, *arguments):
+        environment = os.environ | {"OTTLA_SERVERS": self.servers, "DJANGO_SETTINGS_MODULE": "settings"}
+        environment |= {"DATABASE": json.dumps(self.database), "OPTIONS": json.dumps(self.options)}
+        pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        command = [sys.executable, "-m", *arguments]
+        with subprocess.Popen(command, cwd=self.directory, env=environment, text=True, **pipes) as process:
+            try:
+                yield process
+            finally:
+                process.kill()
+
+    def manage(self, *arguments, code=0):
+        with self.started("django", *arguments) as process:
+            output, errors = process.communicate(timeout=SECONDS_MAX)
+        assert process.returncode == code, errors
+        return [json.loads(line) for line in output.splitlines() if line.startswith("[")], errors
+
+    def run(self, program, code=0):
+        return self.manage("shell", "-c", f"from jobs import *\n{program}", code=code)
+
+    def work(self, count, *arguments):
+        return self.manage("ottla_worker", "-c", "1", "-n", str(count), *arguments)
+
+    def records(self, topic, count=None):
+        with sync.connect(self.servers) as client, client.consumer(topic, value=str) as consumer:
+            return list(consumer.read_to_end()) if count is None else [next(consumer) for _ in range(count)]
+
+
+@pytest.fixture
+def project(tmp_path, servers):
+    return Project(tmp_path, servers)
+
+
+def said(worker):
+    return next(json.loads(line) for line in worker.stdout if line.startswith("["))
+
+
+def test_tasks_run_with_their_arguments_and_are_retried(project):
+    project.run("plain.enqueue(1, 'ü', more=[None, 0.5]); coroutine.enqueue('hello'); fails_once.enqueue()")
+    lines, errors = project.work(4)
+    assert sorted(lines, key=str) == [
+        ["FAILED", ["builtins.LookupError"]],
+        ["SUCCESSFUL", []],
+        ["attempt", 1],
+        ["attempt", 2],
+        ["coroutine", "hello"],
+        ["plain", [1, "ü"], {"more": [None, 0.5]}],
+    ]
+    assert "no such customer" in errors
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("outbox", [False, True])
+def test_a_task_is_sent_only_if_its_transaction_commits(project, outbox):
+    project.options["outbox"] = outbox
+    project.manage("migrate")
+    servers, project.servers = project.servers, "127.0.0.1:1" if outbox else project.servers  # it needs no cluster
+    project.run(IN_TRANSACTIONS)
+    project.servers = servers
+    (project.directory / "relay.toml").write_text('[outbox]\nuse = "outbox-source"\nurl = "db.sqlite3"\n')
+    with project.started("ottla.cli.main", "connect", "run", "relay.toml"):
+        lines, _ = project.work(2)
+    assert [args for _, args, _ in lines] == [["committed"], ["without a transaction"]]
+    assert len(project.records(f"{project.prefix}default")) == 2
+
+
+@pytest.mark.long
+def test_a_task_waits_for_run_after_and_retention_cannot_delete_it(project):
+    before_ms = time.time() * 1000
+    project.run(
+        "plain.using(run_after=timezone.now() + timedelta(days=90)).enqueue('in 90 days')\n"
+        "plain.using(run_after=timezone.now() + timedelta(hours=1)).enqueue('in an hour')\n"
+        "plain.using(run_after=timezone.now() - timedelta(hours=1)).enqueue('overdue')"
+    )
+    assert project.work(1)[0] == [["plain", ["overdue"], {}]]
+    later = f"{project.prefix}default.later"
+    [record] = project.records(later)
+    assert int(record.headers[0][1]) >= before_ms + 90 * 86_400_000 - 1
+    with sync.connect(project.servers) as client:
+        configs = {entry.name: entry.value for entry in client.admin.topic_config(later)}
+    assert configs["retention.groups"] == f"{project.prefix}workers"
+
+
+@pytest.mark.long
+def test_a_job_that_names_no_task_is_a_dead_letter(project):
+    call = {"id": "1", "task": "jobs.is_no_task", "args": [], "kwargs": {}}
+    with sync.connect(project.servers) as client, client.producer(value=str) as producer:
+        producer.send_columns(f"{project.prefix}default", ["no JSON", json.dumps(call)])
+        client.admin.create_topic(f"dlq.{project.prefix}default")
+    lines, errors = project.work(2)
+    assert (lines, errors.count("is rejected")) == ([], 2)
+    assert len(project.records(f"dlq.{project.prefix}default", 2)) == 2
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("finishes", [True, False])
+def test_sigterm_lets_a_task_finish_or_run_again(project, finishes):
+    project.run("waits.enqueue()")
+    with project.started("django", "ottla_worker", "--grace", "600" if finishes else "0") as worker:
+        assert said(worker) == ["waiting"]
+        worker.send_signal(signal.SIGTERM)
+        assert "SIGTERM" in worker.stderr.readline()
+        if finishes:
+            worker.stdin.close()
+        assert (worker.wait(SECONDS_MAX) == 0) == finishes
+    project.run("plain.enqueue()")
+    assert project.work(1)[0] == [["plain", [], {}] if finishes else ["waiting"]]
+
+
+@pytest.mark.long
+def test_mistakes_in_the_settings_are_named(project):
+    assert "QUEUES has: default, mail" in project.manage("ottla_worker", "mails", code=1)[1]
+    project.options["outbox"] = True
+    assert "does not exist" in project.run("plain.enqueue()", code=1)[1]
+    project.options["outbx"] = True
+    assert "has outbx=True" in project.run("plain.enqueue()", code=1)[1]
+
+
+@pytest.mark.real_system
+def test_a_worker_replaces_a_connection_that_postgresql_has_ended(project):
+    import psycopg
+
+    with server() as postgres:
+        project.database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "tester"}
+        project.database |= {"HOST": "127.0.0.1", "PORT": postgres.port, "CONN_MAX_AGE": None}
+        project.database |= {"CONN_HEALTH_CHECKS": True}
+        with project.started("django", "ottla_worker", "-c", "1", "-n", "2") as worker:
+            project.run("queries.enqueue()")
+            _, first = said(worker)
+            with psycopg.connect(postgres.url) as connection:
+                connection.execute("SELECT pg_terminate_backend(%s, 60000)", [first])
+            project.run("queries.enqueue()")
+            output, _ = worker.communicate(timeout=SECONDS_MAX)
+    assert "2 done, 0 failed" in output
+
+
+def test_only_the_adapter_imports_django():
+    program = "import sys, ottla.client.sync as o; o.Outbox(); print({'django', 'sqlalchemy'} & set(sys.modules))"
+    assert subprocess.run([sys.executable, "-c", program], capture_output=True, text=True).stdout == "set()\n"
