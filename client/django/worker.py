@@ -33,7 +33,7 @@ class TaskWorker:
         self._backend = backend
         self._id = get_random_string(32)
         self._queue_names = queue_names
-        self._queue_of = {backend.topic_of(name) + end: name for name in queue_names for end in (LATER, "")}
+        self._queue_of = {backend.topic_of(name) + end: name for name in queue_names for end in ("", LATER)}
 
     def run(self, **options: Any) -> Outcomes:
         """Work until SIGTERM or Ctrl-C. The options are those of ``Queue.run``. Raises OttlaError."""

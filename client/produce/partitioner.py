@@ -1,4 +1,4 @@
-"""Kafka's default partitioner. Ottla's and Kafka's Java client choose the same partition for a key; librdkafka does not."""
+"""The default partitioner. It chooses the same partition for a key as the Java client; librdkafka does not."""
 
 import struct
 from collections import defaultdict
