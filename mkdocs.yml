@@ -47,6 +47,7 @@ nav:
       - reference/kafka.md
       - reference/connectors.md
       - reference/outbox.md
+      - reference/django.md
       - reference/metrics.md
       - reference/errors.md
       - reference/guarantees.md

@@ -26,6 +26,7 @@ TWINS = {
     *("AclEntry", "AclFilter", "QuotaChange", "QuotasAltered", "UserChange", "UsersAltered"),  # sent, and stored
     *("AclDecision", "Done", "GroupList", "RefusalList", "Setting"),  # also schemas of the OpenAPI document
     *("Record", "Retry"),  # public in several packages
+    *("Command", "Migration"),  # Django finds its commands and migrations by these names
     "Topology",  # of an application, and as the protocol of streams groups sends it
 }
 

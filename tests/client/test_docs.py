@@ -18,6 +18,8 @@ ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 FENCE = re.compile(r"^```(python[^\n]*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 EXAMPLES = {page.relative_to(ROOT).as_posix(): FENCE.findall(page.read_text()) for page in PAGES}
+FILE = "python file"
+"""The fence of a part of a program in examples/, which has tests of its own."""
 TESTS = [
     pytest.param(code, id=f"{Path(page).stem}-{number}")
     for page, examples in EXAMPLES.items()
@@ -27,7 +29,7 @@ TESTS = [
 PROGRAMS = {
     page: programs
     for page, examples in EXAMPLES.items()
-    if (programs := [(kind, code) for kind, code in examples if "def test_" not in code])
+    if (programs := [(kind, code) for kind, code in examples if "def test_" not in code and kind != FILE])
 }
 FOLLOWED = re.compile(r"ottla streams run .*\n?.*ottla consume (\S+) -f")
 ENDLESS_S = 0.5
@@ -42,6 +44,14 @@ def test_no_example_is_passed_over() -> None:
         fences = re.findall(r"^ *`{3,}(.*)", page.read_text(), re.MULTILINE)
         marked = [fence for fence in fences if fence.strip().lower().startswith(("py", "ipython"))]
         assert len(marked) == len(FENCE.findall(page.read_text())), page
+
+
+def test_files_are_quoted_from_the_examples() -> None:
+    sources = [path.read_text() for path in (ROOT / "examples").rglob("*.py")]
+    quoted = [code for examples in EXAMPLES.values() for kind, code in examples if kind == FILE]
+    assert len(quoted) >= 5
+    for code in quoted:
+        assert any(code in source for source in sources), code
 
 
 @pytest.mark.parametrize("code", TESTS)
