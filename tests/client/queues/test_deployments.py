@@ -202,3 +202,31 @@ async def test_a_program_that_cannot_be_started_stops_the_worker_and_costs_no_at
         assert await process.wait() == 1
     assert "cannot be started" in workers.errors.read_text()
     assert await left(client, "unstartable") == 1
+
+
+HOOKED = """
+from contextlib import contextmanager
+events = []
+
+@contextmanager
+def around(job):
+    events.append("before")
+    yield
+    print(*events, "after", flush=True)
+
+def handle(job):
+    events.append(job.value.decode())
+"""
+
+
+@pytest.mark.parametrize("processes", [(), ("--processes", "1")])
+async def test_the_command_runs_a_function_within_its_hook(client, servers, tmp_path, processes):
+    topic = f"hooked-{len(processes)}"
+    await put(client, topic, b"job")
+    (tmp_path / "hooked.py").write_text(HOOKED)
+    command = ["-m", "ottla.cli.main", "queue", "work", topic, "-g", topic, "--servers", ",".join(servers), "-n", "1"]
+    command += [*processes, "--around", "hooked.py:around", "hooked.py:handle"]
+    worker = await asyncio.create_subprocess_exec(
+        sys.executable, *command, cwd=tmp_path, stdout=asyncio.subprocess.PIPE
+    )
+    assert ((await worker.communicate())[0], worker.returncode) == (b"before job after\n", 0)
