@@ -1,0 +1,1 @@
+"""The example shops under real web servers, with PostgreSQL, load and faults."""
