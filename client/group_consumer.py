@@ -264,7 +264,7 @@ class GroupConsumer(Generic[K, V]):
     ) -> None:
         """Call ``handler`` with each record, one after the other, until ``stop``, SIGTERM or a cancellation.
 
-        A record is finished only when the handler returns. If it raises an exception, ``run`` logs and raises that, and
+        A record is finished only when the handler returns. If it or reading fails, ``run`` logs and raises that, and
         the record is the next to be read. So it is after a cancellation, such as that of Ctrl-C. A handler that is no
         coroutine function runs in a thread. ``around`` is a hook, as for ``Queue.run``.
 
@@ -274,7 +274,7 @@ class GroupConsumer(Generic[K, V]):
         hooked = with_hook(handler, around)
         loop = asyncio.get_running_loop()
         with stopping_on_sigterm(stop_on_sigterm, self.stop, partial(loop.call_soon_threadsafe, sys.exit)):
-            await run_handler(self._poll_for_run, hooked, self._handled)
+            await run_handler(self._poll_for_run, hooked, self._unfinished.show_done, self.run_failed)
         await self.commit_finished()
 
     async def _poll_for_run(self) -> ConsumerRecord[K, V] | None:
@@ -284,21 +284,12 @@ class GroupConsumer(Generic[K, V]):
                 return record
         return None
 
-    def _handled(self, record: ConsumerRecord[K, V], error: BaseException | None) -> None:
-        if error is None:
-            self._unfinished.show_done()
-        else:
-            self.handler_failed(record, error)
-
-    def handler_failed(self, record: ConsumerRecord[K, V] | None, error: BaseException) -> None:
-        """Make the record whose handler has not returned the next to be read."""
+    def run_failed(self, record: ConsumerRecord[K, V] | None, error: BaseException) -> None:
+        """Make the record whose handler has not returned the next to be read. None means that reading has failed."""
         self._assigned.rewind()
-        if record is not None and isinstance(error, Exception):  # ``run`` may be in a task that nobody awaits
-            log.error(
-                "The consumer of group %s stops at %s-%d, offset %d, because its handler has failed.",
-                *(self.group, record.topic, record.partition, record.offset),
-                exc_info=error,
-            )
+        if isinstance(error, Exception) and not self._closed:  # ``run`` may be in a task that nobody awaits
+            where = "" if record is None else f" at {record.topic}-{record.partition}, offset {record.offset}"
+            log.error("The consumer of group %s has stopped%s.", self.group, where, exc_info=error)
 
     async def commit_finished(self) -> None:
         """Commit at the end of ``run``, for a program that ends without closing the consumer."""

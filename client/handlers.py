@@ -164,12 +164,13 @@ class HandlerThreads:
 async def run_handler(
     take: Callable[[], Awaitable[T | None]],
     handler: Callable[[T], object],
-    handled: Callable[[T, BaseException | None], None],
+    finished: Callable[[], None],
+    failed: Callable[[T | None, BaseException], None],
 ) -> None:
-    """Call the handler with each record of ``take``, until that returns None or the handler raises an exception.
+    """Call the handler with each record of ``take``, until that returns None or either raises an exception.
 
-    ``handled`` gets each record with that exception, or None. A handler that catches the cancellation of this call has
-    not finished its record.
+    ``finished`` is called after each record. ``failed`` gets the exception, with the record if the handler has raised
+    it. A handler that catches the cancellation of this call has not finished its record.
     """
     caller = asyncio.current_task()
     assert caller is not None
@@ -186,13 +187,16 @@ async def run_handler(
 
     async def work(threads: HandlerThreads) -> None:
         turn_ends_s = 0.0
-        while (record := await take()) is not None:
+        while True:
+            record = None
             try:
+                if (record := await take()) is None:
+                    return
                 await call(record, threads)
             except BaseException as error:
-                handled(record, error)
+                failed(record, error)
                 raise
-            handled(record, None)
+            finished()
             if monotonic() > turn_ends_s:  # a handler that never waits would stop heartbeats, commits and requests
                 await asyncio.sleep(0)
                 turn_ends_s = monotonic() + TURN_S

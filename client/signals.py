@@ -1,4 +1,4 @@
-"""Stops the workers of a process on SIGTERM: ``run`` of queues and of consumers."""
+"""The SDK's handlers of SIGTERM. They stop ``run`` of queues and consumers, or flush the producers of a pool."""
 
 import os
 import signal
@@ -41,13 +41,32 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_sigterm.after_fork)
 
 
+_flushes: set[Callable[[], None]] = set()
+
+
+def flush_at_sigterm(flush: Callable[[], None]) -> None:
+    """Call ``flush`` before SIGTERM kills this process, if this thread may set the signal's first handler."""
+    _flushes.add(flush)
+    if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+        signal.signal(signal.SIGTERM, _flush_and_die)
+
+
+def _flush_and_die(number: int, frame: object) -> None:
+    signal.signal(number, signal.SIG_DFL)
+    try:
+        for flush in _flushes:
+            flush()
+    finally:
+        signal.raise_signal(number)
+
+
 def _is_sigterm_unhandled() -> bool:
     """Return whether SIGTERM would kill the process, or only stop its workers, and this thread may change that.
 
     A server such as uvicorn has a handler of its own, without which it would never shut down.
     """
     is_main = threading.current_thread() is threading.main_thread()
-    return is_main and signal.getsignal(signal.SIGTERM) in (signal.SIG_DFL, _sigterm)
+    return is_main and signal.getsignal(signal.SIGTERM) in (signal.SIG_DFL, _sigterm, _flush_and_die)
 
 
 @contextmanager

@@ -341,7 +341,7 @@ class GroupConsumer(BlockingWrapper, Generic[K, V]):
         except BaseException as error:
             self._lease = None
             if not self._background.stopped:
-                self._background.call(partial(self._inner.handler_failed, record, error))
+                self._background.call(partial(self._inner.run_failed, record, error))
             raise
 
     def stop(self) -> None:

@@ -16,7 +16,7 @@ from ..produce.options import with_delivery
 from ..producer import RecordMetadata
 from ..records import K, V
 from ..tables import require_arrow
-from .threads import STOP_TIMEOUT_S, LoopThread, blocking, forwarded
+from .threads import STOP_TIMEOUT_S, LoopThread, blocking, flush_if_terminated, forwarded
 from .wrapper import BlockingWrapper
 
 UNRESOLVED_MAX = 100_000
@@ -66,7 +66,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         Failures are also logged and counted; see ``flush``. Raises BufferFull if UNRESOLVED_MAX records are not
         acknowledged yet.
         """
-        self._check_capacity()
+        self._prepare_nowait()
         inner: _producer.Producer[K, V] | _transaction.Transaction[K, V] = self._inner
         try:
             if delay_s is not None or deliver_at is not None:
@@ -109,7 +109,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
 
         Raises BufferFull as ``send_nowait`` does.
         """
-        self._check_capacity()
+        self._prepare_nowait()
         inner: _producer.Producer[K, V] | _transaction.Transaction[K, V] = self._inner
         try:
             columns = inner.encoded_columns(OutgoingColumns(topic, values, keys, headers, partition, timestamps_ms))
@@ -153,7 +153,9 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         future.set_exception(error)
         return future
 
-    def _check_capacity(self) -> None:
+    def _prepare_nowait(self) -> None:
+        if not self._tally.sent:
+            flush_if_terminated()
         if self._tally.sent - self._tally.acknowledged >= UNRESOLVED_MAX:
             raise BufferFull(f"{UNRESOLVED_MAX} records are not acknowledged yet.", hint="Use send() instead.")
 

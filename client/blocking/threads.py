@@ -23,6 +23,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 from ..errors import OttlaError
 from ..holders import calling_thread
 from ..native_threads import SimpleQueue, in_callers_thread, native_lock, new_event_loop, start_thread
+from ..signals import flush_at_sigterm
 
 log = logging.getLogger("ottla.client")
 
@@ -111,6 +112,8 @@ class LoopThread:
         self._started().call_soon_threadsafe(function)
 
     def _started(self) -> asyncio.AbstractEventLoop:
+        if (loop := self._loop) is not None:  # without the lock, which a signal handler's own thread may hold
+            return loop
         with self._starting:
             if self.stopped:
                 raise _created_before_fork() if self._lost_by_fork else OttlaError(CLOSED, code="OTTLA-CLOSED")
@@ -227,6 +230,12 @@ def _watch_exit(process: int) -> None:
     atexit.register(_before_exit)
     if (multiprocessing := sys.modules.get("multiprocessing.util")) is not None:
         multiprocessing.Finalize(None, _before_exit, exitpriority=0)  # its forked processes skip ``atexit``
+
+
+def flush_if_terminated() -> None:
+    """Flush at SIGTERM in a process of ``multiprocessing``. The end of a pool's block sends that to its workers."""
+    if (multiprocessing := sys.modules.get("multiprocessing")) is not None and multiprocessing.parent_process():
+        flush_at_sigterm(_before_exit)
 
 
 def _before_exit() -> None:

@@ -8,6 +8,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
 
+from asgiref.sync import async_to_sync
 from django.conf import settings
 from django.utils import timezone
 from django.utils.crypto import get_random_string
@@ -15,6 +16,7 @@ from django.utils.module_loading import import_string
 
 from .. import sync
 from ..errors import NotAuthorized, TopicExists
+from ..handlers import completed, needs_await
 from ..queue.job import JobFields, Reject
 from ..queue.runner import Outcomes
 from . import fresh_connections
@@ -66,6 +68,8 @@ class TaskWorker:
         context = [base.TaskContext(task_result=result)] if task.takes_context else []
         try:
             returned = task.call(*context, *result.args, **result.kwargs)
+            if needs_await(returned):  # an ``async def`` under a plain decorator
+                returned = async_to_sync(completed)(returned)
         except BaseException as error:
             path = f"{type(error).__module__}.{type(error).__qualname__}"
             result.errors.append(base.TaskError(exception_class_path=path, traceback=traceback.format_exc()))

@@ -1,5 +1,7 @@
 """Reads and writes pydantic's models and dataclasses as JSON. pydantic is imported only for such a class."""
 
+import logging
+import weakref
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -7,6 +9,9 @@ import msgspec
 
 from .aliases import Renamer, Schema
 from .annotations import classes_named, field_types, has_fields, is_pydantic, is_pydantic_dataclass
+
+log = logging.getLogger("ottla.client")
+_warned: "weakref.WeakSet[type]" = weakref.WeakSet()
 
 Write = Callable[[Any], bytes]
 Read = Callable[[bytes], Any]
@@ -50,7 +55,35 @@ def renamer_of(kind: Any) -> Renamer:
 def model_functions(kind: Any) -> tuple[Write, Read]:
     """Return the functions that write and read a model."""
     read = _renaming(kind, kind.model_validate_json) if hasattr(kind, "model_rebuild") else kind.model_validate_json
-    return _write_model, read
+    is_first = True
+
+    def write(model: Any) -> bytes:
+        nonlocal is_first
+        data = _write_model(model)
+        if is_first:
+            is_first = False
+            _warn_of_unused_aliases(model, data)
+        return data
+
+    return write, read
+
+
+def _warn_of_unused_aliases(model: Any, data: bytes) -> None:
+    """Warn that readers in other languages, which expect the names of an API, would take defaults for the fields."""
+    kind = type(model)
+    if kind in _warned or "serialize_by_alias" in getattr(kind, "model_config", ("serialize_by_alias",)):
+        return
+    try:
+        by_alias = model.model_dump_json(by_alias=True).encode()
+    except TypeError:  # the class has a method of its own
+        return
+    if by_alias != data:
+        _warned.add(kind)
+        log.warning(
+            "%s is written with its field names, not with its aliases as FastAPI writes it. Readers with this class "
+            "accept both. To choose for other readers, set serialize_by_alias to True or False in its model_config.",
+            kind.__name__,
+        )
 
 
 def _write_model(model: Any) -> bytes:

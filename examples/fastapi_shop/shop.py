@@ -35,7 +35,7 @@ async def ship(record: ottla.ConsumerRecord[bytes, Order]) -> None:
 
 
 async def keep_shipping(consumer: ottla.GroupConsumer[bytes, Order]) -> None:
-    """Run the consumer. If the handler fails, ``run`` logs that, and begins with the same record the next time."""
+    """Run the consumer. After an error, which ``run`` logs, it begins with the same record the next time."""
     while True:
         with suppress(Exception):
             return await consumer.run(ship)

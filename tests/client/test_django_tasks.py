@@ -23,7 +23,7 @@ TASKS = {"default": {"BACKEND": "ottla.client.django.tasks.OttlaBackend", "QUEUE
                      "OPTIONS": json.loads(os.environ["OPTIONS"])}}
 """
 JOBS = """
-import json, sys
+import functools, json, sys
 from datetime import timedelta
 from django.db import connection, transaction
 from django.utils import timezone
@@ -59,6 +59,21 @@ def queries():
     with connection.cursor() as cursor:
         cursor.execute("SELECT pg_backend_pid()")
         say("backend", cursor.fetchone()[0])
+
+def decorated(function):
+    @functools.wraps(function)
+    def call():
+        return function()
+    return call
+
+@task
+@decorated
+async def hidden_coroutine():
+    say("awaited")
+
+@task
+def generator():
+    yield
 
 def is_no_task():
     say("called")
@@ -149,6 +164,14 @@ def test_tasks_run_with_their_arguments_and_are_retried(project):
         ["plain", [1, "ü"], {"more": [None, 0.5]}],
     ]
     assert "no such customer" in errors
+
+
+@pytest.mark.long
+def test_a_task_whose_call_has_not_done_the_work_is_awaited_or_fails(project):
+    project.run("hidden_coroutine.enqueue(); generator.enqueue()")
+    lines, errors = project.work(2)
+    assert lines == [["awaited"]]
+    assert "whose body has not run" in errors
 
 
 @pytest.mark.long

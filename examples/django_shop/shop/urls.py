@@ -25,7 +25,7 @@ def order(request: HttpRequest, number: int) -> JsonResponse:
         return JsonResponse({"has_receipt": get_object_or_404(Order, number=number).has_receipt})
     try:
         with transaction.atomic():
-            outbox.send(connection, "orders", {"number": number}, key=str(number))
+            outbox.send(connection, "orders", {"number": number, "item": "tea"}, key=str(number))
             send_receipt.enqueue(number)
             Order.objects.create(number=number)
     except IntegrityError:

@@ -107,6 +107,31 @@ def test_each_process_sends_its_own_records_once(servers: LocalCluster, topic: s
     assert stored == ["flushed", "grandchild", "child", "buffered", "parent"]
 
 
+POOL = """
+import multiprocessing, sys, threading
+import ottla.client.sync as ottla
+producer = ottla.connect(sys.argv[1]).producer(linger_ms=600_000)
+def work(number):
+    producer.send_nowait("pool", b"%d" % number)
+    if number == 99:
+        has_sent.set()
+        threading.Event().wait()  # so that only SIGTERM ends this worker
+has_sent = multiprocessing.get_context("fork").Event()
+with multiprocessing.get_context("fork").Pool(2) as pool:
+    pool.map(work, range(99))
+    pool.apply_async(work, (99,))
+    has_sent.wait()
+"""
+
+
+def test_the_end_of_a_pool_loses_no_record(servers: LocalCluster) -> None:
+    command = [sys.executable, "-W", "ignore", "-c", POOL, ",".join(servers)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+    with sync.connect(servers) as client, client.consumer("pool") as consumer:
+        assert sorted(int(record.value) for record in consumer.read_to_end()) == list(range(100))
+
+
 OF_ASYNCIO = """
 import asyncio, multiprocessing, sys
 import ottla.client as ottla

@@ -44,7 +44,7 @@ NOT_FOR_USERS = {
     consumer.Consumer: {"take_back", "decode_elsewhere", "stretches_to_end", "limit_memory"}
     | {"continue_at", "leader_epoch", "failure", "take_records"},
     group_consumer.GroupConsumer: {"take_lease", "lease_moved", "show", "decode_elsewhere", "take_part"}
-    | {"handler_failed", "commit_finished"},
+    | {"run_failed", "commit_finished"},
     producer.Producer: {"encoded", "send_encoded", "encoded_columns", "send_encoded_columns"},
     queue.Queue: {"settle", "interrupted"},
     transaction.Transaction: {"encoded", "send_encoded", "encoded_columns", "send_encoded_columns"},

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager, closing, contextmanager, suppress
 
 import pytest
 
-from ottla.client import ConfigError, connect, sync
+from ottla.client import ConfigError, UndecodableRecord, connect, sync
 from tests.client.fake_broker import FakeCluster
 from tests.client.test_consumer import fill
 from tests.client.test_group_consumer import SECONDS_MAX, in_group, soon, until
@@ -255,6 +255,14 @@ async def test_an_exception_that_is_caught_around_run_finishes_nothing(filled, e
         with pytest.raises(type(error)):
             await consumer.run(Handler(error))
     assert committed(cluster) == STUCK_AT
+
+
+async def test_run_logs_an_error_of_reading(filled, caplog):
+    async with in_group(filled[1], value=dict) as consumer:
+        with pytest.raises(UndecodableRecord):
+            await consumer.run(print)
+    assert "The consumer of group g has stopped" in caplog.text
+    assert "UndecodableRecord" in caplog.text
 
 
 async def test_a_handler_of_run_cannot_hide_the_cancellation(filled):
