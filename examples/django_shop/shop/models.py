@@ -7,4 +7,5 @@ class Order(models.Model):
     """An order, and whether its receipt was sent."""
 
     number = models.IntegerField(primary_key=True)
+    item = models.TextField()
     has_receipt = models.BooleanField(default=False)

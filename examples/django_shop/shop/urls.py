@@ -23,14 +23,15 @@ def order(request: HttpRequest, number: int) -> JsonResponse:
     if request.method != "POST":
         producer.send_nowait("page-views", request.get_full_path())  # not worth a wait; a failure is logged
         return JsonResponse({"has_receipt": get_object_or_404(Order, number=number).has_receipt})
+    fields = {"number": number, "item": request.POST.get("item", "")}
     try:
         with transaction.atomic():
-            outbox.send(connection, "orders", {"number": number, "item": "tea"}, key=str(number))
+            outbox.send(connection, "orders", fields, key=str(number))
             send_receipt.enqueue(number)
-            Order.objects.create(number=number)
+            Order.objects.create(**fields)
     except IntegrityError:
         return JsonResponse({"error": "this order exists"}, status=409)
-    return JsonResponse({"number": number}, status=201)
+    return JsonResponse(fields, status=201)
 
 
 urlpatterns = [path("orders/<int:number>", order)]

@@ -12,6 +12,7 @@ class Migration(migrations.Migration):
             name="Order",
             fields=[
                 ("number", models.IntegerField(primary_key=True, serialize=False)),
+                ("item", models.TextField()),
                 ("has_receipt", models.BooleanField(default=False)),
             ],
         ),
