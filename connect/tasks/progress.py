@@ -8,6 +8,7 @@ from contextlib import contextmanager
 
 from ottla.client import ConfigError
 
+from ..connector import Connector
 from ..model import Bad, Record
 from ..secrets import hide
 
@@ -19,6 +20,8 @@ WATCH_S = 1.0
 LINES_MAX, LINES_S = 10, 60.0
 """The first LINES_MAX dead letters in LINES_S seconds get a log line each. Further ones are logged as a count."""
 REASON_MAX = 500
+TOTALS_TURNS = 60
+"""The totals of skipped and unfit records are logged after so many turns of ``watch``, if they have grown."""
 
 
 class TaskProgress:
@@ -101,8 +104,8 @@ class TaskProgress:
             log.warning(message, self.name, self._unlogged, self.name)
             self._unlogged = 0
 
-    async def watch(self, is_idle: Callable[[], bool]) -> None:
-        """Sample the lag, and log each change of what the task waits for, until cancelled."""
+    async def watch(self, is_idle: Callable[[], bool], totals: "LoggedTotals") -> None:
+        """Sample the lag, and log the totals and each change of what the task waits for, until cancelled."""
         logged, turns = "", 0
         while True:
             await asyncio.sleep(WATCH_S)
@@ -116,6 +119,27 @@ class TaskProgress:
             turns += 1
             if turns % 10 == 0:
                 self.flush()
+            if turns % TOTALS_TURNS == 0:
+                totals.log()
+
+
+class LoggedTotals:
+    """Logs a connector's totals of skipped and unfit records, since its own messages about them are rate-limited."""
+
+    def __init__(self, connector: Connector) -> None:
+        self._connector = connector
+        self._skipped = self._unfit = 0  # as they were logged
+
+    def log(self) -> None:
+        """Log the totals that have grown."""
+        connector = self._connector
+        name, skipped, unfit = connector.connector_name, connector.skipped_records, connector.unfit_records
+        if skipped > self._skipped:
+            log.warning("%s has skipped records. Total since its last start: %d.", name, skipped)
+        if unfit > self._unfit:
+            text = "%s has written rows with values that do not fit their columns. Total since its last start: %d."
+            log.warning(text, name, unfit)
+        self._skipped, self._unfit = skipped, unfit
 
 
 def name_of(record: Record) -> str:

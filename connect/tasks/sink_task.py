@@ -40,7 +40,7 @@ from ..typed_sink import BadRecords, TypedSink
 from .bisect_batch import FailurePolicy, WriteResult, index_of, is_dropped, write_bisecting
 from .calls import call
 from .encoding import encoded, field_values, json_fields
-from .progress import TaskProgress, not_tolerated
+from .progress import LoggedTotals, TaskProgress, not_tolerated
 from .transforms import UNCHANGED, Transform
 
 WriteDeadLetters = Callable[[list[Bad]], Awaitable[None]]
@@ -143,7 +143,8 @@ class SinkTask:
     async def run(self) -> None:
         """Work until cancelled. Raises what the sink raises. What is being written is finished first."""
         self._is_dropped = self._is_gone = False
-        watching = asyncio.create_task(self.progress.watch(lambda: self.is_idle))
+        totals = LoggedTotals(self._sink)
+        watching = asyncio.create_task(self.progress.watch(lambda: self.is_idle, totals))
         try:
             with self.progress.calling("the sink to open"):
                 await call(self._sink.open)
@@ -155,6 +156,7 @@ class SinkTask:
         finally:
             watching.cancel()
             self.progress.flush()
+            totals.log()
             await call(self._sink.close)
 
     async def _consume(self, inputs: SinkInputs) -> None:

@@ -37,7 +37,7 @@ from ..model import Bad, CaughtUp, Item, Position, Record, Records, SplitPositio
 from .calls import call, iterate
 from .encoding import Form, NoSchema, size_of, unit_key
 from .offset_store import OffsetStore, SourceOutputs
-from .progress import SLOW_S, TaskProgress, not_tolerated
+from .progress import SLOW_S, LoggedTotals, TaskProgress, not_tolerated
 from .transforms import UNCHANGED, AwaitableTransform, Transform
 
 COMMIT_S, QUIET_COMMIT_S = 1.0, 0.1
@@ -131,7 +131,8 @@ class SourceTask:
     async def run(self) -> None:
         """Work until cancelled. Raises what the source raises."""
         self._has_stopped = False
-        watching = asyncio.create_task(self.progress.watch(self._sample))
+        totals = LoggedTotals(self._source)
+        watching = asyncio.create_task(self.progress.watch(self._sample, totals))
         try:
             with self.progress.calling("the source to open"):
                 await call(self._source.open)
@@ -151,6 +152,7 @@ class SourceTask:
         finally:
             watching.cancel()
             self.progress.flush()
+            totals.log()
             self._threads.shutdown(wait=False, cancel_futures=True)
             await call(self._source.close)
 
