@@ -194,6 +194,12 @@ class World:
         self._settle()
         return self._group.dropped
 
+    @property
+    def unmatched(self) -> Counter[str]:
+        """The number of records that found no row in a table, by the name of their ``join`` or ``left_join``."""
+        self._settle()
+        return self._group.unmatched
+
     def get(self, store: str, key: Any, default: Any = None) -> Any:
         """Return what a store has for a key, or ``default``. See ``App.get``."""
         return self._query(lambda: self._group.queries.get(store, key, default))

@@ -886,7 +886,7 @@ def _with_table(
     make = partial(
         LookupJoinStep,
         view=table.view,
-        versioned=[spec for spec in table.specs if spec.meaning == VERSIONS or spec.ttl_ms],
+        specs=table.specs,
         function=function,
         on=None if given.on is None else synchronous(given.on, "on"),
         keeps_all=keeps_all,

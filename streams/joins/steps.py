@@ -11,8 +11,10 @@ from ..state.store import StoreSpec
 from ..steps.plain import FLAT_MAP, MAP, PlainStep
 from ..steps.step import Step, TaskContext
 from ..values import copied
+from .misses import Misses, misses_of
 from .views import (
     END_OF_TIME,
+    VERSIONS,
     JoinedView,
     LatestView,
     MappedView,
@@ -89,6 +91,7 @@ class TableStep(PlainStep):
     def __init__(self, name: str, context: TaskContext, spec: StoreSpec) -> None:
         super().__init__(name, context, MAP, self._update)
         self._store = context.store(spec)
+        self._misses = misses_of(context, spec)
 
     def _update(self, row: tuple[Any, Any, int]) -> TableChange:
         if row[0] is None:
@@ -103,7 +106,10 @@ class TableStep(PlainStep):
     def feed(self, rows: Rows) -> None:
         self._counts.records += len(rows.values)
         results, rows = self._results(list(zip(rows.keys, rows.values, rows.times, strict=True)), rows)
-        self.pass_on(rows._replace(values=results))
+        changes = rows._replace(values=results)
+        for misses in self._misses:
+            misses.note_changes(changes)
+        self.pass_on(changes)
 
 
 class VersionedTableStep(TableStep):
@@ -198,8 +204,12 @@ class TableMapStep(PlainStep):
         self.pass_on(rows._replace(values=results).only(kept))
 
 
+class _Unmatched(list[Any]):
+    """The results of a record that has found no row."""
+
+
 class LookupJoinStep(PlainStep):
-    """A stream-table join: combines each row with its match. ``versioned`` are the stores with history or a ttl."""
+    """A stream-table join: combines each row with its match. ``specs`` are the stores behind the table."""
 
     store_access = "read"
 
@@ -210,15 +220,19 @@ class LookupJoinStep(PlainStep):
         name: str,
         context: TaskContext,
         view: Callable[[TaskContext], TableView],
-        versioned: Sequence[StoreSpec],
+        specs: Sequence[StoreSpec],
         function: Callable[[Any, Any], Any],
         on: Callable[[Any], Any] | None,
         keeps_all: bool,
         on_error: OnError | None,
     ) -> None:
+        versioned = [spec for spec in specs if spec.meaning == VERSIONS or spec.ttl_ms]
         table, self._has_history = view(context), bool(versioned)
+        self._misses = Misses(name, context, specs)
         for spec in versioned:
             horizon_of(context, spec).delays.append((self, 0))
+
+        no_results = _Unmatched()
 
         def combined(row: tuple[Any, Any, int]) -> list[Any] | str:
             """Return the results of a row, or the reason for which it is dropped."""
@@ -230,7 +244,9 @@ class LookupJoinStep(PlainStep):
                 other = table.get(key, time_ms)
             except VersionExpired:
                 return "late"
-            return [] if other is None and not keeps_all else [function(value, other)]
+            if other is not None:
+                return [function(value, other)]
+            return _Unmatched([function(value, None)]) if keeps_all else no_results
 
         super().__init__(name, context, FLAT_MAP._replace(finish=None), combined, on_error)
 
@@ -243,11 +259,16 @@ class LookupJoinStep(PlainStep):
         self._counts.records += len(rows.values)
         rows = with_values(self, rows)
         results, rows = self._results(list(zip(rows.keys, rows.values, rows.times, strict=True)), rows)
+        unmatched = []
         for index, result in enumerate(results):
-            if isinstance(result, str):
+            if type(result) is _Unmatched:
+                unmatched.append(index)
+            elif type(result) is str:
                 detail = "it is older than the history of the table" if result == "late" else ""
                 self.dropped(result, 1, rows.origin(index), detail)
                 results[index] = []
+        if unmatched:
+            self._misses.note(rows, unmatched)
         self.pass_on(self._operation.combine(results, rows))
 
 

@@ -12,7 +12,7 @@ from ottla.client.records import TopicPartitionKey
 
 from ..outputs import Outputs
 from ..rows import InputBatch
-from ..steps.failures import Counts, FailureHandler
+from ..steps.failures import Counts, FailureHandler, log_totals
 from ..steps.step import TaskContext
 from .app_definition import AppDefinition
 from .task import BatchSizer, Task
@@ -109,6 +109,8 @@ class Engine:
                 await self.revoke(list(self.tasks))
             except OttlaError as error:  # the first error is more informative
                 log.warning("The last records are not committed, and will be handled again: %s", error)
+            finally:
+                log_totals(self.counts)
 
     async def _read_forever(self) -> None:
         while True:

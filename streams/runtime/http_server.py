@@ -113,12 +113,17 @@ class StreamsMetrics:
         misplaced = CounterMetricFamily(
             "ottla_streams_misplaced_keys", "Sampled keys of an input that is not co-partitioned", labels=labels
         )
+        unmatched = CounterMetricFamily(
+            "ottla_streams_unmatched", "Records of a stream-table join that found no row", labels=labels
+        )
         for step, counts in self._measured.counts.items():
+            if counts.unmatched:
+                unmatched.add_metric([self._app, step], counts.unmatched)
             if counts.misplaced:
                 misplaced.add_metric([self._app, step], counts.misplaced)
             if counts.restamped:
                 restamped.add_metric([self._app, step], counts.restamped)
-        yield from (restamped, misplaced)
+        yield from (restamped, misplaced, unmatched)
         lag = GaugeMetricFamily("ottla_streams_lag", "Records that this worker has still to read", labels=["app"])
         lag.add_metric([self._app], self._lag())
         yield lag

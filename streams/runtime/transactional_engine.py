@@ -43,7 +43,7 @@ from ..rows import InputBatch, Rows
 from ..state.changelog import Changelogs
 from ..state.storage import Storages, in_memory
 from ..state.store import Store
-from ..steps.failures import Counts, FailureHandler
+from ..steps.failures import Counts, FailureHandler, log_totals
 from ..steps.step import TaskContext
 from .app_definition import AppDefinition
 from .copartitioning import CopartitionCheck
@@ -345,6 +345,7 @@ class TransactionalEngine:
                     self._current.is_over.set()
         finally:
             self.is_ending = True
+            log_totals(self.counts)
             self._progress.listeners.remove(self._want_marks)
             self.large = {topic_partition for topic_partition, task in self.tasks.items() if task.is_heavy}
             for following in self._following:

@@ -48,6 +48,8 @@ STALL_MS = 5_000
 """A partition that could not be watched for so long may have records that the worker does not know of yet."""
 JITTER_MS = 30_000
 """By how much the lag of a feed may change from one period to the next."""
+SILENT_MS = 60_000
+"""The log names a partition that has been idle for so long, and that a lagging feed has passed by as much."""
 PACE_MIN_MS, PACE_MAX_MS = 15_000, 120_000
 """The bounds of a period over which the lag of a topic is measured. Between them it is a quarter of that lag."""
 
@@ -113,6 +115,7 @@ class InputProgress:
         self.paces: dict[str, FeedPace] = {}  # of the records that this worker reads, by topic
         self.listeners: list[Callable[[], None]] = []
         self.warned: set[str] = set()  # the topics for which a warning about open windows was logged
+        self.warned_of_silence: set[str] = set()  # likewise, about a silent partition of a lagging feed
 
     def note(self, topic: str, newest: MaxEventTime) -> None:
         """Note the newest record of one partition."""
@@ -232,10 +235,25 @@ class PartitionWatermark:
         borrows = bool(self._partners) and progress.is_live(self._topic, self._partners)
         if policy.is_explicit or self._newest.is_live or borrows:
             return now_ms - policy.idle_ms
-        if is_empty and (feed_ms := progress.feed_ms(self._topic, self._partners)) != NEVER:
+        feed_ms = progress.feed_ms(self._topic, self._partners)
+        if is_empty and feed_ms != NEVER:
             return feed_ms - MARGIN_MS
-        self._warn_once()
+        if feed_ms != NEVER and min(now_ms - self._idle_from_ms, feed_ms - self._newest.time_ms) >= SILENT_MS:
+            self._warn_of_silence()
+        else:
+            self._warn_once()
         return NEVER
+
+    def _warn_of_silence(self) -> None:
+        warned = self._context.progress.warned_of_silence
+        if self._topic in self._context.warns and self._topic not in warned:
+            warned.add(self._topic)
+            log.warning(
+                "%s is a feed that lags, and one of its partitions has fallen silent. Behind key_by and in a join, it "
+                "holds back all windows and timers until it gets records again. To continue without it, use "
+                'App(wall_clock=False, idle="1m"). Records that it delivers later for closed windows are then late.',
+                self._topic,
+            )
 
     def _warn_once(self) -> None:
         progress = self._context.progress

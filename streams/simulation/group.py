@@ -47,6 +47,7 @@ class SimulatedWorker:
         self._resources = AsyncExitStack()
         self.subtopologies: set[TopicPartitionKey] = set()
         self.committed_drops: Counter[tuple[str, str]] = Counter()
+        self.committed_unmatched: Counter[str] = Counter()
         self.running: asyncio.Task[None] | None = None
         self.inputs: MemoryInputs
         self.engine: Engine | TransactionalEngine
@@ -113,8 +114,13 @@ class SimulatedWorker:
         steps = self.engine.counts.items()
         return Counter({(step, reason): count for step, counts in steps for reason, count in counts.dropped.items()})
 
+    @property
+    def unmatched(self) -> Counter[str]:
+        """The number of records that found no row, by join."""
+        return Counter({step: counts.unmatched for step, counts in self.engine.counts.items() if counts.unmatched})
+
     def _note_commit(self) -> None:
-        self.committed_drops = self.drops
+        self.committed_drops, self.committed_unmatched = self.drops, self.unmatched
 
 
 def _forget(resource: Resource[Any], opened: object) -> None:
@@ -132,6 +138,7 @@ class SimulatedGroup:
         self._size = size
         self._storages = storages
         self._earlier_drops: Counter[tuple[str, str]] = Counter()  # of workers that have ended
+        self._earlier_unmatched: Counter[str] = Counter()  # likewise
         self._app: AppDefinition | None = None
         self._progress = InputProgress()  # as the worker registry has it on a cluster
         self._formats = OutputFormats()  # likewise
@@ -185,6 +192,7 @@ class SimulatedGroup:
         dead = self.members.pop(rng.randrange(self._size) if self._size > 1 else 0)
         await dead.kill()
         self._earlier_drops += dead.committed_drops
+        self._earlier_unmatched += dead.committed_unmatched
         await self.start(app)
 
     async def until_idle(self) -> None:
@@ -213,6 +221,11 @@ class SimulatedGroup:
     def dropped(self) -> Counter[tuple[str, str]]:
         """The number of dropped records by step and reason."""
         return sum((member.drops for member in self.members), self._earlier_drops.copy())
+
+    @property
+    def unmatched(self) -> Counter[str]:
+        """The number of records that found no row, by join."""
+        return sum((member.unmatched for member in self.members), self._earlier_unmatched.copy())
 
     # --- queries -----------------------------------------------------------------------------------------------------
 

@@ -1,12 +1,15 @@
 """Records that a function cannot handle: they are skipped, sent to a dead-letter topic, or stop the task."""
 
+import asyncio
 import logging
 import time
 import traceback
 from collections import Counter
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum, auto
+from math import inf
 
 from ottla.client import RecordTooLarge
 from ottla.client.serializers import codec_for
@@ -43,26 +46,64 @@ class Counts:
     is_slow: bool = False
     restamped: int = 0  # records written with another timestamp than their event time
     misplaced: int = 0  # sampled keys that were in another partition than a join or store needs
+    unmatched: int = 0  # records of a stream-table join that found no row
+    has_warned_of_misses: bool = False
     dropped: Counter[str] = field(default_factory=Counter)
     _logged_s: dict[str, float] = field(default_factory=dict)
+    _unlogged: dict[str, str] = field(default_factory=dict)  # by subject, the message with a total that the log lacks
+    _timers: dict[str, asyncio.TimerHandle] = field(default_factory=dict)  # that log them
 
     def drop(self, step: str, reason: str, count: int, record: InputRecordOrigin | None, detail: str = "") -> None:
         """Count dropped records, and log ``record``, which is one of them."""
         self.dropped[reason] += count
-        if self.may_log(reason):
+        if self.may_log(reason, f"{step} dropped more records. Total for reason={reason}: {self.dropped[reason]}."):
             which = "a record"
             if record is not None and record.offset >= 0:
                 which = f"the record {record.topic}-{record.partition} at offset {record.offset}"
             cause = REASONS.get(reason, reason) + (f" ({detail:.300})" if detail else "")
             log.warning("%s dropped %s: %s. Total for reason=%s: %d.", step, which, cause, reason, self.dropped[reason])
 
-    def may_log(self, subject: str) -> bool:
-        """Return whether the step may log a message about this subject now."""
+    def restamp(self, step: str) -> bool:
+        """Count a record that gets the wall clock as its timestamp. Returns whether the step may log it."""
+        self.restamped += 1
+        return self.may_log("restamped", f"{step} replaced more timestamps. Total: {self.restamped}.")
+
+    def may_log(self, subject: str, total: str = "") -> bool:
+        """Return whether the step may log a message about this subject now.
+
+        If not, the last ``total`` is logged when the interval has passed, or by ``log_totals``.
+        """
         now_s = time.monotonic()
-        if now_s - self._logged_s.get(subject, -LOG_INTERVAL_S) < LOG_INTERVAL_S:
-            return False
-        self._logged_s[subject] = now_s
-        return True
+        wait_s = self._logged_s.get(subject, -inf) + LOG_INTERVAL_S - now_s
+        if wait_s <= 0:
+            self._begin_interval(subject)
+            return True
+        if total:
+            self._unlogged[subject] = total
+            if subject not in self._timers:
+                self._timers[subject] = asyncio.get_running_loop().call_later(wait_s, self._log_total, subject)
+        return False
+
+    def _begin_interval(self, subject: str) -> None:
+        self._logged_s[subject] = time.monotonic()
+        self._unlogged.pop(subject, None)
+        if (timer := self._timers.pop(subject, None)) is not None:
+            timer.cancel()
+
+    def _log_total(self, subject: str) -> None:
+        log.warning("%s", self._unlogged[subject])
+        self._begin_interval(subject)
+
+    def log_totals(self) -> None:
+        """Log the totals that have grown since their last message."""
+        for subject in list(self._unlogged):
+            self._log_total(subject)
+
+
+def log_totals(steps: Mapping[str, Counts]) -> None:
+    """Log what the rate limit has held back, because the worker ends."""
+    for counts in steps.values():
+        counts.log_totals()
 
 
 # --- failures ---------------------------------------------------------------------------------------------------------
@@ -164,8 +205,7 @@ class FailureHandler:
                 *record[:3],
             )
         if not limits.accepts_time(time_ms, now_ms):
-            counts.restamped += 1
-            if counts.may_log("restamped"):
+            if counts.restamp(step):
                 text = "%s: %s does not accept the timestamp %s, so the dead letter has it in the header %s."
                 log.warning(text, step, self._dead_letters, time_ms, TIMESTAMP)
             time_ms = now_ms

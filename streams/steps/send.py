@@ -90,8 +90,7 @@ class SendStep(PlainStep):
         return now_ms, (*(header for header in headers if header[0] != TIMESTAMP), (TIMESTAMP, b"%d" % time_ms))
 
     def _note_restamped(self, time_ms: int, record: InputRecordOrigin) -> None:
-        self._counts.restamped += 1
-        if self._counts.may_log("restamped"):
+        if self._counts.restamp(self.name):
             log.warning(
                 "%s: the topic does not accept the timestamp %d of a result of %s, so it has the wall clock, and its "
                 "event time in the header %s. Total: %d. See the topic's message.timestamp.after.max.ms and "

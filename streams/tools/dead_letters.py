@@ -14,7 +14,7 @@ from ..rows import InputBatch, InputRecordOrigin, Rows, batches_of
 from ..runtime.cluster_io import ProducerOutputs
 from ..runtime.repartition import ORDER
 from ..runtime.task import Task
-from ..steps.failures import INCOMPLETE, Counts, FailureHandler
+from ..steps.failures import INCOMPLETE, Counts, FailureHandler, log_totals
 from ..steps.step import Step, TaskContext
 from ..steps.topic_limits import TopicLimits, read_limits, with_event_times
 
@@ -199,7 +199,7 @@ class _Retry:
             by_step[dead_letter.step].append(dead_letter.record)
         for step, records in by_step.items():
             for batch in batches_of(records):
-                failures = FailureHandler(self._outputs, app.dead_letters, None, app.limits)
+                failures = FailureHandler(self._outputs, app.dead_letters, counts, app.limits)
                 context = _StatelessContext(
                     self._outputs, failures, app.on_error, self._moved.set, counts, limits=app.limits
                 )
@@ -208,6 +208,7 @@ class _Retry:
                 await self._handle(task, batch)
                 if guard.refusal is not None:
                     raise guard.refusal
+        log_totals(counts)
         return sum(count.errors for count in counts.values())
 
     async def _handle(self, task: Task, batch: InputBatch) -> None:

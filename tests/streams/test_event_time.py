@@ -461,8 +461,43 @@ def test_dropped_records_are_counted_by_step_and_reason_and_logged_once(caplog: 
         assert world.dropped == {("invert", "skipped"): 3, ("counts", "no_key"): 3, ("counts", "late"): 3}
         page = StreamsMetrics("drops", world._engine, lambda: 0).page().decode()
     assert 'ottla_streams_dropped_total{app="drops",reason="late",step="counts"} 3.0' in page
-    assert sorted(message.partition(":")[0] for message in caplog.messages if "dropped" in message) == [
+    assert sorted(message.partition(":")[0] for message in caplog.messages if "dropped the" in message) == [
         "counts dropped the record in-0 at offset 2",
         "counts dropped the record in-0 at offset 3",
         "invert dropped the record in-0 at offset 1",
     ]
+
+
+@pytest.mark.parametrize("guarantee", [{}, {"guarantee": "exactly_once"}], ids=str)
+def test_the_log_gets_the_true_total_after_the_interval_and_at_the_end(
+    guarantee: dict[str, Any], caplog: pytest.LogCaptureFixture
+) -> None:
+    def totals() -> list[str]:
+        return [message.rpartition(" ")[2] for message in caplog.messages if "reason=skipped" in message]
+
+    app = App("numbers", on_error="skip", **guarantee)
+    app.stream("in", value=str).map(int).to("out")
+    with app.test() as world:
+        for _ in range(5):
+            world.send("in", "x")
+        world.advance("2m")
+        assert totals() == ["1.", "5."]
+        world.advance("2m")
+        for _ in range(3):
+            world.send("in", "x")
+        assert world.dropped.total() == 8
+    assert totals()[-1] == "8."
+    assert len(set(totals())) == len(totals())
+
+
+@pytest.mark.parametrize("remedy", [{}, {"wall_clock": False, "idle": "1m"}], ids=str)
+def test_the_log_names_a_remedy_for_a_silent_partition_of_a_feed_that_lags(
+    remedy: dict[str, Any], caplog: pytest.LogCaptureFixture
+) -> None:
+    with minutes(rekeyed=True, **remedy).test(partitions=2) as world:
+        feed(world, [30, 30], minutes=4)
+        assert values(world)
+        assert "fallen silent" not in caplog.text
+        feed(world, [30], minutes=6)
+        assert (len(values(world)) >= 5, world.dropped) == (bool(remedy), {})
+    assert caplog.text.count('App(wall_clock=False, idle="1m")') == (0 if remedy else 1)

@@ -131,7 +131,8 @@ def test_replaced_timestamps_are_counted_and_logged_once(caplog: pytest.LogCaptu
         assert len(world.read("out")) == 3
         page = StreamsMetrics("devices", world._engine, lambda: 0).page().decode()
     assert 'ottla_streams_restamped_total{app="devices",step="to out"} 2.0' in page
-    [logged] = caplog.messages
+    logged, total = caplog.messages
+    assert total == "to out replaced more timestamps. Total: 2."
     assert f"to out: the topic does not accept the timestamp {BEGAN_MS * 2} of a result of in-0 at offset 0" in logged
 
 
