@@ -33,7 +33,9 @@ class Shop:
             "OTTLA_SERVERS": servers,
             "PYTHONDONTWRITEBYTECODE": "",  # compiling would take most of the time of each start
             "PYTHONPYCACHEPREFIX": str(logs.parent / "bytecode"),  # not in the examples
-            "UVICORN_TIMEOUT_WORKER_HEALTHCHECK": str(int(TIMEOUT_S)),  # a busy machine needs more than 5 s
+            # A worker on a busy machine needs more than the default of 5 s to start. But if one is killed during a
+            # health check, uvicorn waits this long before it replaces it.
+            "UVICORN_TIMEOUT_WORKER_HEALTHCHECK": str(int(TIMEOUT_S / 3)),
         }
 
         def program(name: str, command: str, *more: str, kind: type[Program] = Program) -> Program:
