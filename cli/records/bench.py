@@ -68,6 +68,7 @@ async def measure_produce(client: "Client", options: BenchOptions) -> dict[str, 
         compression=options.compression,
         max_in_flight=options.in_flight,
     ) as producer:
+        _report_failures_here(producer)
         with progress("sending", options.records) as bar:
             run = _Run(producer, options, clock, bar)
             started_s = clock.monotonic()
@@ -350,6 +351,7 @@ class _Sender:
         """Send all records at the chosen rate. Raises the error of the first record that failed."""
         options, clock = self._options, self._clock
         async with self._client.producer(acks=options.acks, linger_ms=0) as producer:
+            _report_failures_here(producer)
             begun_s = clock.monotonic()
             padding = bytes(max(0, options.size - NUMBER.size))
             for number in range(options.records):
@@ -396,3 +398,9 @@ async def receive(
                 latest_s = now_s + idle_s
                 bar.advance()
     return latencies_s
+
+
+def _report_failures_here(producer: "Producer") -> None:
+    from ottla.client.producer import report_failures_elsewhere  # the SDK is loaded only when a command needs it
+
+    report_failures_elsewhere(producer)

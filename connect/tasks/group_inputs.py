@@ -52,7 +52,6 @@ class BatchReader:
         bytes_max = max(READ_BYTES, sink.batch_bytes)
         self._batches = consumer.column_batches(sink.batch_records, sink.batch_s, max_bytes=bytes_max)
         self._bytes_max = sink.batch_bytes
-        hand_records_on(consumer)
         self.buffered: Sequence[Columns] = ()  # fetched, but not returned yet
         self.is_fetching = False  # then all records that were returned are committed
 
@@ -124,6 +123,7 @@ class SinkGroupInputs:
             auto_commit=False,
             on_assigned=self._begin,
         )
+        hand_records_on(self.consumer)
         readable = None if isinstance(sink, TypedSink) else Readable().bound(client.cluster, "value")
         self._reader = BatchReader(self.consumer, sink, readable)
         self._client = client

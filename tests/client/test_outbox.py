@@ -96,7 +96,7 @@ def opened(database: Database, kind: str, *, autocommit: bool = False) -> Iterat
         made.row_factory = sqlite3.Row
     elif kind == "sqlite3-3.12":
         if sys.version_info < (3, 12):
-            pytest.skip("sqlite3 has autocommit from Python 3.12")
+            pytest.skip("not offered: sqlite3 has autocommit from Python 3.12")
         made = sqlite3.connect(database.location, autocommit=autocommit)
     elif kind == "psycopg2":
         made = pytest.importorskip("psycopg2").connect(database.location)
