@@ -9,11 +9,14 @@ import _queue
 import asyncio
 import sys
 import threading
+import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, ParamSpec, TypeVar
+
+from ottla.log.environment.clock import SystemClock
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -99,9 +102,18 @@ class _ThreadPerCall(ThreadPoolExecutor):
         return future
 
 
+class SteadyClock(SystemClock):
+    """A clock whose timers run although a test has replaced ``time.monotonic``, as freezegun does."""
+
+    def monotonic(self) -> float:
+        return time.clock_gettime(time.CLOCK_MONOTONIC) if hasattr(time, "clock_gettime") else time.monotonic()
+
+
 def new_event_loop() -> asyncio.AbstractEventLoop:
     """Create the event loop of the calling thread, which ``start_thread`` has started."""
     loop = asyncio.new_event_loop()
+    if isinstance(loop, asyncio.BaseEventLoop):  # uvloop has a clock of its own
+        loop.time = SteadyClock().monotonic  # type: ignore[method-assign]
     loop.set_default_executor(_ThreadPerCall())
     asyncio.set_event_loop(loop)
     return loop

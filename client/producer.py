@@ -421,9 +421,9 @@ class Producer(SendsColumns[K, V]):
             return None
         if not batch.fits(size, known.open_bytes):
             return None
-        loop = asyncio.get_running_loop()
-        if loop is not self._loop:
-            self._cluster.check_loop()
+        loop = asyncio._get_running_loop()
+        if loop is None or loop is not self._loop:
+            loop = self._cluster.check_loop()
         future: RecordFuture = loop.create_future()
         self._accumulator.join(batch, None, value, (), self._clock.now_ms(), future, size)
         tally = self._tally
@@ -452,9 +452,9 @@ class Producer(SendsColumns[K, V]):
         if partition is not None and type(partition) is not int:
             raise TypeError(f"partition is {type(partition).__name__}, not int.")
         known = self._topics.get(topic) or self._begin_topic(topic)
-        loop = asyncio.get_running_loop()
-        if loop is not self._loop:
-            self._cluster.check_loop()
+        loop = asyncio._get_running_loop()
+        if loop is None or loop is not self._loop:
+            loop = self._cluster.check_loop()
         future: RecordFuture = loop.create_future()
         layout = None if known.staged else self._placement.layout(known)
         record = EncodedRecord(key, value, fields, partition, timestamp_ms, size, future)

@@ -39,6 +39,7 @@ from .cluster.option_names import only_known_arguments
 from .consume.arguments import GroupStart, chosen_functions
 from .consume.reader import Decode, OnConsume, OnError
 from .metrics import ClientMetrics
+from .native_threads import SteadyClock
 from .produce.encoding import OnSend
 from .records import K, V
 from .tables import require_arrow
@@ -141,7 +142,7 @@ def connect(
         ca=ca,
         cert=cert,
         key=key,
-        clock=clock,
+        clock=clock or SteadyClock(),
         random_source=random_source,
         chance=chance,
     )

@@ -205,7 +205,13 @@ class Cluster:
 
     def check_loop(self) -> asyncio.AbstractEventLoop:
         """Return the running event loop. Raises OTTLA-OTHER-LOOP if the client was first used in another one."""
-        loop = asyncio.get_running_loop()
+        loop = asyncio._get_running_loop()
+        if loop is None:
+            raise OttlaError(
+                "the asyncio SDK was called in a thread without an event loop.",
+                code="OTTLA-OTHER-LOOP",
+                hint="Call it from an async def, such as an async endpoint, or use ottla.client.sync.",
+            )
         if self._loop is None:
             self._loop = loop
         elif loop is not self._loop:

@@ -1,6 +1,10 @@
 """The configuration that Django finds for ``"ottla.client.django"`` in INSTALLED_APPS."""
 
+from typing import Any
+
 from django.apps import AppConfig
+from django.conf import settings
+from django.core import checks
 
 
 class OttlaConfig(AppConfig):
@@ -8,3 +12,21 @@ class OttlaConfig(AppConfig):
 
     name = "ottla.client.django"
     label = "ottla"
+
+    def ready(self) -> None:
+        checks.register(check_sqlite)
+
+
+def check_sqlite(**_: object) -> list[Any]:
+    """Warn of an outbox in SQLite with deferred transactions, which fail at once if the relay writes meanwhile."""
+    backends = (each for each in getattr(settings, "TASKS", {}).values() if each["BACKEND"].startswith(__package__))
+    options = [each.get("OPTIONS", {}) for each in backends]
+    warnings = []
+    for alias in {each.get("database", "default") for each in options if each.get("outbox")} & set(settings.DATABASES):
+        database = settings.DATABASES[alias]
+        mode = database.get("OPTIONS", {}).get("transaction_mode") or "DEFERRED"
+        if database["ENGINE"].endswith("sqlite3") and mode.upper() == "DEFERRED":
+            message = 'The relay of the outbox also writes to SQLite, so requests may fail with "database is locked".'
+            hint = f'Set DATABASES["{alias}"]["OPTIONS"] = {{"transaction_mode": "IMMEDIATE"}}.'
+            warnings.append(checks.Warning(message, hint=hint, id="ottla.W001"))
+    return warnings

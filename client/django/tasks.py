@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
+from django.core import mail
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.utils import timezone
@@ -20,8 +21,9 @@ SERVERS = "127.0.0.1:7080"
 DELIVERY_TIMEOUT_S = 15
 """A request gets the error before gunicorn kills its worker, which it does after 30 s."""
 LATER = ".later"
-LATER_FROM = timedelta(days=1)
-"""A task that runs later than this has its own topic, since retention would delete it before its time."""
+LATER_FROM = timedelta(hours=1)
+"""Tasks that run later than this have their own topic. Retention would delete them before their time, and very many
+would hold back the others."""
 _OPTIONS: dict[str, Any] = {"servers": str | list, "outbox": bool, "database": str, "prefix": str}
 
 
@@ -47,8 +49,13 @@ class OttlaBackend(BaseTaskBackend):
         self.servers: str = servers if isinstance(servers, str) else ",".join(servers)
         self.queue_names: list[str] = list(params.get("QUEUES") or self.queues)  # in their order, unlike ``queues``
         self._database: str = self.options.get("database", DEFAULT_DB_ALIAS)
-        self._prefix: str = self.options.get("prefix", "tasks.")
         self._outbox = AutocommitOutbox(value=str) if self.options.get("outbox") else None
+
+    @property
+    def _prefix(self) -> str:
+        # Django's test environment creates ``mail.outbox``. A worker outside the tests has another database.
+        prefix: str = self.options.get("prefix", "test.tasks." if hasattr(mail, "outbox") else "tasks.")
+        return prefix
 
     @property
     def group(self) -> str:

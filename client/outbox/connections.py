@@ -93,6 +93,8 @@ def _of_sqlalchemy(given: Any) -> DatabaseConnection:
         hint = 'Give session.connection(bind_arguments={"mapper": YourModel}).'
         raise ConfigError("the session has no default database.", hint=hint) from error
     check_dialect(connection.dialect.name)
+    if connection is not given and not getattr(given, "_flushing", False):  # as it is in a listener of the session
+        given.flush()  # the UPDATE of a changed object locks its row, which gives the records of that row their order
 
     def execute(statement: str, parameters: Sequence[Any]) -> None:
         named = {f"p{number}": value for number, value in enumerate(parameters, 1)}

@@ -12,6 +12,7 @@ from ottla.log.batch.compression import Compression
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.protocol.metadata import TopicMetadata
 
+from ..cluster.backoff import backoff_s
 from ..cluster.metadata import Cluster
 from ..errors import BufferFull, OttlaError, RecordTooLarge, TopicNotFound
 from ..serializers import Unframed
@@ -332,9 +333,10 @@ class Staging:
             topic.opening = asyncio.create_task(self._open_topic(topic), name=f"open-{topic.name}")
 
     async def _open_topic(self, topic: ProducerTopic) -> None:
+        deadline_s = self._cluster.clock.monotonic() + self._options.delivery_timeout_s
         try:
             await self._cluster.topic(topic.name, auto_create=True, timeout_s=self._options.delivery_timeout_s)
-            await self._append_staged(topic)
+            await self._append_staged(topic, deadline_s)
         except OttlaError as error:
             self.fail(topic, error)
         except Exception as error:  # a bug, which the waiting senders must learn of
@@ -343,7 +345,8 @@ class Staging:
         finally:
             topic.opening = None
 
-    async def _append_staged(self, topic: ProducerTopic) -> None:
+    async def _append_staged(self, topic: ProducerTopic, deadline_s: float) -> None:
+        attempt = 0
         while topic.staged:
             layout = self._placement.layout(topic)
             if layout is None:
@@ -358,7 +361,14 @@ class Staging:
             except BufferFull:
                 await self._progress.wait()
                 continue
-            except Exception as error:  # only this record is faulty, or the partitioner failed for it
+            except Exception as error:
+                if isinstance(error, OttlaError) and error.retriable:  # the schema registry cannot be reached
+                    if self._cluster.clock.monotonic() >= deadline_s:
+                        raise
+                    await asyncio.sleep(backoff_s(attempt, self._cluster.rng))
+                    attempt += 1
+                    continue
+                # Only this record is faulty, or the partitioner failed for it.
                 self._failures.report(topic.name, record.waiters, error)
             self.held_bytes -= topic.staged.popleft().cost
         self._wake()

@@ -89,6 +89,10 @@ _SIMPLE: dict[Any, Any] = {
     datetime: {"type": "long", "logicalType": "timestamp-micros"},
     UUID: {"type": "string", "logicalType": "uuid"},
 }
+_PYDANTIC_TIMES = {
+    **dict.fromkeys(("AwareDatetime", "PastDatetime", "FutureDatetime"), datetime),
+    **dict.fromkeys(("PastDate", "FutureDate"), date),
+}
 HINT = (
     "A field may be int, float, str, bytes, bool, date, datetime, UUID, Annotated[Decimal, ottla.Digits(10, 2)], an "
     "Enum of strings, a Literal, another class, list[X], dict[str, X] or X | None."
@@ -174,7 +178,10 @@ class _Schemas:
 
 
 def _stored_as(kind: Any) -> Any:
-    """Return the type of a Literal's values if they have one, such as str for a tag. Other types stay."""
+    """Return the type of a Literal's values if they have one, such as str for a tag, and the standard type of one of
+    pydantic's constrained times. Other types stay."""
+    if getattr(kind, "__module__", None) == "pydantic.types":
+        return _PYDANTIC_TIMES.get(getattr(kind, "__name__", ""), kind)
     if get_origin(kind) is not Literal:
         return kind
     kinds = set(map(type, get_args(kind)))

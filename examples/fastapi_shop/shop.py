@@ -1,9 +1,10 @@
 """A shop that publishes each order through the outbox, and ships it in a consumer."""
 
 import asyncio
+import logging
 import os
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 
 from fastapi import FastAPI, HTTPException
 from pydantic import BaseModel
@@ -34,22 +35,25 @@ async def ship(record: ottla.ConsumerRecord[bytes, Order]) -> None:
             )
 
 
-async def keep_shipping(consumer: ottla.GroupConsumer[bytes, Order]) -> None:
-    """Run the consumer. After an error, which ``run`` logs, it begins with the same record the next time."""
+async def keep_shipping() -> None:
+    """Run the consumer. After an error, or while the cluster is down, it tries again with the same record."""
     while True:
-        with suppress(Exception):
-            return await consumer.run(ship)
-        await asyncio.sleep(5)
+        try:
+            client = ottla.connect(os.environ.get("OTTLA_SERVERS", "127.0.0.1:7080"))
+            async with client, client.consumer("orders", group="shipping", value=Order) as consumer:
+                return await consumer.run(ship)
+        except Exception as error:
+            logging.getLogger("shop").warning("Shipping continues in 5 s: %s", error)
+            await asyncio.sleep(5)
 
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     """Consume for as long as this process serves requests."""
-    client = ottla.connect(os.environ.get("OTTLA_SERVERS", "127.0.0.1:7080"))
-    async with client, client.consumer("orders", group="shipping", value=Order) as consumer:
-        task = asyncio.create_task(keep_shipping(consumer))
-        yield
-        task.cancel()
+    task = asyncio.create_task(keep_shipping())
+    yield
+    task.cancel()
+    await asyncio.wait([task])
 
 
 app = FastAPI(lifespan=lifespan)

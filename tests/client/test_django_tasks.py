@@ -194,7 +194,7 @@ def test_a_task_waits_for_run_after_and_retention_cannot_delete_it(project):
     before_ms = time.time() * 1000
     project.run(
         "plain.using(run_after=timezone.now() + timedelta(days=90)).enqueue('in 90 days')\n"
-        "plain.using(run_after=timezone.now() + timedelta(hours=1)).enqueue('in an hour')\n"
+        "plain.using(run_after=timezone.now() + timedelta(minutes=50)).enqueue('soon')\n"
         "plain.using(run_after=timezone.now() - timedelta(hours=1)).enqueue('overdue')"
     )
     assert project.work(1)[0] == [["plain", ["overdue"], {}]]
@@ -236,9 +236,17 @@ def test_sigterm_lets_a_task_finish_or_run_again(project, finishes):
 def test_mistakes_in_the_settings_are_named(project):
     assert "QUEUES has: default, mail" in project.manage("ottla_worker", "mails", code=1)[1]
     project.options["outbox"] = True
+    assert "IMMEDIATE" in project.manage("check")[1]
     assert "does not exist" in project.run("plain.enqueue()", code=1)[1]
     project.options["outbx"] = True
     assert "has outbx=True" in project.run("plain.enqueue()", code=1)[1]
+
+
+@pytest.mark.long
+def test_tasks_of_tests_have_topics_of_their_own(project):
+    project.options = {}
+    project.run("import django.test.utils as utils; utils.setup_test_environment(); plain.enqueue()")
+    assert len(project.records("test.tasks.default")) == 1
 
 
 @pytest.mark.real_system

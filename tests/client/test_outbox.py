@@ -360,3 +360,24 @@ def test_both_sdks_have_it_and_it_imports_no_database_library() -> None:
     program = "import sys; from ottla.client import Outbox; Outbox(); print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", program], check=True, capture_output=True, text=True).stdout.split()
     assert not {"django", "sqlalchemy", "psycopg", "psycopg2", "asyncpg", "sqlite3"} & set(loaded)
+
+
+@cases(["pysqlite"], ["psycopg"])
+def test_a_session_writes_its_changes_before_the_record(database: Database, kind: str) -> None:
+    """Their row locks order the records of one entity. A listener may also send while the session flushes."""
+
+    class Base(orm.DeclarativeBase):
+        pass
+
+    class Stock(Base):
+        __tablename__ = "stock"
+        number = orm.mapped_column(sqlalchemy.Integer, primary_key=True)
+
+    database.query(OUTBOX.ddl(database.dialect))
+    with opened(database, f"session+{kind}") as session:
+        Base.metadata.create_all(session.connection())
+        sqlalchemy.event.listen(session, "after_flush", lambda *_: OUTBOX.send(session, "orders", Order(1)))
+        session.add(Stock(number=1))
+        OUTBOX.send(session, "orders", Order(2))
+        session.commit()
+    assert database.numbers() == [1, 2]

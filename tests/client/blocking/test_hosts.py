@@ -107,6 +107,11 @@ async def test_a_plain_function_in_an_event_loop_works_and_is_named_once(servers
     assert "helper" in warning
 
 
+def test_a_send_ends_while_a_test_has_frozen_the_time(servers):
+    program = "import time\ntime.monotonic = lambda: 0.0\n" + MODULE.replace("linger_ms=0", "linger_ms=5")
+    assert subprocess.run(command(program, servers, "frozen"), timeout=SECONDS_MAX).returncode == 0
+
+
 # --- signals ----------------------------------------------------------------------------------------------------------
 
 BLOCKING = """

@@ -3,11 +3,14 @@
 import asyncio
 import pickle
 import re
+from datetime import UTC, datetime
 
+import pydantic
 import pytest
 
 import ottla.client as ottla
 from ottla.client import sync
+from ottla.client.produce import record_placement
 from ottla.client.testing import cluster
 
 TOO_LARGE = b"x" * 2_000_000
@@ -81,6 +84,37 @@ async def test_the_failure_of_a_cancelled_send_is_logged(servers, caplog):
         await asyncio.sleep(0)
         task.cancel()
     assert logged(caplog) == 1
+
+
+async def test_a_thread_without_an_event_loop_is_told_what_to_use(servers):
+    async with ottla.connect(servers) as client, client.producer() as producer:
+        await producer.send("t", b"v")
+        with pytest.raises(ottla.OttlaError, match=r"ottla\.client\.sync"):
+            await asyncio.to_thread(producer.send_nowait, "t", b"v")
+
+
+@pytest.mark.parametrize("recovers", [True, False])
+async def test_a_record_waits_for_its_schema_until_the_delivery_timeout(servers, monkeypatch, recovers):
+    class Event(pydantic.BaseModel):
+        at: pydantic.AwareDatetime
+
+    failures, framed = [ottla.ConnectFailed([("a:1", "refused")])] * 2, record_placement.framed
+
+    async def in_outage(record):
+        if failures:
+            raise failures.pop() if recovers else failures[0]
+        return await framed(record)
+
+    monkeypatch.setattr(record_placement, "framed", in_outage)
+    event = Event(at=datetime.now(UTC))
+    async with ottla.connect(servers) as client:
+        await client.cluster.topic("events", auto_create=True)
+        async with client.producer(value=ottla.Avro(Event), delivery_timeout_s=120 if recovers else 0.1) as producer:
+            future = producer.send_nowait("events", event)
+        assert (future.exception() is None) == recovers
+        if recovers:
+            async with client.consumer("events", value=ottla.Avro(Event)) as consumer:
+                assert (await anext(consumer)).value == event
 
 
 async def test_the_exception_of_the_block_is_not_replaced(servers, caplog):
