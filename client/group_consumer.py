@@ -161,6 +161,10 @@ class GroupConsumer(Generic[K, V]):
         if self._closed:
             return
         self._cluster.check_loop()
+        with self._cluster.closing():
+            await self._commit_and_leave(commit_timeout_s)
+
+    async def _commit_and_leave(self, commit_timeout_s: float) -> None:
         self._closed = self._alone.may_be_taken = True
         self._assigned.take_back(list(self._fetcher.partitions.values()))
         self._fetcher.shut()

@@ -75,7 +75,9 @@ def with_hook(handler: Callable[[T], object], around: Around[T] | None) -> Calla
     if is_async(handler):
         return _async_with_hook(handler, around)
     if inspect.isasyncgenfunction(inspect.unwrap(around)):
-        raise ConfigError("around is async, but the handler is not.", hint="Use @contextmanager.")
+        raise ConfigError(
+            "around is async, but the handler is not.", hint="Write the handler with async def, or use @contextmanager."
+        )
 
     async def finish(block: ExitStack, result: object) -> None:
         with block:

@@ -9,6 +9,7 @@ An exception that the holder itself catches around its loop looks like ``break``
 """
 
 import asyncio
+import sys
 import threading
 import weakref
 from abc import ABC, abstractmethod
@@ -24,10 +25,11 @@ _reading_task: ContextVar[int] = ContextVar("reading_task", default=0)
 class Holder(ABC):
     """The task or thread that has received a record or job."""
 
-    __slots__ = ("_interruption",)
+    __slots__ = ("_interruption", "_shown")
 
     def __init__(self) -> None:
         self._interruption: BaseException | None = None
+        self._shown = last_shown_error()
 
     @property
     @abstractmethod
@@ -52,11 +54,21 @@ class Holder(ABC):
     @property
     def interruption(self) -> BaseException | None:
         """The cancellation or exception that has interrupted the work, or None."""
-        return self._ending() if self._interruption is None and self.has_ended else self._interruption
+        if self._interruption is not None:
+            return self._interruption
+        if self.has_ended:
+            return self._ending()
+        return shown if (shown := last_shown_error()) is not self._shown and self.is_caller() else None
 
     def has_finished(self) -> bool:
         """Return whether the work is finished, now that the caller closes, or requests more."""
         return self.interruption is None and (self.is_caller() or self.has_ended)
+
+
+def last_shown_error() -> BaseException | None:
+    """Return the exception that last ended a cell of a notebook, or a statement at Python's prompt."""
+    error: BaseException | None = vars(sys).get("last_value")
+    return error
 
 
 def current_holder() -> Holder:
@@ -69,7 +81,7 @@ class _TaskHolder(Holder):
     __slots__ = ("_cancellations", "_task")
 
     def __init__(self) -> None:
-        self._interruption = None
+        super().__init__()
         self._task = task = _current_task()
         self._cancellations = 0 if task is None else task.cancelling()
         if _reading_task.get() != id(task):
@@ -103,18 +115,20 @@ def _current_task() -> "asyncio.Task[Any] | None":
 
 
 class _ThreadHolder(Holder):
-    __slots__ = ("_thread",)
+    __slots__ = ("_is_pooled", "_thread")
 
     def __init__(self, thread: threading.Thread) -> None:
-        self._interruption = None
+        super().__init__()
         self._thread = thread
+        # An executor catches the exceptions of its calls, so the end of its thread does not show that one has returned.
+        self._is_pooled = getattr(getattr(thread, "_target", None), "__module__", "") == "concurrent.futures.thread"
         if thread is not threading.main_thread():
             _watch_threads()
 
     @property
     def has_ended(self) -> bool:
         try:
-            return not self._thread.is_alive()
+            return not (self._is_pooled or self._thread.is_alive())
         except (AssertionError, RuntimeError):  # Python does not know the end of a thread that it has not started
             return False
 

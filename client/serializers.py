@@ -30,6 +30,7 @@ from .errors import ConfigError, OttlaError
 from .non_finite import has_non_finite
 from .typed.annotations import (
     alternatives,
+    classes_named,
     has_fields,
     is_pydantic,
     is_pydantic_dataclass,
@@ -203,7 +204,9 @@ def _json_functions(what: Any, flag: str) -> tuple[Write, Read]:
     except TypeError as error:
         if classes:  # msgspec takes only a union of tagged structs
             return _union_functions(classes, flag)
-        raise ConfigError(f"{flag} is {what!r}: {error}.") from error
+        hint = "A pydantic model can only be inside another one. For a list, use pydantic.RootModel[list[Model]]."
+        has_model = any(map(is_pydantic, classes_named(what)))
+        raise ConfigError(f"{flag} is {what!r}: {error}.", hint=hint if has_model else "") from error
 
 
 def _union_functions(classes: Sequence[type], flag: str) -> tuple[Write, Read]:

@@ -19,6 +19,7 @@ from ..durations import Duration, seconds_from_zero
 from ..errors import ConfigError, OttlaError
 from ..group_consumer import STOP_CHECK_S
 from ..handlers import Around, is_async, needs_await, with_hook
+from ..holders import last_shown_error
 from ..records import ConsumerRecord, K, RecordColumns, V
 from ..signals import stopping_on_sigterm
 from .threads import CallbackThread, LoopThread, blocking, forwarded
@@ -202,6 +203,11 @@ class Consumer(BlockingWrapper, Generic[K, V]):
 # --- group consumer ---------------------------------------------------------------------------------------------------
 
 
+def _reader() -> object:
+    """Return a value that changes with the thread, and after an exception in a notebook."""
+    return threading.current_thread(), last_shown_error()
+
+
 class GroupConsumer(BlockingWrapper, Generic[K, V]):
     """The blocking version of ``ottla.client.GroupConsumer``.
 
@@ -220,7 +226,7 @@ class GroupConsumer(BlockingWrapper, Generic[K, V]):
         self._worker = worker or CallbackThread()
         self._decode = decode
         self._lease: Lease | None = None
-        self._leased_to: threading.Thread | None = None
+        self._leased_to: object = None
 
     def _after_fork(self) -> None:
         self._lease = None
@@ -283,12 +289,12 @@ class GroupConsumer(BlockingWrapper, Generic[K, V]):
         return self._background.call(lambda: frozenset(self._inner.assignment))
 
     def __iter__(self) -> Self:
-        self._drop_lease_of_other_thread()
+        self._drop_lease_of_other_reader()
         return self
 
-    def _drop_lease_of_other_thread(self) -> None:
-        """Let the asyncio consumer decide where to continue, since that thread may have failed at its record."""
-        if self._leased_to is not threading.current_thread():
+    def _drop_lease_of_other_reader(self) -> None:
+        """Let the asyncio consumer decide where to continue, since the last thread or cell may have failed."""
+        if self._leased_to != _reader():
             self._lease = None
 
     def __next__(self) -> ConsumerRecord[K, V]:
@@ -306,7 +312,7 @@ class GroupConsumer(BlockingWrapper, Generic[K, V]):
         Raises as iteration does.
         """
         left_s = _countdown(self._inner._cluster.clock, timeout_s)
-        self._drop_lease_of_other_thread()
+        self._drop_lease_of_other_reader()
         while (record := self._take()) is None:
             if not self._lease_more(left_s()):
                 break
@@ -326,7 +332,7 @@ class GroupConsumer(BlockingWrapper, Generic[K, V]):
         hooked = with_hook(handler, around)
         if is_async(hooked):
             raise ConfigError("the handler is a coroutine function.", hint=USE_ASYNCIO)
-        self._drop_lease_of_other_thread()
+        self._drop_lease_of_other_reader()
         with stopping_on_sigterm(stop_on_sigterm, self.stop, sys.exit):
             while not self._inner.is_stopped:
                 self._handle_next(hooked)
@@ -352,7 +358,7 @@ class GroupConsumer(BlockingWrapper, Generic[K, V]):
         """Fetch records from the event loop's thread. Returns False if there are none within the timeout."""
         self._worker.refuse_inside("wait for a record")
         self._lease = lease = self._background.run(partial(self._inner.take_lease, AHEAD_MAX, 0.0, timeout_s))
-        self._leased_to = threading.current_thread()
+        self._leased_to = _reader()
         return bool(lease.records)
 
     def _take(self) -> ConsumerRecord[K, V] | None:

@@ -37,6 +37,7 @@ class Job(_job.JobFields[K, V]):
     renew = blocking(_job.Job.renew)
 
     def __enter__(self) -> Self:
+        self._background.run(self._inner.__aenter__)
         return self
 
     def __exit__(

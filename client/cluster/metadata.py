@@ -3,8 +3,8 @@
 import asyncio
 import itertools
 import ssl
-from collections.abc import Coroutine, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Coroutine, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple
 
 import msgspec
@@ -140,6 +140,8 @@ REQUEST_TIMEOUT_S = 5.0
 
 It is longer than a controller failover, but short enough to give up a node that lost power.
 """
+CLOSING_S = 5.0
+"""How long a client that closes waits for its parts that other tasks are closing."""
 NOT_FOUND_TIMEOUT_S = 1.0
 """How long to retry an unknown topic. Not every node may know a topic that another client has just created."""
 TOPIC_NAME_MAX = 1024
@@ -202,6 +204,7 @@ class Cluster:
         self._refreshing: _Refresh | None = None
         self._moving: asyncio.Task[None] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None  # the first to use the client; it owns all streams
+        self._closing: set[asyncio.Future[None]] = set()
 
     def check_loop(self) -> asyncio.AbstractEventLoop:
         """Return the running event loop. Raises OTTLA-OTHER-LOOP if the client was first used in another one."""
@@ -494,9 +497,27 @@ class Cluster:
         """Close a connection that does not respond. Its open requests fail with ConnectionLost at once."""
         self._streams.drop(connection)
 
+    @contextmanager
+    def closing(self) -> Iterator[None]:
+        """Keep the connections open while a consumer or queue closes, perhaps in another task."""
+        closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._closing.add(closed)
+        try:
+            yield
+        finally:
+            self._closing.discard(closed)
+            closed.set_result(None)
+
     async def close(self) -> None:
         """Close all connections. Idempotent. Raises OTTLA-OTHER-LOOP."""
         self.check_loop()
+        try:
+            if self._closing:
+                await asyncio.wait(self._closing, timeout=CLOSING_S)
+        finally:
+            await self._disconnect()
+
+    async def _disconnect(self) -> None:
         tasks = [self._moving, None if self._refreshing is None else self._refreshing.task]
         running = [task for task in tasks if task is not None]
         for task in running:

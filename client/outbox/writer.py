@@ -166,7 +166,7 @@ class Outbox(Generic[K, V]):
                     "the connection is in autocommit mode and outside a transaction, so the record would be sent "
                     "whether or not your other changes are committed.",
                     hint="Write your data and the record in one transaction, such as Django's transaction.atomic() "
-                    "or psycopg's connection.transaction().",
+                    "or psycopg's connection.transaction(). For a signal such as post_save, it must be around save().",
                 )
         marks = ", ".join(database.placeholder.format(number) for number in range(1, len(row) + 1))
         yield f"INSERT INTO {self._quoted} ({', '.join(RECORD_COLUMNS)}) VALUES ({marks})", row

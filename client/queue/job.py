@@ -78,6 +78,9 @@ class Settles(Protocol):
     async def settle(self, job: "Job[Any, Any]", how: str, delay_ms: int | None, reason: str) -> None:
         """Return when the cluster has committed it. Raises LockLost."""
 
+    def entered(self, job: "Job[Any, Any]") -> None:
+        """Note that the job's block has begun, whose end settles it in place of a loop."""
+
     def interrupted(self, job: "Job[Any, Any]", error: BaseException) -> None:
         """Note that a cancellation has ended the job's block, so that the job is released."""
 
@@ -204,6 +207,7 @@ class Job(JobFields[K, V]):
         await self._settles.settle(self, RENEW, None, "")
 
     async def __aenter__(self) -> Self:
+        self._settles.entered(self)
         return self
 
     async def __aexit__(

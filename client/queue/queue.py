@@ -79,6 +79,7 @@ class Queue(Generic[K, V]):
         self._waiting: deque[asyncio.Future[Job[K, V] | None]] = deque()
         self._in_progress: dict[Job[K, V], float] = {}  # and since when
         self._holders: dict[Job[K, V], Holder] = {}  # of the jobs of loops, and of interrupted blocks
+        self._passed: dict[Job[K, V], None] = {}  # finished by their loops, but not acknowledged yet
         self._failure: OttlaError | None = None
         self._renewing: asyncio.Task[None] | None = None
         self._opening: asyncio.Task[None] | None = None
@@ -145,6 +146,7 @@ class Queue(Generic[K, V]):
             if error is not None and (holder.is_caller() or holder.has_finished()):
                 holder.interrupt(error)
         self._settle_held(finishes=kind is None)
+        self._acknowledge_passed()
         for job in self._jobs():
             self._acknowledge(job, GIVE_BACK)
         self._ready.clear()
@@ -155,7 +157,8 @@ class Queue(Generic[K, V]):
         for task in (self._renewing, self._opening, self._recalling, *self._learning):
             if task is not None:
                 task.cancel()
-        await self._fetcher.leave(self._worker, RECALL_S if self._has_waited else None)
+        with self._cluster.closing():
+            await self._fetcher.leave(self._worker, RECALL_S if self._has_waited else None)
         if self._unconfirmed:
             self.outcomes.unconfirmed += self._unconfirmed
             log.warning("Jobs that are done may run again, because the cluster did not respond: %d.", self._unconfirmed)
@@ -346,7 +349,8 @@ class Queue(Generic[K, V]):
         return job
 
     def interrupted(self, job: Job[Any, Any], error: BaseException) -> None:
-        self._holders.setdefault(job, current_holder()).interrupt(error)
+        holder = self._holders[job] = current_holder()
+        holder.interrupt(error)
 
     def _settle_held(self, *, finishes: bool) -> None:
         """Release the jobs whose holders were interrupted. With ``finishes``, acknowledge those that are finished."""
@@ -356,10 +360,35 @@ class Queue(Generic[K, V]):
             elif (error := holder.interruption) is not None:
                 self._release(job, error, goes_on=not (holder.has_ended or self._closed or self._stopped))
             elif finishes and holder.has_finished():
-                self._finish(job)
+                self._pass(job)
             else:
                 continue
             del self._holders[job]
+
+    def _pass(self, job: Job[K, V]) -> None:
+        """Acknowledge a job of a loop, but only after a task that the loop has just created for it could begin."""
+        if not self._passed:
+            asyncio.get_running_loop().call_soon(self._acknowledge_passed)
+        self._settled(job, ACK)
+        self._passed[job] = None
+
+    def _acknowledge_passed(self) -> None:
+        passed, self._passed = self._passed, {}
+        for job in passed:
+            self._finish(job)
+
+    def entered(self, job: Job[Any, Any]) -> None:
+        self._holders.pop(job, None)
+        if job in self._passed:
+            del self._passed[job]
+            job.settled = False
+            self._in_progress[job] = self._cluster.clock.monotonic()
+        elif job.settled:
+            log.error(
+                "%r was settled before its block began, so it is not retried if the block fails. A loop acknowledges "
+                "its job when it asks for the next one. To pass jobs to other tasks or threads, use take() or run().",
+                job,
+            )
 
     def _release(self, job: Job[K, V], error: BaseException, *, goes_on: bool) -> None:
         """Release an interrupted job. If its worker goes on, as after a timeout of its own, the attempt counts."""

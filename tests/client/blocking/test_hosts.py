@@ -83,18 +83,25 @@ def test_the_cells_of_a_notebook_share_a_client(servers, tmp_path, monkeypatch):
     cells = [
         f"import asyncio, ottla.client.sync as ottla\nclient = ottla.connect({list(servers)})",
         "def send(value):\n    with client.producer() as producer:\n        producer.send('cells', value)\nsend(b'a')",
-        "await asyncio.sleep(0)\nprint(client.consumer('cells', group='cells').poll(60).value)\nclient.close()",
+        "await asyncio.sleep(0)\nsend(b'b')\nconsumer = client.consumer('cells', group='cells')",
+        "for record in consumer:\n    mistake(record)",
+        "print(consumer.poll(60).value)",
+        "for batch in consumer.batches():\n    mistake(batch)",
+        "consumer.close()\nprint(client.consumer('cells', group='cells').poll(60).value)\nclient.close()",
     ]
     manager, kernel = start_new_kernel(startup_timeout=SECONDS_MAX)
     messages = []
     try:
         for cell in cells:
-            reply = kernel.execute_interactive(cell, timeout=SECONDS_MAX, output_hook=messages.append)
-            assert reply["content"]["status"] == "ok", reply["content"]
+            reply = kernel.execute_interactive(
+                cell, timeout=SECONDS_MAX, output_hook=messages.append, stop_on_error=False
+            )
+            assert reply["content"].get("ename") == ("NameError" if "mistake" in cell else None), reply["content"]
     finally:
         kernel.stop_channels()
         manager.shutdown_kernel(now=True)
-    assert "".join(each["content"]["text"] for each in messages if each["msg_type"] == "stream") == "b'a'\n"
+    printed = "".join(each["content"]["text"] for each in messages if each["content"].get("name") == "stdout")
+    assert printed.split() == ["b'a'", "b'b'"], "the records of a cell that failed come again"
 
 
 async def test_a_plain_function_in_an_event_loop_works_and_is_named_once(servers, caplog):

@@ -46,7 +46,7 @@ NOT_FOR_USERS = {
     group_consumer.GroupConsumer: {"take_lease", "lease_moved", "show", "decode_elsewhere", "take_part"}
     | {"run_failed", "commit_finished"},
     producer.Producer: {"encoded", "send_encoded", "encoded_columns", "send_encoded_columns"},
-    queue.Queue: {"settle", "interrupted"},
+    queue.Queue: {"settle", "entered", "interrupted"},
     transaction.Transaction: {"encoded", "send_encoded", "encoded_columns", "send_encoded_columns"},
 }
 SECONDS_MAX = 120

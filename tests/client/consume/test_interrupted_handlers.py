@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
 
 import pytest
@@ -219,6 +220,21 @@ async def test_a_rebalance_does_not_wait_for_a_cancelled_task(filled):
         await until(lambda: consumer.position("t", 0) == STUCK_AT)
 
 
+async def test_a_client_waits_for_a_consumer_that_a_cancelled_task_closes():
+    async def work():
+        async with in_group(client) as consumer:
+            await by_poll(consumer, handler)
+
+    async with FakeCluster() as cluster:
+        fill(cluster.create("t"), 0, 10)
+        async with connect(cluster.servers) as client:
+            handler = Handler()
+            task = await stuck_task(work(), handler)
+            task.cancel()
+        await asyncio.wait([task])
+        assert (committed(cluster), bool(cluster.groups.members)) == (STUCK_AT, False)
+
+
 # --- run --------------------------------------------------------------------------------------------------------------
 
 
@@ -396,3 +412,9 @@ def test_another_thread_continues_at_the_record_of_a_failed_one(member, monkeypa
         thread.start()
         thread.join()
         assert member.poll(SECONDS_MAX).offset == STUCK_AT
+
+
+def test_a_loop_that_fails_in_an_executor_has_not_finished(fake, member):
+    with member, ThreadPoolExecutor() as executor:
+        executor.submit(lambda: list(map(raise_at_stuck(LookupError), member)))
+    assert committed(fake) == STUCK_AT

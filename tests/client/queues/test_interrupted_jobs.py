@@ -105,6 +105,41 @@ async def test_one_loop_does_not_acknowledge_the_job_of_another(client, topic):
     assert await next_delivery(client, topic) == (b"first", 1)
 
 
+@pytest.mark.parametrize("end", ["fails", "is cancelled"])
+async def test_a_block_in_another_task_owns_its_job(client, topic, end):
+    has_begun, tasks = asyncio.Event(), []
+
+    async def handle(job):
+        async with job:
+            has_begun.set()
+            if end == "fails":
+                queue.stop()
+                raise LookupError
+            await asyncio.Event().wait()
+
+    async def dispatch():
+        async for job in queue:
+            tasks.append(asyncio.create_task(handle(job)))
+
+    async with client.queue(topic, group=topic) as queue:
+        tasks.append(asyncio.create_task(dispatch()))
+        await has_begun.wait()
+        for task in tasks if end == "is cancelled" else ():
+            task.cancel()
+        await asyncio.wait(tasks)
+    assert await next_delivery(client, topic) == (b"first", 2 if end == "fails" else 1)
+
+
+async def test_a_block_that_begins_too_late_is_logged(client, topic, caplog):
+    async with client.queue(topic, group=topic) as queue, client.producer() as producer:
+        first = await anext(queue)
+        following = asyncio.ensure_future(anext(queue))
+        await producer.send(topic, b"second")
+        await following
+        async with first:
+            assert "use take() or run()" in caplog.text
+
+
 async def test_break_in_another_task_acknowledges_the_job(client, topic):
     async def work():
         async for _ in queue:
