@@ -146,7 +146,7 @@ class Queue(Generic[K, V]):
             if error is not None and (holder.is_caller() or holder.has_finished()):
                 holder.interrupt(error)
         self._settle_held(finishes=kind is None)
-        self._acknowledge_passed()
+        self._acknowledge_passed(list(self._passed))
         for job in self._jobs():
             self._acknowledge(job, GIVE_BACK)
         self._ready.clear()
@@ -359,7 +359,7 @@ class Queue(Generic[K, V]):
                 pass
             elif (error := holder.interruption) is not None:
                 self._release(job, error, goes_on=not (holder.has_ended or self._closed or self._stopped))
-            elif finishes and holder.has_finished():
+            elif finishes and (holder.is_caller() or holder.has_ended):
                 self._pass(job)
             else:
                 continue
@@ -368,14 +368,21 @@ class Queue(Generic[K, V]):
     def _pass(self, job: Job[K, V]) -> None:
         """Acknowledge a job of a loop, but only after a task that the loop has just created for it could begin."""
         if not self._passed:
-            asyncio.get_running_loop().call_soon(self._acknowledge_passed)
+            asyncio.get_running_loop().call_soon(self._acknowledge_after_tasks)
         self._settled(job, ACK)
         self._passed[job] = None
 
-    def _acknowledge_passed(self) -> None:
-        passed, self._passed = self._passed, {}
-        for job in passed:
-            self._finish(job)
+    def _acknowledge_after_tasks(self) -> None:
+        """The tasks of all jobs that were passed so far are scheduled now, so another callback runs after them."""
+        asyncio.get_running_loop().call_soon(self._acknowledge_passed, list(self._passed))
+
+    def _acknowledge_passed(self, jobs: list[Job[K, V]]) -> None:
+        for job in jobs:
+            if job in self._passed:
+                del self._passed[job]
+                self._finish(job)
+        if self._passed:
+            self._acknowledge_after_tasks()
 
     def entered(self, job: Job[Any, Any]) -> None:
         self._holders.pop(job, None)

@@ -130,6 +130,31 @@ async def test_a_block_in_another_task_owns_its_job(client, topic, end):
     assert await next_delivery(client, topic) == (b"first", 2 if end == "fails" else 1)
 
 
+async def test_blocks_in_other_tasks_own_jobs_that_were_read_ahead(client):
+    await put(client, "burst", partitions=1)
+    async with client.producer() as producer:
+        await producer.send_columns("burst", [b"job"] * 200)
+    tasks, have_begun = [], asyncio.Barrier(201)
+
+    async def handle(job):
+        async with job:
+            await have_begun.wait()
+            await asyncio.Event().wait()
+
+    async def dispatch():
+        async for job in queue:
+            tasks.append(asyncio.create_task(handle(job)))
+
+    async with client.queue("burst", group="burst") as queue:
+        tasks.append(asyncio.create_task(dispatch()))
+        await have_begun.wait()
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+    found = await client.admin.describe_queue("burst", "burst")
+    assert found.waiting + found.held + found.delayed == 200
+
+
 async def test_a_block_that_begins_too_late_is_logged(client, topic, caplog):
     async with client.queue(topic, group=topic) as queue, client.producer() as producer:
         first = await anext(queue)
