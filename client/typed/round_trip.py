@@ -37,7 +37,7 @@ _SECRET = "pydantic masks secrets. Give the field a serializer that calls get_se
 _AMBIGUOUS = "A reader cannot tell these types apart. Declare only one of them"
 
 
-class _Place(NamedTuple):
+class _Location(NamedTuple):
     """A field, and the classes that its annotation names. If it takes any value, only records are kept."""
 
     name: str
@@ -52,7 +52,7 @@ class RoundTrip:
 
     def __init__(self, kind: Any, *, takes_local_time: bool = False) -> None:
         self._takes_local_time = takes_local_time
-        self._top = _Place("the value", _declared(kind))
+        self._top = _Location("the value", _declared(kind))
         self._name = name_of(kind)
         self._reported: set[str] = set()
 
@@ -69,96 +69,96 @@ class RoundTrip:
             pass
         self._compare(sent, back, self._top)
 
-    def _compare(self, sent: Any, back: Any, place: _Place) -> None:
+    def _compare(self, sent: Any, back: Any, location: _Location) -> None:
         if is_equal(sent, back):
             return
         if has_fields(type(sent)):
-            self._record(sent, back, place)
+            self._record(sent, back, location)
         elif isinstance(sent, Mapping) and has_fields(type(back)):
-            self._converted(sent, back, place)
-            self._named(sent, _by_any_name(back), place, back)
+            self._converted(sent, back, location)
+            self._named(sent, _by_any_name(back), location, back)
         elif isinstance(sent, Mapping) and isinstance(back, Mapping):
-            self._mapping(sent, back, place)
+            self._mapping(sent, back, location)
         elif isinstance(sent, _COLLECTIONS) and isinstance(back, _COLLECTIONS):
-            self._collection(sent, back, place)
+            self._collection(sent, back, location)
         elif not _is_excused(sent, back, self._takes_local_time):
-            self._scalar(sent, back, place)
+            self._scalar(sent, back, location)
 
-    def _record(self, sent: Any, back: Any, place: _Place) -> None:
+    def _record(self, sent: Any, back: Any, location: _Location) -> None:
         kind: Any = type(sent)
         if _origin(kind) is not _origin(type(back)):
-            self._converted(sent, back, place)
+            self._converted(sent, back, location)
         if getattr(kind, "__pydantic_root_model__", False):
-            self._compare(sent.root, getattr(back, "root", back), _places(kind)["root"])
+            self._compare(sent.root, getattr(back, "root", back), _locations(kind)["root"])
             return
         if not isinstance(back, Mapping) and not has_fields(type(back)):
             if isinstance(back, list) and isinstance(sent, msgspec.Struct):  # array_like
                 return
-            raise _changed(sent, back, place, _CHANGED)
-        self._named(_compared_values(sent), _by_any_name(back), place, back, kind)
+            raise _changed(sent, back, location, _CHANGED)
+        self._named(_compared_values(sent), _by_any_name(back), location, back, kind)
 
-    def _named(self, sent: Mapping[Any, Any], found: Any, place: _Place, back: Any, kind: Any = None) -> None:
+    def _named(self, sent: Mapping[Any, Any], found: Any, location: _Location, back: Any, kind: Any = None) -> None:
         """Compare the fields of a record, or the keys of a dictionary that was given for one."""
-        places = _places(kind or type(back))
+        locations = _locations(kind or type(back))
         for name, value in sent.items():
-            inner = places.get(name) or _Place(f"{(kind or type(back)).__name__}.{name}", frozenset())
+            inner = locations.get(name) or _Location(f"{(kind or type(back)).__name__}.{name}", frozenset())
             key = name if name in found or kind is None else _encode_names(kind).get(name, name)
             if key in found:
                 self._compare(value, found[key], inner)
             elif not isinstance(back, Mapping):
                 raise ValueError(
-                    f"{inner.name} would be lost, because {place.name} is read as {type(back).__name__}. "
+                    f"{inner.name} would be lost, because {location.name} is read as {type(back).__name__}. "
                     "Declare the field there, or declare a union with each class that is sent"
                 )
 
-    def _mapping(self, sent: Mapping[Any, Any], back: Mapping[Any, Any], place: _Place) -> None:
+    def _mapping(self, sent: Mapping[Any, Any], back: Mapping[Any, Any], location: _Location) -> None:
         if len(sent) != len(back):
-            raise _changed(list(sent), list(back), place, "Declare its keys, and use keys of one type")
+            raise _changed(list(sent), list(back), location, "Declare its keys, and use keys of one type")
         keys: Iterable[Any] = sent if sent.keys() == back.keys() else back
         for (key, value), its_key in zip(sent.items(), keys, strict=True):
-            self._compare(key, its_key, place)
-            self._compare(value, back[its_key], place)
+            self._compare(key, its_key, location)
+            self._compare(value, back[its_key], location)
 
-    def _collection(self, sent: Any, back: Any, place: _Place) -> None:
+    def _collection(self, sent: Any, back: Any, location: _Location) -> None:
         if len(sent) != len(back):
-            raise _changed(sent, back, place, _CHANGED)
+            raise _changed(sent, back, location, _CHANGED)
         if type(sent) is not type(back):
-            self._report(sent, back, place)
+            self._report(sent, back, location)
         if isinstance(back, Set):
             sent, back = _unmatched(sent, back), _unmatched(back, sent)
         for one, other in zip(sent, back, strict=False):
-            self._compare(one, other, place)
+            self._compare(one, other, location)
 
-    def _scalar(self, sent: Any, back: Any, place: _Place) -> None:
+    def _scalar(self, sent: Any, back: Any, location: _Location) -> None:
         if hasattr(sent, "get_secret_value"):
-            raise ValueError(f"{place.name} would be lost. {_SECRET}")
+            raise ValueError(f"{location.name} would be lost. {_SECRET}")
         if isinstance(sent, Enum) and is_equal(sent.value, back):
-            self._report(sent, back, place)
+            self._report(sent, back, location)
         elif type(sent) is type(back) or sent is None or back is None:
-            raise _changed(sent, back, place, _CHANGED)
-        elif _is_damaged(sent, back, place):
-            raise _changed(sent, back, place, f"Declare it as {type(sent).__name__}, or convert the value")
+            raise _changed(sent, back, location, _CHANGED)
+        elif _is_damaged(sent, back, location):
+            raise _changed(sent, back, location, f"Declare it as {type(sent).__name__}, or convert the value")
         else:
-            self._converted(sent, back, place)
+            self._converted(sent, back, location)
 
-    def _converted(self, sent: Any, back: Any, place: _Place) -> None:
+    def _converted(self, sent: Any, back: Any, location: _Location) -> None:
         """Refuse a change of type if the field declares both, so that the type is part of the data."""
-        if type(sent) in place.declared and type(back) in place.declared:
-            raise _changed(sent, back, place, TAG_HINT.removesuffix(".") if has_fields(type(sent)) else _AMBIGUOUS)
-        if type(sent) in place.declared and isinstance(back, Mapping):
-            raise _changed(sent, back, place, _AMBIGUOUS)
-        if type(sent) in place.declared and not isinstance(sent, Mapping):
-            raise _changed(sent, back, place, _CHANGED)
-        if not has_fields(type(sent)) or not has_fields(type(back)) or _places(type(sent)).keys() <= _names(back):
-            self._report(sent, back, place)
+        if type(sent) in location.declared and type(back) in location.declared:
+            raise _changed(sent, back, location, TAG_HINT.removesuffix(".") if has_fields(type(sent)) else _AMBIGUOUS)
+        if type(sent) in location.declared and isinstance(back, Mapping):
+            raise _changed(sent, back, location, _AMBIGUOUS)
+        if type(sent) in location.declared and not isinstance(sent, Mapping):
+            raise _changed(sent, back, location, _CHANGED)
+        if not has_fields(type(sent)) or not has_fields(type(back)) or _locations(type(sent)).keys() <= _names(back):
+            self._report(sent, back, location)
 
-    def _report(self, sent: Any, back: Any, place: _Place) -> None:
-        if place.name not in self._reported and len(self._reported) < REPORTS_MAX:
-            self._reported.add(place.name)
+    def _report(self, sent: Any, back: Any, location: _Location) -> None:
+        if location.name not in self._reported and len(self._reported) < REPORTS_MAX:
+            self._reported.add(location.name)
             log.warning(
                 "In a record of type %s, %s has a %s, which readers get as %s. Declare the type that is sent. "
                 "Further cases are not logged.",
-                *(self._name, place.name, type(sent).__name__, type(back).__name__),
+                *(self._name, location.name, type(sent).__name__, type(back).__name__),
             )
 
 
@@ -175,8 +175,8 @@ def is_equal(one: Any, other: Any) -> bool:
         return False
 
 
-def _changed(sent: Any, back: Any, place: _Place, remedy: str) -> ValueError:
-    return ValueError(f"{place.name} has {sent!r:.100}, which would be read as {back!r:.100}. {remedy}")
+def _changed(sent: Any, back: Any, location: _Location, remedy: str) -> ValueError:
+    return ValueError(f"{location.name} has {sent!r:.100}, which would be read as {back!r:.100}. {remedy}")
 
 
 def _is_excused(sent: Any, back: Any, takes_local_time: bool) -> bool:
@@ -192,10 +192,10 @@ def _is_excused(sent: Any, back: Any, takes_local_time: bool) -> bool:
     return type(sent) is type(back) and not has_equality
 
 
-def _is_damaged(sent: Any, back: Any, place: _Place) -> bool:
+def _is_damaged(sent: Any, back: Any, location: _Location) -> bool:
     """Return whether a conversion to another type has changed the data: by Base64, or by rounding an integer."""
     if isinstance(sent, _BINARY) and isinstance(back, str):
-        return str in place.declared
+        return str in location.declared
     if isinstance(sent, str) and isinstance(back, _BINARY):
         return sent.encode() != back
     return isinstance(sent, int) and isinstance(back, int | float | Decimal)
@@ -212,13 +212,13 @@ def _origin(kind: Any) -> Any:
     return getattr(kind, "__pydantic_generic_metadata__", {}).get("origin") or kind
 
 
-def _find_places(kind: Any) -> dict[str, _Place]:
+def _find_locations(kind: Any) -> dict[str, _Location]:
     """Return the fields of a class, without those that it excludes from its records or from equality."""
     skipped = {name for name, each in _pydantic_fields(kind).items() if each.exclude}
     if dataclasses.is_dataclass(kind):
         skipped |= {each.name for each in dataclasses.fields(kind) if not each.compare}
     return {
-        name: _Place(f"{kind.__name__}.{name}", _declared(declared))
+        name: _Location(f"{kind.__name__}.{name}", _declared(declared))
         for name, declared in field_types(kind).items()
         if name not in skipped
     }
@@ -230,7 +230,7 @@ def _pydantic_fields(kind: Any) -> Mapping[str, Any]:
 
 
 def _compared_values(record: Any) -> dict[str, Any]:
-    values = {name: getattr(record, name) for name in _places(type(record)) if hasattr(record, name)}
+    values = {name: getattr(record, name) for name in _locations(type(record)) if hasattr(record, name)}
     for name, field in _pydantic_fields(type(record)).items():
         if name in values and (is_excluded := getattr(field, "exclude_if", None)) and is_excluded(values[name]):
             del values[name]
@@ -258,5 +258,5 @@ def _by_any_name(record: Any) -> Mapping[Any, Any]:
     return (getattr(record, "__pydantic_extra__", None) or {}) | renamed | values
 
 
-_places: Callable[[Any], dict[str, _Place]] = lru_cache(1_000)(_find_places)
+_locations: Callable[[Any], dict[str, _Location]] = lru_cache(1_000)(_find_locations)
 _all_fields = lru_cache(1_000)(field_types)
