@@ -3,11 +3,15 @@
 import os
 import signal
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
 
 from .errors import ConfigError
+from .native_threads import start_thread
+
+REPEAT_S = 0.2
 
 
 class _Sigterm:
@@ -41,23 +45,66 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_sigterm.after_fork)
 
 
-_flushes: set[Callable[[], None]] = set()
+class _FlushAndDie:
+    """A handler of SIGTERM that flushes, and then lets the signal kill the process."""
+
+    def __init__(self) -> None:
+        self._flush: Callable[[], None] | None = None
+        self._has_wakeup_fd = False
+
+    def install(self, flush: Callable[[], None]) -> None:
+        """Handle the signal, if this thread may set its first handler."""
+        if threading.current_thread() is not threading.main_thread() or not hasattr(signal, "pthread_kill"):
+            return
+        if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+            self._flush = flush
+            self._watch(threading.get_ident())
+            signal.signal(signal.SIGTERM, self)
+
+    def _watch(self, main_thread: int) -> None:
+        """Repeat the signal until the handler runs.
+
+        Python misses one that arrives just before the main thread blocks, and the parent would wait for ever.
+        """
+
+        def repeat() -> None:
+            while numbers := os.read(reader, 64):
+                if signal.SIGTERM in numbers and signal.getsignal(signal.SIGTERM) is self:
+                    time.sleep(REPEAT_S)
+                    signal.pthread_kill(main_thread, signal.SIGTERM)
+
+        reader, writer = os.pipe()
+        os.set_blocking(writer, False)
+        if (of_event_loop := signal.set_wakeup_fd(writer)) == -1:
+            self._has_wakeup_fd = True
+            start_thread(repeat, "ottla-sigterm")
+        else:  # it wakes the main thread itself
+            signal.set_wakeup_fd(of_event_loop)
+            os.close(reader)
+            os.close(writer)
+
+    def __call__(self, number: int, frame: object) -> None:
+        signal.signal(number, signal.SIG_IGN)
+        try:
+            assert self._flush is not None
+            self._flush()
+        finally:
+            signal.signal(number, signal.SIG_DFL)
+            signal.raise_signal(number)
+
+    def after_fork(self) -> None:
+        """Keep the signals of a forked process from the parent's thread."""
+        if self._has_wakeup_fd:
+            self._has_wakeup_fd = False
+            signal.set_wakeup_fd(-1)
+        if signal.getsignal(signal.SIGTERM) is self:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
-def flush_at_sigterm(flush: Callable[[], None]) -> None:
-    """Call ``flush`` before SIGTERM kills this process, if this thread may set the signal's first handler."""
-    _flushes.add(flush)
-    if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
-        signal.signal(signal.SIGTERM, _flush_and_die)
-
-
-def _flush_and_die(number: int, frame: object) -> None:
-    signal.signal(number, signal.SIG_DFL)
-    try:
-        for flush in _flushes:
-            flush()
-    finally:
-        signal.raise_signal(number)
+_flush_and_die = _FlushAndDie()
+flush_at_sigterm = _flush_and_die.install
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_flush_and_die.after_fork)
 
 
 def _is_sigterm_unhandled() -> bool:

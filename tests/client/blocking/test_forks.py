@@ -132,6 +132,34 @@ def test_the_end_of_a_pool_loses_no_record(servers: LocalCluster) -> None:
         assert sorted(int(record.value) for record in consumer.read_to_end()) == list(range(100))
 
 
+MISSED = """
+import multiprocessing, signal, sys, threading, time
+import ottla.client.sync as ottla
+producer = ottla.connect(sys.argv[1]).producer(linger_ms=600_000)
+def work():
+    producer.send_nowait("missed", b"v")
+    never = threading.Lock()
+    def terminate():  # in this thread, the signal does not wake the main one
+        while not never.locked():
+            time.sleep(0.01)
+        signal.raise_signal(signal.SIGTERM)
+    threading.Thread(target=terminate).start()
+    never.acquire(), never.acquire()
+child = multiprocessing.get_context("fork").Process(target=work)
+child.start()
+child.join(50)
+child.kill()
+print(child.exitcode)
+"""
+
+
+def test_sigterm_ends_a_process_whose_main_thread_has_missed_it(servers: LocalCluster) -> None:
+    command = [sys.executable, "-W", "ignore", "-c", MISSED, ",".join(servers)]
+    assert subprocess.run(command, capture_output=True, text=True, timeout=120, check=False).stdout == "-15\n"
+    with sync.connect(servers) as client, client.consumer("missed") as consumer:
+        assert len(list(consumer.read_to_end())) == 1
+
+
 OF_ASYNCIO = """
 import asyncio, multiprocessing, sys
 import ottla.client as ottla
