@@ -148,7 +148,7 @@ def project(tmp_path, servers):
     return Project(tmp_path, servers)
 
 
-def said(worker):
+def next_output(worker):
     return next(json.loads(line) for line in worker.stdout if line.startswith("["))
 
 
@@ -222,7 +222,7 @@ def test_a_job_that_names_no_task_is_a_dead_letter(project):
 def test_sigterm_lets_a_task_finish_or_run_again(project, finishes):
     project.run("waits.enqueue()")
     with project.started("django", "ottla_worker", "--grace", "600" if finishes else "0") as worker:
-        assert said(worker) == ["waiting"]
+        assert next_output(worker) == ["waiting"]
         worker.send_signal(signal.SIGTERM)
         assert "SIGTERM" in worker.stderr.readline()
         if finishes:
@@ -259,7 +259,7 @@ def test_a_worker_replaces_a_connection_that_postgresql_has_ended(project):
         project.database |= {"CONN_HEALTH_CHECKS": True}
         with project.started("django", "ottla_worker", "-c", "1", "-n", "2") as worker:
             project.run("queries.enqueue()")
-            _, first = said(worker)
+            _, first = next_output(worker)
             with psycopg.connect(postgres.url) as connection:
                 connection.execute("SELECT pg_terminate_backend(%s, 60000)", [first])
             project.run("queries.enqueue()")

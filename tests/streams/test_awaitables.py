@@ -108,7 +108,7 @@ def store(app: App) -> Any:
     return app.store("s", key=str, value=int)
 
 
-CANNOT_WAIT: dict[str, Callable[[App, Any], Any]] = {
+SYNCHRONOUS_CALLBACKS: dict[str, Callable[[App, Any], Any]] = {
     "time": lambda app, f: numbers(app, time=f),
     "codec": lambda app, f: app.stream("in", value=SimpleNamespace(encode=bytes, decode=f)),
     "until": lambda app, f: numbers(app).window(until(f)).count("s"),
@@ -135,10 +135,10 @@ CANNOT_WAIT: dict[str, Callable[[App, Any], Any]] = {
 }
 
 
-@pytest.mark.parametrize("place", CANNOT_WAIT)
-def test_a_step_that_cannot_wait_stops_whatever_on_error_says(place: str) -> None:
+@pytest.mark.parametrize("callback", SYNCHRONOUS_CALLBACKS)
+def test_an_awaitable_from_a_synchronous_callback_stops_the_worker_despite_on_error(callback: str) -> None:
     app = App("refuses", on_error="skip")
-    CANNOT_WAIT[place](app, lambda *_: later(1))
+    SYNCHRONOUS_CALLBACKS[callback](app, lambda *_: later(1))
     with app.test() as world:
         for key in "ab":
             world.send("other", 1, key=key)
@@ -148,7 +148,7 @@ def test_a_step_that_cannot_wait_stops_whatever_on_error_says(place: str) -> Non
             world.advance("5m")
 
 
-@pytest.mark.parametrize("place", ["stream with table", "stream with stream", "table with table", "on", "field"])
-def test_an_asynchronous_function_is_refused_at_once_where_nothing_can_wait(place: str) -> None:
+@pytest.mark.parametrize("callback", ["stream with table", "stream with stream", "table with table", "on", "field"])
+def test_an_asynchronous_function_is_refused_at_once_as_a_synchronous_callback(callback: str) -> None:
     with pytest.raises(ConfigError, match="needs a plain function"):
-        CANNOT_WAIT[place](App("refuses"), later)
+        SYNCHRONOUS_CALLBACKS[callback](App("refuses"), later)
