@@ -5,7 +5,6 @@ batch_format.py describes the layout, and batch_builder.py builds batches. This 
 
 import struct
 from collections.abc import Iterator
-from typing import Any
 
 from ..errors import CorruptBatch
 from ..model import Buffer, LeaderEpoch, Offset, ProducerEpoch, ProducerId
@@ -35,7 +34,8 @@ _CRC = struct.Struct(">I")
 _ATTRIBUTES = struct.Struct(">h")
 CRC_POSITION, ATTRIBUTES_POSITION, MAX_TIMESTAMP_POSITION = 17, 21, 35
 _LOG_FIELDS_BYTES = _LOG_FIELDS.size
-_new = object.__new__
+COPIED_BYTES_MAX = 4 << 10
+"""Up to this size, a copy of some bytes costs less than a memoryview of them."""
 
 
 class RecordBatch:
@@ -81,57 +81,51 @@ class RecordBatch:
     record_count: int
     buffer: Buffer
 
-    @classmethod
-    def parse(cls, buffer: Buffer, position: int = 0) -> "RecordBatch":
-        """Parse the batch that starts at ``position``. Raises CorruptBatch if it is incomplete.
-
-        The CRC is not checked; see ``verify_crc``.
-        """
-        batch = cls.parse_header(buffer, position)
-        end, size = position + batch.size_bytes, len(buffer)
-        if not position and end == size:
-            batch.buffer = buffer
-            return batch
-        if end > size:
-            raise CorruptBatch(
-                f"a batch of {batch.size_bytes} bytes starts at byte {position} of {size}: it is cut short"
-            )
-        batch.buffer = (buffer if type(buffer) is memoryview else memoryview(buffer))[position:end]
-        return batch
-
-    @classmethod
-    def parse_header(cls, buffer: Buffer, position: int = 0) -> "RecordBatch":
-        """Parse only the 61 bytes of a header, for a batch that may be incomplete. ``buffer`` is then empty."""
+    def __init__(self, buffer: Buffer, position: int) -> None:
+        """Parse the 61 bytes of the header at ``position``. Raises CorruptBatch. The field ``buffer`` stays empty."""
         if position < 0 or len(buffer) - position < HEADER_SIZE:
             raise CorruptBatch(f"{len(buffer) - position} bytes are too few for a batch header")
-        batch = _new(cls)
         (
             base_offset,
             length,
             epoch,
-            batch.magic,
-            batch.crc,
-            batch.attributes,
+            self.magic,
+            self.crc,
+            self.attributes,
             last_offset_delta,
-            batch.base_timestamp,
-            batch.max_timestamp,
+            self.base_timestamp,
+            self.max_timestamp,
             producer_id,
             producer_epoch,
             sequence,
-            batch.record_count,
+            self.record_count,
         ) = HEADER.unpack_from(buffer, position)
-        batch.base_offset, batch.last_offset_delta = base_offset, last_offset_delta
-        batch.last_offset = last_offset = base_offset + last_offset_delta
-        batch.next_offset = last_offset + 1
-        batch.size_bytes = size_bytes = length + PREFIX_SIZE
-        if size_bytes < HEADER_SIZE:
+        self.size_bytes = length + PREFIX_SIZE
+        if self.size_bytes < HEADER_SIZE:
             raise CorruptBatch(f"a batch length of {length} at byte {position} is impossible")
-        batch.leader_epoch = None if epoch < 0 else epoch
-        batch.producer_id = None if producer_id < 0 else producer_id
-        batch.producer_epoch = None if producer_epoch < 0 else producer_epoch
-        batch.base_sequence = None if sequence < 0 else sequence
-        batch.buffer = b""
-        return batch
+        if not -0x7FFFFFFF <= base_offset >> 32 < 0x7FFFFFFF:  # its last offset might not fit into 64 bits
+            raise CorruptBatch(f"a base offset of {base_offset} at byte {position} is impossible")
+        self.base_offset, self.last_offset_delta = base_offset, last_offset_delta
+        self.last_offset = last_offset = base_offset + last_offset_delta
+        self.next_offset = last_offset + 1
+        self.leader_epoch = None if epoch < 0 else epoch
+        self.producer_id = None if producer_id < 0 else producer_id
+        self.producer_epoch = None if producer_epoch < 0 else producer_epoch
+        self.base_sequence = None if sequence < 0 else sequence
+        self.buffer = b""
+
+    @staticmethod
+    def parse(buffer: Buffer, position: int = 0) -> "RecordBatch":
+        """Parse the batch that starts at ``position``. Raises CorruptBatch if it is incomplete.
+
+        The CRC is not checked; see ``verify_crc``.
+        """
+        return batch_at(buffer, position)
+
+    @staticmethod
+    def parse_header(buffer: Buffer, position: int = 0) -> "RecordBatch":
+        """Parse only the header, for a batch that may be incomplete. ``buffer`` is then empty."""
+        return RecordBatch(buffer, position)
 
     @property
     def compression(self) -> Compression:
@@ -165,8 +159,7 @@ class RecordBatch:
 
     def verify_crc(self) -> None:
         """Raise CorruptBatch unless the CRC in the header matches the bytes."""
-        buffer = self.buffer
-        actual = crc32c((buffer if type(buffer) is memoryview else memoryview(buffer))[CRC_START:])
+        actual = crc32c((self.buffer if self.size_bytes <= COPIED_BYTES_MAX else memoryview(self.buffer))[CRC_START:])
         if actual != self.crc:
             raise CorruptBatch(
                 f"the batch at offset {self.base_offset} has CRC {actual:#010x}, but its header says {self.crc:#010x}"
@@ -178,10 +171,10 @@ class RecordBatch:
         The CRC does not cover the base offset and the leader epoch.
         """
         self.base_offset, self.leader_epoch = base_offset, leader_epoch
-        last_offset: Any = base_offset + self.last_offset_delta  # Offset() would be two more calls for each batch
-        self.last_offset, self.next_offset = last_offset, last_offset + 1
-        log_fields = _LOG_FIELDS.pack(base_offset, self.size_bytes - PREFIX_SIZE, leader_epoch)
-        return log_fields, memoryview(self.buffer)[_LOG_FIELDS_BYTES:]
+        self.last_offset = base_offset + self.last_offset_delta  # type: ignore[assignment]  # Offset() costs a call
+        self.next_offset = self.last_offset + 1  # type: ignore[assignment]
+        rest = (self.buffer if self.size_bytes <= COPIED_BYTES_MAX else memoryview(self.buffer))[_LOG_FIELDS_BYTES:]
+        return _LOG_FIELDS.pack(base_offset, self.size_bytes - PREFIX_SIZE, leader_epoch), rest
 
     def stamped_header(
         self, base_offset: Offset, leader_epoch: LeaderEpoch, log_append_time_ms: int | None = None
@@ -248,6 +241,19 @@ class RecordBatch:
         if self.attributes & LOG_APPEND_TIME_BIT:  # then all records have the header's time
             columns.timestamps = [self.max_timestamp] * len(columns.offsets)
         return columns
+
+
+def batch_at(buffer: Buffer, position: int) -> RecordBatch:
+    """Do the work of ``RecordBatch.parse``, as a function that compiled modules call in C."""
+    batch = RecordBatch(buffer, position)
+    end, size = position + batch.size_bytes, len(buffer)
+    if end > size:
+        raise CorruptBatch(f"a batch of {batch.size_bytes} bytes starts at byte {position} of {size}: it is cut short")
+    if batch.size_bytes == size:
+        batch.buffer = buffer
+    else:
+        batch.buffer = (buffer if batch.size_bytes <= COPIED_BYTES_MAX else memoryview(buffer))[position:end]
+    return batch
 
 
 def stamp(buffer: bytearray, base_offset: Offset, leader_epoch: LeaderEpoch) -> None:

@@ -1,0 +1,300 @@
+"""Compiles the data path with Cython: each module that has a ``.pxd`` file with the C types of its fields and methods.
+
+    python compile_data_path.py     # in a working tree; it compiles only what has changed
+
+The sources are plain Python and import nothing of Cython. Cython gets a copy in which four things that Python looks up
+at run time are resolved. Each keeps its meaning and its line:
+
+    HEADER_SIZE                  a number that a module defines in capitals becomes a literal
+    HEADER.unpack_from(data, 0)  this and ``pack`` of a big-endian Struct become C functions (log/primitives.pxd)
+    Offset(number)               the call of a NewType becomes its argument
+    @failpoint("log.append")     is removed: a C method has no decorators, and fault tests run interpreted
+
+log/compiled.py imports the result.
+"""
+
+import ast
+import contextlib
+import hashlib
+import importlib.util
+import os
+import re
+import runpy
+import shlex
+import shutil
+import struct
+import subprocess
+import sys
+import sysconfig
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any, NewType
+
+ROOT = Path(__file__).resolve().parent
+LOADER = runpy.run_path(str(ROOT / "log" / "compiled.py"))
+RUNTIME = "ottla.log._cython_runtime"
+"""The extension with Cython's support code, which the others share."""
+DIRECTIVES = {
+    "language_level": 3,
+    "annotation_typing": False,  # annotations are for mypy; the C types are in the .pxd files
+    "infer_types": True,
+    "boundscheck": True,
+    "nonecheck": True,
+    "overflowcheck": True,  # a C integer raises OverflowError instead of wrapping
+    "auto_pickle": False,
+    "emit_code_comments": False,
+}
+C_FLAGS = ["-O1", "-g0", "-fPIC", "-fwrapv", "-fno-strict-aliasing", "-DNDEBUG"]
+C_ERRORS = ["-Werror=incompatible-pointer-types", "-Werror=int-conversion", "-Werror=implicit-function-declaration"]
+"""These warnings mean that Cython has generated wrong code."""
+
+
+class CompilationFailed(Exception):
+    """Cython or the C compiler is missing, or has refused a module. The message has its output."""
+
+
+# --- constants --------------------------------------------------------------------------------------------------------
+
+
+def module_name(source: Path) -> str:
+    """Return the name under which a source file is imported."""
+    return ".".join(("ottla", *source.relative_to(ROOT).with_suffix("").parts))
+
+
+class Constants:
+    """Evaluates the numbers, struct layouts and NewTypes of modules without importing them."""
+
+    def __init__(self) -> None:
+        self.sources: set[Path] = set()  # the modules from which a constant was imported
+        self._known: dict[Path, dict[str, Any]] = {}
+
+    def of(self, source: Path) -> dict[str, Any]:
+        """Return the constants that a module defines or imports, by name."""
+        if source in self._known:
+            return self._known[source]
+        constants = self._known[source] = {}
+        for statement in ast.parse(source.read_bytes()).body:
+            if isinstance(statement, ast.ImportFrom):
+                constants.update(self._imported(source, statement))
+            elif isinstance(statement, ast.Assign):
+                scope = {"struct": struct, "Struct": struct.Struct, "NewType": NewType, "int": int, **constants}
+                with contextlib.suppress(NameError):  # it depends on something that is no constant
+                    exec(ast.unparse(statement), {"__builtins__": {}}, scope)
+                    constants.update({name: value for name, value in scope.items() if _is_constant(name, value)})
+        return constants
+
+    def _imported(self, source: Path, statement: ast.ImportFrom) -> Iterator[tuple[str, Any]]:
+        package = module_name(source).rpartition(".")[0]
+        top, *parts = importlib.util.resolve_name("." * statement.level + (statement.module or ""), package).split(".")
+        origin = ROOT.joinpath(*parts).with_suffix(".py")
+        if top == "ottla" and origin.exists():
+            for alias in statement.names:
+                if (alias.name.isupper() or origin.stem == "model") and alias.name in self.of(origin):
+                    self.sources.add(origin)
+                    yield alias.asname or alias.name, self.of(origin)[alias.name]
+
+
+def _is_constant(name: str, value: object) -> bool:
+    return isinstance(value, NewType) or (name.isupper() and type(value) in (int, float, struct.Struct))
+
+
+# --- struct layouts ---------------------------------------------------------------------------------------------------
+# Whatever these functions cannot do, they leave to ``struct``. So both forms raise the same errors.
+
+C_TYPES = {"b": "signed char", "B": "unsigned char", "h": "short", "H": "unsigned short", "i": "int", "I": "unsigned"}
+C_TYPES["q"] = "long long"
+COMPILED_LAYOUT = re.compile(rf">(\d*x|[{''.join(C_TYPES)}])+")
+
+
+def _fields(layout: struct.Struct) -> Iterator[tuple[int, int, str]]:
+    """Yield the position, the size and the C type of each field."""
+    position = 0
+    for code in re.findall(r"\d*\w", layout.format):
+        size = struct.calcsize(">" + code)
+        if code in C_TYPES:
+            yield position, size, C_TYPES[code]
+        position += size
+
+
+def unpack_function(name: str, layout: struct.Struct) -> str:
+    """Return the Cython source of ``layout.unpack_from``."""
+    values = [f"<long long><{kind}>_c.load(raw + {at}, {size})," for at, size, kind in _fields(layout)]
+    return f"""
+cdef inline ({"long long, " * len(values)}) {name}(object data, long long position):
+    cdef unsigned char raw[{layout.size}]
+    if not _c.copy_from(data, position, {layout.size}, raw):
+        import struct
+        return struct.unpack_from("{layout.format}", data, position)
+    return ({" ".join(values)})
+"""
+
+
+def pack_function(name: str, layout: struct.Struct) -> str:
+    """Return the Cython source of ``layout.pack``."""
+    fields = {f"value_at_{field[0]}": field for field in _fields(layout)}
+    return f"""
+cdef inline bytes {name}({", ".join(f"long long {value}" for value in fields)}):
+    cdef unsigned char raw[{layout.size}]
+    if {" or ".join(f"<long long><{kind}>{value} != {value}" for value, (_, _, kind) in fields.items())}:
+        import struct
+        return struct.pack("{layout.format}", {", ".join(fields)})
+    memset(raw, 0, {layout.size})
+    {"; ".join(f"_c.store(raw + {at}, {size}, {value})" for value, (at, size, _) in fields.items())}
+    return (<char *>raw)[:{layout.size}]
+"""
+
+
+# --- sources for Cython -----------------------------------------------------------------------------------------------
+
+
+class Resolver(ast.NodeVisitor):
+    """Makes the copy of one module that the top of this file describes."""
+
+    def __init__(self, source: Path, constants: dict[str, Any]) -> None:
+        self._constants = constants
+        self._lines = source.read_bytes().splitlines(keepends=True)
+        self._edits: list[tuple[int, int, int, str]] = []  # line, first column, end column, new text
+        self._functions: dict[str, str] = {}
+        self._is_in_function = False
+
+    def resolved(self) -> str:
+        """Return the text of the copy."""
+        self.visit(ast.parse(b"".join(self._lines)))
+        for number, start, end, text in sorted(self._edits, reverse=True):
+            line = self._lines[number - 1]
+            self._lines[number - 1] = line[:start] + text.encode() + line[end:]
+        return re.sub(r"(?m)^ *@failpoint\(.*\)$", "", b"".join(self._lines).decode())
+
+    def declarations(self) -> str:
+        """Return what the module's ``.pxd`` file needs in addition. Call this after ``resolved``."""
+        imports = "\ncimport ottla.log.primitives as _c\nfrom libc.string cimport memset\n"
+        return imports + "".join(self._functions.values())
+
+    def _replace(self, node: ast.expr, text: str) -> None:
+        assert node.end_col_offset is not None
+        self._edits.append((node.lineno, node.col_offset, node.end_col_offset, text))
+
+    def _value(self, node: ast.expr) -> Any:
+        return self._constants.get(node.id) if self._is_in_function and isinstance(node, ast.Name) else None
+
+    def visit_FunctionDef(self, node: ast.FunctionDef) -> None:
+        outer, self._is_in_function = self._is_in_function, True
+        for statement in node.body:
+            self.visit(statement)
+        self._is_in_function = outer
+
+    def visit_JoinedStr(self, node: ast.JoinedStr) -> None:
+        """Leave f-strings alone: before Python 3.12, the positions inside them are not reliable."""
+
+    def visit_Name(self, node: ast.Name) -> None:
+        if type(value := self._value(node)) in (int, float):
+            self._replace(node, f"({value!r})")
+
+    def visit_Attribute(self, node: ast.Attribute) -> None:
+        if node.attr == "size" and isinstance(layout := self._value(node.value), struct.Struct):
+            self._replace(node, str(layout.size))
+        else:
+            self.generic_visit(node)
+
+    def visit_Call(self, node: ast.Call) -> None:
+        callee = node.func
+        if isinstance(self._value(callee), NewType):
+            self._replace(callee, "")
+        elif isinstance(callee, ast.Attribute) and isinstance(layout := self._value(callee.value), struct.Struct):
+            generate = {("unpack_from", 2): unpack_function, ("pack", len(node.args)): pack_function}
+            is_plain = not node.keywords and not any(isinstance(argument, ast.Starred) for argument in node.args)
+            if is_plain and COMPILED_LAYOUT.fullmatch(layout.format) and (callee.attr, len(node.args)) in generate:
+                name = f"{callee.attr}_{layout.format[1:]}"
+                self._functions[name] = generate[callee.attr, len(node.args)](name, layout)
+                self._replace(callee, name)
+        self.generic_visit(node)
+
+
+def _stage(declarations: list[Path], constants: Constants, work: Path) -> Iterator[Path]:
+    """Write the package ``ottla`` for Cython into ``work``. Yields its modules."""
+    for declaration in declarations:
+        copy, source = work / "ottla" / declaration.relative_to(ROOT), declaration.with_suffix(".py")
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        for package in copy.relative_to(work).parents[:-1]:
+            (work / package / "__init__.py").touch()
+        text = declaration.read_text("utf-8")
+        if source.exists():
+            resolver = Resolver(source, constants.of(source))
+            copy.with_suffix(".py").write_text(resolver.resolved(), "utf-8")
+            text += resolver.declarations()
+            yield copy.with_suffix(".py")
+        copy.write_text(text, "utf-8")
+
+
+# --- compilation ------------------------------------------------------------------------------------------------------
+
+
+def _run(command: list[str], work: Path) -> None:
+    try:
+        subprocess.run(command, cwd=work, check=True, capture_output=True, text=True)
+    except OSError as error:
+        raise CompilationFailed(str(error)) from error
+    except subprocess.CalledProcessError as error:
+        raise CompilationFailed(error.stdout + error.stderr) from error
+
+
+def _c_compiler() -> list[str]:
+    """Return the command that makes an extension from a C file. It follows the variables CC and CFLAGS."""
+    compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")
+    link = ["-bundle", "-undefined", "dynamic_lookup"] if sys.platform == "darwin" else ["-shared"]
+    headers = f"-I{sysconfig.get_path('include')}"
+    return [*compiler, *link, headers, *C_FLAGS, *C_ERRORS, *shlex.split(os.environ.get("CFLAGS", ""))]
+
+
+def _with_cimports(declaration: Path, work: Path) -> list[Path]:
+    """Return a ``.pxd`` file and all that it imports, directly or not."""
+    files = [declaration]
+    for file in files:
+        for name in re.findall(r"(?m)^(?:from|cimport) (ottla[\w.]+)", file.read_text("utf-8")):
+            if (imported := work.joinpath(*name.split(".")).with_suffix(".pxd")) not in files:
+                files.append(imported)
+    return files
+
+
+def _extension(name: str, work: Path) -> Path:
+    """Compile a staged module, unless ``work`` has the result for the same input. Returns the extension."""
+    source = Path(*name.split(".")).with_suffix(".py")
+    c_file = str(source.with_suffix(".c"))
+    if name == RUNTIME:
+        cython, inputs = ["--generate-shared", c_file], []
+    else:
+        cython = ["--shared", RUNTIME, *(f"-X{key}={value}" for key, value in DIRECTIVES.items()), "-I.", str(source)]
+        inputs = [work / source, *_with_cimports(work / source.with_suffix(".pxd"), work)]
+    recipe = sys.version, cython, _c_compiler(), [file.read_bytes() for file in inputs]
+    extension = work / f"{name}.{hashlib.sha256(repr(recipe).encode()).hexdigest()[:16]}.so"
+    if not extension.exists():
+        _run([sys.executable, "-m", "cython", *cython], work)
+        _run([*_c_compiler(), c_file, "-o", f"{name}.tmp"], work)
+        (work / f"{name}.tmp").replace(extension)
+    return extension
+
+
+def compile_data_path(packages: Path, work: Path) -> None:
+    """Put the extensions into the directory that has Ottla's ``packages``. Raises CompilationFailed."""
+    declarations = sorted(file for marker in ROOT.glob("*/py.typed") for file in marker.parent.rglob("*.pxd"))
+    constants = Constants()
+    staged = sorted(_stage(declarations, constants, work), key=os.path.getsize, reverse=True)
+    names = [RUNTIME, *(".".join(file.relative_to(work).with_suffix("").parts) for file in staged)]
+    sources = {*declarations, *(ROOT / file.relative_to(work / "ottla") for file in staged), *constants.sources}
+    manifest = "".join(f"{LOADER['checksum_of'](file)} {file.relative_to(ROOT)}\n" for file in sorted(sources))
+    with ThreadPoolExecutor(os.cpu_count()) as pool:
+        extensions = list(pool.map(lambda name: _extension(name, work), names))
+    target = packages / LOADER["DIRECTORY"]
+    shutil.rmtree(target, ignore_errors=True)  # running processes keep the old files
+    target.mkdir(parents=True)
+    for name, extension in zip(names, extensions, strict=True):
+        shutil.copy(extension, target / f"{name}.so")
+    (target / LOADER["MANIFEST"]).write_text(manifest, "utf-8")
+
+
+if __name__ == "__main__":
+    try:
+        compile_data_path(ROOT, ROOT / "build" / "data-path")
+    except CompilationFailed as failure:
+        sys.exit(str(failure))
