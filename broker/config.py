@@ -257,9 +257,10 @@ CLIENT_VARIABLES = frozenset(
         "OTTLA_CERT",
         "OTTLA_CERT_KEY",
         "OTTLA_LOGINS",
+        "OTTLA_INTERPRETED",
     }
 )
-"""Environment variables of the command line and the SDK, which a node ignores."""
+"""Environment variables that are not settings: those of the command line, the SDK and log/compiled.py."""
 
 _SERVICE_LINK = re.compile(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)$")
 _SERVICE_URL = re.compile(r"(tcp|udp|sctp)://")

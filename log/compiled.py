@@ -35,6 +35,9 @@ class _ExtensionFinder:
         files = (name for name in os.listdir(directory) if name.endswith(".so"))
         self._paths = {name.removesuffix(".so"): os.path.join(directory, name) for name in files}
 
+    def is_used(self) -> bool:
+        return any(name in sys.modules for name in self._paths)
+
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         file = self._paths.get(name)
         return None if file is None else spec_from_file_location(name, file, loader=ExtensionFileLoader(name, file))
@@ -61,3 +64,12 @@ IS_COMPILED = WHY_INTERPRETED is None
 
 if IS_COMPILED and __package__:  # the build reads this file on its own
     sys.meta_path.insert(0, _ExtensionFinder(os.path.join(_ROOT, DIRECTORY)))
+
+
+def use_interpreter(reason: str) -> None:
+    """Remove the import hook, unless an extension is imported already. Child processes are not affected."""
+    global IS_COMPILED, WHY_INTERPRETED
+    for finder in sys.meta_path:
+        if isinstance(finder, _ExtensionFinder) and not finder.is_used():
+            sys.meta_path.remove(finder)
+            IS_COMPILED, WHY_INTERPRETED = False, reason

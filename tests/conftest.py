@@ -13,11 +13,13 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-from ottla.client.test_cluster.node_thread import hush_logs
+from ottla.log import compiled
 
 from .examples import NIGHTLY
+from .forms import select_form
 from .tiers import tiers_of
 
+select_form()  # before anything imports the data path
 for _variable in (
     "REQUIRE_ALL",
     "KAFKA_JARS",
@@ -66,6 +68,8 @@ class FailurePrinter:
 
 def pytest_sessionstart() -> None:
     """Send the nodes' logs to pytest. Otherwise the first test decides where those of all later ones appear."""
+    from ottla.client.test_cluster.node_thread import hush_logs
+
     hush_logs()
 
 
@@ -80,13 +84,15 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Mark each test with its tier, and leave out the nightly ones unless TESTS_NIGHTLY is set."""
+    """Mark each test with its tier, and leave out those that need TESTS_NIGHTLY or the interpreted form."""
     left = set()
     for item, tier in tiers_of(items):
         item.add_marker(tier)
         if tier != "long":  # the first rule that fits decides, also for -m
             item.own_markers[:] = [marker for marker in item.own_markers if marker.name != "long"]
         if tier == "nightly" and not NIGHTLY and COMPATIBILITY not in item.path.parents:
+            left.add(item)
+        if compiled.IS_COMPILED and item.get_closest_marker("interpreted"):
             left.add(item)
     items[:] = [item for item in items if item not in left]
     if config.getoption("reverse"):

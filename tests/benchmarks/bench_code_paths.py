@@ -1,8 +1,9 @@
 """Counts the modules, functions and calls that one operation runs through, on three nodes and the client.
 
-    python -m tests.benchmarks.bench_code_paths [--modules]
+    OTTLA_INTERPRETED=1 python -m tests.benchmarks.bench_code_paths [--modules]
 
 Functions that also run in an idle cluster do not count. It uses only the public API, so it runs with any release.
+The profiler does not see compiled functions.
 """
 
 import argparse

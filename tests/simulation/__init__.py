@@ -1,0 +1,3 @@
+from tests.forms import select_form
+
+select_form()

@@ -78,7 +78,15 @@ class ProcessArena:
             *(part for pair in sets for part in ("--set", pair)),
         ]
         self._members = {
-            name: Host(name, directory, arguments, small_disk=small_disk, skewable="clock" in kinds, bug=bug)
+            name: Host(
+                name,
+                directory,
+                arguments,
+                small_disk=small_disk,
+                skewable="clock" in kinds,
+                bug=bug,
+                failpoints=any(kind.startswith("failpoint") for kind in kinds),
+            )
             for name in self.hosts
         }
         self._network = Network()

@@ -11,6 +11,8 @@ from pathlib import Path
 
 import msgspec
 
+from tests import forms
+
 from .fault_control import NodeReport, Order
 from .network import address_of
 from .node import BUG
@@ -36,10 +38,19 @@ class Host:
     """``surprises`` are events that were not ordered. If it is ``excused``, its process may end by itself.
 
     ``small_disk``: the data directory is a file system of its own; ``skewable``: the wall clock can be changed.
+    With a ``bug`` or ``failpoints``, the node runs interpreted.
     """
 
     def __init__(
-        self, name: str, directory: Path, arguments: list[str], *, small_disk: bool, skewable: bool, bug: str | None
+        self,
+        name: str,
+        directory: Path,
+        arguments: list[str],
+        *,
+        small_disk: bool,
+        skewable: bool,
+        bug: str | None,
+        failpoints: bool,
     ) -> None:
         self.name = name
         self.address = f"{address_of(name)}:{PORT}"
@@ -52,6 +63,7 @@ class Host:
         self.failed_sync = asyncio.Event()
         self._arguments = arguments
         self._bug = bug
+        self._is_patched = failpoints or bug is not None
         self._clock = directory / f"{name}.clock" if skewable else None
         self._small_disk = small_disk
         self._process: asyncio.subprocess.Process | None = None
@@ -105,6 +117,7 @@ class Host:
     def _environment(self) -> dict[str, str]:
         environment = {key: value for key, value in os.environ.items() if not key.startswith("OTTLA_")}
         environment["PYTHONPATH"] = str(ROOT)
+        environment[forms.VARIABLE] = "0" if self._is_patched else "auto"
         if self._bug is not None:
             environment[BUG] = self._bug
         library = faketime_library()
