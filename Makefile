@@ -1,16 +1,22 @@
 # Two commands on a fresh machine: `make demo` and `make test`. Both need Python 3.11 or later, nothing else.
 # docs/internals/contributing.md describes the other tiers of tests: `make quick`, `make test-systems` and `make test-all`.
+# `make compile` compiles the data path in the working tree, for an editable installation.
 # `make docs` builds the manual into site/.
 # `make upgrade-tools` raises the exact versions that the tests run with (constraints.txt, constraints-lowest.txt).
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 SEAWEEDFS := .tox/seaweedfs
+# For the targets that should not wait for the C compiler.
+INTERPRETED := OTTLA_INTERPRETED=1 OTTLA_REQUIRE_COMPILED=0
 
-.PHONY: demo docs quick test test-systems test-all all-tiers-and-clients fault-suite upgrade-tools clean
+.PHONY: compile demo docs quick test test-systems test-all all-tiers-and-clients fault-suite upgrade-tools clean
 
 demo: $(VENV)/installed
 	$(BIN)/python -m ottla.cli.demo
+
+compile:
+	$(if $(VIRTUAL_ENV),python,$(BIN)/python) compile_data_path.py
 
 docs: $(BIN)/tox
 	$(BIN)/tox run -e docs
@@ -21,7 +27,7 @@ CHECKS_AND_TESTS := $(BIN)/tox run-parallel --parallel 2 --parallel-live -e chec
 CLIENTS := .tox/tests/bin/python -m tests.compatibility $(if $(CLIENTS_DIR),--clients $(CLIENTS_DIR))
 
 quick: $(BIN)/tox
-	$(CHECKS_AND_TESTS) -- -n 2 -m unit
+	$(INTERPRETED) $(CHECKS_AND_TESTS) -- -n 2 -m unit
 
 test: $(BIN)/tox
 	$(CHECKS_AND_TESTS)
@@ -62,10 +68,10 @@ upgrade-tools: | $(BIN)/python
 # Installed again whenever a source file is newer than the last installation.
 SOURCES := setup.py setup.cfg pyproject.toml $(shell find log wire protocol raft broker client cli streams connect schemas -name '*.py')
 $(VENV)/installed: $(SOURCES) | $(BIN)/python
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --force-reinstall --no-deps .
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check .
+	$(INTERPRETED) $(BIN)/python -m pip install --quiet --disable-pip-version-check --force-reinstall --no-deps .
+	$(INTERPRETED) $(BIN)/python -m pip install --quiet --disable-pip-version-check .
 	touch $@
 
 clean:
-	rm -rf $(VENV) .tox build dist site *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
+	rm -rf $(VENV) .tox build log/_extensions dist site *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 	find . -name __pycache__ -type d -not -path './.git/*' -prune -exec rm -rf {} +

@@ -16,6 +16,7 @@ log/compiled.py imports the result.
 import ast
 import contextlib
 import hashlib
+import importlib.metadata
 import importlib.util
 import os
 import re
@@ -33,8 +34,7 @@ from typing import Any, NewType
 
 ROOT = Path(__file__).resolve().parent
 LOADER = runpy.run_path(str(ROOT / "log" / "compiled.py"))
-RUNTIME = "ottla.log._cython_runtime"
-"""The extension with Cython's support code, which the others share."""
+RUNTIME = LOADER["RUNTIME"]
 DIRECTIVES = {
     "language_level": 3,
     "annotation_typing": False,  # annotations are for mypy; the C types are in the .pxd files
@@ -51,7 +51,11 @@ C_ERRORS = ["-Werror=incompatible-pointer-types", "-Werror=int-conversion", "-We
 
 
 class CompilationFailed(Exception):
-    """Cython or the C compiler is missing, or has refused a module. The message has its output."""
+    """Cython or the C compiler is missing, or has refused a module. ``cause`` is the message without their output."""
+
+    def __init__(self, cause: str, output: str = "") -> None:
+        super().__init__(f"{output}\nThe data path is not compiled: {cause}.".lstrip())
+        self.cause = cause
 
 
 # --- constants --------------------------------------------------------------------------------------------------------
@@ -229,14 +233,31 @@ def _stage(declarations: list[Path], constants: Constants, work: Path) -> Iterat
 
 # --- compilation ------------------------------------------------------------------------------------------------------
 
+IS_REQUIRED = LOADER["is_set"]("OTTLA_REQUIRE_COMPILED")
+"""For CI: an installation fails unless it compiles without warnings."""
+JOB_BYTES = 512 << 20
+"""The memory to allow for one process of Cython or the C compiler."""
+JOBS_MAX = 8
+CGROUP_MEMORY_LIMITS = ("/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes")
 
-def _run(command: list[str], work: Path) -> None:
+
+def _jobs() -> int:
+    """Return how many modules to compile at once. A container may have far less than its machine."""
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    for limit in CGROUP_MEMORY_LIMITS:
+        with contextlib.suppress(OSError, ValueError):  # no limit
+            memory = min(memory, int(Path(limit).read_text("ascii")))
+    return max(1, min(cores, memory // JOB_BYTES, JOBS_MAX))
+
+
+def _run(command: list[str], work: Path, cause: str) -> None:
     try:
-        subprocess.run(command, cwd=work, check=True, capture_output=True, text=True)
+        subprocess.run(command, cwd=work, check=True, capture_output=True, text=True, errors="replace")
     except OSError as error:
-        raise CompilationFailed(str(error)) from error
+        raise CompilationFailed(cause, str(error)) from error
     except subprocess.CalledProcessError as error:
-        raise CompilationFailed(error.stdout + error.stderr) from error
+        raise CompilationFailed(cause, error.stdout + error.stderr) from error
 
 
 def _c_compiler() -> list[str]:
@@ -244,7 +265,19 @@ def _c_compiler() -> list[str]:
     compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")
     link = ["-bundle", "-undefined", "dynamic_lookup"] if sys.platform == "darwin" else ["-shared"]
     headers = f"-I{sysconfig.get_path('include')}"
-    return [*compiler, *link, headers, *C_FLAGS, *C_ERRORS, *shlex.split(os.environ.get("CFLAGS", ""))]
+    errors = ["-Werror"] if IS_REQUIRED else C_ERRORS
+    return [*compiler, *link, headers, *C_FLAGS, *errors, *shlex.split(os.environ.get("CFLAGS", ""))]
+
+
+def _check_tools(work: Path) -> None:
+    """Raise CompilationFailed with what is missing, before Cython spends any time."""
+    if os.name != "posix" or sys.implementation.name != "cpython" or sysconfig.get_config_var("Py_GIL_DISABLED"):
+        raise CompilationFailed("compiling needs CPython with the GIL on a POSIX system")
+    if importlib.util.find_spec("Cython") is None:
+        raise CompilationFailed("the build found no Cython")
+    for header, missing in (("string.h", "working C compiler"), ("Python.h", "Python.h")):
+        (work / "probe.c").write_text(f"#include <{header}>\n", "ascii")
+        _run([*_c_compiler(), "probe.c", "-o", "probe"], work, f"the build found no {missing}")
 
 
 def _with_cimports(declaration: Path, work: Path) -> list[Path]:
@@ -257,8 +290,8 @@ def _with_cimports(declaration: Path, work: Path) -> list[Path]:
     return files
 
 
-def _extension(name: str, work: Path) -> Path:
-    """Compile a staged module, unless ``work`` has the result for the same input. Returns the extension."""
+def _extension(name: str, work: Path, cache: Path) -> Path:
+    """Compile a staged module, unless ``cache`` has the result for the same input. Returns the extension."""
     source = Path(*name.split(".")).with_suffix(".py")
     c_file = str(source.with_suffix(".c"))
     if name == RUNTIME:
@@ -266,30 +299,37 @@ def _extension(name: str, work: Path) -> Path:
     else:
         cython = ["--shared", RUNTIME, *(f"-X{key}={value}" for key, value in DIRECTIVES.items()), "-I.", str(source)]
         inputs = [work / source, *_with_cimports(work / source.with_suffix(".pxd"), work)]
-    recipe = sys.version, cython, _c_compiler(), [file.read_bytes() for file in inputs]
-    extension = work / f"{name}.{hashlib.sha256(repr(recipe).encode()).hexdigest()[:16]}.so"
+    versions = sys.version, importlib.metadata.version("Cython")
+    recipe = versions, cython, _c_compiler(), [file.read_bytes() for file in inputs]
+    extension = cache / f"{name}.{hashlib.sha256(repr(recipe).encode()).hexdigest()[:16]}.so"
     if not extension.exists():
-        _run([sys.executable, "-m", "cython", *cython], work)
-        _run([*_c_compiler(), c_file, "-o", f"{name}.tmp"], work)
-        (work / f"{name}.tmp").replace(extension)
+        _run([sys.executable, "-m", "cython", *cython], work, f"Cython failed on {name}")
+        partial = extension.with_suffix(f".{os.getpid()}.tmp")  # builds may share the cache
+        _run([*_c_compiler(), c_file, "-o", str(partial)], work, f"the C compiler failed on {name}")
+        partial.replace(extension)
     return extension
 
 
 def compile_data_path(packages: Path, work: Path) -> None:
     """Put the extensions into the directory that has Ottla's ``packages``. Raises CompilationFailed."""
+    cache = Path(os.environ.get("OTTLA_BUILD_CACHE") or work).resolve()
+    for directory in (work, cache):
+        directory.mkdir(parents=True, exist_ok=True)
+    _check_tools(work)
     declarations = sorted(file for marker in ROOT.glob("*/py.typed") for file in marker.parent.rglob("*.pxd"))
     constants = Constants()
     staged = sorted(_stage(declarations, constants, work), key=os.path.getsize, reverse=True)
-    names = [RUNTIME, *(".".join(file.relative_to(work).with_suffix("").parts) for file in staged)]
+    names = [*(".".join(file.relative_to(work).with_suffix("").parts) for file in staged), RUNTIME]
     sources = {*declarations, *(ROOT / file.relative_to(work / "ottla") for file in staged), *constants.sources}
     manifest = "".join(f"{LOADER['checksum_of'](file)} {file.relative_to(ROOT)}\n" for file in sorted(sources))
-    with ThreadPoolExecutor(os.cpu_count()) as pool:
-        extensions = list(pool.map(lambda name: _extension(name, work), names))
+    with ThreadPoolExecutor(_jobs()) as pool:
+        extensions = list(pool.map(lambda name: _extension(name, work, cache), names))
     target = packages / LOADER["DIRECTORY"]
     shutil.rmtree(target, ignore_errors=True)  # running processes keep the old files
     target.mkdir(parents=True)
     for name, extension in zip(names, extensions, strict=True):
         shutil.copy(extension, target / f"{name}.so")
+        manifest += f"{LOADER['checksum_of'](extension)} {LOADER['DIRECTORY']}/{name}.so\n"
     (target / LOADER["MANIFEST"]).write_text(manifest, "utf-8")
 
 

@@ -258,9 +258,11 @@ CLIENT_VARIABLES = frozenset(
         "OTTLA_CERT_KEY",
         "OTTLA_LOGINS",
         "OTTLA_INTERPRETED",
+        "OTTLA_REQUIRE_COMPILED",
+        "OTTLA_BUILD_CACHE",
     }
 )
-"""Environment variables that are not settings: those of the command line, the SDK and log/compiled.py."""
+"""Environment variables that are not settings: those of the command line, the SDK and the compiled data path."""
 
 _SERVICE_LINK = re.compile(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)$")
 _SERVICE_URL = re.compile(r"(tcp|udp|sctp)://")

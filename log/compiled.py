@@ -10,22 +10,30 @@ import os
 import sys
 import zlib
 from importlib.machinery import EXTENSION_SUFFIXES, ExtensionFileLoader, ModuleSpec
-from importlib.util import spec_from_file_location
+from importlib.util import module_from_spec, spec_from_file_location
 
 SWITCH = "OTTLA_INTERPRETED"
 """With this environment variable set to 1, a process runs the Python sources."""
 DIRECTORY = os.path.join("log", "_extensions", EXTENSION_SUFFIXES[0].split(".")[1])
 """Where the extensions for this version of Python are, below the root of the packages."""
 MANIFEST = "sources.txt"
-"""The checksum and the path of each file that the build has read. It is written last."""
+"""The checksum and the path of each file that the build has read or made. RUNTIME is the last."""
+RUNTIME = "ottla.log._cython_runtime"
+"""The extension with Cython's support code, which the others share."""
+CAUSE = os.path.join("log", "not-compiled.txt")
+"""In an installation without extensions, this file says why."""
 
+_SWITCHED_OFF = f"{SWITCH} is set"
 _ROOT = os.path.dirname(os.path.dirname(__file__))
 
 
 def checksum_of(path: str | os.PathLike[str]) -> str:
-    """Return the checksum of a source file, as the manifest has it."""
+    """Return the checksum of a file, as the manifest has it."""
+    checksum = 0
     with open(path, "rb") as file:
-        return f"{zlib.crc32(file.read()):08x}"
+        while chunk := file.read(1 << 16):
+            checksum = zlib.crc32(chunk, checksum)
+    return f"{checksum:08x}"
 
 
 class _ExtensionFinder:
@@ -43,27 +51,58 @@ class _ExtensionFinder:
         return None if file is None else spec_from_file_location(name, file, loader=ExtensionFileLoader(name, file))
 
 
-def _why_interpreted() -> str | None:
-    if os.environ.get(SWITCH, "") not in ("", "0"):
-        return f"{SWITCH} is set"
+def is_set(variable: str) -> bool:
+    """Return whether an environment variable switches something on."""
+    return os.environ.get(variable, "") not in ("", "0")
+
+
+def _read(*path: str) -> str:
     try:
-        with open(os.path.join(_ROOT, DIRECTORY, MANIFEST), encoding="utf-8") as manifest:
-            sources = [line.split() for line in manifest]
+        with open(os.path.join(_ROOT, *path), encoding="utf-8", errors="replace") as file:
+            return file.read()
     except OSError:
-        return "it was not compiled at installation"
-    for checksum, name in sources:
-        path = os.path.join(_ROOT, name)
-        if not os.path.exists(path) or checksum_of(path) != checksum:
-            return f"{name} has changed since it was compiled"
+        return ""
+
+
+def _install_hook() -> str | None:
+    """Install the import hook, or return why the extensions cannot be used."""
+    if is_set(SWITCH):
+        return _SWITCHED_OFF
+    if not (manifest := _read(DIRECTORY, MANIFEST)):
+        return _read(CAUSE) or "it was not compiled for this Python"
+    if not manifest.endswith(f"{RUNTIME}.so\n"):
+        return "the list of its extensions is incomplete"
+    for line in manifest.splitlines():
+        checksum, _, name = line.partition(" ")
+        try:
+            if checksum_of(os.path.join(_ROOT, name)) != checksum:
+                return f"{name} has changed since it was compiled"
+        except (OSError, ValueError):
+            return f"{name} is missing or unreadable"
+    try:
+        finder = _ExtensionFinder(os.path.join(_ROOT, DIRECTORY))
+        runtime = finder.find_spec(RUNTIME)
+        assert runtime is not None
+        module_from_spec(runtime)  # only links it, which fails with another C library or on a noexec mount
+    except (ImportError, OSError) as error:
+        return f"its extensions cannot be loaded ({error})"
+    sys.meta_path.insert(0, finder)
     return None
 
 
-WHY_INTERPRETED = _why_interpreted()
+WHY_INTERPRETED = _install_hook() if __package__ else "the build reads this file on its own"
 """Why this process runs the data path in the interpreter. None: it runs the compiled form."""
 IS_COMPILED = WHY_INTERPRETED is None
 
-if IS_COMPILED and __package__:  # the build reads this file on its own
-    sys.meta_path.insert(0, _ExtensionFinder(os.path.join(_ROOT, DIRECTORY)))
+
+def remedy_for(reason: str) -> str:
+    """Return how to get the compiled form in a process that is interpreted for this reason."""
+    if reason == _SWITCHED_OFF:
+        return f"The compiled form needs less CPU. To use it, start without {SWITCH}."
+    return (
+        "The compiled form needs less CPU. To build it, install a C compiler and CPython's headers (Debian: "
+        "apt install gcc python3-dev), then run in a clone of Ottla: pip install . (if editable: make compile)"
+    )
 
 
 def use_interpreter(reason: str) -> None:

@@ -75,7 +75,10 @@ def test_the_command_is_installed() -> None:
 
 
 @pytest.mark.long
-def test_an_installation_leaves_nothing_in_the_clone_and_takes_no_deleted_module(tmp_path: Path) -> None:
+def test_an_installation_leaves_nothing_in_the_clone_and_takes_no_deleted_module(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("OTTLA_INTERPRETED", "1")  # test_compiled.py has the other form
     pytest.importorskip("setuptools")
     clone, installed = tmp_path / "clone", tmp_path / "installed"
     unwanted = shutil.ignore_patterns(".*", "tests", "docs", "build", "*.egg-info", "__pycache__")
@@ -89,6 +92,7 @@ def test_an_installation_leaves_nothing_in_the_clone_and_takes_no_deleted_module
     assert sorted(clone.rglob("*")) == before
     assert (installed / "ottla" / "log" / "model.py").exists()
     assert not (installed / "ottla" / "log" / "deleted.py").exists()
+    assert not list(installed.rglob("*.so"))
     files = {path.parent.relative_to(installed).as_posix() for path in installed.rglob("*") if path.is_file()}
     assert "ottla" in files, "without a file of its own, uninstalling leaves the directory"
 
@@ -98,9 +102,10 @@ def test_an_editable_installation_needs_no_import_hook_and_has_new_files(tmp_pat
     """Type checkers and editors read the paths in .pth files, and run no code."""
     pytest.importorskip("setuptools")
     clone, installed = tmp_path / "clone", tmp_path / "installed"
-    shutil.copytree(ROOT, clone, ignore=shutil.ignore_patterns(".*", "tests", "docs", "build", "__pycache__"))
+    shutil.copytree(ROOT, clone, ignore=shutil.ignore_patterns(".*", "tests", "docs", "build", "__pycache__", "*.so"))
     pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "install", "--no-deps", "--no-build-isolation"]
     subprocess.run([*pip, "--target", str(installed), "-e", str(clone)], check=True, capture_output=True, timeout=120)
+    assert not list(tmp_path.rglob("*.so"))
     (clone / "log" / "new.py").touch()
     [path_file] = installed.glob("*.pth")
     assert Path(path_file.read_text().strip(), "ottla", "log", "new.py").is_file()

@@ -24,4 +24,6 @@ jobs:
         with:
           python-version: "3.11"
       - run: make test
+        env:
+          OTTLA_REQUIRE_COMPILED: "1"
       - run: make docs

@@ -1,0 +1,231 @@
+"""The build of the compiled data path, and the choice between the two forms.
+
+The tests that compile use a clone in which only SAMPLE has a .pxd file, since the whole data path takes minutes.
+"""
+
+import importlib.metadata
+import os
+import runpy
+import shutil
+import subprocess
+import sys
+import sysconfig
+import zipfile
+from pathlib import Path
+
+import pytest
+
+from ottla.log import compiled
+
+from .conftest import REQUIRE_ALL
+
+ROOT = Path(__file__).parent.parent
+PIP = ("-m", "pip", "--disable-pip-version-check")
+WHEEL = (*PIP, "wheel", "--no-deps", "--no-build-isolation", "--no-index", "--no-cache-dir")
+SAMPLE = """\
+import struct
+
+from ottla.log.sample_limits import LIMIT
+
+LAYOUT = struct.Struct(">bH2xiq")
+
+
+def pack(number):
+    return LAYOUT.pack(-1, LIMIT, number, -number)
+
+
+def unpack(data, position):
+    return LAYOUT.unpack_from(data, position)
+"""
+EXTENSION = f"{compiled.DIRECTORY}/ottla.client.sample.so"
+
+
+def python(*arguments, code=0, cwd=None, **variables) -> str:
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith(("OTTLA_", "TESTS_"))}
+    command = [sys.executable, "-B", *arguments]
+    done = subprocess.run(command, env=inherited | variables, cwd=cwd, capture_output=True, text=True, timeout=600)
+    assert done.returncode == code, done.stdout + done.stderr
+    return (done.stderr if code else done.stdout).strip()
+
+
+def form(site: Path, first: str = "pass", **variables) -> str:
+    """Return the suffix of the file from which an installation imports SAMPLE, and the reason."""
+    program = f"{first}; import ottla.client.sample as sample, ottla.log.compiled as compiled\n"
+    program += "print(sample.__file__[-2:], compiled.WHY_INTERPRETED)"
+    return python("-c", program, cwd=site, PYTHONPATH=str(ROOT), **variables)
+
+
+def test_continuous_integration_tests_compiled_nodes() -> None:
+    if REQUIRE_ALL:
+        assert python("-c", "from ottla.log import compiled; print(compiled.WHY_INTERPRETED)") == "None"
+
+
+def test_the_build_and_the_tests_use_one_version_of_cython() -> None:
+    for name in ("pyproject.toml", "setup.cfg", "constraints.txt", "constraints-lowest.txt"):
+        assert f"cython=={importlib.metadata.version('Cython')}" in (ROOT / name).read_text().lower()
+
+
+# --- the resolver -----------------------------------------------------------------------------------------------------
+
+MODULE = """\
+from ottla.log.batch.batch_format import HEADER_SIZE as IMPORTED
+from ottla.log.model import Offset
+NONE, lower, FLAG, TEXT = -1, 2, True, "text"
+COMPUTED = os.cpu_count()
+BIG, LITTLE = struct.Struct(">qi"), struct.Struct("<qi")
+SIZE = BIG.size + 1
+{}
+def function(data, default=NONE):
+    return {}
+"""
+
+
+@pytest.mark.parametrize(
+    ("expression", "resolved"),
+    [
+        ("NONE ** 2 + SIZE + IMPORTED", "(-1) ** 2 + (13) + (61)"),
+        ("'größe', NONE", "'größe', (-1)"),
+        ("Offset(BIG.size) * 2", "(12) * 2"),
+        ("BIG.unpack_from(data, SIZE)", "unpack_from_qi(data, (13))"),
+        ("BIG.pack(\n1, NONE)", "pack_qi(\n1, (-1))"),
+        ("lower, FLAG, TEXT, COMPUTED, data.NONE, f'{NONE}', map(Offset, data)", None),
+        ("LITTLE.pack(1, 2), BIG.pack(*data), BIG.unpack_from(data, offset=1)", None),
+    ],
+)
+def test_the_resolver_replaces_only_constants_and_keeps_the_lines(tmp_path, expression, resolved) -> None:
+    for name in ("compile_data_path.py", "log/compiled.py", "log/model.py", "log/batch/batch_format.py"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        shutil.copy(ROOT / name, tmp_path / name)
+    build = runpy.run_path(str(tmp_path / "compile_data_path.py"))
+    source = tmp_path / "log" / "module.py"
+    source.write_text(MODULE.format('@failpoint("name")', expression), "utf-8")
+    resolver = build["Resolver"](source, build["Constants"]().of(source))
+    assert resolver.resolved() == MODULE.format("", resolved or expression)
+
+
+# --- installations ----------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture(scope="module")
+def clone(tmp_path_factory) -> Path:
+    path = tmp_path_factory.mktemp("compiled") / "clone"
+    unwanted = shutil.ignore_patterns(".*", "tests", "docs", "build", "*.egg-info", "__pycache__", "_extensions")
+    shutil.copytree(ROOT, path, ignore=unwanted)
+    for declaration in path.rglob("*.pxd"):
+        if declaration.with_suffix(".py").exists():
+            declaration.unlink()
+    (path / "client" / "sample.py").write_text(SAMPLE)
+    (path / "client" / "sample.pxd").write_text("cpdef bytes pack(long long number)\n")
+    (path / "log" / "sample_limits.py").write_text("LIMIT = 65535\n")
+    return path
+
+
+@pytest.fixture(scope="module")
+def wheel(clone: Path) -> Path:
+    if not shutil.which("cc") or not Path(sysconfig.get_path("include"), "Python.h").exists():
+        pytest.skip("a C compiler or Python.h is not installed")
+    before = sorted(clone.rglob("*"))
+    python(*WHEEL, "-w", clone.parent, clone, OTTLA_BUILD_CACHE=clone.parent / "cache")
+    assert sorted(clone.rglob("*")) == before
+    return next(clone.parent.glob("*.whl"))
+
+
+@pytest.fixture
+def site(wheel: Path, tmp_path: Path) -> Path:
+    with zipfile.ZipFile(wheel) as archive:
+        needed = [name for name in archive.namelist() if name.startswith(("ottla/log", "ottla/client"))]
+        archive.extractall(tmp_path, needed)
+    return tmp_path
+
+
+@pytest.mark.long
+def test_a_compiled_wheel_is_installed_and_removed_completely(wheel: Path, tmp_path: Path) -> None:
+    assert f"-cp3{sys.version_info.minor}-" in wheel.name
+    python("-m", "venv", "--without-pip", tmp_path)
+    pip = (*PIP, "--python", tmp_path / "bin" / "python")
+    python(*pip, "install", "--no-deps", "--no-compile", wheel)
+    [site] = tmp_path.glob("lib/*/site-packages")
+    assert form(site) == "so None"
+    assert form(site, OTTLA_INTERPRETED="1") == "py OTTLA_INTERPRETED is set"
+    python(*pip, "uninstall", "--yes", "ottla")
+    assert not list(site.iterdir())
+
+
+@pytest.mark.long
+def test_without_a_compiler_the_source_distribution_gives_the_interpreted_form(clone: Path, tmp_path: Path) -> None:
+    copy = shutil.copytree(clone, tmp_path / "clone")
+    python("-c", "from setuptools import build_meta; build_meta.build_sdist('..')", cwd=copy)
+    [sdist] = tmp_path.glob("*.tar.gz")
+    python(*WHEEL, "-w", tmp_path, sdist, CC=tmp_path / "missing")
+    [pure] = tmp_path.glob("*-py3-none-any.whl")
+    shutil.unpack_archive(pure, tmp_path, "zip")
+    assert form(tmp_path) == "py the build found no working C compiler"
+    assert (tmp_path / "ottla" / "log" / "primitives.pxd").exists()
+
+
+@pytest.mark.long
+def test_a_required_compilation_fails_the_installation(clone: Path, tmp_path: Path) -> None:
+    output = python(*WHEEL, "-w", tmp_path, clone, code=1, CC="false", OTTLA_REQUIRE_COMPILED="1")
+    assert "no working C compiler" in output
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("wheel")
+def test_only_what_has_changed_is_compiled_again(clone: Path, tmp_path: Path) -> None:
+    copy, cache = shutil.copytree(clone, tmp_path / "clone"), clone.parent / "cache"
+    (copy / "log" / "sample_limits.py").write_text("LIMIT = 1\n")
+    python(copy / "compile_data_path.py", OTTLA_BUILD_CACHE=cache)
+    assert [file.name for file in (copy / "build" / "data-path" / "ottla").rglob("*.c")] == ["sample.c"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", ["client/sample.py", "client/sample.pxd", "log/sample_limits.py", EXTENSION])
+def test_a_changed_file_gives_the_interpreted_form(site: Path, name: str) -> None:
+    file = site / "ottla" / name
+    file.write_bytes(file.read_bytes()[:-1])
+    assert form(site) == f"py {name} has changed since it was compiled"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", ["client/sample.pxd", EXTENSION])
+def test_a_missing_file_gives_the_interpreted_form(site: Path, name: str) -> None:
+    (site / "ottla" / name).unlink()
+    assert form(site) == f"py {name} is missing or unreadable"
+
+
+@pytest.mark.long
+def test_foreign_extensions_or_a_partial_manifest_give_the_interpreted_form(site: Path) -> None:
+    directory = site / "ottla" / compiled.DIRECTORY
+    runtime, manifest = directory / f"{compiled.RUNTIME}.so", directory / compiled.MANIFEST
+    checksum = compiled.checksum_of(runtime)
+    runtime.write_bytes(b"built for another system")
+    manifest.write_text(manifest.read_text().replace(checksum, compiled.checksum_of(runtime)))
+    assert form(site).startswith("py its extensions cannot be loaded")
+    manifest.write_text(manifest.read_text().splitlines()[0])
+    assert form(site) == "py the list of its extensions is incomplete"
+
+
+@pytest.mark.long
+def test_the_simulator_is_interpreted_unless_it_is_told_otherwise(site: Path) -> None:
+    assert form(site, "import tests.simulation") == "py tests patch it"
+    assert form(site, "import ottla.client.sample, tests.simulation") == "so None", "the forms never mix"
+    assert form(site, "import tests.chaos", TESTS_COMPILED="1") == "so None"
+    assert "make compile" in form(site, "import tests.chaos", code=1, TESTS_COMPILED="1", OTTLA_INTERPRETED="1")
+
+
+LAYOUT_CASES = """
+from ottla.client.sample import pack, unpack
+data = bytes(range(230, 250))
+calls = [(pack, number) for number in (0, -1, 2**31 - 1, 2**31, -2**31, -2**31 - 1)]
+calls += [(unpack, kind(data), at) for kind in (bytes, bytearray, memoryview) for at in range(-22, 22)]
+for function, *arguments in calls:
+    try:
+        print(function(*arguments))
+    except Exception as error:
+        print(repr(error))
+"""
+
+
+@pytest.mark.long
+def test_compiled_layouts_have_the_results_and_errors_of_struct(site: Path) -> None:
+    assert python("-c", LAYOUT_CASES, cwd=site) == python("-c", LAYOUT_CASES, cwd=site, OTTLA_INTERPRETED="1")
