@@ -10,6 +10,7 @@ from typing import Any
 
 import structlog
 
+from ottla.log import compiled
 from ottla.protocol.errors import OttlaError
 
 from .metrics.logs import configure_logs, set_log_level
@@ -75,7 +76,14 @@ async def _run(
     if lifeline is not None:
         stop_signal.follow_pipe(lifeline)
     while True:
-        node = Node(settings, version=version, report=_print_status, set_log_level=set_log_level, files_max=files_max)
+        node = Node(
+            settings,
+            version=version,
+            why_interpreted=compiled.WHY_INTERPRETED,
+            report=_print_status,
+            set_log_level=set_log_level,
+            files_max=files_max,
+        )
         returning = asyncio.create_task(return_freed_memory(node.budgets.memory, collections.collect_all))
         stop_signal.follow(_reader_of_certificates(node))
         try:
@@ -94,6 +102,7 @@ async def _live(node: Node, stop_signal: "_SignalledStop", announce: Callable[[N
         await _first_of(starting, stop_signal.first, node.failed)
         if starting.done():
             await starting
+            _log_data_path()
             if announce is not None:
                 announce(node)
             await _first_of(stop_signal.first, node.failed)
@@ -113,6 +122,13 @@ async def _live(node: Node, stop_signal: "_SignalledStop", announce: Callable[[N
 
 async def _first_of(*futures: asyncio.Future[Any]) -> None:
     await asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED)
+
+
+def _log_data_path() -> None:
+    if (reason := compiled.WHY_INTERPRETED) is None:
+        log.info("node.data_path", form="compiled")
+    else:
+        log.info("node.data_path", form="interpreted", reason=reason, remedy=compiled.remedy_for(reason))
 
 
 def _print_status(line: str) -> None:

@@ -87,6 +87,7 @@ class Node:
         settings: Settings,
         *,
         version: str,
+        why_interpreted: str | None = None,
         storage: Storage | None = None,
         clock: Clock | None = None,
         rng: RandomSource | None = None,
@@ -112,6 +113,7 @@ class Node:
         self.components: Components | None = None
         self.report: NodeReporter | None = None
         self.version = version
+        self._why_interpreted = why_interpreted  # an argument, so that simulated messages are equal in both forms
         self.failed: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         self._report = report
         self._set_log_level = set_log_level
@@ -427,6 +429,7 @@ class Node:
             clock=self.clock,
             path=self.path,
             version=self.version,
+            why_interpreted=self._why_interpreted,
             # The further processes of a machine are not eligible, and join the first one.
             founds_alone=self.settings.quorum_eligible
             and {*self.settings.join_addresses} <= {(local.host, local.port)},

@@ -4,6 +4,7 @@ The code behind a command is imported when the command runs, so that `--help` st
 """
 
 import re
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Any
@@ -11,6 +12,7 @@ from typing import Annotated, Any
 import typer
 
 from ottla.client.version import VERSION
+from ottla.log import compiled
 
 from .backup.commands import backup_app
 from .cluster.dev_commands import dev_app
@@ -186,7 +188,10 @@ def _add_records(app: typer.Typer) -> None:
 
 def _print_version(requested: bool) -> None:
     if requested:
-        print(f"ottla {VERSION}")
+        print(f"ottla {VERSION}", flush=True)
+        reason = compiled.WHY_INTERPRETED
+        form = "compiled." if reason is None else f"interpreted: {reason}.\n{compiled.remedy_for(reason)}"
+        print(f"The data path is {form}", file=sys.stderr)  # scripts parse standard output
         raise typer.Exit
 
 

@@ -123,6 +123,7 @@ class DescribeNodeResponse(Message, tag="describe_node"):
     replaced_directories: tuple[str, ...] = ()  # log directories that were found empty in the last day
     quarantined: tuple[str, ...] = ()  # some directories with damaged logs that this run has set aside
     dropped: tuple[str, ...] = ()  # the same with committed records that a new leader lacked
+    why_interpreted: str | None = None  # None: its data path is compiled, or the node runs inside another program
 
 
 # --- clients ----------------------------------------------------------------------------------------------------------

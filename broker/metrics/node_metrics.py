@@ -10,6 +10,7 @@ from typing import NamedTuple, Protocol, TypeVar
 from prometheus_client import CollectorRegistry, Counter, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
+from ottla.log import compiled
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.scheduling import RunBlocking
 from ottla.protocol.balance import OBSTACLES, PAUSES, REASONS, BalanceDescription
@@ -157,6 +158,9 @@ class ClusterCollector:
         build = GaugeMetricFamily("ottla_build_info", "The release of this node", labels=["version"])
         build.add_metric([self._version], 1)
         yield build
+        yield GaugeMetricFamily(
+            "ottla_data_path_compiled", "1 if the data path is compiled, 0 if it is interpreted", compiled.IS_COMPILED
+        )
         yield GaugeMetricFamily(
             "ottla_release_level", "Highest feature level that this node's release supports", NEWEST
         )

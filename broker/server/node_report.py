@@ -48,6 +48,7 @@ class NodeReporter:
         clock: Clock,
         path: Path,
         version: str,
+        why_interpreted: str | None = None,
         founds_alone: bool = False,
         describe_tls: Callable[[], TlsDescription | None] = lambda: None,
     ) -> None:
@@ -57,6 +58,7 @@ class NodeReporter:
         self._clock = clock
         self._path = path
         self._version = version
+        self._why_interpreted = why_interpreted
         self._founds_alone = founds_alone
         self._started_s = clock.monotonic()
         self._tally = PartitionTotals()
@@ -114,6 +116,7 @@ class NodeReporter:
                 each.path for each in logs.quarantined if each.path.name.endswith(QUARANTINE_SUFFIX)
             ),
             dropped=self._existing(components.truncation_guard.copies),
+            why_interpreted=self._why_interpreted,
         )
 
     def _existing(self, paths: Iterable[Path]) -> tuple[str, ...]:

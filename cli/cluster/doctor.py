@@ -11,6 +11,7 @@ from shlex import quote
 from typing import TYPE_CHECKING, NamedTuple
 
 from ottla.client.errors import NotAuthorized, OttlaError
+from ottla.log.compiled import remedy_for
 from ottla.protocol.features import RETIRE_NODE_LEVEL
 from ottla.protocol.message import INTERNAL_TOPICS, SHARE
 from ottla.protocol.remote_storage import remote_problems
@@ -262,7 +263,18 @@ def examine(
         *_partitions(cluster, topics),
         *_topics(cluster, topics),
         *_kafka(cluster, kafka),
+        *_interpreted(cluster),
     ]
+
+
+def _interpreted(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
+    names: dict[str, list[str]] = {}
+    for number, details in responses_of(cluster):
+        if details.why_interpreted is not None:
+            names.setdefault(details.why_interpreted, []).append(f"n{number}")
+    for reason, nodes in names.items():
+        what = f"{_few_have(nodes)} an interpreted data path: {visible(reason)}."
+        yield DoctorFinding(ADVICE, what, remedy_for(reason))
 
 
 def _overdue(transactions: "Iterable[ListedTransaction]", now_ms: int) -> Iterator[DoctorFinding]:
