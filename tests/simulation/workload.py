@@ -141,19 +141,24 @@ class Workload:
 
     async def finish(self) -> Stored:
         """Stop after all faults are mended, read everything, and check it. Raises Violation."""
-        loop = self._cluster.loop
         assert self._stopping is not None
         assert self._running is not None
         assert self._following is not None
         self._stopping.set()
         assert self._loose is not None
         await asyncio.wait_for(asyncio.gather(self._running, self._loose), VERIFY_S_MAX * 2)
-        stored = await asyncio.wait_for(loop.spawn(CLIENT, read_stored(self._cluster.servers, TOPIC)), VERIFY_S_MAX)
+        stored = await self._read()
         self._following.cancel()
         await asyncio.wait([self._following])
+        if self.seen.records.keys() - stored.records.keys():  # a record with acks=1 may be committed during the read
+            stored = await self._read()
         await self._end_making()
         self._judge(stored)
         return stored
+
+    async def _read(self) -> Stored:
+        reading = self._cluster.loop.spawn(CLIENT, read_stored(self._cluster.servers, TOPIC))
+        return await asyncio.wait_for(reading, VERIFY_S_MAX)
 
     async def _end_making(self) -> None:
         assert self._making is not None
