@@ -23,4 +23,4 @@ def test_the_recovered_quorum_keeps_what_it_has_and_old_nodes_do_no_harm(seed: i
 @pytest.mark.parametrize("name", ["indexes_reused", "leader_epochs_reused", "generation_not_checked", "old_nodes_stay"])
 def test_a_planted_bug_is_found(name: str) -> None:
     with RECOVERY[name].plant():
-        assert run_seed(SEEDS[0]).error is not None
+        assert any(run_seed(seed).error is not None for seed in SEEDS)

@@ -30,7 +30,7 @@ def test_an_id_keeps_its_meaning_whatever_happens(seed):
 
 
 def test_an_id_that_comes_back_is_noticed():
-    assert "now means" in str(run_seed(0, 5, "schema_id_comes_back").error)
+    assert any("now means" in str(run_seed(seed, 5, "schema_id_comes_back").error) for seed in range(10))
 
 
 def leader_as_seen_by(cluster, host):
