@@ -42,11 +42,8 @@ def main() -> int:
 def _tell(outcome: Outcome, spent: float, arguments: argparse.Namespace) -> None:
     verdict = "ok  " if outcome.error is None else "FAIL"
     speed = outcome.virtual_s / max(spent, 1e-6)
-    print(
-        f"{verdict} seed {outcome.seed} trace {outcome.digest} {outcome.virtual_s:.0f} s at {speed:.0f} s/s, "
-        f"{outcome.steps} steps: {outcome.result}",
-        flush=True,
-    )
+    details = f" {outcome.virtual_s:.0f} s at {speed:.0f} s/s, {outcome.steps} steps: {outcome.result}"
+    print(f"{verdict} seed {outcome.seed} trace {outcome.digest}{'' if arguments.hashes else details}", flush=True)
     if arguments.trace is not None:
         outcome.loop.trace.write(arguments.trace)
     if outcome.error is not None:
@@ -65,6 +62,7 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--trace", type=Path, help="where to write the last run's lines")
     parser.add_argument("--only", default=[], type=lambda text: text.split(","), help="kinds of fault, by comma")
     parser.add_argument("--nodes", type=int, help="size of the cluster, up to 254; by default 3 to 6")
+    parser.add_argument("--hashes", action="store_true", help="print only verdicts and trace hashes, for diff")
     parser.add_argument("--first", action="store_true", help="stop at the first failure")
     parser.add_argument("--plant", choices=sorted(PLANTED), help="with this bug")
     return parser.parse_args()
