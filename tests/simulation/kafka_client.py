@@ -8,9 +8,18 @@ from typing import Any
 from ottla.broker.kafka.versions import ApiKey
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.records import batches_in
-from tests.broker.kafka.kio_bytes import frame_of, inner, on_the_wire, read_response, request_class, split_header
+from tests.broker.kafka.kio_bytes import (
+    CORRELATION_ID,
+    frame_of,
+    inner,
+    on_the_wire,
+    read_response,
+    request_class,
+    split_header,
+)
 
 from .network import Address
+from .world import Violation
 
 TRY_S = 5.0
 RETRY_S = 0.1
@@ -21,21 +30,29 @@ class Lost(Exception):
 
 
 class Link:
-    """One connection, which has one request at a time."""
+    """One connection. Its responses must come in the order of the requests."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader, self._writer = reader, writer
 
     async def ask(self, entity: Any, try_s: float) -> Any:
+        self.send(entity, CORRELATION_ID)
+        return await self.receive(entity, CORRELATION_ID, try_s)
+
+    def send(self, entity: Any, correlation_id: int) -> None:
+        self._writer.write(on_the_wire(frame_of(entity, correlation_id=correlation_id)))
+
+    async def receive(self, entity: Any, correlation_id: int, try_s: float) -> Any:
         key, version = ApiKey(entity.__api_key__), entity.__version__
         try:
             async with asyncio.timeout(try_s):
-                self._writer.write(on_the_wire(frame_of(entity)))
                 size = struct.unpack(">i", await self._reader.readexactly(4))[0]
-                _, body = split_header(key, version, await self._reader.readexactly(size))
+                response = await self._reader.readexactly(size)
         except (TimeoutError, OSError, asyncio.IncompleteReadError) as error:
             raise Lost(repr(error)) from error
-        return read_response(key, version, body)
+        if (found := int.from_bytes(response[:4])) != correlation_id:
+            raise Violation(f"the response to request {found} came in place of that to {correlation_id}")
+        return read_response(key, version, split_header(key, version, response)[1])
 
     def close(self) -> None:
         self._writer.close()
@@ -58,6 +75,21 @@ class Servers:
         except Lost:
             self._drop(address)
             raise
+
+    async def pipeline(self, address: Address, entities: list[Any], gap_s: float) -> list[Any]:
+        """Send requests ``gap_s`` apart, and return the responses that come before the connection is lost."""
+        responses = []
+        try:
+            link = await self._link(address)
+            for number, entity in enumerate(entities):
+                if number and gap_s:
+                    await asyncio.sleep(gap_s)
+                link.send(entity, number)
+            for number, entity in enumerate(entities):
+                responses.append(await link.receive(entity, number, self.try_s))
+        except Lost:
+            self._drop(address)
+        return responses
 
     async def ask_any(self, entity: Any) -> Any:
         """Ask another broker at each call."""

@@ -191,6 +191,10 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         self.call_at(begins_at, self._run_blocking, future, end_s, call, arguments)
         return future
 
+    def backlog_s(self) -> float:
+        """Return the time until the calls now in executors have ended, and the data now on the network has arrived."""
+        return max(self.now, self.network.last_arrival_s(), *self._executor_free_at.values()) - self.now
+
     def _run_blocking(
         self, future: "asyncio.Future[T]", end_s: float, call: Callable[..., T], arguments: tuple[Any, ...]
     ) -> None:

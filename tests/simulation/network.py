@@ -393,6 +393,9 @@ class Network:
     def forget(self, transport: SimulatedTransport) -> None:
         self._transports.pop(transport, None)
 
+    def last_arrival_s(self) -> float:
+        return max((transport.last_arrival_s for transport in self._transports), default=0.0)
+
     def _delay(self, source: str, target: str) -> float:
         delay = self._rng.uniform(*DELAY_S)
         while self._rng.random() < self.loss:

@@ -5,6 +5,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 
 from .invariants import Invariants, check_equal_logs, check_producers
+from .kafka_load.workload import SETTINGS, KafkaWorkload
 from .nemesis import Nemesis
 from .workload import Workload
 from .world import Outcome, SimulatedCluster, simulate
@@ -30,6 +31,7 @@ class Summary:
     resumed_s: float  # from the last mending until every producer had an acknowledgement
     whole_s: float  # from there until every ISR was full
     topics: int
+    kafka: dict[str, int]  # what the Kafka clients have done
 
 
 def run_seed(seed: int, virtual_s: float = 30.0, only: Collection[str] = (), nodes: int | None = None) -> Outcome:
@@ -37,7 +39,7 @@ def run_seed(seed: int, virtual_s: float = 30.0, only: Collection[str] = (), nod
 
     In every third run the faults begin before the cluster has formed. Every fourth has five voters, so that a partition
     can lose records that the quorum keeps. Every fifth also has an observer. With ``nodes``, further ones join until
-    there are so many.
+    there are so many. Every second has transactions.
     """
     founders = 5 if seed % 4 == 3 else 3
     return simulate(
@@ -45,11 +47,13 @@ def run_seed(seed: int, virtual_s: float = 30.0, only: Collection[str] = (), nod
         lambda cluster: _story(cluster, virtual_s, only),
         brokers=founders,
         observers=int(seed % 5 == 4) if nodes is None else max(0, nodes - founders),
+        settings=SETTINGS,
+        kafka=True,
     )
 
 
 async def _story(cluster: SimulatedCluster, virtual_s: float, only: Collection[str]) -> Summary:
-    nemesis, workload = Nemesis(cluster, only), Workload(cluster)
+    nemesis, workload, kafka = Nemesis(cluster, only), Workload(cluster, producers=2), KafkaWorkload(cluster)
     cluster.loop.every(CHECK_EVERY_S, Invariants(cluster).check)
     cluster.start_all()
     if cluster.seed % 3 == 2:
@@ -57,6 +61,7 @@ async def _story(cluster: SimulatedCluster, virtual_s: float, only: Collection[s
         cluster.mend()
     await cluster.until_ready()
     await workload.start()
+    await kafka.start()
     await asyncio.sleep(1)
     await nemesis.run(cluster.loop.now + virtual_s)
     cluster.mend()
@@ -65,8 +70,11 @@ async def _story(cluster: SimulatedCluster, virtual_s: float, only: Collection[s
     resumed_s = cluster.loop.now - mended_at
     await cluster.until(cluster.in_sync, "whole again")
     whole_s = cluster.loop.now - mended_at
+    await asyncio.sleep(cluster.loop.backlog_s())  # the delays of slow disks and links outlast these faults
+    kafka.history.is_healthy = True
     await asyncio.sleep(2)
     stored = await workload.finish()
+    await kafka.finish()
     await cluster.until(cluster.in_sync, "whole at the end")
     await asyncio.sleep(1.5)  # a follower learns of the last high watermark with its next fetch
     check_equal_logs(cluster)
@@ -84,7 +92,8 @@ async def _story(cluster: SimulatedCluster, virtual_s: float, only: Collection[s
         round(resumed_s, 1),
         round(whole_s, 1),
         len(workload.made),
+        dict(sorted(kafka.history.counts.items())),
     )
-    if report.total < ACKNOWLEDGED_MIN or not cluster.faults:
+    if report.total < ACKNOWLEDGED_MIN or not kafka.history.counts["acknowledged"] or not cluster.faults:
         raise InvalidRun(str(summary))
     return summary

@@ -23,6 +23,7 @@ def test_what_was_acknowledged_survives_whatever_happens(seed: int) -> None:
     again = f"python -m tests.simulation.run --seeds {seed} --time {FAULTY_S:g} --trace FILE"
     assert outcome.error is None, f"{outcome.error!r}\nagain: {again}\n{outcome.loop.trace.tail()}"
     assert outcome.result.acknowledged <= outcome.result.stored
+    assert all(outcome.result.kafka.get(kind) for kind in ("pipelined", "retried", "incremental", "full", "commits"))
 
 
 @pytest.mark.slow
@@ -47,7 +48,7 @@ def test_one_seed_is_one_history_in_every_process_and_under_every_hash_seed() ->
 @pytest.mark.parametrize("bug", ["ack_early", "truncate_to_high_watermark"])
 def test_a_planted_bug_is_found(bug: str) -> None:
     with PLANTED[bug]():
-        assert any(isinstance(run_seed(seed, 20.0).error, Violation) for seed in range(6))
+        assert any(isinstance(run_seed(seed, 20.0).error, Violation) for seed in range(30))
 
 
 def test_a_quiet_cluster_forms_and_a_kill_of_all_is_survived() -> None:

@@ -463,6 +463,9 @@ def simulate(
                 error = Violation(f"unheard: {loop.problems[:5]}")
             digest, now = loop.trace.digest, loop.now
             _dispose(loop)
+        if kafka:  # the cluster may refer to killed nodes, whose queued requests warn that they were never awaited
+            del cluster
+            free_silently()
     finally:
         if collecting:
             gc.enable()
