@@ -6,6 +6,9 @@ consumes from the beginning, first one record at a time and then in batches. The
 Printed are medians, and ratios to the others within the same round. "CPU us" is the time that the client's process uses
 for a record. On a busy machine, compare this figure.
 
+``--shapes`` selects the records: a number is the size of values without keys. ``keyed`` has values of 50 to 200 bytes
+and keys of different lengths. ``headers`` adds two headers to these, of which one differs in each record.
+
 Where nodes speak Kafka's protocol (``--kafka HOST:PORT,...`` beside ``--servers``, or ``ottla start --kafka``), all
 clients talk to the same three nodes. ``--mock`` gives the other clients librdkafka's mock of brokers instead, which
 store nothing, replicate nothing, and forget all but the newest 5 MB of each of their four partitions.
@@ -15,18 +18,21 @@ import argparse
 import asyncio
 import importlib.util
 import os
+import random
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import cycle, islice
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
 import ottla.client as ottla
 from ottla.client.errors import BufferFull
+from ottla.log.compiled import IS_COMPILED
 from tests.processes.harness import NODE_COMMAND, Cluster, free_ports
 
 PARTITIONS = 6
@@ -37,6 +43,29 @@ BATCH_RECORDS = 500
 MOCK_BYTES = 5_000_000
 """The part of a topic that the mock surely keeps, even if all records are in one partition."""
 RUN_TIMEOUT_S = 120
+DIFFERENT_RECORDS = 10_000
+
+Record = tuple[bytes, bytes | None, list[tuple[str, bytes]] | None]
+"""Value, key and headers."""
+
+
+def records_of(shape: str) -> list[Record]:
+    """Return the records that a producer sends in a cycle."""
+    if shape.isdigit():
+        return [(bytes(int(shape)), None, None)]
+    rng, has_headers = random.Random(0), {"keyed": False, "headers": True}[shape]
+    return [
+        (
+            rng.randbytes(rng.randint(50, 200)),
+            b"customer-%d" % rng.randrange(10 ** rng.randint(4, 9)),
+            [("source", b"shop"), ("trace-id", rng.randbytes(16))] if has_headers else None,
+        )
+        for _ in range(DIFFERENT_RECORDS)
+    ]
+
+
+def numbered(records: list[Record], count: int) -> Iterator[tuple[int, Record]]:
+    return enumerate(islice(cycle(records), count))
 
 
 class Speed(NamedTuple):
@@ -51,7 +80,7 @@ class Subject(Protocol):
 
     name: str
 
-    async def produce(self, topic: str, value: bytes, count: int) -> Speed: ...
+    async def produce(self, topic: str, records: list[Record], count: int) -> Speed: ...
     async def consume(self, topic: str, count: int) -> Speed: ...
     async def consume_batches(self, topic: str, count: int) -> Speed: ...
 
@@ -73,17 +102,17 @@ class Ottla:
     def __init__(self, servers: str) -> None:
         self._servers = servers
 
-    async def produce(self, topic: str, value: bytes, count: int) -> Speed:
+    async def produce(self, topic: str, records: list[Record], count: int) -> Speed:
         async with ottla.connect(self._servers) as client, client.producer(batch_size=BATCH_BYTES) as producer:
-            await producer.send(topic, value)
+            await producer.send(topic, *records[0])
             meter = Meter()
             send = producer.send_nowait
             future: Any = None
-            for number in range(count):
+            for number, (value, key, headers) in numbered(records, count):
                 try:
-                    future = send(topic, value)
+                    future = send(topic, value, key, headers)
                 except BufferFull:
-                    future = await producer.send(topic, value)
+                    future = await producer.send(topic, value, key, headers)
                 if number % YIELD_EVERY == 0:
                     await asyncio.sleep(0)
             await producer.flush()
@@ -117,7 +146,7 @@ class Aiokafka:
     def __init__(self, servers: str) -> None:
         self._servers = servers
 
-    async def produce(self, topic: str, value: bytes, count: int) -> Speed:
+    async def produce(self, topic: str, records: list[Record], count: int) -> Speed:
         from aiokafka import AIOKafkaProducer
 
         producer = AIOKafkaProducer(
@@ -128,11 +157,11 @@ class Aiokafka:
             max_batch_size=BATCH_BYTES,
         )
         async with producer:
-            await producer.send_and_wait(topic, value)
+            await producer.send_and_wait(topic, records[0][0])
             meter = Meter()
             future: Any = None
-            for _ in range(count):
-                future = await producer.send(topic, value)
+            for _, (value, key, headers) in numbered(records, count):
+                future = await producer.send(topic, value, key, headers=headers)
             await producer.flush()
             await future
             return meter.speed(count)
@@ -172,10 +201,10 @@ class Confluent:
         self._batch_bytes = batch_bytes
         self._compression = compression
 
-    async def produce(self, topic: str, value: bytes, count: int) -> Speed:
-        return await asyncio.to_thread(self._produce, topic, value, count)
+    async def produce(self, topic: str, records: list[Record], count: int) -> Speed:
+        return await asyncio.to_thread(self._produce, topic, records, count)
 
-    def _produce(self, topic: str, value: bytes, count: int) -> Speed:
+    def _produce(self, topic: str, records: list[Record], count: int) -> Speed:
         from confluent_kafka import Producer
 
         producer = Producer(
@@ -194,13 +223,13 @@ class Confluent:
         def reported(error: Any, _: Any) -> None:
             outcomes.append(error)
 
-        producer.produce(topic, value, on_delivery=reported)
+        producer.produce(topic, records[0][0], on_delivery=reported)
         producer.flush(30)
         meter = Meter()
-        for number in range(count):
+        for number, (value, key, headers) in numbered(records, count):
             while True:
                 try:
-                    producer.produce(topic, value, on_delivery=reported)
+                    producer.produce(topic, value, key, on_delivery=reported, headers=headers)
                     break
                 except BufferError:
                     producer.poll(0.01)
@@ -281,36 +310,36 @@ async def three_nodes(kafka: bool) -> AsyncIterator[tuple[str, str]]:
             yield ",".join(cluster.servers), ",".join(f"127.0.0.1:{port}" for port in ports)
 
 
-Measure = Callable[[Subject, str, bytes, int], Awaitable[Speed]]
+Measure = Callable[[Subject, str, list[Record], int], Awaitable[Speed]]
 MEASURES: dict[str, Measure] = {
-    "produce": lambda subject, topic, value, count: subject.produce(topic, value, count),
-    "consume": lambda subject, topic, value, count: subject.consume(topic, count),
-    "consume batches": lambda subject, topic, value, count: subject.consume_batches(topic, count),
+    "produce": lambda subject, topic, records, count: subject.produce(topic, records, count),
+    "consume": lambda subject, topic, records, count: subject.consume(topic, count),
+    "consume batches": lambda subject, topic, records, count: subject.consume_batches(topic, count),
 }
 
 
-def topic_name(size: int, number: int, subject: Subject) -> str:
-    return f"bench-{size}-{number}-{subject.name}"
+def topic_name(shape: str, number: int, subject: Subject) -> str:
+    return f"bench-{shape}-{number}-{subject.name}"
 
 
-async def compare(subjects: list[Subject], size: int, count: int, rounds: int) -> None:
+async def compare(subjects: list[Subject], shape: str, count: int, rounds: int) -> None:
     """Run all rounds. The clients take turns, each with a new topic in each round."""
     results: dict[str, dict[str, list[Speed]]] = {what: {s.name: [] for s in subjects} for what in MEASURES}
-    value = bytes(size)
+    records = records_of(shape)
     for number in range(rounds):
         for what, measure in MEASURES.items():
             for subject in subjects[number % len(subjects) :] + subjects[: number % len(subjects)]:
                 async with asyncio.timeout(RUN_TIMEOUT_S):
-                    speed = await measure(subject, topic_name(size, number, subject), value, count)
+                    speed = await measure(subject, topic_name(shape, number, subject), records, count)
                 results[what][subject.name].append(speed)
                 print(".", end="", file=sys.stderr, flush=True)
     print(file=sys.stderr)
     for what, by_name in results.items():
         for name, speeds in by_name.items():
-            show(what, size, name, speeds, by_name)
+            show(what, shape, name, speeds, by_name)
 
 
-def show(what: str, size: int, name: str, speeds: list[Speed], others: dict[str, list[Speed]]) -> None:
+def show(what: str, shape: str, name: str, speeds: list[Speed], others: dict[str, list[Speed]]) -> None:
     """Print a line with the medians of each round's ratios."""
     rate = statistics.median(speed.per_second for speed in speeds)
     cpu = statistics.median(speed.cpu_us for speed in speeds)
@@ -322,7 +351,10 @@ def show(what: str, size: int, name: str, speeds: list[Speed], others: dict[str,
                 wall = statistics.median(ours.per_second / its.per_second for ours, its in pairs)
                 spent = statistics.median(its.cpu_us / ours.cpu_us for ours, its in pairs)
                 ratios += f"   {wall:5.2f} x {other} ({spent:.2f} by CPU)"
-    print(f"{what:16}{size:6} B  {name:10}{rate:12,.0f} records/s {cpu:8.2f} CPU us{ratios}", flush=True)
+    print(
+        f"{what:16}{shape + ' B' * shape.isdigit():>8}  {name:10}{rate:12,.0f} records/s {cpu:8.2f} CPU us{ratios}",
+        flush=True,
+    )
 
 
 def installed(name: str, package: str) -> bool:
@@ -333,11 +365,11 @@ def installed(name: str, package: str) -> bool:
 
 
 async def run(options: argparse.Namespace) -> None:
-    """Start the servers, and compare the clients with records of each size."""
+    """Start the servers, and compare the clients with records of each shape."""
     others: list[type[Aiokafka] | type[Confluent]] = []
-    if installed("aiokafka", "aiokafka"):
+    if Aiokafka.name in options.beside and installed("aiokafka", "aiokafka"):
         others.append(Aiokafka)
-    if installed("confluent-kafka", "confluent_kafka"):
+    if Confluent.name in options.beside and installed("confluent-kafka", "confluent_kafka"):
         others.append(Confluent)
     async with AsyncExitStack() as stack:
         servers, kafka = options.servers, options.kafka
@@ -351,14 +383,15 @@ async def run(options: argparse.Namespace) -> None:
             kafka = await stack.enter_async_context(mock_brokers())
         subjects: list[Subject] = [Ottla(servers), *(other(kafka) for other in others)]
         async with ottla.connect(servers) as client:
-            for size in options.sizes:
+            for shape in options.shapes:
                 for number in range(options.rounds):
                     for subject in subjects[:1] if mock else subjects:
-                        topic = topic_name(size, number, subject)
+                        topic = topic_name(shape, number, subject)
                         await client.admin.create_topic(topic, partitions=PARTITIONS, replication=options.replication)
-        for size in options.sizes:
+        for shape in options.shapes:
+            size = int(shape) if shape.isdigit() else 200
             count = options.count * 100 // max(size, 100)
-            await compare(subjects, size, min(count, MOCK_BYTES // (size + 20)) if mock else count, options.rounds)
+            await compare(subjects, shape, min(count, MOCK_BYTES // (size + 20)) if mock else count, options.rounds)
 
 
 def main() -> None:
@@ -369,8 +402,10 @@ def main() -> None:
     parser.add_argument("--count", type=int, default=200_000, help="records of 100 bytes a run; fewer of longer ones")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--replication", type=int, default=3)
-    parser.add_argument("--sizes", type=int, nargs="+", default=[100, 1000])
+    parser.add_argument("--shapes", nargs="+", default=["100", "1000", "keyed", "headers"])
+    parser.add_argument("--beside", nargs="*", choices=["aiokafka", "confluent"], default=["aiokafka", "confluent"])
     options = parser.parse_args()
+    print(f"The SDK is {'compiled' if IS_COMPILED else 'interpreted'}. A ratio above 1 is in its favour.")
     try:
         import uvloop
     except ImportError:

@@ -52,7 +52,7 @@ async def measure(
 ) -> None:
     await asyncio.to_thread(os.sync)
     cpu = servers.cpu_seconds()
-    produced = await client.produce(topic, b"x" * size, count)
+    produced = await client.produce(topic, [(b"x" * size, None, None)], count)
     between = servers.cpu_seconds()
     consumed = await client.consume_batches(topic, count)
     figures.add(f"{name} produce", produced.per_second)
@@ -87,7 +87,9 @@ async def run(options: argparse.Namespace, directory: Path) -> None:
                 confluent = Confluent(kafka.brokers.kafka_servers, BATCH_BYTES, options.compression)
                 await measure(counted, "kafka", kafka, confluent, topic, count, size)
             await asyncio.to_thread(os.sync)
-            counted.add("mock produce", (await mock.produce(topic, b"x" * size, options.count)).per_second)
+            counted.add(
+                "mock produce", (await mock.produce(topic, [(b"x" * size, None, None)], options.count)).per_second
+            )
             if nats is not None and client is not None:
                 work = client.publish(client.prebuilt(b"x" * size), options.count, 4096)
                 await throughput(counted, "nats", nats, options.count, work)
