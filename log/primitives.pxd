@@ -26,6 +26,13 @@ cdef extern from *:
     #endif
         memcpy(bytes, &value, size);
     }
+    /* Cython calls PySequence_GetSlice for data[start:end] of typed bytes, which creates three temporary objects. */
+    static inline PyObject *ottla_slice(PyObject *data, Py_ssize_t start, Py_ssize_t end) {
+        if (PyBytes_CheckExact(data) && 0 < start && start <= end && end <= PyBytes_GET_SIZE(data))
+            return PyBytes_FromStringAndSize(PyBytes_AS_STRING(data) + start, end - start);
+        return PySequence_GetSlice(data, start, end);  /* also from 0: a slice of all bytes is no copy */
+    }
+    #define PySequence_GetSlice ottla_slice
     """
     unsigned long long load "ottla_load" (const unsigned char *bytes, int size) noexcept
     void store "ottla_store" (unsigned char *bytes, int size, unsigned long long value) noexcept

@@ -6,7 +6,7 @@ from typing import Any
 from google.protobuf.descriptor import Descriptor, FileDescriptor
 from google.protobuf.message import DecodeError, EncodeError
 
-from ottla.log.batch.batch_builder import decode_varint, encode_varint
+from ottla.log.batch.varints import decode_varint, encode_varint
 
 from ..errors import ConfigError
 from ..serializers import FunctionCodec

@@ -13,7 +13,7 @@ from google.protobuf.json_format import MessageToDict, Parse, ParseError
 from google.protobuf.message import EncodeError
 from google.protobuf.message_factory import GetMessageClass
 
-from ottla.log.batch.batch_builder import decode_varint
+from ottla.log.batch.varints import decode_varint
 
 from .codec import KnownSchema
 from .protobuf_floats import with_floats_in_range

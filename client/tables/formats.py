@@ -6,8 +6,8 @@ from typing import Any
 
 import msgspec
 
-from ottla.log.batch.batch_builder import decode_varint
 from ottla.log.batch.batch_format import Header
+from ottla.log.batch.varints import decode_varint
 from ottla.protocol.schemas import MAGIC, PREFIX_SIZE, id_in
 
 from ..schemas.codec import KnownSchema

@@ -10,7 +10,6 @@ from typing import NamedTuple
 
 from ..errors import CorruptBatch, InvalidBatch
 from ..model import Buffer, LeaderEpoch
-from .batch_builder import decode_varint, encode_varint
 from .batch_format import (
     CODEC_MASK,
     CONTROL_BIT,
@@ -28,6 +27,7 @@ from .checksum import crc32c
 from .compression import Compression, compress, decompress
 from .records import ATTRIBUTES_POSITION, CRC_POSITION, RecordBatch, batches_in
 from .validation import RECORD_BYTES_MIN
+from .varints import decode_varint, encode_varint
 
 # --- record spans -----------------------------------------------------------------------------------------------------
 # Position and key of each record in a batch, which is all that compaction needs. Records are not decoded.

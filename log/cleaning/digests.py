@@ -13,10 +13,10 @@ from contextlib import closing
 from hashlib import blake2b
 from typing import Protocol
 
-from ..batch.batch_builder import decode_varint
 from ..batch.batch_format import HEADER_SIZE
 from ..batch.rebuilding import spans_of
 from ..batch.records import RecordBatch
+from ..batch.varints import decode_varint
 from ..environment.storage import Storage
 from ..model import Offset, ProducerId
 from ..segment.txn_index import AbortedTransaction

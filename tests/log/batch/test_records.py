@@ -7,12 +7,14 @@ import pytest
 from hypothesis import given, settings, strategies as st
 
 from ottla.log.batch import batch_builder, record_decoder
-from ottla.log.batch.batch_builder import BatchBuilder, decode_varint, encode_varint
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.batch_format import HEADER_SIZE, Record
 from ottla.log.batch.checksum import crc32c
 from ottla.log.batch.compression import Compression
 from ottla.log.batch.rebuilding import record_spans
 from ottla.log.batch.records import RecordBatch, batches_in, stamp, whole_batches_in
+from ottla.log.batch.varints import decode_varint, encode_varint
+from ottla.log.compiled import IS_COMPILED
 from ottla.log.errors import CorruptBatch
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from tests.log.builders import batch
@@ -239,7 +241,7 @@ def built(content: list[tuple]) -> bytes:
 def test_columns_are_written_and_read_as_single_records_are(content: list[tuple]) -> None:
     data = built(content)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(batch_builder, "_of_one_size", lambda *_: None)
+        patch.setattr(batch_builder, "IS_COMPILED", not IS_COMPILED)
         assert built(content) == data
     assert list(RecordBatch.parse(data).records()) == [
         Record(7 + number, timestamp, key, value, headers)
@@ -282,7 +284,7 @@ def test_records_that_are_alike(count: int, step: int, key: bytes | None) -> Non
     content = [(key, b"value", (), 1_000_000 + step * number) for number in range(count)]
     data = built(content)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(batch_builder, "_of_one_size", lambda *_: None)
+        patch.setattr(batch_builder, "IS_COMPILED", not IS_COMPILED)
         assert built(content) == data
     assert list(RecordBatch.parse(data).records()) == [
         Record(7 + number, timestamp, key, b"value", ()) for number, (_, _, _, timestamp) in enumerate(content)
@@ -296,9 +298,9 @@ def read(data: bytes) -> list[Record] | str:
         return "corrupt"
 
 
-def read_one_by_one(data: bytes) -> list[Record] | str:
+def read_as_the_other_form(data: bytes) -> list[Record] | str:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(record_decoder, "RUN_MIN", 1 << 40)
+        patch.setattr(record_decoder, "IS_COMPILED", not IS_COMPILED)
         return read(data)
 
 
@@ -309,7 +311,7 @@ def test_any_changed_byte_is_seen_by_columns_as_by_single_records(flip: int, key
     for position in [*range(HEADER_SIZE, HEADER_SIZE + 60), *range(len(data) - 150, len(data))]:
         damaged = bytearray(data)
         damaged[position] ^= flip
-        assert read(bytes(damaged)) == read_one_by_one(bytes(damaged)), position
+        assert read(bytes(damaged)) == read_as_the_other_form(bytes(damaged)), position
 
 
 @given(alike_mostly(), st.data())
@@ -320,4 +322,4 @@ def test_changed_bytes_anywhere_are_seen_by_columns_as_by_single_records(
     damaged = bytearray(built(content))
     for _ in range(data.draw(st.integers(1, 2))):
         damaged[data.draw(st.integers(HEADER_SIZE, len(damaged) - 1))] = data.draw(st.integers(0, 255))
-    assert read(bytes(damaged)) == read_one_by_one(bytes(damaged))
+    assert read(bytes(damaged)) == read_as_the_other_form(bytes(damaged))
