@@ -140,6 +140,8 @@ class Fetcher:
         If a partition has failed, raises its error, on every call until the consumer seeks or regains its access.
         """
         self._cluster.check_loop()
+        if self.memory is None and (fetched := self._pop()) is not None:  # a timer costs as much as decoding a batch
+            return fetched
         try:
             async with asyncio.timeout(timeout_s):
                 while True:
