@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from .extras import missing_extra
-from .produce.encoding import header_list
+from .produce.appender import header_list
 from .records import ConsumerRecord
 from .tracing import trace_context
 

@@ -78,6 +78,8 @@ class Latencies(deque[float]):
 class ProducerCounters:
     """The counters behind a producer's metrics."""
 
+    __slots__ = ("_latencies_s", "acknowledged", "batches", "failed", "refused", "sent", "sent_bytes", "started_s")
+
     def __init__(self, now_s: float) -> None:
         self.started_s = now_s
         self.sent = 0

@@ -10,32 +10,27 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Generic, NamedTuple, Self, TypeVar
 
-from ottla.log.batch.batch_format import Header
-from ottla.protocol.error_codes import ErrorCode
-
 from .cluster.metadata import Cluster
-from .errors import BufferFull, OttlaError, RequestFailed
+from .errors import BufferFull, OttlaError
 from .metrics import ProducerCounters, ProducerMetrics
-from .produce.accumulator import Accumulator, DeliveryProgress, SendWaiter, SharedResult
+from .produce.accumulator import Accumulator, DeliveryProgress, SharedResult
+from .produce.appender import Appender, PendingBatch, header_list
 from .produce.encoding import (
     EncodedColumns,
     HeadersLike,
     OutgoingColumns,
     OutgoingRecord,
     RecordEncoding,
-    content_size,
     encode_columns,
-    header_list,
-    header_size,
 )
 from .produce.failures import FailureReporter
 from .produce.options import ProducerOptions, with_delivery
-from .produce.partitioner import StickyChoice
+from .produce.partitioner import StickyChoice, partition_for_key
 from .produce.record_placement import EncodedRecord, EncodedRecords, Placement, ProducerTopic, Staging
-from .produce.sender import ProducerBatch, Sender
+from .produce.sender import Sender
 from .produce.transactional_id import CurrentTransaction
 from .produce.unflushed import warn_of_unflushed
-from .records import TEN_DIGITS, K, V, timestamp_error
+from .records import K, V
 from .serializers import Unframed, encode_with
 from .tables import require_arrow
 
@@ -173,7 +168,7 @@ class Producer(SendsColumns[K, V]):
         self._transaction = transaction
         self._failures = FailureReporter(self._tally, cluster.clock, transaction)
         limits = replace(options.limits(), transactional=transaction is not None)
-        self._accumulator: Accumulator[SendWaiter] = Accumulator(limits)
+        self._accumulator = Accumulator(limits)
         if transaction is not None:
             self._accumulator.identity = transaction.identity
         self._topics: dict[str, ProducerTopic] = {}
@@ -189,7 +184,10 @@ class Producer(SendsColumns[K, V]):
             self._wake,
         )
         self._sender: Sender | None = None
-        self._loop: asyncio.AbstractEventLoop | None = None  # the sender's event loop
+        partitioner = None if options.partitioner is partition_for_key else options.partitioner
+        self._appender = Appender(
+            cluster.clock, self._tally, partitioner, cluster.known_topics, self._started_loop, self._place
+        )
         self._closing = False
 
     # --- lifecycle ----------------------------------------------------------------------------------------------------
@@ -203,7 +201,7 @@ class Producer(SendsColumns[K, V]):
         if self._closing:
             raise OttlaError("the producer is closed.", code="OTTLA-CLOSED")
         if self._sender is None:
-            self._loop = self._cluster.check_loop()
+            self._cluster.check_loop()
             self._sender = Sender(
                 self._cluster,
                 self._accumulator,
@@ -218,6 +216,10 @@ class Producer(SendsColumns[K, V]):
                 wait_for_space=self._options.wait_for_space,
             )
         return self._sender
+
+    def _started_loop(self) -> asyncio.AbstractEventLoop:
+        self._started()
+        return self._cluster.check_loop()
 
     def _wake(self) -> None:
         self._started().wake()
@@ -259,11 +261,11 @@ class Producer(SendsColumns[K, V]):
             pass
         finally:
             self._closing = True
+            self._appender.close()
             error = OttlaError("the producer was closed before the acknowledgement.", code="OTTLA-CLOSED")
             for topic in self._topics.values():
                 if topic.opening is not None:
                     topic.opening.cancel()
-                topic.open = None
                 self._staging.fail(topic, error)
             sender, self._sender = self._sender, None
             if sender is not None:
@@ -300,7 +302,7 @@ class Producer(SendsColumns[K, V]):
             topic, value, key, headers, partition, timestamp_ms = self.encoded(
                 topic, value, key, headers, partition, timestamp_ms
             )
-        return await self._acknowledged(self._send_encoded_nowait, topic, value, key, headers, partition, timestamp_ms)
+        return await self._acknowledged(self._appender.send, topic, value, key, headers, partition, timestamp_ms)
 
     async def _acknowledged(
         self, buffer: Callable[..., "asyncio.Future[T]"], *arguments: Any, unattended: tuple[str, int] | None = None
@@ -364,11 +366,11 @@ class Producer(SendsColumns[K, V]):
         timestamp_ms: int | None,
     ) -> RecordMetadata:
         """Send a record that ``encoded`` has prepared, and wait for its acknowledgement, as ``send`` does."""
-        return await self._acknowledged(self._send_encoded_nowait, topic, value, key, headers, partition, timestamp_ms)
+        return await self._acknowledged(self._appender.send, topic, value, key, headers, partition, timestamp_ms)
 
     def _send_unattended(self, record: Encoded) -> Coroutine[Any, Any, RecordMetadata]:
         """Send a record of the blocking ``send_nowait``."""
-        return self._acknowledged(self._send_encoded_nowait, *record, unattended=(record[0], 1))
+        return self._acknowledged(self._appender.send, *record, unattended=(record[0], 1))
 
     def _send_columns_unattended(self, columns: EncodedColumns) -> Coroutine[Any, Any, None]:
         """Send the records of the blocking ``send_columns_nowait``."""
@@ -399,78 +401,28 @@ class Producer(SendsColumns[K, V]):
         if delay_s is not None or deliver_at is not None:
             headers = with_delivery(headers, delay_s, deliver_at, self._cluster.clock)
         if self._encoding is None:
-            if key is None and partition is None and timestamp_ms is None and not headers and type(value) is bytes:
-                return self._join_open(topic, value) or self._send_bytes(topic, value, key, headers, partition, None)
-            return self._send_bytes(topic, value, key, headers, partition, timestamp_ms)
-        return self._send_bytes(*self.encoded(topic, value, key, headers, partition, timestamp_ms))
+            return self._appender.send(topic, value, key, headers, partition, timestamp_ms)
+        return self._appender.send(*self.encoded(topic, value, key, headers, partition, timestamp_ms))
 
-    def _send_encoded_nowait(
-        self, topic: str, value: Any, key: Any, headers: HeadersLike, partition: int | None, timestamp_ms: int | None
-    ) -> RecordFuture:
-        if key is None and partition is None and timestamp_ms is None and not headers and type(value) is bytes:
-            return self._join_open(topic, value) or self._send_bytes(topic, value, key, headers, partition, None)
-        return self._send_bytes(topic, value, key, headers, partition, timestamp_ms)
-
-    def _join_open(self, topic: str, value: bytes) -> RecordFuture | None:
-        """Add a record to the topic's open batch, or return None if that is not possible. The fast path."""
-        known = self._topics.get(topic)
-        if known is None or (batch := known.open) is None or batch.is_closed:
-            return None
-        layout, size = known.seen, len(value)
-        if layout is None or self._cluster.known_topic(topic) is not known.metadata:
-            return None
-        if not batch.fits(size, known.open_bytes):
-            return None
-        loop = asyncio._get_running_loop()
-        if loop is None or loop is not self._loop:
-            loop = self._cluster.check_loop()
-        future: RecordFuture = loop.create_future()
-        self._accumulator.join(batch, None, value, (), self._clock.now_ms(), future, size)
-        tally = self._tally
-        tally.sent += 1
-        tally.sent_bytes += size
-        return future
-
-    def _send_bytes(
-        self, topic: str, value: Any, key: Any, headers: HeadersLike, partition: int | None, timestamp_ms: int | None
-    ) -> RecordFuture:
-        sender = self._sender or self._started()
-        size = len(value) if type(value) is bytes else content_size(value, "value")
-        if key is not None:
-            size += content_size(key, "key")
-        fields: tuple[Header, ...] = ()
-        if headers:
-            fields = header_list(headers)
-            size += sum(header_size(name, content) for name, content in fields)
-        if timestamp_ms is None:
-            timestamp_ms = self._clock.now_ms()
-        elif (type(timestamp_ms) is not int or not TEN_DIGITS.stop <= timestamp_ms < 1 << 63) and (
-            reason := timestamp_error(timestamp_ms)
-        ):
-            # An invalid timestamp would fail all records of its batch.
-            raise RequestFailed(ErrorCode.INVALID_TIMESTAMP, f"timestamp_ms is {timestamp_ms!r:.100}, {reason}.")
-        if partition is not None and type(partition) is not int:
-            raise TypeError(f"partition is {type(partition).__name__}, not int.")
+    def _place(self, topic: str, *fields: Any) -> None:
+        """Buffer a record for which the appender knows no open batch."""
+        record = EncodedRecord._make(fields)
         known = self._topics.get(topic) or self._begin_topic(topic)
-        loop = asyncio._get_running_loop()
-        if loop is None or loop is not self._loop:
-            loop = self._cluster.check_loop()
-        future: RecordFuture = loop.create_future()
         layout = None if known.staged else self._placement.layout(known)
-        record = EncodedRecord(key, value, fields, partition, timestamp_ms, size, future)
-        if layout is None or type(value) is Unframed or type(key) is Unframed:
-            self._staging.stage(known, record)
-        else:
-            if self._placement.append(known, layout, record):
-                sender.wake()
-            chosen = known.sticky.partition
-            if chosen is not None and key is None and partition is None:
-                target = layout.targets[chosen]
-                known.open = self._accumulator.open_batch(target, 0, layout.max_message_bytes)
-                known.open_bytes = self._accumulator.batch_bytes(target, layout.max_message_bytes)
-        self._tally.sent += 1
-        self._tally.sent_bytes += size
-        return future
+        if layout is None or type(record.value) is Unframed or type(record.key) is Unframed:
+            self._stage(known, record)
+            return
+        batch = self._placement.append(known, layout, record)
+        if len(batch.waiters) == 1:
+            self._wake()
+        assert known.metadata is not None
+        partition = None if record.key is None and record.partition is None else batch.target.partition
+        limit = self._accumulator.batch_bytes(batch.target, layout.max_message_bytes)
+        self._appender.note_open(topic, known.metadata, partition, batch, limit)
+
+    def _stage(self, topic: ProducerTopic, records: EncodedRecord | EncodedRecords) -> None:
+        self._appender.forget(topic.name)
+        self._staging.stage(topic, records)
 
     def _begin_topic(self, name: str) -> ProducerTopic:
         if not isinstance(name, str):
@@ -505,7 +457,7 @@ class Producer(SendsColumns[K, V]):
         records = EncodedRecords(columns, SharedResult(future))
         layout = None if known.staged else self._placement.layout(known)
         if layout is None or not columns.is_framed:
-            self._staging.stage(known, records)
+            self._stage(known, records)
         else:
             self._placement.extend(known, layout, records)
             sender.wake()
@@ -520,20 +472,17 @@ class Producer(SendsColumns[K, V]):
 
     # --- outcomes ----------------------------------------------------------------------------------------------------
 
-    def _on_stored(self, batch: ProducerBatch, base_offset: int | None, log_append_time_ms: int | None) -> None:
-        topic, partition = self._placement.names[batch.target.topic_id], batch.target.partition
+    def _on_stored(self, batch: PendingBatch, base_offset: int | None, log_append_time_ms: int | None) -> None:
+        topic = self._placement.names[batch.target.topic_id]
         self._tally.stored(len(batch.waiters), self._cluster.clock.monotonic() - batch.begun_s)
-        new, kind = tuple.__new__, RecordMetadata  # twice as fast as calling the class, for every record
-        for index, future, timestamp_ms in batch.outcomes():
-            if not future.done():
-                offset = None if base_offset is None else base_offset + index
-                stored_ms = timestamp_ms if log_append_time_ms is None else log_append_time_ms
-                future.set_result(new(kind, (topic, partition, offset, stored_ms)))
+        batch.set_results(RecordMetadata, topic, base_offset, log_append_time_ms)
+        self._appender.note_resolved(topic, batch)
         self._progress.note()
 
-    def _on_failed(self, batch: ProducerBatch, error: OttlaError) -> None:
-        topic_id = batch.target.topic_id
-        self._failures.report(self._placement.names.get(topic_id, topic_id), batch.waiters, error)
+    def _on_failed(self, batch: PendingBatch, error: OttlaError) -> None:
+        topic = self._placement.names.get(batch.target.topic_id, batch.target.topic_id)
+        self._failures.report(topic, batch.waiters, error)
+        self._appender.note_resolved(topic, batch)
         self._progress.note()
 
     async def flush(self) -> None:

@@ -3,7 +3,7 @@
 import asyncio
 import itertools
 import ssl
-from collections.abc import Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple
 
@@ -64,6 +64,11 @@ class TopicCache:
     def names(self) -> frozenset[str]:
         """The names of all cached topics."""
         return frozenset(self._topics)
+
+    @property
+    def by_name(self) -> Mapping[str, TopicMetadata]:
+        """The cached topics. This is the same object for the life of the cache."""
+        return self._topics
 
     def find(self, name: str) -> TopicMetadata | None:
         """Return the topic's cached metadata, or None."""
@@ -230,6 +235,11 @@ class Cluster:
     def known_topic(self, name: str) -> TopicMetadata | None:
         """Return the topic's cached metadata, without a request."""
         return self._topics.find(name)
+
+    @property
+    def known_topics(self) -> Mapping[str, TopicMetadata]:
+        """The cached metadata by name, always current. A look-up costs no Python call, unlike ``known_topic``."""
+        return self._topics.by_name
 
     def topic_name(self, topic_id: TopicId) -> str:
         """Return the name of a topic for an error message, or its id if it is not cached."""

@@ -29,30 +29,28 @@ their retries keep, and are in sequence order. These rules preserve order and ex
 import asyncio
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from itertools import compress, repeat
-from typing import Any, Generic, TypeVar
+from itertools import repeat
+from typing import Any, TypeVar
 
-from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.batch_format import HEADER_SIZE, SEQUENCE_COUNT, Header
 from ottla.log.batch.compression import Compression
 from ottla.log.model import ProducerIdAndEpoch, TopicIdPartition
 
 from ..errors import BufferFull, DeliveryTimeout
+from .appender import (
+    FRAMING_BYTES,
+    RECORD_OVERHEAD_BYTES,
+    SHORT_BYTES,
+    SHORT_FRAMING_BYTES,
+    SHORT_MS,
+    BufferMemory,
+    PendingBatch,
+)
 from .encoding import EncodedColumns
 
 # --- batches and partition queues -------------------------------------------------------------------------------------
-
-RECORD_OVERHEAD_BYTES = 96
-"""The approximate memory of a buffered record in addition to its bytes."""
-FRAMING_BYTES = 32
-"""The most that a record's length, timestamp and offset fields take in a batch."""
-SHORT_FRAMING_BYTES = 14
-"""The same for records of less than SHORT_BYTES whose timestamp is within SHORT_MS after the batch's first."""
-SHORT_BYTES, SHORT_MS = 8_000, 8_000
-
-WaiterT = TypeVar("WaiterT")
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,148 +71,13 @@ class BatchLimits:
     grows: bool = False
 
 
-class PendingBatch(Generic[WaiterT]):
-    """A record batch of one partition.
-
-    ``waiters`` has one object for each record, to report its outcome to. Of records that were added together only the
-    last one has a waiter. ``size_bytes`` is an upper bound of the uncompressed size.
-    """
-
-    __slots__ = (
-        "attempts",
-        "begun_s",
-        "buffered_bytes",
-        "builder",
-        "data",
-        "identity",
-        "in_flight",
-        "is_closed",
-        "maybe_stored",
-        "number",
-        "ordinal",
-        "sequence",
-        "size_bytes",
-        "started_ms",
-        "target",
-        "transactional",
-        "waiters",
-    )
-
-    def __init__(
-        self,
-        number: int,
-        target: TopicIdPartition,
-        begun_s: float,
-        compression: Compression,
-        transactional: bool = False,
-    ) -> None:
-        self.number = number
-        self.target = target
-        self.begun_s = begun_s
-        self.transactional = transactional
-        self.builder = BatchBuilder(compression)
-        self.data: bytes | None = None
-        self.waiters: list[WaiterT | None] = []
-        self.buffered_bytes = 0
-        self.size_bytes = HEADER_SIZE
-        self.started_ms = 0  # the first record's timestamp
-        self.is_closed = False  # accepts no more records
-        self.identity: ProducerIdAndEpoch | None = None
-        self.sequence: int | None = None
-        self.ordinal = 0  # its position among the partition's sent batches
-        self.attempts = 0
-        self.in_flight = False
-        self.maybe_stored = False  # some attempt ended without a definite refusal
-
-    def fits(self, size: int, limit: int) -> bool:
-        """Return whether the batch stays within ``limit`` with another ``size`` bytes. The first record always fits."""
-        return self.size_bytes + size + FRAMING_BYTES <= limit or not self.waiters
-
-    def add(
-        self,
-        key: bytes | None,
-        value: bytes | None,
-        headers: Sequence[Header],
-        timestamp_ms: int,
-        waiter: WaiterT,
-        size: int,
-    ) -> None:
-        """Add a record. ``size`` counts its key, value and headers."""
-        if not self.waiters:
-            self.started_ms = timestamp_ms
-        self.builder.append(key, value, headers, timestamp_ms=timestamp_ms)
-        self.waiters.append(waiter)
-        short = size < SHORT_BYTES and 0 <= timestamp_ms - self.started_ms < SHORT_MS
-        self.size_bytes += size + (SHORT_FRAMING_BYTES if short else FRAMING_BYTES)
-        self.buffered_bytes += size + RECORD_OVERHEAD_BYTES
-
-    def extend(self, columns: EncodedColumns, ends: Sequence[int], start: int, waiter: WaiterT, limit: int) -> int:
-        """Add the records from index ``start`` on that fit within ``limit``. The first one always fits.
-
-        ``ends`` has the sum of the sizes up to and including each record. Returns the index of the next record.
-        """
-        if not self.waiters:
-            self.started_ms = columns.timestamps_ms[start]
-        earliest_ms, latest_ms = columns.times
-        short = (
-            columns.largest < SHORT_BYTES
-            and self.started_ms - earliest_ms < SHORT_MS
-            and latest_ms - self.started_ms < SHORT_MS
-        )
-        framing = SHORT_FRAMING_BYTES if short else FRAMING_BYTES
-        before = ends[start - 1] if start else 0
-        free_bytes = limit - self.size_bytes + before
-        later = range(start + 1, len(ends))
-        end = start + 1 + bisect_right(later, free_bytes, key=lambda index: ends[index] + framing * (index + 1 - start))
-        part = slice(start, end)
-        self.builder.extend(
-            None if columns.keys is None else columns.keys[part],
-            columns.values[part],
-            None if columns.headers is None else columns.headers[part],
-            columns.timestamps_ms[part],
-        )
-        self.waiters += repeat(None, end - start - 1)
-        self.waiters.append(waiter)
-        size = ends[end - 1] - before
-        self.size_bytes += size + framing * (end - start)
-        self.buffered_bytes += size + RECORD_OVERHEAD_BYTES * (end - start)
-        return end
-
-    def outcomes(self) -> Iterable[tuple[int, WaiterT, int]]:
-        """Return index, waiter and timestamp of each record that has a waiter."""
-        waiters: list[Any] = self.waiters
-        times = self.builder.timestamps()
-        if all(waiters):
-            return zip(range(len(waiters)), waiters, times, strict=True)
-        return [(index, waiters[index], times[index]) for index in compress(range(len(waiters)), waiters)]
-
-    @property
-    def record_count(self) -> int:
-        """The number of records in the batch."""
-        return len(self.waiters)
-
-    def encoded(self) -> bytes:
-        """Return the encoded batch, which is built once for each producer id and sequence."""
-        if self.data is None:
-            if self.identity is None:
-                self.data = self.builder.build()
-            else:
-                self.data = self.builder.build(
-                    self.identity.producer_id,
-                    self.identity.producer_epoch,
-                    base_sequence=self.sequence,
-                    transactional=self.transactional,
-                )
-        return self.data
-
-
 @dataclass(slots=True)
-class PartitionQueue(Generic[WaiterT]):
+class PartitionQueue:
     """The undelivered batches of one partition, and the state of its sequence numbers."""
 
     target: TopicIdPartition
-    waiting: deque[PendingBatch[WaiterT]] = field(default_factory=deque)
-    sent: list[PendingBatch[WaiterT]] = field(default_factory=list)
+    waiting: deque[PendingBatch] = field(default_factory=deque)
+    sent: list[PendingBatch] = field(default_factory=list)
     in_flight: int = 0
     identity: ProducerIdAndEpoch | None = None
     has_gap: bool = False  # a batch was given up, so ``identity`` must not be used for new ones
@@ -222,7 +85,7 @@ class PartitionQueue(Generic[WaiterT]):
     next_ordinal: int = 0
     muted_until_s: float = 0.0
     failures: int = 0  # in a row
-    replaces: "list[PartitionQueue[WaiterT]]" = field(default_factory=list)  # of deleted topics with the same name
+    replaces: "list[PartitionQueue]" = field(default_factory=list)  # of deleted topics with the same name
 
     @property
     def is_empty(self) -> bool:
@@ -235,6 +98,43 @@ class PartitionQueue(Generic[WaiterT]):
         if self.replaces:
             self.replaces = [queue for queue in self.replaces if not queue.is_empty]
         return bool(self.replaces)
+
+
+def _add_columns(
+    batch: PendingBatch, columns: EncodedColumns, ends: Sequence[int], start: int, waiter: object, limit: int
+) -> int:
+    """Add the records from index ``start`` on that fit within ``limit``. The first one always fits.
+
+    ``ends`` has the sum of the sizes up to and including each record. Returns the index of the next record.
+    """
+    if not batch.waiters:
+        batch.started_ms = columns.timestamps_ms[start]
+    earliest_ms, latest_ms = columns.times
+    short = (
+        columns.largest < SHORT_BYTES
+        and batch.started_ms - earliest_ms < SHORT_MS
+        and latest_ms - batch.started_ms < SHORT_MS
+    )
+    framing = SHORT_FRAMING_BYTES if short else FRAMING_BYTES
+    before = ends[start - 1] if start else 0
+    free_bytes = limit - batch.size_bytes + before
+    later = range(start + 1, len(ends))
+    end = start + 1 + bisect_right(later, free_bytes, key=lambda index: ends[index] + framing * (index + 1 - start))
+    part = slice(start, end)
+    batch.builder.extend(
+        None if columns.keys is None else columns.keys[part],
+        columns.values[part],
+        None if columns.headers is None else columns.headers[part],
+        columns.timestamps_ms[part],
+    )
+    batch.waiters += repeat(None, end - start - 1)
+    batch.waiters.append(waiter)
+    size = ends[end - 1] - before
+    batch.size_bytes += size + framing * (end - start)
+    cost = size + RECORD_OVERHEAD_BYTES * (end - start)
+    batch.buffered_bytes += cost
+    batch.memory.used_bytes += cost
+    return end
 
 
 def smallest_batch_bytes(size: int) -> int:
@@ -252,7 +152,7 @@ GROWN_BYTES_MAX = 1 << 20
 """Limit of a batch that has grown. Above it, brokers gain nothing."""
 
 
-class Accumulator(Generic[WaiterT]):
+class Accumulator:
     """The undelivered batches of one producer, in a queue for each partition.
 
     Invariants: An unresolved batch is either in ``waiting`` or in ``sent`` of its partition. Only the last waiting
@@ -263,11 +163,16 @@ class Accumulator(Generic[WaiterT]):
     def __init__(self, limits: BatchLimits) -> None:
         self.limits = limits
         self.identity: ProducerIdAndEpoch | None = None
-        self.buffered_bytes = 0
+        self.memory = BufferMemory(limits.buffer_bytes)
         self.last_number = 0
         self._flush_to = 0  # batches up to this number do not linger
-        self._queues: dict[TopicIdPartition, PartitionQueue[WaiterT]] = {}
-        self._unresolved: dict[int, PendingBatch[WaiterT]] = {}
+        self._queues: dict[TopicIdPartition, PartitionQueue] = {}
+        self._unresolved: dict[int, PendingBatch] = {}
+
+    @property
+    def buffered_bytes(self) -> int:
+        """The approximate memory of all unresolved batches."""
+        return self.memory.used_bytes
 
     # --- adding records ----------------------------------------------------------------------------------------------
 
@@ -275,7 +180,7 @@ class Accumulator(Generic[WaiterT]):
         """Return whether a record of ``size`` bytes fits into the partition's open batch."""
         return self.open_batch(target, size, batch_bytes_max) is not None
 
-    def open_batch(self, target: TopicIdPartition, size: int, batch_bytes_max: int) -> PendingBatch[WaiterT] | None:
+    def open_batch(self, target: TopicIdPartition, size: int, batch_bytes_max: int) -> PendingBatch | None:
         """Return the partition's open batch, or None if a record of ``size`` bytes needs a new one.
 
         A batch too full for the record is closed: it need not linger, even if the record joins another partition.
@@ -288,7 +193,7 @@ class Accumulator(Generic[WaiterT]):
             batch.is_closed = True
         return None if batch.is_closed else batch
 
-    def _batch_bytes(self, queue: PartitionQueue[WaiterT]) -> int:
+    def _batch_bytes(self, queue: PartitionQueue) -> int:
         """Return the size at which the partition's open batch is full.
 
         The more batches are on their way, the longer it would wait for its turn.
@@ -301,54 +206,26 @@ class Accumulator(Generic[WaiterT]):
         queue = self._queues.get(target)
         return min(self.limits.batch_bytes if queue is None else self._batch_bytes(queue), batch_bytes_max)
 
-    def join(
-        self,
-        batch: PendingBatch[WaiterT],
-        key: bytes | None,
-        value: bytes | None,
-        headers: Sequence[Header],
-        timestamp_ms: int,
-        waiter: WaiterT,
-        size: int,
-    ) -> None:
-        """Add a record of ``size`` bytes to an open batch. Raises BufferFull and then changes nothing."""
-        cost = size + RECORD_OVERHEAD_BYTES
-        if self.buffered_bytes + cost > self.limits.buffer_bytes:
-            self.check_capacity(cost)
-        batch.add(key, value, headers, timestamp_ms, waiter, size)
-        self.buffered_bytes += cost
-
-    def check_capacity(self, cost: int) -> None:
-        """Raise BufferFull if ``cost`` more bytes do not fit. An empty buffer accepts any size."""
-        if self.buffered_bytes and self.buffered_bytes + cost > self.limits.buffer_bytes:
-            raise BufferFull(
-                f"{self.buffered_bytes} bytes wait for the brokers; the limit is {self.limits.buffer_bytes}.",
-                hint="Await send() instead, or raise buffer_bytes.",
-            )
-
     def extend(
         self,
         target: TopicIdPartition,
         columns: EncodedColumns,
         ends: Sequence[int],
         start: int,
-        waiter: WaiterT,
+        waiter: object,
         *,
         now_s: float,
         batch_bytes_max: int,
     ) -> int:
         """Add the records from index ``start`` on to one batch, as many as fit. The caller has checked the capacity.
 
-        Returns the index of the next record. ``ends`` is that of ``PendingBatch.extend``.
+        Returns the index of the next record. ``ends`` is that of ``_add_columns``.
         """
         batch = self.open_batch(target, columns.sizes[start], batch_bytes_max)
         if batch is None:
             batch = self._new_batch(target, now_s)
             self._begin(batch)
-        before = batch.buffered_bytes
-        end = batch.extend(columns, ends, start, waiter, self.batch_bytes(target, batch_bytes_max))
-        self.buffered_bytes += batch.buffered_bytes - before
-        return end
+        return _add_columns(batch, columns, ends, start, waiter, self.batch_bytes(target, batch_bytes_max))
 
     def append(
         self,
@@ -357,30 +234,30 @@ class Accumulator(Generic[WaiterT]):
         value: bytes | None,
         headers: Sequence[Header],
         timestamp_ms: int,
-        waiter: WaiterT,
+        waiter: object,
         *,
         size: int,
         now_s: float,
         batch_bytes_max: int,
-    ) -> bool:
+    ) -> PendingBatch:
         """Add a record to its partition's open batch, or to a new one. ``size`` counts its key, value and headers.
 
-        Returns whether a new batch was started, of which the sender must learn. Raises BufferFull and then changes
-        nothing.
+        Returns that batch. The sender must learn of a new one. Raises BufferFull and then changes nothing.
         """
         batch = self.open_batch(target, size, batch_bytes_max)
         if batch is not None:
-            self.join(batch, key, value, headers, timestamp_ms, waiter, size)
-            return False
+            batch.add(key, value, headers, timestamp_ms, waiter, size)
+            return batch
         begun = self._new_batch(target, now_s)
-        self.join(begun, key, value, headers, timestamp_ms, waiter, size)
+        begun.add(key, value, headers, timestamp_ms, waiter, size)
         self._begin(begun)
-        return True
+        return begun
 
-    def _new_batch(self, target: TopicIdPartition, now_s: float) -> PendingBatch[WaiterT]:
-        return PendingBatch(self.last_number + 1, target, now_s, self.limits.compression, self.limits.transactional)
+    def _new_batch(self, target: TopicIdPartition, now_s: float) -> PendingBatch:
+        limits = self.limits
+        return PendingBatch(self.last_number + 1, target, now_s, self.memory, limits.compression, limits.transactional)
 
-    def _begin(self, batch: PendingBatch[WaiterT]) -> None:
+    def _begin(self, batch: PendingBatch) -> None:
         queue = self._queues.get(batch.target)
         if queue is None:
             queue = self._queues[batch.target] = PartitionQueue(batch.target)
@@ -431,14 +308,12 @@ class Accumulator(Generic[WaiterT]):
                     times.append(lingered_s)
         return min(times, default=None)
 
-    def drain(
-        self, now_s: float, max_bytes: int, is_wanted: Callable[[TopicIdPartition], bool]
-    ) -> list[PendingBatch[WaiterT]]:
+    def drain(self, now_s: float, max_bytes: int, is_wanted: Callable[[TopicIdPartition], bool]) -> list[PendingBatch]:
         """Return the next ready batch of each wanted partition, up to ``max_bytes`` in total, or a single larger one.
 
         The batches are in flight until ``succeeded``, ``retry``, ``refused_for_gap`` or ``give_up`` is called for them.
         """
-        taken: list[PendingBatch[WaiterT]] = []
+        taken: list[PendingBatch] = []
         free_bytes = max_bytes
         for target in [target for target in self._queues if is_wanted(target)]:
             queue = self._queues[target]
@@ -453,7 +328,7 @@ class Accumulator(Generic[WaiterT]):
             self._queues[target] = self._queues.pop(target)  # moves it to the end, so that all get their turn
         return taken
 
-    def _next(self, queue: PartitionQueue[WaiterT], now_s: float) -> PendingBatch[WaiterT] | None:
+    def _next(self, queue: PartitionQueue, now_s: float) -> PendingBatch | None:
         if queue.muted_until_s > now_s or queue.is_empty or queue.must_wait:
             return None
         in_flight = queue.in_flight
@@ -473,16 +348,16 @@ class Accumulator(Generic[WaiterT]):
             and batch.size_bytes < self._batch_bytes(queue)
             and now_s < batch.begun_s + self.limits.linger_s
             and batch.number > self._flush_to
-            and self.buffered_bytes * 2 < self.limits.buffer_bytes
+            and self.memory.used_bytes * 2 < self.limits.buffer_bytes
         )
         return None if lingers else batch
 
-    def _identity_for(self, queue: PartitionQueue[WaiterT]) -> ProducerIdAndEpoch | None:
+    def _identity_for(self, queue: PartitionQueue) -> ProducerIdAndEpoch | None:
         if queue.identity is not None and not queue.has_gap:
             return queue.identity
         return None if queue.sent else self.identity
 
-    def _send(self, queue: PartitionQueue[WaiterT], batch: PendingBatch[WaiterT]) -> None:
+    def _send(self, queue: PartitionQueue, batch: PendingBatch) -> None:
         if queue.waiting and queue.waiting[0] is batch:
             if self.limits.idempotent:
                 self._number(queue, batch)
@@ -496,7 +371,7 @@ class Accumulator(Generic[WaiterT]):
         batch.attempts += 1
         queue.in_flight += 1
 
-    def _number(self, queue: PartitionQueue[WaiterT], batch: PendingBatch[WaiterT]) -> None:
+    def _number(self, queue: PartitionQueue, batch: PendingBatch) -> None:
         identity = self._identity_for(queue)
         assert identity is not None
         if queue.identity != identity:
@@ -506,7 +381,7 @@ class Accumulator(Generic[WaiterT]):
 
     # --- outcomes ----------------------------------------------------------------------------------------------------
 
-    def succeeded(self, batch: PendingBatch[WaiterT]) -> bool:
+    def succeeded(self, batch: PendingBatch) -> bool:
         """Note that the batch was stored. Returns False if it was given up before."""
         if batch.number not in self._unresolved:
             return False
@@ -516,7 +391,7 @@ class Accumulator(Generic[WaiterT]):
         self._resolve(queue, batch)
         return True
 
-    def retry(self, batch: PendingBatch[WaiterT], *, maybe_stored: bool, until_s: float) -> None:
+    def retry(self, batch: PendingBatch, *, maybe_stored: bool, until_s: float) -> None:
         """Schedule a retry of the batch after a retriable error, not before ``until_s``."""
         if batch.number not in self._unresolved:
             return
@@ -526,7 +401,7 @@ class Accumulator(Generic[WaiterT]):
             queue.failures += 1
         queue.muted_until_s = max(queue.muted_until_s, until_s)
 
-    def refused_for_gap(self, batch: PendingBatch[WaiterT], *, until_s: float) -> bool:
+    def refused_for_gap(self, batch: PendingBatch, *, until_s: float) -> bool:
         """Handle OUT_OF_ORDER_SEQUENCE_NUMBER or UNKNOWN_PRODUCER_ID. Returns whether the batch will be sent again.
 
         If an earlier batch is unresolved, the batch is retried after it, otherwise with a new producer id. The result
@@ -551,7 +426,7 @@ class Accumulator(Generic[WaiterT]):
         queue.waiting.insert(behind, batch)
         return True
 
-    def give_up(self, batch: PendingBatch[WaiterT]) -> bool:
+    def give_up(self, batch: PendingBatch) -> bool:
         """Abandon the batch. Returns False if it was already resolved."""
         if batch.number not in self._unresolved:
             return False
@@ -564,13 +439,13 @@ class Accumulator(Generic[WaiterT]):
         return True
 
     @property
-    def in_flight(self) -> list[PendingBatch[WaiterT]]:
+    def in_flight(self) -> list[PendingBatch]:
         """The batches that were drained and have no outcome yet, oldest first."""
         return [batch for batch in self._unresolved.values() if batch.in_flight]
 
-    def expire(self, now_s: float) -> list[PendingBatch[WaiterT]]:
+    def expire(self, now_s: float) -> list[PendingBatch]:
         """Give up all batches older than the delivery timeout, and return them."""
-        expired: list[PendingBatch[WaiterT]] = []
+        expired: list[PendingBatch] = []
         for batch in self._unresolved.values():  # oldest first
             if now_s < batch.begun_s + self.limits.delivery_timeout_s:
                 break
@@ -588,7 +463,7 @@ class Accumulator(Generic[WaiterT]):
         queue = self._queues.get(target)
         return queue is not None and not queue.is_empty
 
-    def move(self, old: TopicIdPartition, new: TopicIdPartition) -> list[PendingBatch[WaiterT]]:
+    def move(self, old: TopicIdPartition, new: TopicIdPartition) -> list[PendingBatch]:
         """Move the batches of a deleted partition to the one that replaces it, in order.
 
         While some are in flight, nothing moves. Returns the batches that were given up, because the deleted partition
@@ -614,7 +489,7 @@ class Accumulator(Generic[WaiterT]):
         queue.waiting.clear()
         return seen
 
-    def give_up_partition(self, target: TopicIdPartition) -> list[PendingBatch[WaiterT]]:
+    def give_up_partition(self, target: TopicIdPartition) -> list[PendingBatch]:
         """Give up all batches of a deleted partition, and return them."""
         queue = self._queues.get(target)
         batches = [] if queue is None else [*queue.sent, *queue.waiting]
@@ -623,7 +498,7 @@ class Accumulator(Generic[WaiterT]):
         self._queues.pop(target, None)
         return batches
 
-    def give_up_all(self) -> list[PendingBatch[WaiterT]]:
+    def give_up_all(self) -> list[PendingBatch]:
         """Give up all batches because the producer closes, and return them."""
         batches = list(self._unresolved.values())
         for batch in batches:
@@ -635,29 +510,29 @@ class Accumulator(Generic[WaiterT]):
         queue = self._queues.get(target)
         return 0 if queue is None else queue.failures
 
-    def _end_flight(self, batch: PendingBatch[WaiterT]) -> PartitionQueue[WaiterT]:
+    def _end_flight(self, batch: PendingBatch) -> PartitionQueue:
         queue = self._queues[batch.target]
         assert batch.in_flight
         batch.in_flight = False
         queue.in_flight -= 1
         return queue
 
-    def _leave_gap(self, queue: PartitionQueue[WaiterT]) -> None:
+    def _leave_gap(self, queue: PartitionQueue) -> None:
         if not self.limits.idempotent:
             return
         queue.has_gap = True
         if queue.identity == self.identity:
             self.identity = None  # other partitions keep using it, but this one needs a new one
 
-    def _resolve(self, queue: PartitionQueue[WaiterT], batch: PendingBatch[WaiterT]) -> None:
+    def _resolve(self, queue: PartitionQueue, batch: PendingBatch) -> None:
         batch.is_closed = True
         if batch in queue.sent:
             queue.sent.remove(batch)
         else:
             queue.waiting.remove(batch)
         del self._unresolved[batch.number]
-        self.buffered_bytes -= batch.buffered_bytes
-        assert self.buffered_bytes >= 0
+        self.memory.used_bytes -= batch.buffered_bytes
+        assert self.memory.used_bytes >= 0
 
 
 # --- backpressure -----------------------------------------------------------------------------------------------------

@@ -1,6 +1,6 @@
 """The producer's interceptors and codecs, which are applied before a record joins a batch."""
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import repeat
 from operator import add, is_
 from typing import Any, NamedTuple, TypeVar
@@ -12,8 +12,7 @@ from ..cluster.tasks import failed, name_of
 from ..errors import ConfigError, RequestFailed
 from ..records import TEN_DIGITS, timestamp_error
 from ..serializers import AnyCodec, Unframed, encode_with
-
-HeadersLike = Mapping[str, bytes | None] | Sequence[Header] | None
+from .appender import HeadersLike as HeadersLike, content_size, header_list, header_size
 
 
 class OutgoingRecord(NamedTuple):
@@ -50,34 +49,6 @@ class RecordEncoding(NamedTuple):
                 raise failed(f"the interceptor {name_of(interceptor)}", wrong) from wrong
             record = result
         return record
-
-
-def header_list(headers: HeadersLike) -> tuple[Header, ...]:
-    """Convert headers from a mapping or a sequence to a tuple in the same order."""
-    if not headers:
-        return ()
-    return tuple(headers.items() if isinstance(headers, Mapping) else headers)
-
-
-def content_size(content: bytes | None, what: str) -> int:
-    """Return the length of a key or value in bytes.
-
-    Raises TypeError for other types, which would otherwise fail a batch with other records.
-    """
-    if content is None:
-        return 0
-    if isinstance(content, bytes):
-        return len(content)
-    # A program without type checks may give anything.
-    hint = f" Encode it: {what.rpartition(' ')[2]}.encode()" if isinstance(content, str) else ""  # type: ignore[unreachable]
-    raise TypeError(f"{what} is {type(content).__name__}, not bytes.{hint}")
-
-
-def header_size(name: str, content: bytes | None) -> int:
-    """Return the size of a header in a batch, including its length fields. Raises TypeError."""
-    if not isinstance(name, str):
-        raise TypeError(f"a header's name is {type(name).__name__}, not str.")
-    return len(name.encode()) + 16 + content_size(content, "header value")
 
 
 # --- encoded columns --------------------------------------------------------------------------------------------------

@@ -13,7 +13,7 @@ from ottla.protocol.produce import ACKS_ALL, ACKS_LEADER, ACKS_NONE
 from ..errors import ConfigError
 from ..limits import SECONDS_MAX
 from .accumulator import BatchLimits
-from .encoding import HeadersLike, header_list
+from .appender import HeadersLike, header_list
 from .partitioner import Partitioner, partition_for_key
 
 NUMBERS = ("batch_size", "buffer_bytes", "max_in_flight", "delivery_timeout_s", "request_timeout_s", "linger_ms")

@@ -5,9 +5,10 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Protocol
 
-MASK = 0xFFFFFFFF
-MULTIPLIER = 0x5BD1E995
-SEED = 0x9747B28C
+from ottla.log.compiled import IS_COMPILED
+
+from .appender import MASK, MULTIPLIER, SEED, key_hash, key_partition
+
 LANE = b"\1\0\0\0\0\0\0\0"
 TOGETHER_MIN = 16
 """Fewer keys of one length are hashed one by one."""
@@ -15,27 +16,17 @@ TOGETHER_MIN = 16
 
 def murmur2(data: bytes) -> int:
     """Return the signed 32-bit murmur2 hash, as Kafka's ``Utils.murmur2`` does."""
-    length = len(data)
-    state = SEED ^ length
-    whole = length & ~3
-    for position in range(0, whole, 4):
-        word = int.from_bytes(data[position : position + 4], "little") * MULTIPLIER & MASK
-        word = (word ^ word >> 24) * MULTIPLIER & MASK
-        state = (state * MULTIPLIER & MASK) ^ word
-    if whole < length:
-        state = (state ^ int.from_bytes(data[whole:], "little")) * MULTIPLIER & MASK
-    state = (state ^ state >> 13) * MULTIPLIER & MASK
-    state ^= state >> 15
+    state = key_hash(data)
     return state - (1 << 32) if state >> 31 else state
 
 
 def partition_for_key(key: bytes, partition_count: int) -> int:
     """Return the partition for records with this key. It changes if the topic's partition count does."""
-    return (murmur2(key) & 0x7FFFFFFF) % partition_count
+    return key_partition(key, partition_count)
 
 
 def partitions_for_keys(keys: Collection[bytes], partition_count: int) -> dict[bytes, int]:
-    """Return what ``partition_for_key`` returns for each of these keys, in a tenth of the time."""
+    """Return what ``partition_for_key`` returns for each of these keys, in a tenth of the time if interpreted."""
     by_size: defaultdict[int, list[bytes]] = defaultdict(list)
     if len(set(map(len, keys))) == 1:
         by_size[len(next(iter(keys)))] = list(keys)
@@ -44,10 +35,10 @@ def partitions_for_keys(keys: Collection[bytes], partition_count: int) -> dict[b
             by_size[len(key)].append(key)
     found: dict[bytes, int] = {}
     for size, some in by_size.items():
-        if size and len(some) >= TOGETHER_MIN:
+        if not IS_COMPILED and size and len(some) >= TOGETHER_MIN:
             found.update(zip(some, [number % partition_count for number in _positive_hashes(some, size)], strict=True))
         else:
-            found.update((key, partition_for_key(key, partition_count)) for key in some)
+            found.update((key, key_partition(key, partition_count)) for key in some)
     return found
 
 

@@ -17,18 +17,18 @@ from ..cluster.metadata import Cluster
 from ..errors import BufferFull, OttlaError, RecordTooLarge, TopicNotFound
 from ..serializers import Unframed
 from .accumulator import (
-    RECORD_OVERHEAD_BYTES,
     Accumulator,
     DeliveryProgress,
     SendWaiter,
     SharedResult,
     smallest_batch_bytes,
 )
+from .appender import RECORD_OVERHEAD_BYTES, PendingBatch
 from .encoding import EncodedColumns
 from .failures import FailureReporter
 from .options import ProducerOptions
 from .partitioner import RecentKeys, StickyChoice
-from .sender import ProducerBatch, unsent
+from .sender import unsent
 
 MAX_MESSAGE_BYTES = 1_048_588
 """Kafka's default max.message.bytes: 1 MiB plus the overhead of a batch."""
@@ -76,18 +76,15 @@ class EncodedRecords(NamedTuple):
 class ProducerTopic:
     """The state of a topic that the producer has sent records to.
 
-    ``staged`` has the records that wait for the topic's metadata, in order. ``open`` is the batch that records without
-    a key may join directly, as long as it is not closed and the metadata is unchanged.
+    ``staged`` has the records that wait for the topic's metadata, in order.
     """
 
-    __slots__ = ("metadata", "name", "open", "open_bytes", "opening", "seen", "staged", "sticky")
+    __slots__ = ("metadata", "name", "opening", "seen", "staged", "sticky")
 
     def __init__(self, name: str, sticky: StickyChoice) -> None:
         self.name = name
         self.sticky = sticky
         self.metadata: TopicMetadata | None = None
-        self.open: ProducerBatch | None = None
-        self.open_bytes = 0  # the size up to which they may join it
         self.seen: TopicLayout | None = None
         self.staged: deque[EncodedRecord | EncodedRecords] = deque()
         self.opening: asyncio.Task[None] | None = None
@@ -110,7 +107,7 @@ class Placement:
     ``names`` and ``counts`` have the name and the number of partitions of each topic by its id.
     """
 
-    def __init__(self, cluster: Cluster, options: ProducerOptions, accumulator: Accumulator[SendWaiter]) -> None:
+    def __init__(self, cluster: Cluster, options: ProducerOptions, accumulator: Accumulator) -> None:
         self._cluster = cluster
         self._options = options
         self._accumulator = accumulator
@@ -118,8 +115,8 @@ class Placement:
         self.counts: dict[str, int] = {}
         self._recent_keys = RecentKeys(options.partitioner)
 
-    def append(self, topic: ProducerTopic, layout: TopicLayout, record: EncodedRecord) -> bool:
-        """Add a record to a batch. Returns whether the sender must be woken.
+    def append(self, topic: ProducerTopic, layout: TopicLayout, record: EncodedRecord) -> PendingBatch:
+        """Add a record to a batch, and return that. If it is new, the sender must be woken.
 
         Raises RecordTooLarge, TopicNotFound, BufferFull, and what a partitioner raises.
         """
@@ -145,7 +142,7 @@ class Placement:
 
     def extend(self, topic: ProducerTopic, layout: TopicLayout, records: EncodedRecords) -> None:
         """Add all records to batches, or none of them. The sender must be woken. Raises as ``append`` does."""
-        self._accumulator.check_capacity(records.cost)
+        self._accumulator.memory.check_capacity(records.cost)
         if smallest_batch_bytes(records.columns.largest) > layout.max_message_bytes:
             self._check_sizes(records, layout.max_message_bytes)
         parts = self._by_partition(layout, records)
@@ -217,7 +214,7 @@ class Placement:
         metadata = self._cluster.known_topic(topic.name)
         if metadata is topic.metadata:
             return topic.seen
-        topic.metadata, topic.seen, topic.open = metadata, None, None
+        topic.metadata, topic.seen = metadata, None
         if metadata is None or metadata.topic_id is None:
             return None
         numbers = [state.partition for state in metadata.partitions]
@@ -306,7 +303,7 @@ class Staging:
         self,
         cluster: Cluster,
         options: ProducerOptions,
-        accumulator: Accumulator[SendWaiter],
+        accumulator: Accumulator,
         placement: Placement,
         failures: FailureReporter,
         progress: DeliveryProgress,

@@ -44,7 +44,8 @@ from ..cluster.connection import Connection, ConnectionLost
 from ..cluster.metadata import Cluster, Writing, begin, response_from_leader
 from ..cluster.tasks import TaskSupervisor
 from ..errors import AuthenticationFailed, DeliveryTimeout, OttlaError, TopicNotFound, error_for
-from .accumulator import Accumulator, PendingBatch, SendWaiter
+from .accumulator import Accumulator
+from .appender import PendingBatch
 from .transactional_id import CurrentTransaction
 
 log = logging.getLogger("ottla.client")
@@ -58,7 +59,6 @@ METADATA_AGE_S = 30.0
 METADATA_AGE_ACKS_0_S = 2.0
 """The maximum age of metadata with acks=0, where no response can report a new leader."""
 
-ProducerBatch = PendingBatch[SendWaiter]
 
 _NEVER_STORED = frozenset(
     {
@@ -84,15 +84,15 @@ class Sender:
     def __init__(
         self,
         cluster: Cluster,
-        accumulator: Accumulator[SendWaiter],
+        accumulator: Accumulator,
         *,
         acks: int,
         request_timeout_s: float,
         max_in_flight: int,
         topic_name: Callable[[TopicIdPartition], str],
         successor: Callable[[TopicIdPartition], TopicIdPartition | None],
-        on_stored: Callable[[ProducerBatch, int | None, int | None], None],
-        on_failed: Callable[[ProducerBatch, OttlaError], None],
+        on_stored: Callable[[PendingBatch, int | None, int | None], None],
+        on_failed: Callable[[PendingBatch, OttlaError], None],
         transaction: CurrentTransaction | None = None,
         wait_for_space: bool = True,
     ) -> None:
@@ -166,7 +166,7 @@ class Sender:
         if at_s is not None:
             self._timer = asyncio.get_running_loop().call_later(max(0.001, at_s - now_s), self._step)
 
-    def _expired(self, batch: ProducerBatch) -> OttlaError:
+    def _expired(self, batch: PendingBatch) -> OttlaError:
         after_s = self._accumulator.limits.delivery_timeout_s
         fate = "may or may not be stored" if batch.attempts else "was never sent"
         reason = self._problems.get(batch.target)
@@ -227,7 +227,7 @@ class Sender:
         while True:
             await slots.acquire()
             sent = False
-            batches: list[ProducerBatch] = []
+            batches: list[PendingBatch] = []
             try:
                 connection = await self._cluster.connection(broker, "main")
                 batches = self._drain(broker)
@@ -250,7 +250,7 @@ class Sender:
                     self._release(batches)
                     slots.release()
 
-    def _drain(self, broker: BrokerId) -> list[ProducerBatch]:
+    def _drain(self, broker: BrokerId) -> list[PendingBatch]:
         def leads(target: TopicIdPartition) -> bool:
             leader = self._cluster.leader(*target)
             return leader is not None and leader.broker == broker
@@ -264,16 +264,16 @@ class Sender:
             self._fail_for_bug(stranded, bug)
             raise
 
-    def _release(self, batches: list[ProducerBatch]) -> None:
+    def _release(self, batches: list[PendingBatch]) -> None:
         self._handled.difference_update(batch.number for batch in batches)
 
-    def _fail_for_bug(self, batches: list[ProducerBatch], bug: Exception) -> None:
+    def _fail_for_bug(self, batches: list[PendingBatch], bug: Exception) -> None:
         """Fail these batches after an unexpected error, so that their senders do not wait for ever."""
         for batch in batches:
             self._accumulator.give_up(batch)
             self._on_failed(batch, unsent(self._shown(batch.target), bug))
 
-    def _request(self, batches: list[ProducerBatch]) -> ProduceRequest:
+    def _request(self, batches: list[PendingBatch]) -> ProduceRequest:
         return ProduceRequest(
             self._acks,
             int(self._request_timeout_s * 1000),
@@ -282,7 +282,7 @@ class Sender:
             begins=self._transaction is not None,
         )
 
-    async def _send_without_acks(self, connection: Connection, batches: list[ProducerBatch]) -> None:
+    async def _send_without_acks(self, connection: Connection, batches: list[PendingBatch]) -> None:
         try:
             async with asyncio.timeout(self._request_timeout_s):
                 await connection.send_without_response(self._request(batches), [batch.encoded() for batch in batches])
@@ -298,7 +298,7 @@ class Sender:
                 self._on_stored(batch, None, None)
 
     async def _send(
-        self, broker: BrokerId, connection: Connection, batches: list[ProducerBatch], slots: asyncio.Semaphore
+        self, broker: BrokerId, connection: Connection, batches: list[PendingBatch], slots: asyncio.Semaphore
     ) -> None:
         """Write a request, in order with the pump's others. Another task waits for the response."""
         writing = begin(connection.send(self._request(batches), [batch.encoded() for batch in batches]))
@@ -308,7 +308,7 @@ class Sender:
         await asyncio.wait([writing], timeout=self._request_timeout_s)
 
     async def _await_response(
-        self, broker: BrokerId, connection: Connection, batches: list[ProducerBatch], writing: Writing
+        self, broker: BrokerId, connection: Connection, batches: list[PendingBatch], writing: Writing
     ) -> None:
         try:
             await self._handle(broker, connection, batches, writing)
@@ -320,7 +320,7 @@ class Sender:
         self,
         broker: BrokerId,
         connection: Connection,
-        batches: list[ProducerBatch],
+        batches: list[PendingBatch],
         writing: Writing,
     ) -> None:
         try:
@@ -347,7 +347,7 @@ class Sender:
 
     # --- outcomes ----------------------------------------------------------------------------------------------------
 
-    async def _settle(self, broker: BrokerId, batches: list[ProducerBatch], results: tuple[ProduceResult, ...]) -> None:
+    async def _settle(self, broker: BrokerId, batches: list[PendingBatch], results: tuple[ProduceResult, ...]) -> None:
         stale = False
         for batch, result in zip(batches, results, strict=True):
             if result.error is ErrorCode.NONE:
@@ -366,12 +366,12 @@ class Sender:
                 self._check_topic(batch.target)
             self.wake()
 
-    def _failed(self, batches: list[ProducerBatch], error: ErrorCode, message: str) -> None:
+    def _failed(self, batches: list[PendingBatch], error: ErrorCode, message: str) -> None:
         for batch in batches:
             self._failed_one(batch, error, message, hinted=False)
         self.wake()
 
-    def _failed_one(self, batch: ProducerBatch, error: ErrorCode, message: str, *, hinted: bool) -> None:
+    def _failed_one(self, batch: PendingBatch, error: ErrorCode, message: str, *, hinted: bool) -> None:
         accumulator = self._accumulator
         pause_s = 0.0 if hinted else backoff_s(accumulator.failures(batch.target), self._cluster.rng)
         until_s = self._cluster.clock.monotonic() + pause_s
@@ -391,7 +391,7 @@ class Sender:
         if accumulator.give_up(batch):
             self._on_failed(batch, error_for(error, f"{self._shown(batch.target)}: {message or error.name}"))
 
-    def _note_problem(self, batch: ProducerBatch, problem: str) -> None:
+    def _note_problem(self, batch: PendingBatch, problem: str) -> None:
         """Log why a batch waits, once in a series of failures, because the delivery timeout may be long."""
         self._logged = self._logged and bool(self._problems)
         self._problems[batch.target] = problem

@@ -43,7 +43,7 @@ from ottla.client import (
     Transaction,
 )
 from ottla.client.produce.accumulator import smallest_batch_bytes
-from ottla.client.produce.encoding import header_list, header_size
+from ottla.client.produce.appender import header_list, header_size
 from ottla.client.records import timestamp_error
 
 from ..model import Bad, Headers, Record, Records

@@ -17,7 +17,8 @@ from ottla.client import (
     partition_for_key,
 )
 from ottla.client.produce.accumulator import smallest_batch_bytes
-from ottla.client.produce.encoding import OutgoingColumns, encode_columns, header_list
+from ottla.client.produce.appender import header_list
+from ottla.client.produce.encoding import OutgoingColumns, encode_columns
 from ottla.client.records import TopicPartitionKey
 
 from ..arguments import check_name

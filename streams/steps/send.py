@@ -7,7 +7,7 @@ from types import NoneType
 from typing import Any
 
 from ottla.client import Codec
-from ottla.client.produce.encoding import header_list
+from ottla.client.produce.appender import header_list
 from ottla.client.serializers import encoder_for
 
 from ..rows import Headers, InputRecordOrigin, Rows, TimedBatch

@@ -33,7 +33,7 @@ async def run(count: int, keys: list[bytes] | None) -> tuple[float, float]:
         in_flight_max=5,
         idempotent=True,
     )
-    accumulator: Accumulator[asyncio.Future[object]] = Accumulator(limits)
+    accumulator = Accumulator(limits)
     accumulator.identity = ProducerIdAndEpoch(ProducerId(1), ProducerEpoch(0))
     targets = [TopicIdPartition(TopicId("t"), number) for number in range(PARTITIONS)]
     loop = asyncio.get_running_loop()

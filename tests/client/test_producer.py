@@ -18,8 +18,8 @@ from ottla.client.errors import (
     RequestFailed,
     TopicNotFound,
 )
-from ottla.client.produce.accumulator import PendingBatch
 from ottla.client.produce.sender import Sender
+from ottla.log.batch import batch_builder
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import MetadataRequest
 from ottla.protocol.produce import InitProducerIdRequest, ProduceRequest
@@ -412,13 +412,13 @@ async def test_an_unforeseen_failure_fails_its_batches_and_no_others(
         async with client.producer(linger_ms=0, acks=acks) as producer:
             await ended(producer.send("t", b"before"))
             with monkeypatch.context() as patch:
-                broken = {"encoding": PendingBatch.encoded, "request": Sender._request, "answer": Sender._settle}[place]
-                owner = PendingBatch if place == "encoding" else Sender
+                owner = batch_builder if place == "encoding" else Sender
+                name = {"encoding": "crc32c", "request": "_request", "answer": "_settle"}[place]
 
                 def fail(*arguments: object) -> None:
                     raise ZeroDivisionError
 
-                patch.setattr(owner, broken.__name__, fail)
+                patch.setattr(owner, name, fail)
                 future = producer.send_nowait("t", b"bad")
                 await ended(producer.flush())
                 await ended(troubles.wait())

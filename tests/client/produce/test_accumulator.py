@@ -28,17 +28,20 @@ def limits(**changes: object) -> BatchLimits:
     return BatchLimits(**(values | changes))  # type: ignore[arg-type]
 
 
-def add(accumulator: Accumulator[int], target: TopicIdPartition, number: int, now_s: float = 0.0) -> bool:
+def add(accumulator: Accumulator, target: TopicIdPartition, number: int, now_s: float = 0.0) -> bool:
     value = b"%d" % number
-    return accumulator.append(target, None, value, (), 1, number, size=len(value), now_s=now_s, batch_bytes_max=1 << 20)
+    batch = accumulator.append(
+        target, None, value, (), 1, number, size=len(value), now_s=now_s, batch_bytes_max=1 << 20
+    )
+    return batch.record_count == 1
 
 
-def drain(accumulator: Accumulator[int], now_s: float = 0.0) -> list[PendingBatch[int]]:
+def drain(accumulator: Accumulator, now_s: float = 0.0) -> list[PendingBatch]:
     return accumulator.drain(now_s, 4 << 20, lambda _: True)
 
 
-def identified(**changes: object) -> Accumulator[int]:
-    accumulator: Accumulator[int] = Accumulator(limits(**changes))
+def identified(**changes: object) -> Accumulator:
+    accumulator = Accumulator(limits(**changes))
     accumulator.identity = ProducerIdAndEpoch(ProducerId(1), ProducerEpoch(0))
     return accumulator
 
@@ -96,7 +99,7 @@ def test_a_flush_does_not_wait_for_company() -> None:
 
 
 def test_nothing_is_sent_without_a_producer_id() -> None:
-    accumulator: Accumulator[int] = Accumulator(limits())
+    accumulator = Accumulator(limits())
     assert not accumulator.needs_identity
     add(accumulator, P0, 1)
     assert accumulator.needs_identity
@@ -233,7 +236,7 @@ def test_the_buffer_is_bounded_and_a_refused_record_changes_nothing() -> None:
 
 
 def test_without_idempotence_a_partition_has_one_batch_in_flight_so_that_retries_keep_order() -> None:
-    accumulator: Accumulator[int] = Accumulator(limits(idempotent=False, in_flight_max=1))
+    accumulator = Accumulator(limits(idempotent=False, in_flight_max=1))
     for number in range(8):
         add(accumulator, P0, number)
     (first,) = drain(accumulator)
@@ -257,12 +260,12 @@ def test_every_record_is_stored_once_and_in_order_whatever_happens(
     rng = random.Random(seed)
     accumulator = identified(linger_s=linger_s, delivery_timeout_s=delivery_timeout_s)
     logs = {P0: Log(), P1: Log()}
-    flying: dict[TopicIdPartition, list[tuple[PendingBatch[int], bytes]]] = {P0: [], P1: []}
+    flying: dict[TopicIdPartition, list[tuple[PendingBatch, bytes]]] = {P0: [], P1: []}
     stored: list[int] = []
     failed: list[int] = []
     now_s, appended, next_id = 0.0, 0, 2
 
-    def failed_batch(batch: PendingBatch[int]) -> None:
+    def failed_batch(batch: PendingBatch) -> None:
         failed.extend(batch.waiters)
 
     def deliver(target: TopicIdPartition, calm: bool) -> None:

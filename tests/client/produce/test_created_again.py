@@ -21,7 +21,7 @@ def values(cluster: FakeCluster) -> list[bytes | None]:
     return [record.value for record in cluster.topics["t"].partitions[0].records()]
 
 
-def drain(accumulator: Accumulator[int], *targets: TopicIdPartition) -> list[PendingBatch[int]]:
+def drain(accumulator: Accumulator, *targets: TopicIdPartition) -> list[PendingBatch]:
     """Return the batches that are sent now to these partitions. The others have no leader."""
     return accumulator.drain(0.0, 1 << 20, lambda target: target in targets)
 

@@ -10,7 +10,7 @@ from ottla.client import sync
 from ottla.client.client import connect
 from ottla.client.errors import BufferFull, ConfigError, OttlaError, RecordTooLarge, RequestFailed, TopicNotFound
 from ottla.client.produce import partitioner as recent_keys
-from ottla.client.produce.accumulator import RECORD_OVERHEAD_BYTES
+from ottla.client.produce.appender import RECORD_OVERHEAD_BYTES
 from ottla.client.produce.encoding import OutgoingRecord
 from ottla.client.produce.partitioner import RecentKeys, partition_for_key
 from ottla.client.serializers import UnencodableRecord

@@ -1,0 +1,56 @@
+cimport cython
+
+from ottla.log.primitives cimport i64
+
+# What users give stays a Python object until it is checked: a typed argument would refuse subclasses, and raise other
+# errors. Limits are doubles, since an option may be a float.
+
+cpdef tuple header_list(headers)
+cpdef i64 content_size(content, what) except -1
+cpdef i64 header_size(name, content) except -1
+
+@cython.locals(data=bytes, length=i64, whole=i64, at=i64, mask=i64, state=i64, word=i64)
+cpdef i64 key_hash(key) except -1
+cpdef key_partition(key, partition_count)
+
+
+@cython.final
+cdef class BufferMemory:
+    cdef public i64 used_bytes
+    cdef public double limit_bytes
+
+
+@cython.final
+cdef class PendingBatch:
+    cdef public i64 buffered_bytes, size_bytes, started_ms
+    cdef public bint is_closed
+    cdef public list waiters
+    cdef public BufferMemory memory
+    cdef public object attempts, begun_s, builder, data, identity, in_flight, maybe_stored, number, ordinal, sequence
+    cdef public object target, transactional
+
+    cpdef bint fits(self, i64 size, double limit) except -1
+    @cython.locals(memory=BufferMemory, cost=i64, time_ms=i64, is_short=bint)
+    cpdef add(self, key, value, headers, timestamp_ms, waiter, i64 size)
+    @cython.locals(index=i64, times=list)
+    cpdef set_results(self, kind, topic, base_offset, log_append_time_ms)
+
+
+@cython.final
+cdef class OpenBatches:
+    cdef dict batches
+    cdef object metadata, partition_count
+
+
+@cython.final
+cdef class Appender:
+    cdef object _clock, _tally, _partitioner, _start, _place, _loop
+    cdef dict _metadata, _topics
+
+    @cython.locals(size=i64, is_framed=bint, fields=tuple, known=OpenBatches, batch=PendingBatch, limit=object)
+    cpdef send(self, topic, value, key, headers, partition, timestamp_ms)
+    cdef _partition(self, key, count)
+    @cython.locals(known=OpenBatches)
+    cpdef note_open(self, topic, metadata, partition, batch, limit)
+    @cython.locals(known=OpenBatches)
+    cpdef note_resolved(self, topic, batch)

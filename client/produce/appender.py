@@ -1,0 +1,351 @@
+"""What a producer does for each record: check it, hash its key, add it to a batch, and later resolve its future.
+
+This is the only compiled module of the SDK. Whatever happens once per batch is in accumulator.py and
+record_placement.py. ``Appender`` passes a record on to them unless it knows an open batch with space for it. They tell
+it which batch the record has joined, so the next records of that partition can follow.
+
+An open batch is valid for the topic's metadata that it was chosen with, until it is closed or full.
+"""
+
+import asyncio
+import sys
+import time
+from collections.abc import Callable, Mapping, Sequence
+from operator import index as as_integer
+from typing import Any
+
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.batch.batch_format import HEADER_SIZE, Header
+from ottla.log.batch.compression import Compression
+from ottla.log.environment.clock import Clock, SystemClock
+from ottla.log.model import ProducerIdAndEpoch, TopicIdPartition, new_tuple
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.metadata import TopicMetadata
+
+from ..errors import BufferFull, RequestFailed
+from ..metrics import ProducerCounters
+from ..records import TEN_DIGITS, timestamp_error
+from ..serializers import Unframed
+
+# --- sizes ------------------------------------------------------------------------------------------------------------
+
+HeadersLike = Mapping[str, bytes | None] | Sequence[Header] | None
+
+
+def header_list(headers: HeadersLike) -> tuple[Header, ...]:
+    """Convert headers from a mapping or a sequence to a tuple in the same order."""
+    if not headers:
+        return ()
+    if type(headers) is list or type(headers) is tuple:  # the test for an abstract class is a Python call
+        return tuple(headers)
+    return tuple(headers.items() if type(headers) is dict or isinstance(headers, Mapping) else headers)
+
+
+def content_size(content: bytes | None, what: str) -> int:
+    """Return the length of a key or value in bytes.
+
+    Raises TypeError for other types, which would otherwise fail a batch with other records.
+    """
+    if content is None:
+        return 0
+    if isinstance(content, bytes):
+        return len(content)
+    # A program without type checks may give anything.
+    hint = f" Encode it: {what.rpartition(' ')[2]}.encode()" if isinstance(content, str) else ""  # type: ignore[unreachable]
+    raise TypeError(f"{what} is {type(content).__name__}, not bytes.{hint}")
+
+
+def header_size(name: str, content: bytes | None) -> int:
+    """Return the size of a header in a batch, including its length fields. Raises TypeError."""
+    if not isinstance(name, str):
+        raise TypeError(f"a header's name is {type(name).__name__}, not str.")
+    return len(name if name.isascii() else name.encode()) + 16 + content_size(content, "header value")
+
+
+# --- the hash of a key ------------------------------------------------------------------------------------------------
+
+MASK = 0xFFFFFFFF
+MULTIPLIER = 0x5BD1E995
+SEED = 0x9747B28C
+
+
+def key_hash(key: bytes) -> int:
+    """Return the unsigned 32-bit murmur2 hash. Each product has at most 63 bits."""
+    data = key if type(key) is bytes else bytes(key[:])  # the slice refuses a number, of which bytes() makes zeros
+    length, mask, state = len(data), MASK, SEED
+    state ^= length & mask
+    whole = length & ~3
+    for at in range(0, whole, 4):
+        word = data[at + 3]
+        word = (word << 24 | data[at + 2] << 16 | data[at + 1] << 8 | data[at]) * MULTIPLIER & mask
+        word = (word ^ word >> 24) * MULTIPLIER & mask
+        state = (state * MULTIPLIER & mask) ^ word
+    if whole < length:
+        for at in range(whole, length):
+            state ^= data[at] << 8 * (at - whole)
+        state = state * MULTIPLIER & mask
+    state = (state ^ state >> 13) * MULTIPLIER & mask
+    return state ^ state >> 15
+
+
+def key_partition(key: bytes, partition_count: int) -> int:
+    """Do the work of ``partition_for_key``, which is public and therefore a Python function in both forms."""
+    return (key_hash(key) & 0x7FFFFFFF) % partition_count
+
+
+# --- batches ----------------------------------------------------------------------------------------------------------
+
+RECORD_OVERHEAD_BYTES = 96
+"""The approximate memory of a buffered record in addition to its bytes."""
+FRAMING_BYTES = 32
+"""The most that a record's length, timestamp and offset fields take in a batch."""
+SHORT_FRAMING_BYTES = 14
+"""The same for records of less than SHORT_BYTES whose timestamp is within SHORT_MS after the batch's first."""
+SHORT_BYTES, SHORT_MS = 8_000, 8_000
+
+
+class BufferMemory:
+    """The approximate memory of a producer's unresolved batches, and its limit."""
+
+    __slots__ = ("limit_bytes", "used_bytes")
+
+    def __init__(self, limit_bytes: int) -> None:
+        self.limit_bytes = min(limit_bytes, sys.maxsize)
+        self.used_bytes = 0
+
+    def check_capacity(self, cost: int) -> None:
+        """Raise BufferFull if ``cost`` more bytes do not fit. An empty buffer accepts any size."""
+        if self.used_bytes and self.used_bytes + cost > self.limit_bytes:
+            raise BufferFull(
+                f"{self.used_bytes} bytes wait for the brokers; the limit is {self.limit_bytes:.0f}.",
+                hint="Await send() instead, or raise buffer_bytes.",
+            )
+
+
+class PendingBatch:
+    """A record batch of one partition.
+
+    ``waiters`` has one object for each record, to report its outcome to. Of records that were added together only the
+    last one has a waiter. ``size_bytes`` is an upper bound of the uncompressed size.
+    """
+
+    __slots__ = (
+        "attempts",
+        "begun_s",
+        "buffered_bytes",
+        "builder",
+        "data",
+        "identity",
+        "in_flight",
+        "is_closed",
+        "maybe_stored",
+        "memory",
+        "number",
+        "ordinal",
+        "sequence",
+        "size_bytes",
+        "started_ms",
+        "target",
+        "transactional",
+        "waiters",
+    )
+
+    def __init__(
+        self,
+        number: int,
+        target: TopicIdPartition,
+        begun_s: float,
+        memory: BufferMemory,
+        compression: Compression,
+        transactional: bool = False,
+    ) -> None:
+        self.number = number
+        self.target = target
+        self.begun_s = begun_s
+        self.memory = memory
+        self.transactional = transactional
+        self.builder = BatchBuilder(compression)
+        self.data: bytes | None = None
+        self.waiters: list[Any] = []
+        self.buffered_bytes = 0
+        self.size_bytes = HEADER_SIZE
+        self.started_ms = 0  # the first record's timestamp
+        self.is_closed = False  # accepts no more records
+        self.identity: ProducerIdAndEpoch | None = None
+        self.sequence: int | None = None
+        self.ordinal = 0  # its position among the partition's sent batches
+        self.attempts = 0
+        self.in_flight = False
+        self.maybe_stored = False  # some attempt ended without a definite refusal
+
+    def fits(self, size: int, limit: int) -> bool:
+        """Return whether the batch stays within ``limit`` with another ``size`` bytes. The first record always fits."""
+        return self.size_bytes + size + FRAMING_BYTES <= limit or not self.waiters
+
+    def add(
+        self,
+        key: bytes | None,
+        value: bytes | None,
+        headers: Sequence[Header],
+        timestamp_ms: int,
+        waiter: object,
+        size: int,
+    ) -> None:
+        """Add a record. ``size`` counts its key, value and headers. Raises BufferFull and then changes nothing."""
+        memory, cost = self.memory, size + RECORD_OVERHEAD_BYTES
+        if memory.used_bytes + cost > memory.limit_bytes:
+            memory.check_capacity(cost)
+        time_ms = timestamp_ms  # as a C integer
+        if not self.waiters:
+            self.started_ms = time_ms
+        self.builder.append(key, value, headers, timestamp_ms=timestamp_ms)
+        self.waiters.append(waiter)
+        is_short = size < SHORT_BYTES and 0 <= time_ms - self.started_ms < SHORT_MS
+        self.size_bytes += size + (SHORT_FRAMING_BYTES if is_short else FRAMING_BYTES)
+        self.buffered_bytes += cost
+        memory.used_bytes += cost
+
+    def set_results(
+        self, kind: type[tuple[Any, ...]], topic: str, base_offset: int | None, log_append_time_ms: int | None
+    ) -> None:
+        """Give each waiter a named tuple of type ``kind``: the topic, partition, offset and timestamp of its record."""
+        partition, times = self.target.partition, self.builder.timestamps()
+        for index, waiter in enumerate(self.waiters):
+            if waiter is not None and not waiter.done():
+                offset = None if base_offset is None else base_offset + index
+                stored_ms = times[index] if log_append_time_ms is None else log_append_time_ms
+                waiter.set_result(new_tuple(kind, (topic, partition, offset, stored_ms)))
+
+    @property
+    def record_count(self) -> int:
+        """The number of records in the batch."""
+        return len(self.waiters)
+
+    def encoded(self) -> bytes:
+        """Return the encoded batch, which is built once for each producer id and sequence."""
+        if self.data is None:
+            if self.identity is None:
+                self.data = self.builder.build()
+            else:
+                self.data = self.builder.build(
+                    self.identity.producer_id,
+                    self.identity.producer_epoch,
+                    base_sequence=self.sequence,
+                    transactional=self.transactional,
+                )
+        return self.data
+
+
+# --- appender ---------------------------------------------------------------------------------------------------------
+
+
+class OpenBatches:
+    """The batches that the next records of one topic join, as long as it has this ``metadata``.
+
+    ``batches`` has each with its size limit, by partition. None is for the records without a key.
+    """
+
+    __slots__ = ("batches", "metadata", "partition_count")
+
+    def __init__(self, metadata: TopicMetadata) -> None:
+        self.metadata = metadata
+        self.partition_count = len(metadata.partitions)
+        self.batches: dict[int | None, tuple[PendingBatch, int]] = {}
+
+
+class Appender:
+    """Accepts the encoded records of one producer.
+
+    ``start`` returns the producer's event loop, or raises if the caller may not send. ``place`` gets the topic and the
+    fields of an EncodedRecord that fits no open batch. A ``partitioner`` of None is the default one.
+    """
+
+    def __init__(
+        self,
+        clock: Clock,
+        tally: ProducerCounters,
+        partitioner: Callable[[bytes, int], int] | None,
+        metadata: Mapping[str, TopicMetadata],
+        start: Callable[[], asyncio.AbstractEventLoop],
+        place: Callable[..., None],
+    ) -> None:
+        self._clock = None if type(clock) is SystemClock else clock  # reading that one needs no Python call
+        self._tally = tally
+        self._partitioner = partitioner
+        self._metadata = metadata
+        self._start = start
+        self._place = place
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._topics: dict[str, OpenBatches] = {}
+
+    def send(
+        self, topic: str, value: Any, key: Any, headers: HeadersLike, partition: int | None, timestamp_ms: int | None
+    ) -> "asyncio.Future[Any]":
+        """Buffer a record and return its future. Raises as ``Producer.send_nowait`` does."""
+        loop = asyncio._get_running_loop()
+        if loop is None or loop is not self._loop:
+            loop = self._loop = self._start()
+        if type(value) is bytes:
+            size, is_framed = len(value), True
+        else:
+            size, is_framed = content_size(value, "value"), type(value) is not Unframed
+        if key is not None:
+            size += content_size(key, "key")
+            is_framed = is_framed and type(key) is not Unframed
+        fields: tuple[Header, ...] = ()
+        if headers:
+            fields = header_list(headers)
+            for name, content in fields:
+                size += header_size(name, content)
+        if timestamp_ms is None:
+            timestamp_ms = time.time_ns() // 1_000_000 if self._clock is None else self._clock.now_ms()
+        elif (type(timestamp_ms) is not int or not TEN_DIGITS.stop <= timestamp_ms < 1 << 63) and (
+            reason := timestamp_error(timestamp_ms)
+        ):
+            # An invalid timestamp would fail all records of its batch.
+            raise RequestFailed(ErrorCode.INVALID_TIMESTAMP, f"timestamp_ms is {timestamp_ms!r:.100}, {reason}.")
+        if partition is not None and type(partition) is not int:
+            raise TypeError(f"partition is {type(partition).__name__}, not int.")
+        future = loop.create_future()
+        known, batch, limit = self._topics.get(topic), None, 0
+        if known is not None and is_framed and self._metadata.get(topic) is known.metadata:
+            if key is not None and partition is None:
+                partition = self._partition(key, known.partition_count)
+            if (found := known.batches.get(partition)) is not None:
+                batch, limit = found
+        if batch is not None and not batch.is_closed and batch.fits(size, limit):
+            batch.add(key, value, fields, timestamp_ms, future, size)
+        else:
+            self._place(topic, key, value, fields, partition, timestamp_ms, size, future)
+        tally = self._tally
+        tally.sent += 1
+        tally.sent_bytes += size
+        return future
+
+    def _partition(self, key: bytes, count: int) -> int:
+        return key_partition(key, count) if self._partitioner is None else as_integer(self._partitioner(key, count))
+
+    def note_open(
+        self, topic: str, metadata: TopicMetadata, partition: int | None, batch: PendingBatch, limit: int
+    ) -> None:
+        """Let the next records of a partition join ``batch``, until it has ``limit`` bytes."""
+        known = self._topics.get(topic)
+        if known is None or known.metadata is not metadata:
+            known = self._topics[topic] = OpenBatches(metadata)
+        known.batches[partition] = batch, limit
+
+    def note_resolved(self, topic: str, batch: PendingBatch) -> None:
+        """Forget a batch, which would otherwise keep its records in memory until its partition gets another."""
+        if (known := self._topics.get(topic)) is not None:
+            for partition in (None, batch.target.partition):
+                if partition in known.batches and known.batches[partition][0] is batch:
+                    del known.batches[partition]
+
+    def forget(self, topic: str) -> None:
+        """Pass the topic's next records to ``place``, so that they do not overtake those that wait there."""
+        self._topics.pop(topic, None)
+
+    def close(self) -> None:
+        """Call ``start`` again before the next record."""
+        self._loop = None
+        self._topics.clear()
