@@ -193,7 +193,7 @@ class BatchBuilder:
             parts = _encode_records(self._values, self._keys or [None] * count, self._headers, self.timestamps())
         if self._compression is not Compression.NONE:
             parts = [compress(self._compression, b"".join(parts), self._level)]
-        checked = _CHECKED.pack(
+        fields = (
             self._compression | (TRANSACTIONAL_BIT if transactional else 0) | (CONTROL_BIT if control else 0),
             count - 1,
             times[0],
@@ -203,7 +203,7 @@ class BatchBuilder:
             -1 if base_sequence is None else base_sequence,
             count,
         )
-        parts[0] = checked + parts[0]
+        parts[0] = _CHECKED.pack(*fields) + parts[0]  # starred, so that both forms raise struct.error above 64 bits
         content = b"".join(parts)
         prefix = _BEFORE_CRC_END.pack(
             base_offset,
