@@ -8,6 +8,9 @@
 No other module of the SDK is loaded before a test uses the fixture.
 """
 
+# `pytest --cov=app.module` imports the package `app`, and then removes all new modules. The SDK would keep that copy of
+# asyncio, whose protocols the event loop of the next copy does not recognise.
+import asyncio  # noqa: F401
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

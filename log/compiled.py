@@ -11,19 +11,24 @@ import sys
 import zlib
 from importlib.machinery import EXTENSION_SUFFIXES, ExtensionFileLoader, ModuleSpec
 from importlib.util import module_from_spec, spec_from_file_location
+from types import ModuleType
 
 SWITCH = "OTTLA_INTERPRETED"
 """With this environment variable set to 1, a process runs the Python sources."""
 DIRECTORY = os.path.join("log", "_extensions", EXTENSION_SUFFIXES[0].split(".")[1])
 """Where the extensions for this version of Python are, below the root of the packages."""
 MANIFEST = "sources.txt"
-"""The checksum and the path of each file that the build has read or made. RUNTIME is the last."""
+"""The checksum and the path of each file that the build has read or made. LIBRARY is the last."""
+LIBRARY = "data_path.so"
+"""The file with all extensions. Their hot code is on few pages there, and their cold code is never loaded."""
 RUNTIME = "ottla.log._cython_runtime"
 """The extension with Cython's support code, which the others share."""
 CAUSE = os.path.join("log", "not-compiled.txt")
 """In an installation without extensions, this file says why."""
 
 _SWITCHED_OFF = f"{SWITCH} is set"
+_IMPORTED_BEFORE = "this process has imported Ottla before, and removed it from sys.modules"
+"""As coverage.py does. An extension is initialised once, and would keep the classes of the first import."""
 _ROOT = os.path.dirname(os.path.dirname(__file__))
 
 
@@ -36,19 +41,45 @@ def checksum_of(path: str | os.PathLike[str]) -> str:
     return f"{checksum:08x}"
 
 
-class _ExtensionFinder:
-    """The import hook. The file of an extension has the full name of its module."""
+def init_name(module: str) -> str:
+    """Return what follows ``PyInit_`` in the C function that creates a module. Its last name alone is not unique."""
+    return module.replace(".", "_")
 
-    def __init__(self, directory: str) -> None:
-        files = (name for name in os.listdir(directory) if name.endswith(".so"))
-        self._paths = {name.removesuffix(".so"): os.path.join(directory, name) for name in files}
+
+class _Loader(ExtensionFileLoader):
+    has_executed = False
+
+    def exec_module(self, module: ModuleType) -> None:
+        super().exec_module(module)
+        _Loader.has_executed = True
+
+    def create_module(self, spec: ModuleSpec) -> ModuleType:
+        module = super().create_module(ModuleSpec(f"{spec.parent}.{init_name(spec.name)}", self, origin=spec.origin))
+        module.__name__ = spec.name
+        return module
+
+
+class _ExtensionFinder:
+    """The import hook. ``files`` are those of the manifest."""
+
+    def __init__(self, files: list[str]) -> None:
+        declared = (name.removesuffix(".pxd") for name in files if name.endswith(".pxd"))
+        self._names = {RUNTIME, *(f"ottla.{stem.replace('/', '.')}" for stem in declared if f"{stem}.py" in files)}
+        self._library = os.path.join(_ROOT, DIRECTORY, LIBRARY)
+        self._owner = sys.modules[__name__]  # a second import of Ottla gets no extensions
 
     def is_used(self) -> bool:
-        return any(name in sys.modules for name in self._paths)
+        return any(name in sys.modules for name in self._names)
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        file = self._paths.get(name)
-        return None if file is None else spec_from_file_location(name, file, loader=ExtensionFileLoader(name, file))
+        if not name.startswith("ottla.") or sys.modules.get(__name__) is not self._owner:
+            return None
+        if _Loader.has_executed and not self.is_used():
+            use_interpreter(_IMPORTED_BEFORE)
+            return None
+        if name not in self._names:
+            return None
+        return spec_from_file_location(name, self._library, loader=_Loader(name, self._library))
 
 
 def is_set(variable: str) -> bool:
@@ -68,19 +99,21 @@ def _install_hook() -> str | None:
     """Install the import hook, or return why the extensions cannot be used."""
     if is_set(SWITCH):
         return _SWITCHED_OFF
+    if any(type(finder).__module__ == __name__ for finder in sys.meta_path):
+        return _IMPORTED_BEFORE
     if not (manifest := _read(DIRECTORY, MANIFEST)):
         return _read(CAUSE) or "it was not compiled for this Python"
-    if not manifest.endswith(f"{RUNTIME}.so\n"):
+    if not manifest.endswith(f"{LIBRARY}\n"):
         return "the list of its extensions is incomplete"
-    for line in manifest.splitlines():
-        checksum, _, name = line.partition(" ")
+    lines = [line.partition(" ") for line in manifest.splitlines()]
+    for checksum, _, name in lines:
         try:
             if checksum_of(os.path.join(_ROOT, name)) != checksum:
                 return f"{name} has changed since it was compiled"
         except (OSError, ValueError):
             return f"{name} is missing or unreadable"
     try:
-        finder = _ExtensionFinder(os.path.join(_ROOT, DIRECTORY))
+        finder = _ExtensionFinder([name for _, _, name in lines])
         runtime = finder.find_spec(RUNTIME)
         assert runtime is not None
         module_from_spec(runtime)  # only links it, which fails with another C library or on a noexec mount
@@ -110,5 +143,5 @@ def use_interpreter(reason: str) -> None:
     global IS_COMPILED, WHY_INTERPRETED
     for finder in sys.meta_path:
         if isinstance(finder, _ExtensionFinder) and not finder.is_used():
-            sys.meta_path.remove(finder)
+            sys.meta_path = [other for other in sys.meta_path if other is not finder]  # an import may iterate over it
             IS_COMPILED, WHY_INTERPRETED = False, reason

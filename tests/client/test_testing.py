@@ -205,6 +205,7 @@ def test_what_the_marker_cannot_mean_is_refused(arguments: tuple[int, ...], sett
 async def test_the_plugin_loads_nothing_before_it_is_asked() -> None:
     program = (
         "import sys, ottla.client.pytest_plugin\n"
+        "assert 'asyncio' in sys.modules\n"
         "print(sorted(m for m in sys.modules if m.startswith(('ottla', 'aiohttp', 'msgspec'))))"
     )
     process = await asyncio.create_subprocess_exec(sys.executable, "-c", program, stdout=asyncio.subprocess.PIPE)
