@@ -245,7 +245,7 @@ class Accumulator:
         Returns that batch. The sender must learn of a new one. Raises BufferFull and then changes nothing.
         """
         batch = self.open_batch(target, size, batch_bytes_max)
-        if batch is not None:
+        if batch is not None and batch.is_near(timestamp_ms):
             batch.add(key, value, headers, timestamp_ms, waiter, size)
             return batch
         begun = self._new_batch(target, now_s)

@@ -29,6 +29,8 @@ cdef class PendingBatch:
     cdef public object attempts, begun_s, builder, data, identity, in_flight, maybe_stored, number, ordinal, sequence
     cdef public object target, transactional
 
+    @cython.locals(apart_ms=i64, limit_ms=i64)
+    cpdef bint is_near(self, i64 timestamp_ms) except -1
     cpdef bint fits(self, i64 size, double limit) except -1
     @cython.locals(memory=BufferMemory, cost=i64, time_ms=i64, is_short=bint)
     cpdef add(self, key, value, headers, timestamp_ms, waiter, i64 size)

@@ -102,6 +102,8 @@ FRAMING_BYTES = 32
 SHORT_FRAMING_BYTES = 14
 """The same for records of less than SHORT_BYTES whose timestamp is within SHORT_MS after the batch's first."""
 SHORT_BYTES, SHORT_MS = 8_000, 8_000
+SPAN_MS_MAX = 10**14
+"""Timestamps that are further apart differ in their unit. Brokers refuse a whole batch for one in microseconds."""
 
 
 class BufferMemory:
@@ -181,6 +183,11 @@ class PendingBatch:
     def fits(self, size: int, limit: int) -> bool:
         """Return whether the batch stays within ``limit`` with another ``size`` bytes. The first record always fits."""
         return self.size_bytes + size + FRAMING_BYTES <= limit or not self.waiters
+
+    def is_near(self, timestamp_ms: int) -> bool:
+        """Return whether a record with this timestamp may share the batch with its first record."""
+        apart_ms, limit_ms = timestamp_ms - self.started_ms, SPAN_MS_MAX
+        return -limit_ms <= apart_ms <= limit_ms
 
     def add(
         self,
@@ -313,7 +320,7 @@ class Appender:
                 partition = self._partition(key, known.partition_count)
             if (found := known.batches.get(partition)) is not None:
                 batch, limit = found
-        if batch is not None and not batch.is_closed and batch.fits(size, limit):
+        if batch is not None and not batch.is_closed and batch.fits(size, limit) and batch.is_near(timestamp_ms):
             batch.add(key, value, fields, timestamp_ms, future, size)
         else:
             self._place(topic, key, value, fields, partition, timestamp_ms, size, future)

@@ -12,6 +12,7 @@ import pytest
 
 from ottla.client import Client, OttlaError, connect, murmur2, partition_for_key
 from ottla.client.serializers import Unframed
+from ottla.client.testing import cluster
 from ottla.log.compiled import IS_COMPILED
 from tests.calls import counted_calls
 from tests.client.fake_broker import FakeCluster
@@ -19,9 +20,9 @@ from tests.client.fake_broker import FakeCluster
 
 @pytest.fixture
 async def brokers() -> AsyncIterator[FakeCluster]:
-    async with FakeCluster() as cluster:
-        cluster.create("t", 3)
-        yield cluster
+    async with FakeCluster() as fake:
+        fake.create("t", 3)
+        yield fake
 
 
 @pytest.fixture
@@ -41,7 +42,18 @@ async def test_only_the_first_record_of_a_batch_reaches_the_accumulator(client, 
     assert [future.result().partition for future in futures] == [partition_for_key(key, 3) for key in keys]
     assert calls["Accumulator.append"] == 3
     per_record = [name for name, count in calls.items() if count >= len(keys) and "EventLoop" not in name]
-    assert len(per_record) <= (1 if IS_COMPILED else 13), per_record
+    assert len(per_record) <= (1 if IS_COMPILED else 14), per_record
+
+
+async def test_a_timestamp_in_a_smaller_unit_fails_no_other_record() -> None:
+    with cluster() as servers:
+        async with connect(servers) as client, client.producer() as producer:
+            await client.admin.create_topic("t", partitions=1)
+            await producer.send("t", b"")
+            times = None, 17 * 10**14, None, 17 * 10**17, None
+            futures = [producer.send_nowait("t", b"", timestamp_ms=time_ms) for time_ms in times]
+            outcomes = await asyncio.gather(*futures, return_exceptions=True)
+    assert [None if isinstance(each, OttlaError) else each.offset for each in outcomes] == [1, None, 2, None, 3]
 
 
 async def test_records_are_decoded_without_a_call_for_each(client) -> None:
