@@ -2,11 +2,12 @@
 
     python compile_data_path.py     # in a working tree; it compiles only what has changed
 
-The sources are plain Python and import nothing of Cython. Cython gets a copy in which four things that Python looks up
+The sources are plain Python and import nothing of Cython. Cython gets a copy in which five things that Python looks up
 at run time are resolved. Each keeps its meaning and its line:
 
     HEADER_SIZE                  a number that a module defines in capitals becomes a literal
-    HEADER.unpack_from(data, 0)  this and ``pack`` of a big-endian Struct become C functions (log/primitives.pxd)
+    HEADER.unpack_from(data, 0)  this and ``pack`` of a Struct of integers become C functions (log/primitives.pxd)
+    os.pwrite(file, data, 0)     this and the other calls in PRIMITIVES become C functions of that file too
     Offset(number)               the call of a NewType becomes its argument
     @failpoint("log.append")     is removed: a C method has no decorators, and fault tests run interpreted
 
@@ -45,7 +46,7 @@ DIRECTIVES = {
     "auto_pickle": False,
     "emit_code_comments": False,
 }
-C_FLAGS = ["-O1", "-g0", "-fPIC", "-fwrapv", "-fno-strict-aliasing", "-DNDEBUG"]
+C_FLAGS = ["-O2", "-fno-plt", "-g0", "-fPIC", "-fwrapv", "-fno-strict-aliasing", "-DNDEBUG"]
 C_ERRORS = ["-Werror=incompatible-pointer-types", "-Werror=int-conversion", "-Werror=implicit-function-declaration"]
 """These warnings mean that Cython has generated wrong code."""
 
@@ -108,7 +109,7 @@ def _is_constant(name: str, value: object) -> bool:
 
 C_TYPES = {"b": "signed char", "B": "unsigned char", "h": "short", "H": "unsigned short", "i": "int", "I": "unsigned"}
 C_TYPES["q"] = "long long"
-COMPILED_LAYOUT = re.compile(rf">(\d*x|[{''.join(C_TYPES)}])+")
+COMPILED_LAYOUT = re.compile(rf"[<>](\d*x|[{''.join(C_TYPES)}])+")
 
 
 def _fields(layout: struct.Struct) -> Iterator[tuple[int, int, str]]:
@@ -123,7 +124,8 @@ def _fields(layout: struct.Struct) -> Iterator[tuple[int, int, str]]:
 
 def unpack_function(name: str, layout: struct.Struct) -> str:
     """Return the Cython source of ``layout.unpack_from``."""
-    values = [f"<long long><{kind}>_c.load(raw + {at}, {size})," for at, size, kind in _fields(layout)]
+    is_big = layout.format[0] == ">"
+    values = [f"<long long><{kind}>_c.load(raw + {at}, {size}, {is_big})," for at, size, kind in _fields(layout)]
     return f"""
 cdef inline ({"long long, " * len(values)}) {name}(object data, long long position):
     cdef unsigned char raw[{layout.size}]
@@ -137,6 +139,7 @@ cdef inline ({"long long, " * len(values)}) {name}(object data, long long positi
 def pack_function(name: str, layout: struct.Struct) -> str:
     """Return the Cython source of ``layout.pack``."""
     fields = {f"value_at_{field[0]}": field for field in _fields(layout)}
+    is_big = layout.format[0] == ">"
     return f"""
 cdef inline bytes {name}({", ".join(f"long long {value}" for value in fields)}):
     cdef unsigned char raw[{layout.size}]
@@ -144,12 +147,16 @@ cdef inline bytes {name}({", ".join(f"long long {value}" for value in fields)}):
         import struct
         return struct.pack("{layout.format}", {", ".join(fields)})
     memset(raw, 0, {layout.size})
-    {"; ".join(f"_c.store(raw + {at}, {size}, {value})" for value, (at, size, _) in fields.items())}
+    {"; ".join(f"_c.store(raw + {at}, {size}, {is_big}, {value})" for value, (at, size, _) in fields.items())}
     return (<char *>raw)[:{layout.size}]
 """
 
 
 # --- sources for Cython -----------------------------------------------------------------------------------------------
+
+
+PRIMITIVES = {("os.pwrite", 3): "pwrite", ("crc32c", 1): "crc32c", ("str", 2): "decode", ("bytes", 1): "to_bytes"}
+"""The primitive for a function and its number of arguments. It gets the function, and leaves all rare cases to it."""
 
 
 class Resolver(ast.NodeVisitor):
@@ -203,13 +210,17 @@ class Resolver(ast.NodeVisitor):
 
     def visit_Call(self, node: ast.Call) -> None:
         callee = node.func
-        if isinstance(self._value(callee), NewType):
+        is_plain = not node.keywords and not any(isinstance(argument, ast.Starred) for argument in node.args)
+        if self._is_in_function and is_plain and (name := PRIMITIVES.get((ast.unparse(callee), len(node.args)))):
+            assert callee.end_col_offset is not None
+            call = f"_c.{name}({ast.unparse(callee)}, "
+            self._edits.append((callee.lineno, callee.col_offset, callee.end_col_offset + len("("), call))
+        elif isinstance(self._value(callee), NewType):
             self._replace(callee, "")
         elif isinstance(callee, ast.Attribute) and isinstance(layout := self._value(callee.value), struct.Struct):
             generate = {("unpack_from", 2): unpack_function, ("pack", len(node.args)): pack_function}
-            is_plain = not node.keywords and not any(isinstance(argument, ast.Starred) for argument in node.args)
             if is_plain and COMPILED_LAYOUT.fullmatch(layout.format) and (callee.attr, len(node.args)) in generate:
-                name = f"{callee.attr}_{layout.format[1:]}"
+                name = f"{callee.attr}_{layout.format.replace('>', '').replace('<', 'little_')}"
                 self._functions[name] = generate[callee.attr, len(node.args)](name, layout)
                 self._replace(callee, name)
         self.generic_visit(node)
@@ -238,6 +249,7 @@ IS_REQUIRED = LOADER["is_set"]("OTTLA_REQUIRE_COMPILED")
 JOB_BYTES = 512 << 20
 """The memory to allow for one process of Cython or the C compiler."""
 JOBS_MAX = 8
+LINK = ["-bundle", "-undefined", "dynamic_lookup"] if sys.platform == "darwin" else ["-shared"]
 CGROUP_MEMORY_LIMITS = ("/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes")
 
 
@@ -261,12 +273,11 @@ def _run(command: list[str], work: Path, cause: str) -> None:
 
 
 def _c_compiler() -> list[str]:
-    """Return the command that makes an extension from a C file. It follows the variables CC and CFLAGS."""
+    """Return the command of the C compiler. It follows the variables CC and CFLAGS."""
     compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")
-    link = ["-bundle", "-undefined", "dynamic_lookup"] if sys.platform == "darwin" else ["-shared"]
     headers = f"-I{sysconfig.get_path('include')}"
     errors = ["-Werror"] if IS_REQUIRED else C_ERRORS
-    return [*compiler, *link, headers, *C_FLAGS, *errors, *shlex.split(os.environ.get("CFLAGS", ""))]
+    return [*compiler, headers, *C_FLAGS, *errors, *shlex.split(os.environ.get("CFLAGS", ""))]
 
 
 def _check_tools(work: Path) -> None:
@@ -277,7 +288,7 @@ def _check_tools(work: Path) -> None:
         raise CompilationFailed("the build found no Cython")
     for header, missing in (("string.h", "working C compiler"), ("Python.h", "Python.h")):
         (work / "probe.c").write_text(f"#include <{header}>\n", "ascii")
-        _run([*_c_compiler(), "probe.c", "-o", "probe"], work, f"the build found no {missing}")
+        _run([*_c_compiler(), *LINK, "probe.c", "-o", "probe"], work, f"the build found no {missing}")
 
 
 def _with_cimports(declaration: Path, work: Path) -> list[Path]:
@@ -290,8 +301,22 @@ def _with_cimports(declaration: Path, work: Path) -> list[Path]:
     return files
 
 
+def mark_cold(c_source: str, declarations: str) -> str:
+    """Mark the Python functions that the ``.pxd`` file does not name, not even in a comment, as rarely called.
+
+    The C compiler optimizes them for size, and puts them apart from the others.
+    """
+    named = tuple({"__init__", "__get__", *re.findall(r"\w+", declarations)})
+
+    def marked(definition: re.Match[str]) -> str:
+        is_named = any(re.search(rf"(\d|_){name}$", definition[1]) for name in named if definition[1].endswith(name))
+        return definition[0] if is_named else f"__attribute__((cold)) {definition[0]}"
+
+    return re.sub(r"(?m)^static [\w *]+?(__pyx_(?:pw|pf|gb|setprop)_\w+)\(", marked, c_source)
+
+
 def _extension(name: str, work: Path, cache: Path) -> Path:
-    """Compile a staged module, unless ``cache`` has the result for the same input. Returns the extension."""
+    """Compile a staged module, unless ``cache`` has the result for the same input. Returns its object file."""
     source = Path(*name.split(".")).with_suffix(".py")
     c_file = str(source.with_suffix(".c"))
     if name == RUNTIME:
@@ -301,11 +326,14 @@ def _extension(name: str, work: Path, cache: Path) -> Path:
         inputs = [work / source, *_with_cimports(work / source.with_suffix(".pxd"), work)]
     versions = sys.version, importlib.metadata.version("Cython")
     recipe = versions, cython, _c_compiler(), [file.read_bytes() for file in inputs]
-    extension = cache / f"{name}.{hashlib.sha256(repr(recipe).encode()).hexdigest()[:16]}.so"
+    extension = cache / f"{name}.{hashlib.sha256(repr(recipe).encode()).hexdigest()[:16]}.o"
     if not extension.exists():
         _run([sys.executable, "-m", "cython", *cython], work, f"Cython failed on {name}")
         partial = extension.with_suffix(f".{os.getpid()}.tmp")  # builds may share the cache
-        _run([*_c_compiler(), c_file, "-o", str(partial)], work, f"the C compiler failed on {name}")
+        declarations = inputs[1].read_text("utf-8") if inputs else ""
+        (work / c_file).write_text(mark_cold((work / c_file).read_text("utf-8"), declarations), "utf-8")
+        rename = f"-DPyInit_{source.stem}=PyInit_{LOADER['init_name'](name)}"
+        _run([*_c_compiler(), "-c", rename, c_file, "-o", str(partial)], work, f"the C compiler failed on {name}")
         partial.replace(extension)
     return extension
 
@@ -324,12 +352,13 @@ def compile_data_path(packages: Path, work: Path) -> None:
     manifest = "".join(f"{LOADER['checksum_of'](file)} {file.relative_to(ROOT)}\n" for file in sorted(sources))
     with ThreadPoolExecutor(_jobs()) as pool:
         extensions = list(pool.map(lambda name: _extension(name, work, cache), names))
+    library = LOADER["LIBRARY"]
+    _run([*_c_compiler(), *LINK, *map(str, extensions), "-o", library], work, "the linker failed")
     target = packages / LOADER["DIRECTORY"]
-    shutil.rmtree(target, ignore_errors=True)  # running processes keep the old files
+    shutil.rmtree(target, ignore_errors=True)  # running processes keep the old file
     target.mkdir(parents=True)
-    for name, extension in zip(names, extensions, strict=True):
-        shutil.copy(extension, target / f"{name}.so")
-        manifest += f"{LOADER['checksum_of'](extension)} {LOADER['DIRECTORY']}/{name}.so\n"
+    shutil.copy(work / library, target)
+    manifest += f"{LOADER['checksum_of'](target / library)} {LOADER['DIRECTORY']}/{library}\n"
     (target / LOADER["MANIFEST"]).write_text(manifest, "utf-8")
 
 

@@ -18,7 +18,7 @@ def next_epoch(epoch: int) -> int:
     return 1 if epoch == 2**31 - 1 else epoch + 1
 
 
-class FetchPartition(Message):
+class FetchPartition(Message, gc=False):
     """The position in one partition from which to read.
 
     The epochs fence a stale leader or a stale reader (KIP-320); None means unknown. With ``last_fetched_epoch`` a
@@ -102,7 +102,7 @@ class AbortedRange(Message):
     last_offset: Offset
 
 
-class FetchResult(Message):
+class FetchResult(Message, gc=False):
     """The result for one partition; ``size`` bytes of batches follow the header.
 
     ``aborted`` has the aborted transactions in these batches, by first offset. It is None unless the request is for

@@ -7,7 +7,7 @@ again.
 """
 
 import struct
-from collections.abc import Iterable, Sequence, Sized
+from collections.abc import Sequence, Sized
 from struct import Struct
 from typing import Any, Generic, NamedTuple, TypeVar
 
@@ -137,8 +137,8 @@ def split_batches(body: memoryview, sizes: Sequence[int]) -> list[memoryview]:
 # --- compact fetch ----------------------------------------------------------------------------------------------------
 # Compact encodings of the most frequent messages between a follower and its leader.
 #
-#     request    | 0x81000000 | number: u32, fetch offset: u64 | ...
-#     response   | 0x82000000 + n | n * (number: u32, leader epoch: u32, size: u32, high watermark: u64, log start: u64)
+#     request    | 0x81000000 | number: u32, fetch offset: i64 | ...
+#     response   | 0x82000000 + n | n * (number: u32, leader epoch: u32, size: u32, high watermark: i64, log start: i64)
 #                | batches ... |
 #
 # A request continues partitions that the follower has named on the same stream, as in an incremental fetch session
@@ -150,14 +150,14 @@ def split_batches(body: memoryview, sizes: Sequence[int]) -> list[memoryview]:
 
 COMPACT = 0x80
 """The first byte of a compact message is at least this."""
-_REQUEST, _RESPONSE, _COUNT = 0x81000000, 0x82000000, 0x00FFFFFF
+_REQUEST = b"\x81\x00\x00\x00"
+_RESPONSE, _COUNT = 0x82000000, 0x00FFFFFF
 _HEAD = Struct(">I")
-_POSITION = Struct(">IQ")
-_ONE_POSITION = Struct(">IIQ")
-_RESULT = Struct(">IIIQQ")
-_ONE_RESULT = Struct(">IIIIQQ")
-_ONE_POSITION_BYTES, _ONE_RESPONSE = _ONE_POSITION.size, _RESPONSE + 1
-ONE_RESPONSE_HEAD_BYTES = _ONE_RESULT.size
+_POSITION = Struct(">Iq")
+_RESULT = Struct(">IIIqq")
+_HEAD_BYTES, _POSITION_BYTES, _RESULT_BYTES = _HEAD.size, _POSITION.size, _RESULT.size
+_SLICED_BYTES_MAX = 32 << 10
+"""The batches of a larger response are not copied."""
 
 CompactPosition = tuple[int, Offset]
 """A partition's number and the offset from which to fetch."""
@@ -165,64 +165,53 @@ CompactResult = tuple[int, int, int, Offset, Offset]
 """A partition's number, leader epoch, size of its batches, high watermark and log start offset."""
 
 
-class CompactResponse(NamedTuple):
-    """The partitions of a compact response, and the batches of each."""
-
-    results: Sequence[CompactResult]
-    batches: Sequence[memoryview]
+CompactResponse = list[tuple[int, int, Buffer, Offset, Offset]]
+"""The results of a decoded response. Each has its batches in place of their size."""
 
 
-def encode_compact_request(positions: Sequence[CompactPosition]) -> bytes:
+def encode_compact_request(positions: list[CompactPosition]) -> bytes:
     """Encode a compact fetch request."""
-    if len(positions) == 1:
-        number, offset = positions[0]
-        return _ONE_POSITION.pack(_REQUEST, number, offset)
-    return b"".join((_HEAD.pack(_REQUEST), *(_POSITION.pack(*each) for each in positions)))
+    parts = [_REQUEST]
+    for number, offset in positions:
+        parts.append(_POSITION.pack(number, offset))
+    return b"".join(parts)
 
 
-def decode_compact_request(message: Buffer) -> Iterable[CompactPosition]:
+def decode_compact_request(message: Buffer) -> list[CompactPosition]:
     """Return the positions in a compact fetch request. Raises BadFrame."""
     size = len(message)
-    if size == _ONE_POSITION_BYTES:
-        head, number, offset = _ONE_POSITION.unpack(message)
-        positions: Iterable[CompactPosition] = ((number, offset),)
-    elif size >= _HEAD.size and (size - _HEAD.size) % _POSITION.size == 0:
-        (head,) = _HEAD.unpack_from(message)
-        positions = list(_POSITION.iter_unpack(memoryview(message)[_HEAD.size :]))
-    else:
-        raise BadFrame(f"a compact request cannot have {size} bytes")
-    if head != _REQUEST:
-        raise BadFrame(f"a compact request begins with {head:#x}")
+    if size % _POSITION_BYTES != _HEAD_BYTES or message[:_HEAD_BYTES] != _REQUEST:
+        raise BadFrame(f"a compact request of {size} bytes begins with {bytes(message[:4])!r}")
+    positions: list[Any] = []
+    for at in range(_HEAD_BYTES, size, _POSITION_BYTES):
+        positions.append(_POSITION.unpack_from(message, at))
     return positions
 
 
-def encode_compact_response(results: Sequence[CompactResult]) -> bytes:
+def encode_compact_response(results: list[CompactResult]) -> bytes:
     """Encode a compact response without its batches, which follow."""
-    if len(results) == 1:
-        return _ONE_RESULT.pack(_ONE_RESPONSE, *results[0])
-    return b"".join((_HEAD.pack(_RESPONSE + len(results)), *(_RESULT.pack(*each) for each in results)))
-
-
-def encode_one_response(number: int, epoch: int, high_watermark: Offset, log_start: Offset, batches: bytes) -> bytes:
-    """Encode a whole compact response for one partition."""
-    return _ONE_RESULT.pack(_ONE_RESPONSE, number, epoch, len(batches), high_watermark, log_start) + batches
+    parts = [_HEAD.pack(_RESPONSE + len(results))]
+    for number, epoch, size, high_watermark, log_start in results:
+        parts.append(_RESULT.pack(number, epoch, size, high_watermark, log_start))
+    return b"".join(parts)
 
 
 def decode_compact_response(message: Buffer) -> CompactResponse:
     """Decode a compact response. Raises BadFrame."""
-    view = memoryview(message)
-    if (rest := len(message) - ONE_RESPONSE_HEAD_BYTES) >= 0:
-        fields = _ONE_RESULT.unpack_from(message)
-        if fields[0] == _ONE_RESPONSE and fields[3] == rest:
-            return new_tuple(CompactResponse, ((fields[1:],), (view[ONE_RESPONSE_HEAD_BYTES:],)))
-    if len(view) < _HEAD.size:
-        raise BadFrame(f"a compact response cannot have {len(view)} bytes")
-    (head,) = _HEAD.unpack_from(view)
-    start = _HEAD.size + (head & _COUNT) * _RESULT.size
-    if head & ~_COUNT != _RESPONSE or start > len(view):
-        raise BadFrame(f"a compact response of {len(view)} bytes begins with {head:#x}")
-    results = list(_RESULT.iter_unpack(view[_HEAD.size : start]))
-    return CompactResponse(results, split_batches(view[start:], [each[2] for each in results]))
+    total = len(message)
+    head = _HEAD.unpack_from(message, 0)[0] if total >= _HEAD_BYTES else 0
+    start = results_end = _HEAD_BYTES + (head & _COUNT) * _RESULT_BYTES
+    if head & ~_COUNT != _RESPONSE or start > total:
+        raise BadFrame(f"a compact response of {total} bytes begins with {head:#x}")
+    data = message if total <= _SLICED_BYTES_MAX else memoryview(message)
+    results: CompactResponse = []
+    for at in range(_HEAD_BYTES, results_end, _RESULT_BYTES):
+        number, epoch, size, high_watermark, log_start = _RESULT.unpack_from(message, at)
+        results.append((number, epoch, data[start : start + size] if size else b"", high_watermark, log_start))
+        start += size
+    if start != total:
+        raise BadFrame(f"a compact response announces {start} bytes, but has {total}")
+    return results
 
 
 class PartitionNumbers:
@@ -230,7 +219,6 @@ class PartitionNumbers:
 
     def __init__(self) -> None:
         self._numbers: dict[TopicIdPartition, int] = {}
-        self._keys: dict[int, TopicIdPartition] = {}
         self._next = 0
 
     def name(self, key: TopicIdPartition) -> int:
@@ -238,16 +226,13 @@ class PartitionNumbers:
         number = self._numbers.get(key)
         if number is None:
             number = self._numbers[key] = self._next
-            self._keys[number] = key
             self._next += 1
         return number
 
-    def forget(self, key: TopicIdPartition) -> None:
-        """Remove a partition that the follower has removed from its fetch session."""
-        number = self._numbers.pop(key, None)
-        if number is not None:
-            del self._keys[number]
+    def forget(self, key: TopicIdPartition) -> int | None:
+        """Remove a partition that the follower has removed from its fetch session. Returns its number, if any."""
+        return self._numbers.pop(key, None)
 
-    def key_of(self, number: int) -> TopicIdPartition | None:
-        """Return the partition with this number, or None."""
-        return self._keys.get(number)
+    def get(self, key: TopicIdPartition) -> int:
+        """Return the number of a partition, or -1 if it has none."""
+        return self._numbers.get(key, -1)

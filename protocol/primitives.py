@@ -12,11 +12,14 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any
 
-from ottla.log.model import TopicId
+from ottla.log.model import Buffer, TopicId
 
 INT16, INT32, INT64 = struct.Struct(">h"), struct.Struct(">i"), struct.Struct(">q")
 NO_TAGS = b"\x00"
+ELEMENTS_MAX = 30_000
+"""Limit of the elements in all arrays of one request together."""
 _VARINT_BYTES_MAX = 5
+_TWO_BYTES = struct.Struct(">BB")
 _ONE_BYTE = tuple(bytes((value,)) for value in range(0x80))
 
 
@@ -48,12 +51,15 @@ class Cursor:
 
     what = "request"
 
-    def __init__(self, data: memoryview, position: int = 0) -> None:
+    def __init__(self, data: Buffer, position: int = 0, elements_max: int = ELEMENTS_MAX) -> None:
+        """``elements_max`` limits the elements of all arrays that ``counted`` reads."""
         self._data = data
         self._size = len(data)
         self.position = position
+        self._elements_max = self._elements_left = elements_max
 
-    def _take(self, size: int) -> int:
+    def skip(self, size: int) -> int:
+        """Pass over ``size`` bytes, and return where they start."""
         start = self.position
         end = start + size
         if size < 0 or end > self._size:
@@ -75,12 +81,12 @@ class Cursor:
 
     def int16(self) -> int:
         """Read an i16."""
-        value: int = INT16.unpack_from(self._data, self._take(2))[0]
+        value: int = INT16.unpack_from(self._data, self.skip(2))[0]
         return value
 
     def int32(self) -> int:
         """Read an i32."""
-        value: int = INT32.unpack_from(self._data, self._take(4))[0]
+        value: int = INT32.unpack_from(self._data, self.skip(4))[0]
         return value
 
     def uvarint(self) -> int:
@@ -91,7 +97,7 @@ class Cursor:
             return value
         value = 0
         for shift in range(0, 7 * _VARINT_BYTES_MAX, 7):
-            byte = self._data[self._take(1)]
+            byte = self._data[self.skip(1)]
             value |= (byte & 0x7F) << shift
             if byte < 0x80:
                 return value
@@ -99,16 +105,42 @@ class Cursor:
 
     def raw(self, size: int) -> memoryview:
         """Return the next ``size`` bytes without copying them."""
-        start = self._take(size)
-        return self._data[start : start + size]
+        start = self.skip(size)
+        return memoryview(self._data)[start : start + size]
+
+    def take(self, size: int) -> bytes:
+        """Return a copy of the next ``size`` bytes."""
+        start = self.skip(size)
+        return bytes(self._data[start : start + size])
+
+    # Nearly all lengths and counts have one byte. The next methods read these themselves, since calls cost most.
+
+    def counted(self, flexible: bool) -> int | None:
+        """Read the number of elements of an array. Returns None for a null array. Raises TooLarge."""
+        if flexible and self.position < self._size and (byte := self._data[self.position]) < 0x80:
+            count, self.position = byte - 1, self.position + 1
+        else:
+            count = self.uvarint() - 1 if flexible else self.int32()
+        if count < 0:
+            if count < -1:
+                raise Malformed(f"an array has {count} elements")
+            return None
+        self._elements_left -= count
+        if self._elements_left < 0:
+            raise TooLarge(f"the request has more than {self._elements_max} elements")
+        return count
 
     def string(self, flexible: bool) -> str | None:
         """Read a string, or None for null."""
-        length = self.uvarint() - 1 if flexible else self.int16()
-        if length < 0:
-            return None
+        if flexible and self.position < self._size and (byte := self._data[self.position]) < 0x80:
+            length, self.position = byte - 1, self.position + 1
+        else:
+            length = self.uvarint() - 1 if flexible else self.int16()
+        if length <= 0:
+            return None if length else ""
+        start = self.skip(length)
         try:
-            return str(self.raw(length), "utf-8")
+            return str(self._data[start : start + length], "utf-8")
         except UnicodeDecodeError as error:
             raise Malformed(f"a string is not UTF-8: {error.reason}") from error
 
@@ -119,16 +151,20 @@ class Cursor:
 
     def tags(self, flexible: bool) -> None:
         """Skip tagged fields: no hand-written codec needs them."""
-        if flexible and (tags := self.uvarint()):
-            for _ in range(tags):
+        if flexible and self.position < self._size and not self._data[self.position]:
+            self.position += 1
+        elif flexible:
+            for _ in range(self.uvarint()):
                 self.uvarint()
-                self._take(self.uvarint())
+                self.skip(self.uvarint())
 
 
 def uvarint(value: int) -> bytes:
     """Encode a non-negative number as a varint."""
     if 0 <= value < 0x80:
         return _ONE_BYTE[value]
+    if 0 <= value < 0x4000:
+        return _TWO_BYTES.pack(value & 0x7F | 0x80, value >> 7)
     encoded = bytearray()
     while value >= 0x80:
         encoded.append(value & 0x7F | 0x80)
@@ -152,7 +188,9 @@ def nullable_string(text: str | None, flexible: bool) -> bytes:
 
 def count(length: int, flexible: bool) -> bytes:
     """Encode the number of elements of an array."""
-    return uvarint(length + 1) if flexible else INT32.pack(length)
+    if not flexible:
+        return INT32.pack(length)
+    return _ONE_BYTE[length + 1] if 0 <= length < 0x7F else uvarint(length + 1)
 
 
 def size(length: int, flexible: bool) -> bytes:

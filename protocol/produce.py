@@ -13,7 +13,7 @@ NO_REPLICA = "has no replica on this broker"
 """The end of the message of a NOT_LEADER_OR_FOLLOWER that comes before the append, as for a new partition."""
 
 
-class ProducePartition(Message):
+class ProducePartition(Message, gc=False):
     """One record batch of ``size`` bytes for one partition."""
 
     topic_id: TopicId
@@ -36,7 +36,7 @@ class ProduceRequest(Message, tag="produce"):
     begins: bool = False
 
 
-class ProduceResult(Message):
+class ProduceResult(Message, gc=False):
     """The result for one partition.
 
     For an error about leadership, ``leader`` and ``leader_epoch`` are the current ones (KIP-951).

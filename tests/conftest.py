@@ -6,6 +6,7 @@ Tests that need a system which is not installed are skipped. With OTTLA_REQUIRE_
 import gc
 import os
 import signal
+import subprocess
 import sys
 from collections.abc import Generator, Iterator
 from pathlib import Path
@@ -22,6 +23,7 @@ from .tiers import tiers_of
 select_form()  # before anything imports the data path
 for _variable in (
     "REQUIRE_ALL",
+    "REQUIRE_COMPILED",
     "KAFKA_JARS",
     "DEBEZIUM_JARS",
     "OPENSEARCH",
@@ -107,6 +109,15 @@ def pytest_collection_finish() -> None:
     """
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(scope="session")
+def _compiled_form() -> None:
+    """Skip a test unless the processes that it starts can run compiled. With OTTLA_REQUIRE_COMPILED=1 it fails."""
+    question = "from ottla.log.compiled import WHY_INTERPRETED; print(WHY_INTERPRETED or '', end='')"
+    if reason := subprocess.check_output([sys.executable, "-c", question], text=True):  # pytest itself is interpreted
+        end = pytest.fail if compiled.is_set("TESTS_REQUIRE_COMPILED") else pytest.skip
+        end(f"the data path is not compiled: {reason}")
 
 
 @pytest.fixture(autouse=True)

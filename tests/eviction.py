@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from ottla.log.environment.storage import SystemFile
 from ottla.log.environment.system import is_resident
+from ottla.log.environment.system_file import SystemFile
 
 
 def evict(file: SystemFile, position: int = 0, size: int = 0) -> None:

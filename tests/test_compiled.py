@@ -37,7 +37,7 @@ def pack(number):
 def unpack(data, position):
     return LAYOUT.unpack_from(data, position)
 """
-EXTENSION = f"{compiled.DIRECTORY}/ottla.client.sample.so"
+EXTENSION = f"{compiled.DIRECTORY}/{compiled.LIBRARY}"
 
 
 def python(*arguments, code=0, cwd=None, **variables) -> str:
@@ -89,7 +89,8 @@ def function(data, default=NONE):
         ("BIG.unpack_from(data, SIZE)", "unpack_from_qi(data, (13))"),
         ("BIG.pack(\n1, NONE)", "pack_qi(\n1, (-1))"),
         ("lower, FLAG, TEXT, COMPUTED, data.NONE, f'{NONE}', map(Offset, data)", None),
-        ("LITTLE.pack(1, 2), BIG.pack(*data), BIG.unpack_from(data, offset=1)", None),
+        ("LITTLE.pack(1, 2)", "pack_little_qi(1, 2)"),
+        ("BIG.pack(*data), BIG.unpack_from(data, offset=1)", None),
     ],
 )
 def test_the_resolver_replaces_only_constants_and_keeps_the_lines(tmp_path, expression, resolved) -> None:
@@ -196,13 +197,21 @@ def test_a_missing_file_gives_the_interpreted_form(site: Path, name: str) -> Non
 @pytest.mark.long
 def test_foreign_extensions_or_a_partial_manifest_give_the_interpreted_form(site: Path) -> None:
     directory = site / "ottla" / compiled.DIRECTORY
-    runtime, manifest = directory / f"{compiled.RUNTIME}.so", directory / compiled.MANIFEST
+    runtime, manifest = directory / compiled.LIBRARY, directory / compiled.MANIFEST
     checksum = compiled.checksum_of(runtime)
     runtime.write_bytes(b"built for another system")
     manifest.write_text(manifest.read_text().replace(checksum, compiled.checksum_of(runtime)))
     assert form(site).startswith("py its extensions cannot be loaded")
     manifest.write_text(manifest.read_text().splitlines()[0])
     assert form(site) == "py the list of its extensions is incomplete"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kept", ["os", "ottla.log.compiled"])
+def test_a_second_import_gives_the_interpreted_form(site: Path, kept: str) -> None:
+    first = f"import sys, {kept}; before = set(sys.modules); import ottla.client.sample; "
+    first += "[sys.modules.pop(name) for name in set(sys.modules) - before]; vars(ottla).pop('client')"
+    assert form(site, first).startswith("py this process has imported Ottla before")
 
 
 @pytest.mark.long

@@ -13,6 +13,13 @@ from typing import Protocol, TypeAlias
 
 from ottla.log.environment.randomness import RandomSource
 
+
+class ExtensionBase:
+    """The first base of a compiled class must be a compiled one. So this comes before one of asyncio's protocols."""
+
+    __slots__ = ()
+
+
 # --- masks ------------------------------------------------------------------------------------------------------------
 # Masking of client frames with XOR (RFC 6455, section 5.3).
 #
@@ -157,8 +164,6 @@ _MASKED = 0x80
 _SHORT = struct.Struct(">BB")
 _MEDIUM = struct.Struct(">BBH")
 _LONG = struct.Struct(">BBQ")
-_SHORT_MASKED = struct.Struct(">BB4s")
-_MEDIUM_MASKED = struct.Struct(">BBH4s")
 _NOTHING = memoryview(b"")
 
 
@@ -219,8 +224,8 @@ def small_masked_frame(payload: bytes, key: bytes) -> bytes:
     size, masked = len(payload), bytearray(payload)
     apply_mask(key, masked)
     if size <= CONTROL_BYTES_MAX:
-        return _SHORT_MASKED.pack(_WHOLE_BINARY, _MASKED | size, key) + masked
-    return _MEDIUM_MASKED.pack(_WHOLE_BINARY, _MASKED | 126, size, key) + masked
+        return _SHORT.pack(_WHOLE_BINARY, _MASKED | size) + key + masked
+    return _MEDIUM.pack(_WHOLE_BINARY, _MASKED | 126, size) + key + masked
 
 
 class _Head:
@@ -328,23 +333,20 @@ class FrameReader:
         """
         if not self.is_idle:
             return None
-        # The number of bytes shows which header such a message would have. Bytes beyond ``size`` are old ones.
-        if not self._masked:
-            if size <= 2 + CONTROL_BYTES_MAX:
-                start, fits = 2, _SHORT.unpack_from(self._data) == (_WHOLE_BINARY, size - 2)
-            else:
-                start, fits = 4, _MEDIUM.unpack_from(self._data) == (_WHOLE_BINARY, 126, size - 4)
-            return self.scratch[start:size].tobytes() if fits and size - start <= self._max else None
-        if size <= 6 + CONTROL_BYTES_MAX:
-            first, second, key = _SHORT_MASKED.unpack_from(self._data)
-            start, fits = 6, size >= 6 and second == _MASKED + size - 6
-        else:
-            first, second, length, key = _MEDIUM_MASKED.unpack_from(self._data)
-            start, fits = 8, second == _MASKED + 126 and length == size - 8 and length <= self._max
-        if first != _WHOLE_BINARY or not fits:
+        first, second, length = _MEDIUM.unpack_from(self._data, 0)  # bytes beyond ``size`` are old ones
+        if self._masked:
+            second -= _MASKED
+        if first != _WHOLE_BINARY or not 0 <= second <= 126:
             return None
-        payload = self._data[start:size]
-        apply_mask(key, payload)
+        start = 4
+        if second < 126:
+            start, length = 2, second
+        if size != start + (KEY_BYTES if self._masked else 0) + length or length > self._max:
+            return None
+        if not self._masked:
+            return bytes(self._data[start:size])
+        payload = self._data[start + KEY_BYTES : size]
+        apply_mask(bytes(self._data[start : start + KEY_BYTES]), payload)
         return payload
 
     def feed(self, data: bytes) -> None:

@@ -17,6 +17,7 @@ from .frames import (
     SCRATCH_BYTES,
     TIGHT_READ_BYTES,
     CloseCode,
+    ExtensionBase,
     FrameError,
     FrameReader,
     MaskingKeys,
@@ -119,7 +120,7 @@ def _buffers_of(loop: asyncio.AbstractEventLoop) -> tuple[bytearray, SpareBuffer
     return buffers
 
 
-class WebSocketStream(asyncio.BufferedProtocol):
+class WebSocketStream(ExtensionBase, asyncio.BufferedProtocol):
     """One end of a WebSocket. Messages go to the caller of ``receive_bytes``, or to the callback given to ``deliver``.
 
     A peer that was silent for ``ping_interval_s`` is pinged; if it does not respond within ``pong_wait_s``, the stream
@@ -194,7 +195,11 @@ class WebSocketStream(asyncio.BufferedProtocol):
         """Send one binary message, given in parts. This never waits; see ``drain``. Raises StreamEnded."""
         if (not self._plain and self.closed) or self._transport.is_closing():
             raise StreamEnded(self.reason)
-        if len(parts) == 1 and type(payload := parts[0]) is bytes and len(payload) <= JOIN_BYTES_MAX and self.writable:
+        size = 0
+        for part in parts:
+            size += len(part)
+        if self.writable and size <= JOIN_BYTES_MAX:  # pieces of files are longer
+            payload = b"".join(parts)  # type: ignore[arg-type]
             keys = self._keys
             self._transport.write(small_frame(payload) if keys is None else small_masked_frame(payload, keys.next()))
         else:

@@ -215,17 +215,18 @@ class TlsTransport(asyncio.Transport):
         if not self._is_reading:
             return
         try:
-            self._pass_on_data()
+            # The socket does not report the rest of a record that did not fit.
+            if self._pass_on_data() and self._is_reading and self._sock.pending():
+                self._loop.call_soon(self._read)
         except Exception as error:
             self._loop.call_exception_handler({"message": "a protocol failed", "exception": error, "transport": self})
             self._lose(error)
-        if self._is_reading and self._sock.pending():
-            self._loop.call_soon(self._read)
 
-    def _pass_on_data(self) -> None:
+    def _pass_on_data(self) -> bool:
         """Pass on all records that the socket has, so that pipelined requests share their replication.
 
-        A read returns one record, and only a read that fails shows that there are no more.
+        A read returns one record, and only a read that fails shows that there are no more. Returns whether the
+        protocol's buffer was filled.
         """
         protocol = self._protocol
         is_buffered = isinstance(protocol, asyncio.BufferedProtocol)
@@ -234,7 +235,7 @@ class TlsTransport(asyncio.Transport):
         capacity, records = len(buffer), 0
         read: Callable[[int, memoryview], int] = self._sock.read  # type: ignore[assignment]  # as it is with a buffer
         try:
-            while size := read(capacity - filled, buffer[filled:]):
+            while size := read(capacity - filled, buffer[filled:] if filled else buffer):
                 filled, records = filled + size, records + 1
                 if filled == capacity or (self._until_drain and filled < RECORD_BYTES):
                     break
@@ -252,6 +253,7 @@ class TlsTransport(asyncio.Transport):
         elif not size and not self._is_closing:
             self._protocol.eof_received()
             self.close()
+        return filled == capacity
 
     # --- writing -----------------------------------------------------------------------------------------------------
 
@@ -274,6 +276,16 @@ class TlsTransport(asyncio.Transport):
 
     def write(self, data: bytes | bytearray | memoryview | FileRegion) -> None:
         """Send data, or keep it until the socket is writable."""
+        if type(data) is bytes and 0 < len(data) <= RECORD_BYTES and not (self._unsent or self._is_closing):
+            try:
+                if (sent := self._sock.send(data)) == len(data):
+                    return
+                data = data[sent:]
+            except _WOULD_BLOCK:
+                pass
+            except OSError as error:
+                self._lose(error)
+                return
         self.writelines((data,))
 
     def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview | FileRegion]) -> None:

@@ -1,41 +1,36 @@
 """Validates the records of produced batches, and encodes them as their topic demands, before they are appended.
 
 Every batch is validated if it must be recompressed, or if its topic has a rule for records: compaction needs keys, and
-some topics a schema or recent timestamps. RecordSampler selects among the other batches.
+some topics a schema or recent timestamps. The compiled form also validates every batch that is not compressed,
+since that costs little. RecordSampler selects among the other batches.
 
 A large batch would block the event loop, so it is handled in an executor, one at a time for each partition. Later
 batches of the partition wait behind it, because a partition's batches are appended in the order in which they arrive.
-
-TransactionVerifier then holds back a transactional batch until its partition is in the transaction.
 """
 
 import asyncio
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import partial
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 import structlog
 
-from ottla.log.batch.batch_format import CODEC_MASK, MAX_DECOMPRESSED_BYTES, TRANSACTIONAL_BIT
+from ottla.log.batch.batch_format import CODEC_MASK, MAX_DECOMPRESSED_BYTES
 from ottla.log.batch.compression import Compression
 from ottla.log.batch.rebuilding import recompressed
 from ottla.log.batch.records import RecordBatch
-from ottla.log.batch.validation import InvalidRecords, needs_validation, validate_records, validated_header
-from ottla.log.config import LogConfig
+from ottla.log.batch.validation import BatchRules, InvalidRecords, needs_validation, validate_records, validated_header
+from ottla.log.compiled import IS_COMPILED
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.errors import CorruptBatch, DecompressionLimitExceeded, LogError
-from ottla.log.model import ProducerEpoch, ProducerId, new_tuple
-from ottla.protocol.committed_offsets import TransactionOf
+from ottla.log.model import Buffer
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import MAX_FRAME_BYTES
-from ottla.protocol.produce import ACKS_ALL, ProduceRequest
 from ottla.raft.metadata.image import Operation, ResourceType
 
-from ..coordinator.transaction.add_partitions import AddPartitions, AddPartitionsManager, join_transaction
 from ..errors import ApiError
 from ..replication.replica import Replica
 from ..resources.memory_budget import MemoryBudget
@@ -47,8 +42,8 @@ log = structlog.get_logger(__name__)
 # --- record sampling --------------------------------------------------------------------------------------------------
 # Chooses the produced batches whose records the leader validates. No I/O.
 #
-# Kafka validates every record. In Python that costs too much under heavy load (docs/reference/performance.md), so
-# by default a node validates:
+# Kafka validates every record. Under heavy load, it costs too much to decompress every batch, or to walk over every
+# record in the interpreter (docs/reference/performance.md). So of those batches, by default a node validates:
 #
 # * every batch while that takes less than about 1 % of a core, which covers moderate traffic,
 # * the first batches of each connection, and a sample of its later ones,
@@ -133,6 +128,8 @@ class RecordSampler:
 
 ON_LOOP_BYTES_MAX = 32 << 10
 """Records of this size, after decompression, are validated and compressed in about a millisecond."""
+WALKED_BYTES_MAX = 2 << 20
+"""The compiled form walks over uncompressed records of this size in about the same time."""
 UNRESERVED_BYTES_MAX = 4 << 20
 WAITING_MAX = 10_000
 """Limit of a partition's waiting batches. Above it, producers get a retriable error."""
@@ -149,20 +146,25 @@ _CODECS: Mapping[str, Compression | None] = {
 }
 
 
-class _Prepared(NamedTuple):
+class _Prepared:
     """A batch that is ready to be appended, or the reason why it is refused.
 
     ``schemas`` lists the schemas that must be found in the registry first. ``is_faulty`` means that validation has
     found what the log would not have noticed: invalid records, or a wrong timestamp in the header.
     """
 
-    outcome: RecordBatch | ApiError
-    schemas: list[SchemaIdentifier] | None = None
-    is_faulty: bool = False
+    __slots__ = ("is_faulty", "outcome", "schemas")
+
+    def __init__(
+        self, outcome: RecordBatch | ApiError, schemas: list[SchemaIdentifier] | None = None, is_faulty: bool = False
+    ) -> None:
+        self.outcome = outcome
+        self.schemas = schemas
+        self.is_faulty = is_faulty
 
 
 class _QueuedBatch(NamedTuple):
-    batch: memoryview
+    batch: Buffer
     source: BatchSource
     is_selected: bool  # False: the sampler has not seen it yet
     then: OnValidated
@@ -192,26 +194,24 @@ class BatchValidator:
         self._sampler = RecordSampler(clock.monotonic, validates_all=validates_all)
         self._waiting: WeakKeyDictionary[Replica, deque[_QueuedBatch]] = WeakKeyDictionary()
         self._tasks: set[asyncio.Task[None]] = set()
-        self.counts = Counter({"valid": 0, "corrected": 0, "refused": 0, "skipped": 0})
+        self.counts = {"valid": 0, "corrected": 0, "refused": 0, "skipped": 0}
 
-    def admit(self, replica: Replica, batch: memoryview, source: BatchSource) -> RecordBatch | ApiError | None:
+    def admit(self, replica: Replica, data: Buffer, source: BatchSource, now_ms: int) -> RecordBatch | ApiError | None:
         """Return the batch to append, or the reason why it is refused. None means that the caller must ``defer`` it.
 
         The batch is parsed, so that the log need not do this again.
         """
         if self._tasks and replica in self._waiting:
             return None
-        parsed = _parsed(batch)
-        if parsed is not None and not self._is_selected(replica, parsed, source):
-            return parsed
-        if len(batch) > ON_LOOP_BYTES_MAX:
-            return None
-        prepared = self._prepare_on_loop(parsed or batch, replica.log.config)
+        batch, rules = _parsed(data), replica.log.rules
+        if batch is not None and not self._is_selected(replica, batch, rules, source, now_ms):
+            return batch
+        prepared = self._prepare_on_loop(data, batch, rules, now_ms)
         if prepared is None or not (prepared.schemas is None or self._schemas.knows(replica, prepared.schemas)):
             return None
         return self._count(prepared, replica, source)
 
-    def defer(self, replica: Replica, batch: memoryview, source: BatchSource, then: OnValidated) -> None:
+    def defer(self, replica: Replica, batch: Buffer, source: BatchSource, then: OnValidated) -> None:
         """Call ``then`` with the outcome of a batch that ``admit`` has just returned None for."""
         queue = self._waiting.get(replica)
         if queue is None:
@@ -225,13 +225,16 @@ class BatchValidator:
         else:
             queue.append(_QueuedBatch(batch, source, False, then))
 
-    def _is_selected(self, replica: Replica, batch: RecordBatch, source: BatchSource) -> bool:
-        config = replica.log.config
+    def _is_selected(
+        self, replica: Replica, batch: RecordBatch, rules: BatchRules, source: BatchSource, now_ms: int
+    ) -> bool:
+        if IS_COMPILED and not batch.attributes & CODEC_MASK:
+            return True
         if not replica.log.stores_as_sent and (
-            config.has_record_rules or _CODECS[config.compression_type] != batch.attributes & CODEC_MASK
+            rules.config.has_record_rules or _CODECS[rules.config.compression_type] != batch.attributes & CODEC_MASK
         ):
             return True
-        if self._sampler.selects(source, batch) or needs_validation(batch, config, self._clock.now_ms()):
+        if self._sampler.selects(source, batch) or needs_validation(batch, rules, now_ms):
             return True
         self.counts["skipped"] += 1
         return False
@@ -249,27 +252,28 @@ class BatchValidator:
 
     async def _outcome(self, replica: Replica, waiting: _QueuedBatch) -> RecordBatch | ApiError:
         batch, source, is_selected, _ = waiting
-        config = replica.log.config  # the topic's configs may have changed since the batch came
-        if not is_selected and (parsed := _parsed(batch)) and not self._is_selected(replica, parsed, source):
+        rules = replica.log.rules  # the topic's configs may have changed since the batch came
+        parsed, now_ms = _parsed(batch), self._clock.now_ms()
+        if not is_selected and parsed is not None and not self._is_selected(replica, parsed, rules, source, now_ms):
             return parsed
-        prepared = self._prepare_on_loop(batch, config) if len(batch) <= ON_LOOP_BYTES_MAX else None
+        prepared = self._prepare_on_loop(batch, parsed, rules, now_ms)
         if prepared is None:
-            prepared = await self._prepare_in_executor(batch, config)
+            prepared = await self._prepare_in_executor(batch, rules)
         if prepared.schemas is not None and (refused := await self._schemas.check(replica, prepared.schemas)):
             return refused
         return self._count(prepared, replica, source)
 
-    async def _prepare_in_executor(self, batch: memoryview, config: LogConfig) -> _Prepared:
+    async def _prepare_in_executor(self, batch: Buffer, rules: BatchRules) -> _Prepared:
         """Each thread may decompress a few megabytes. More than that needs a reservation."""
         now_ms = self._clock.now_ms()
         if self._memory is None:
-            return await self._run_blocking(lambda: self._prepare_large(batch, config, now_ms))
+            return await self._run_blocking(lambda: self._prepare_large(batch, rules, now_ms))
         with suppress(DecompressionLimitExceeded):
             unreserved = max(len(batch), UNRESERVED_BYTES_MAX)
-            return await self._run_blocking(lambda: self._prepare(batch, config, now_ms, unreserved))
+            return await self._run_blocking(lambda: self._prepare(batch, rules, now_ms, unreserved))
         with self._memory.reservation("decompression") as reservation:
             await reservation.acquire(2 * max(RecordBatch.parse(batch).decompressed_bytes_max(), unreserved))
-            return await self._run_blocking(lambda: self._prepare_large(batch, config, now_ms))
+            return await self._run_blocking(lambda: self._prepare_large(batch, rules, now_ms))
 
     def _count(self, prepared: _Prepared, replica: Replica, source: BatchSource) -> RecordBatch | ApiError:
         outcome = prepared.outcome
@@ -280,31 +284,40 @@ class BatchValidator:
             self._sampler.note_faulty(source, str(replica.name), problem)
         return outcome
 
-    def _prepare_on_loop(self, batch: memoryview | RecordBatch, config: LogConfig) -> _Prepared | None:
-        """Return None if the decompressed records are too large for the event loop."""
+    def _prepare_on_loop(
+        self, data: Buffer, batch: RecordBatch | None, rules: BatchRules, now_ms: int
+    ) -> _Prepared | None:
+        """Return None if the records, or the decompressed ones, are too large for the event loop."""
+        max_bytes = ON_LOOP_BYTES_MAX
+        if len(data) > max_bytes:
+            max_bytes = WALKED_BYTES_MAX
+            is_only_walked = batch is not None and not batch.attributes & CODEC_MASK and not rules.needs_more
+            if not (IS_COMPILED and is_only_walked and len(data) <= max_bytes):
+                return None
         try:
-            return self._prepare(batch, config, self._clock.now_ms(), ON_LOOP_BYTES_MAX)
+            return self._prepare(data if batch is None else batch, rules, now_ms, max_bytes)
         except DecompressionLimitExceeded:
             return None
 
-    def _prepare_large(self, batch: memoryview, config: LogConfig, now_ms: int) -> _Prepared:
+    def _prepare_large(self, batch: Buffer, rules: BatchRules, now_ms: int) -> _Prepared:
         try:
-            return self._prepare(batch, config, now_ms, MAX_DECOMPRESSED_BYTES)
+            return self._prepare(batch, rules, now_ms, MAX_DECOMPRESSED_BYTES)
         except DecompressionLimitExceeded:
             message = f"the records have more than {MAX_DECOMPRESSED_BYTES} bytes uncompressed; send smaller batches"
             return _Prepared(ApiError(ErrorCode.MESSAGE_TOO_LARGE, message), is_faulty=True)
 
-    def _prepare(self, data: memoryview | RecordBatch, config: LogConfig, now_ms: int, max_bytes: int) -> _Prepared:
+    def _prepare(self, data: Buffer | RecordBatch, rules: BatchRules, now_ms: int, max_bytes: int) -> _Prepared:
         """Validate and encode a batch. Changes no state, so any thread may call it."""
-        codec = _CODECS[config.compression_type]
+        schemas, config = None, rules.config
         try:
-            batch = validated_header(data, config.max_message_bytes)
+            batch = validated_header(data, rules.max_message_bytes)
         except LogError as error:
             return _Prepared(ApiError(ErrorCode.named(error.code), str(error)))
         try:
-            stored = checked = validate_records(batch, config, now_ms, max_bytes)
-            schemas = named_in(memoryview(stored), config) if config.checks_schemas else None
-            if codec is not None:
+            stored = checked = validate_records(batch, rules, now_ms, max_bytes)
+            if rules.needs_more and config.checks_schemas:
+                schemas = named_in(memoryview(stored), config)
+            if rules.needs_more and (codec := _CODECS[config.compression_type]) is not None:
                 stored = recompressed(memoryview(stored), codec, config.compression_level)
         except DecompressionLimitExceeded:
             raise
@@ -315,103 +328,14 @@ class BatchValidator:
             message = f"the batch has {len(stored)} bytes in the topic's codec, which is more than frame.bytes.max"
             return _Prepared(ApiError(ErrorCode.MESSAGE_TOO_LARGE, message))
         ready = batch if stored is batch.buffer else RecordBatch.parse(stored)
-        return new_tuple(_Prepared, (ready, schemas, checked is not batch.buffer))
+        return _Prepared(ready, schemas, checked is not batch.buffer)
 
 
-def _parsed(data: memoryview) -> RecordBatch | None:
+def _parsed(data: Buffer) -> RecordBatch | None:
     """Return None unless ``data`` is exactly one batch. Validation finds the reason then."""
     try:
-        batch = RecordBatch.parse_header(data)
+        batch = RecordBatch(data, 0)
     except CorruptBatch:
         return None
     batch.buffer = data
     return batch if batch.size_bytes == len(data) else None
-
-
-# --- transaction verification -----------------------------------------------------------------------------------------
-# Admits transactional batches once the coordinator has their partition in the transaction (KIP-890).
-#
-# At most one request goes to the coordinator for each partition of a transaction. Later batches of the producer wait
-# behind the first one, and those of other producers do not.
-
-_LOW_ATTRIBUTES = 22  # position of the byte with the flags of a batch
-
-OnVerified = Callable[[ApiError | None], None]
-
-
-class _PendingVerification(NamedTuple):
-    request: ProduceRequest
-    epoch: ProducerEpoch
-    then: OnVerified
-
-
-class TransactionVerifier:
-    """Verifies the transactional batches for this broker's partitions."""
-
-    def __init__(self, join: AddPartitions) -> None:
-        self._join = join
-        self._shared = AddPartitionsManager(join)
-        self._queues: dict[tuple[Replica, ProducerId], deque[_PendingVerification]] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
-
-    @staticmethod
-    def concerns(batch: memoryview) -> bool:
-        """Return whether a batch belongs to a transaction."""
-        return len(batch) > _LOW_ATTRIBUTES and batch[_LOW_ATTRIBUTES] & TRANSACTIONAL_BIT != 0
-
-    def admit(self, request: ProduceRequest, replica: Replica, batch: memoryview, then: OnVerified) -> None:
-        """Call ``then`` when the batch can be appended, perhaps at once, or with the reason why it never can."""
-        producer, epoch = _producer_of(batch)
-        if producer is None or epoch is None:
-            then(None)  # the log refuses it with a better reason
-            return
-        if request.acks != ACKS_ALL:
-            # Otherwise a commit could include a record that only one replica had.
-            then(ApiError(ErrorCode.INVALID_REQUIRED_ACKS, "records of a transaction need acks=all"))
-            return
-        queue = self._queues.get((replica, producer))
-        if queue is None and self._is_joined(request, replica, producer, epoch):
-            then(None)
-            return
-        if queue is None:
-            queue = self._queues[replica, producer] = deque()
-            task = asyncio.create_task(self._drain(replica, producer, queue), name=f"join-{replica.name}")
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
-        queue.append(_PendingVerification(request, epoch, then))
-
-    def _is_joined(self, request: ProduceRequest, replica: Replica, producer: ProducerId, epoch: ProducerEpoch) -> bool:
-        if replica.log.is_in_transaction(producer, epoch):
-            return True
-        return request.begins and self._shared.use(replica, producer, epoch)
-
-    async def _drain(self, replica: Replica, producer: ProducerId, queue: deque[_PendingVerification]) -> None:
-        try:
-            while queue:
-                refused = await self._admit(replica, producer, queue[0])
-                queue.popleft().then(refused)
-        finally:  # when the node stops too, every waiting producer gets a response
-            del self._queues[replica, producer]
-            for waiting in queue:
-                waiting.then(
-                    ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} is no longer served by this broker")
-                )
-
-    async def _admit(self, replica: Replica, producer: ProducerId, waiting: _PendingVerification) -> ApiError | None:
-        """Return None in the step in which the batch may be appended, or why it may not."""
-        request = waiting.request
-        transaction = TransactionOf(request.transactional_id, producer, waiting.epoch, begins=request.begins)
-        join = partial(self._shared.join, replica) if request.begins else self._join
-        try:
-            await join_transaction(join, replica, transaction, retry=ErrorCode.NOT_ENOUGH_REPLICAS)
-        except ApiError as refused:
-            return refused
-        return None
-
-
-def _producer_of(batch: memoryview) -> tuple[ProducerId | None, ProducerEpoch | None]:
-    try:
-        header = RecordBatch.parse_header(batch)
-    except LogError:
-        return None, None
-    return header.producer_id, header.producer_epoch

@@ -1,6 +1,7 @@
 """Passes each typed request to its handler. Both listeners, HTTP and Kafka, call only this module."""
 
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 import structlog
@@ -56,7 +57,6 @@ from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 from ottla.protocol.scrub import ScrubRequest, ScrubResponse
 from ottla.protocol.security.requests import SecurityRequest
 from ottla.protocol.transactions import HangingRequest, ListTransactionsRequest, TransactionRequest
-from ottla.wire.deadlines import Deadlines
 
 from ..metrics.clients import ConnectedClients
 from ..metrics.node_metrics import Metrics
@@ -67,7 +67,7 @@ from ..security.audit import SecurityLog
 from ..security.quotas import QuotaManager
 from ..settings import Settings
 from .backups import BackupApi
-from .batch_validator import BatchSource, BatchValidator, TransactionVerifier
+from .batch_validator import BatchSource, BatchValidator
 from .configs import ConfigsApi
 from .feature_levels import FeatureLevelsApi
 from .fetch import Authorize, ConsumerReads, FetchOutput, LongPolls, fetch
@@ -77,11 +77,12 @@ from .list_offsets import list_offsets_when_open
 from .log_directories import LogDirectoriesApi
 from .metadata import MetadataApi
 from .partitions import PartitionsApi, delete_records, replicas_response
-from .produce import DelayedProduce, PendingProduce, begin_fast
+from .produce import DelayedProduce, ProduceContext
 from .schema_validator import SchemaValidator
 from .security.handlers import SecurityApi
 from .share import ShareApi
 from .topics import TopicsApi
+from .transaction_verifier import TransactionVerifier
 from .transactions import ProducerIdManager, TransactionsApi
 
 if TYPE_CHECKING:
@@ -146,7 +147,7 @@ class Api:
         self._metrics = metrics
         self.request_metrics = metrics.by_request
         self.request_metrics.topic_name = self._topic_name
-        self._validator = BatchValidator(
+        validator = BatchValidator(
             manager.run_blocking,
             SchemaValidator(lambda request: self.schemas(request), self.now_s),
             manager.clock,
@@ -154,9 +155,8 @@ class Api:
             batch_bytes_max=settings.frame_bytes_max,
             memory=memory,
         )
-        metrics.validated_batches = self._validator.counts
-        self._transaction_verifier = TransactionVerifier(transactions.join)
-        self._deadlines = Deadlines()
+        metrics.validated_batches = validator.counts
+        self.produces = ProduceContext(manager, validator, metrics, TransactionVerifier(transactions.join))
         self.new_partitions = self.reads.new_partitions
         self.polls = LongPolls()  # for listeners without their own LongPolls
 
@@ -178,49 +178,13 @@ class Api:
     # --- Produce and Fetch: the hot paths ----------------------------------------------------------------------------
 
     def begin_produce(
-        self,
-        request: ProduceRequest,
-        batches: list[memoryview],
-        source: BatchSource,
-        *,
-        may_be_forgotten: bool = False,
-        by_node: bool = False,
+        self, request: ProduceRequest, batches: list[memoryview], source: BatchSource, *, by_node: bool = False
     ) -> DelayedProduce:
-        """Append all batches that can be appended now, in order. ``batches`` has one for each partition."""
-        if len(batches) == 1:
-            fast = begin_fast(self._manager, self._validator, request, batches[0], source, may_be_forgotten)
-            if fast is not None:
-                self._metrics.bytes_in += len(batches[0])
-                return fast
-        self._metrics.bytes_in += sum(map(len, batches))
-        pending = PendingProduce(
-            self._manager,
-            self._validator,
-            request,
-            source,
-            transactions=self._transaction_verifier,
-            may_be_forgotten=may_be_forgotten,
-            by_node=by_node,
-        )
-        pending.append(batches)
+        """Append all batches of the SDK that can be appended now, in order. ``batches`` has one for each partition."""
+        pending = DelayedProduce(self.produces, request, source, False, by_node)
+        for index, target in enumerate(request.partitions):
+            pending.append(target.topic_id, target.partition, batches[index])
         return pending
-
-    def begin_fast_produce(
-        self, request: ProduceRequest, batch: memoryview, source: BatchSource, *, may_be_forgotten: bool
-    ) -> DelayedProduce | None:
-        """Do the same as ``begin_produce`` if the request qualifies for the fast path. Otherwise return None."""
-        fast = begin_fast(self._manager, self._validator, request, batch, source, may_be_forgotten)
-        if fast is not None:
-            self._metrics.bytes_in += len(batch)
-        return fast
-
-    def when_produced(self, pending: DelayedProduce, on_done: Callable[[ProduceResponse], None]) -> None:
-        """Call ``on_done`` with the response once it is known; see ``DelayedProduce.when_done``."""
-        pending.when_done(on_done, self._deadlines)
-
-    def finish_produce(self, pending: DelayedProduce) -> Awaitable[ProduceResponse]:
-        """Wait for the response of a produce request and return it."""
-        return pending.response(self._deadlines)
 
     def note_unacknowledged(self, source: BatchSource, response: ProduceResponse) -> None:
         """Log the first refused batch of each connection with acks=0."""
@@ -239,14 +203,13 @@ class Api:
         self, request: OffsetCommitRequest, on_response: Callable[[OffsetCommitResponse], None]
     ) -> DelayedCommit | None:
         """Handle a commit without a task, or return None; see ``GroupsApi.begin_commit``."""
-        now_s = self._manager.clock.monotonic
-        started_s = now_s()
+        return self._groups.begin_commit(request, partial(self._committed, on_response, self.now_s()))
 
-        def respond(response: OffsetCommitResponse) -> None:
-            self._metrics.answered("offset_commit", now_s() - started_s)
-            on_response(response)
-
-        return self._groups.begin_commit(request, respond)
+    def _committed(
+        self, on_response: Callable[[OffsetCommitResponse], None], started_s: float, response: OffsetCommitResponse
+    ) -> None:
+        self._metrics.answered("offset_commit", self.now_s() - started_s)
+        on_response(response)
 
     # --- all requests ------------------------------------------------------------------------------------------------
 

@@ -27,7 +27,7 @@ Invariants:
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Collection, Hashable, Iterable
+from collections.abc import Callable, Collection, Hashable
 from typing import Any, TypeAlias
 
 from msgspec.structs import replace
@@ -51,9 +51,10 @@ from ottla.wire.deadlines import Deadlines
 
 from ..errors import ApiError
 from ..metrics.node_metrics import Metrics
-from ..metrics.request_metrics import current_timing
+from ..metrics.request_timing import current_timing
 from ..replication.replica import PartitionRead, Replica, read, read_as_follower, read_replica
 from ..replication.replica_manager import ReplicaManager
+from ..replication.replica_roles import PartitionLeader
 from ..replication.replica_session import RESPONSE_BYTES_MAX
 from ..resources.memory_budget import MemoryBudget
 from .fetch_session import FetchSession, FetchSessionCache, RefusedTopics, SessionPartition
@@ -137,20 +138,22 @@ class ConsumerReads:
         fetch, refused = entry.fetch, entry.session.refused
         if refused and (reason := refused.get(entry.topic)) is not None:
             return FetchResult(fetch.topic_id, fetch.partition, reason.error, message=str(reason)), b""
-        try:
-            replica = self.manager.require(fetch.topic_id, fetch.partition)
-        except ApiError as error:
-            return self._without_replica(fetch, error), b""
-        if replica is not entry.replica:
+        replica = entry.replica
+        # A replica gives up its role before it is removed, so one that leads need not be looked up again.
+        if replica is None or replica.leader is None or replica.topic_id != fetch.topic_id:
+            try:
+                replica = self.manager.require(fetch.topic_id, fetch.partition)
+            except ApiError as error:
+                return self._without_replica(fetch, error), b""
             if entry.replica is not None:
                 entry.replica.unwatch(entry)
             entry.replica = replica
         replica.watch_once(entry)
         if request.rack:
             return self._read_in_rack(replica, fetch, budget, request)
-        if shared is None or fetch.damaged:
-            return read(replica, fetch, budget, committed=request.committed, skips_empty=request.skips_empty)
-        return _read_shared(replica, fetch, budget, request, shared)
+        if shared is None or fetch.damaged or replica.leader is None:
+            return read(replica, fetch, budget, request.committed, request.skips_empty)
+        return _read_shared(replica, replica.leader, fetch, budget, request, shared)
 
     def _without_replica(self, fetch: FetchPartition, error: ApiError) -> FetchResult:
         leader, epoch = self.manager.leader_of(fetch.topic_id, fetch.partition)
@@ -163,28 +166,34 @@ class ConsumerReads:
     ) -> PartitionRead:
         committed, skips_empty = request.committed, request.skips_empty
         if replica.leader is None:
-            return read_as_follower(replica, fetch, budget, committed=committed, skips_empty=skips_empty)
+            return read_as_follower(replica, fetch, budget, committed, skips_empty)
         near = read_replica(replica.leader, self.manager.image, Offset(fetch.fetch_offset), request.rack)
-        result, data = read(replica, fetch, budget if near is None else 0, committed=committed, skips_empty=skips_empty)
+        result, data = read(replica, fetch, budget if near is None else 0, committed, skips_empty)
         if near is not None and not result.error and result.diverging is None:
             result.preferred_read_replica = near
         return result, data
 
 
 def _read_shared(
-    replica: Replica, fetch: FetchPartition, budget: int, request: FetchRequest, shared: SharedReads
+    replica: Replica,
+    leader: PartitionLeader,
+    fetch: FetchPartition,
+    budget: int,
+    request: FetchRequest,
+    shared: SharedReads,
 ) -> PartitionRead:
     """Return the batches that another fetch has read at the same position, or read them.
 
     Large batches stay in their file, so there is nothing to share.
     """
-    position = fetch.fetch_offset, fetch.current_leader_epoch, fetch.last_fetched_epoch, min(budget, fetch.max_bytes)
-    key = replica.leader, replica.high_watermark, position, request.committed, request.skips_empty
+    size = budget if budget < fetch.max_bytes else fetch.max_bytes
+    position = fetch.fetch_offset, fetch.current_leader_epoch, fetch.last_fetched_epoch, size
+    key = leader, leader.high_watermark, position, request.committed, request.skips_empty
     found: PartitionRead | None = shared.get(key)
     if found is not None:
         replica.traffic.reads += 1
         return found
-    found = read(replica, fetch, budget, committed=request.committed, skips_empty=request.skips_empty)
+    found = read(replica, fetch, budget, request.committed, request.skips_empty)
     if found[0].size and isinstance(found[1], bytes):
         shared[key] = found
     return found
@@ -220,7 +229,7 @@ class LongPolls:
         self.ended = False
         self.deadlines = Deadlines()
         self.shared: SharedReads | None = None  # set while several woken fetches continue
-        self._waiting: dict[LongPoll, None] = {}  # in order, so that simulations repeat
+        self.waiting: dict[LongPoll, None] = {}  # in order, so that simulations repeat
         self._woken: list[LongPoll] = []
 
     def end(self) -> None:
@@ -230,16 +239,8 @@ class LongPolls:
 
     def respond_now(self) -> None:
         """Complete all waiting fetches with the data that is available."""
-        for poll in self._waiting:
+        for poll in self.waiting:
             poll.expire()
-
-    def add(self, poll: "LongPoll") -> None:
-        """Add a waiting fetch."""
-        self._waiting[poll] = None
-
-    def remove(self, poll: "LongPoll") -> None:
-        """Remove a fetch that does not wait any more."""
-        self._waiting.pop(poll, None)
 
     def wake(self, poll: "LongPoll") -> None:
         """Continue a fetch in the next pass of the event loop, since a replica may be in the middle of a step."""
@@ -258,10 +259,10 @@ class LongPolls:
 
 
 class LongPoll:
-    """One fetch. ``begin`` starts it; if ``is_done`` is false afterwards, set ``on_done``, which must not raise.
+    """The fetches of a session, one at a time. If ``is_done`` is false after ``begin``, set ``on_done``.
 
-    The partitions are those of ``session``, and only the limits and options of ``request`` are used. ``order`` is the
-    order of a full request. ``local_s`` and ``queue_s`` are the times of its later reads, and of its waits for them.
+    That callback gets this object, and must not raise. ``local_s`` and ``queue_s`` are the times of a fetch's later
+    reads, and of its waits for them. No fetch may follow ``forget``.
     """
 
     __slots__ = (
@@ -272,70 +273,69 @@ class LongPoll:
     )
 
     def __init__(
-        self,
-        reader: ConsumerReads,
-        polls: LongPolls,
-        session: FetchSession,
-        request: FetchRequest,
-        authorize: Authorize | None = None,
-        order: Iterable[SessionPartition] | None = None,
+        self, reader: ConsumerReads, polls: LongPolls, session: FetchSession, authorize: Authorize | None = None
     ) -> None:
         self._reader = reader
         self._polls = polls
         self._session = session
-        self._request = request
         self._authorize = authorize
-        self._order = order
-        self._image: MetadataImage | None = None  # by which the session was authorized
+        self._image: MetadataImage | None = None  # by which this fetch was authorized
         self._reads: dict[SessionPartition, PartitionRead] = {}  # the last one of each partition
         self._unread: list[SessionPartition] = []  # the rest of the current read
         self._budget = self._size = 0  # of the current read
         self._is_urgent = self._is_loading = False  # the same
-        self._may_await_load = not polls.ended
         self._is_extended = False  # the deadline is that for loads
-        # Kafka's consumers close their session with a request that has no partitions, or no minimum.
-        self._is_over = polls.ended or not (request.max_wait_ms and request.min_bytes and session.size)
         self._is_scheduled = False  # it will continue without another wake-up
         self._is_stale = False  # it was woken since the current read began
         self._has_awaited_logs = False
         self._waiting_for: asyncio.Future[Any] | None = None  # the pacer, or logs that are being opened
         self._deadline = 0
         self._failure: Exception | None = None
-        self.is_done = False
-        self.on_done: Callable[[], None] | None = None
-        self.local_s = self.queue_s = 0.0
+        self.on_done: Callable[[LongPoll], None] | None = None
 
-    def begin(self) -> None:
-        """Read the dirty partitions, and wait for more if the fetch is not complete."""
-        self._session.set_options(self._request)
-        self._session.on_dirty = self.wake
+    def begin(self, request: FetchRequest, order: list[SessionPartition] | None = None) -> None:
+        """Read the dirty partitions, and wait for more if the fetch is not complete.
+
+        Only the limits and options of ``request`` are used. ``order`` has the partitions of a full request.
+        """
+        session, polls = self._session, self._polls
+        self._request, self._order = request, order
+        self.is_done = self._is_scheduled = self._is_extended = self._has_awaited_logs = False
+        self.local_s = self.queue_s = 0.0
+        self._may_await_load = not polls.ended
+        # Kafka's consumers close their session with a request that has no partitions, or no minimum.
+        self._is_over = polls.ended or not (request.max_wait_ms and request.min_bytes and session.size)
+        session.set_options(request)
+        session.on_dirty = self.wake
         try:
-            self._continue()
+            self._authorize_session()
+            if session.dirty or self._is_over:
+                self._continue(False)
         except BaseException:
-            self.cancel()
+            self.forget()
             raise
         if not self.is_done:
             if not self._is_extended:
-                wait_s = min(self._request.max_wait_ms / 1000, WAIT_S_MAX)
-                self._deadline = self._polls.deadlines.add(wait_s, self._end_wait)
-            self._polls.add(self)
+                wait_s = request.max_wait_ms / 1000
+                self._deadline = polls.deadlines.add(wait_s if wait_s < WAIT_S_MAX else WAIT_S_MAX, self._end_wait)
+            polls.waiting[self] = None
 
     async def wait(self) -> None:
         """Wait until the fetch is done, for a caller that has a task."""
         if self.is_done:
             return
         done = asyncio.Event()
-        self.on_done = done.set
+        self.on_done = lambda _: done.set()
         try:
             await done.wait()
         except asyncio.CancelledError:
-            self.cancel()
+            self.forget()
             raise
         if (timing := current_timing()) is not None:
             timing.local_s += self.local_s
             timing.queue_s += self.queue_s
 
-    def cancel(self) -> None:
+    def forget(self) -> None:
         """Give up the fetch. Its session ends, because the client will not get this response."""
         self._end()
         self._session.on_dirty = None
@@ -367,18 +367,18 @@ class LongPoll:
             self._continue(has_turn)
         except Exception as error:  # a bug; it must not stop the other fetches of this pass
             self._failure = error
-            self.cancel()
+            self.forget()
         self.local_s += self._reader.now_s() - started_s
         if self.on_done is None and on_done is not None:  # it has ended
-            on_done()
+            on_done(self)
 
-    def _continue(self, has_turn: bool = False) -> None:
+    def _continue(self, has_turn: bool) -> None:
         reader, self._is_scheduled = self._reader, True
         if reader.pacer.is_busy and not has_turn:
             self._wait_for_turn()
             return
-        if not self._unread or self._image is not reader.manager.image:
-            self._start_read()
+        if self._image is not reader.manager.image:
+            self._authorize_session()
         self._read_turn()
         if self._unread:
             self._polls.wake(self)
@@ -411,28 +411,28 @@ class LongPoll:
         self._waiting_for = self._reader.pacer.wait()
         self._waiting_for.add_done_callback(on_turn)
 
-    def _start_read(self) -> None:
-        """Begin to read the dirty partitions. A read in turns begins again if the client has lost a permission."""
-        session, reader = self._session, self._reader
-        if self._image is not reader.manager.image:
-            self._image = reader.manager.image
-            refused = {} if self._authorize is None else self._authorize(session.topics)
-            if self._unread and refused.keys() == session.refused.keys():
-                return
+    def _authorize_session(self) -> None:
+        """Apply the newest ACLs. A read in turns begins again if the client has gained or lost a permission."""
+        session = self._session
+        self._image = image = self._reader.manager.image
+        refused = {} if self._authorize is None or image.security.mode == "open" else self._authorize(session.topics)
+        if refused or session.refused:
+            if refused.keys() != session.refused.keys():
+                self._unread = []
             session.refused = refused
-            if refused:
-                session.mark_dirty(refused)
-        dirty = session.dirty
-        self._unread = list(dirty if self._order is None or len(dirty) < 2 else filter(dirty.__contains__, self._order))
-        self._budget = min(self._request.max_bytes, reader.pacer.response_bytes_max(), RESPONSE_BYTES_MAX)
-        self._size, self._is_urgent, self._is_stale, self._is_loading = 0, False, False, False
+            session.mark_dirty(refused)
 
     def _read_turn(self) -> None:
-        turn, self._unread = self._unread[:TURN], self._unread[TURN:]
+        """Read the next TURN partitions of the current read, or begin another one with all dirty partitions."""
+        reader, request, dirty, turn = self._reader, self._request, self._session.dirty, self._unread
         if not turn:
-            return
-        reader, request, dirty, before = self._reader, self._request, self._session.dirty, self._size
-        shared = self._polls.shared
+            turn = [*dirty] if self._order is None or len(dirty) < 2 else [*filter(dirty.__contains__, self._order)]
+            self._budget = min(request.max_bytes, reader.pacer.response_bytes_max(), RESPONSE_BYTES_MAX)
+            self._size = 0
+            self._is_urgent = self._is_stale = self._is_loading = False
+        if len(turn) > TURN or self._unread:
+            turn, self._unread = turn[:TURN], turn[TURN:]
+        shared, before = self._polls.shared, self._size
         for entry in turn:
             budget = self._budget - self._size
             try:
@@ -444,9 +444,11 @@ class LongPoll:
             if self._size and found[0].size > budget:
                 found = reader.read(entry, 0, request, None)  # a larger batch needs a response of its own
             self._reads[entry] = found
-            result = found[0]
+            result, entry.read_to = found[0], -1
             if result.size:
                 self._size += result.size
+                if not request.rack:  # the replica to read from depends on the position
+                    entry.read_to, entry.read_epoch = _readable_end(result, request), result.leader_epoch
             elif _is_urgent(result):
                 self._is_urgent = True
             elif entry.fetch.fetch_offset >= _readable_end(result, request) and not result.error:
@@ -486,15 +488,17 @@ class LongPoll:
         return True
 
     def _end(self) -> None:
-        self.is_done, self.on_done = True, None
+        self.is_done, self.on_done, self._image = True, None, None
         if self._deadline:
             self._polls.deadlines.discard(self._deadline)
-            self._polls.remove(self)
+            self._polls.waiting.pop(self, None)
+            self._deadline = 0
         if self._waiting_for is not None:
             self._waiting_for.cancel()
+            self._waiting_for = None
         self._session.on_dirty = _nothing  # it stays in use until its results are taken
 
-    def results(self, *, changed_only: bool) -> dict[SessionPartition, PartitionRead]:
+    def results(self, changed_only: bool) -> dict[SessionPartition, PartitionRead]:
         """Return the partitions that were read, and note them as sent. Call this once, when the fetch is done.
 
         With ``changed_only``, those are left out that have no records, no error and the same offsets as last time.
@@ -558,8 +562,8 @@ async def fetch(
             return FetchResponse(()), []
     elif sessions is not None and request.session_epoch == INITIAL_EPOCH and reader.sessions.retain(session):
         reader.sessions.assign_id(session, sessions)
-    poll = LongPoll(reader, polls, session, request, authorize)
-    poll.begin()
+    poll = LongPoll(reader, polls, session, authorize)
+    poll.begin(request)
     await poll.wait()
     found = poll.results(changed_only=not is_full)
     reads = [_take(found, entry) for entry in entries] if is_full else found.values()

@@ -9,6 +9,9 @@ A partition of a session is *dirty* or *clean*, and only dirty ones are read:
     dirty   it is new, its position or its replica has changed, or its last read had records or an error
     clean   another read would return no records, and the same offsets as the last one
 
+A consumer that has got everything continues at the end of what it got. If the replica has not changed meanwhile, that
+position makes the partition clean without a read.
+
 Invariants:
 
 * A clean partition watches its replica. The first change makes it dirty and ends the watch, so a session that nobody
@@ -20,7 +23,7 @@ Invariants:
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeAlias
 
-from ottla.log.model import Offset, TopicId
+from ottla.log.model import LeaderEpoch, Offset, TopicId
 from ottla.protocol.fetch import FINAL_EPOCH, FetchPartition, FetchRequest, next_epoch
 
 from ..errors import ApiError
@@ -41,7 +44,17 @@ EVICTION_S = 120.0
 class SessionPartition:
     """One partition of a session. ``encoded_request`` and ``encoded_result`` belong to the Kafka listener."""
 
-    __slots__ = ("encoded_request", "encoded_result", "fetch", "replica", "sent", "session", "topic")
+    __slots__ = (
+        "encoded_request",
+        "encoded_result",
+        "fetch",
+        "read_epoch",
+        "read_to",
+        "replica",
+        "sent",
+        "session",
+        "topic",
+    )
 
     def __init__(self, session: "FetchSession", topic: TopicKey, fetch: FetchPartition) -> None:
         self.session = session
@@ -50,12 +63,24 @@ class SessionPartition:
         self.replica: Replica | None = None  # of the last read
         # High watermark, last stable offset and log start offset in the last response. None: none yet, or an error.
         self.sent: tuple[Offset | None, Offset | None, Offset | None] | None = None
+        # The readable end and the leader epoch at the last read of records. -1: the replica has changed since.
+        self.read_to = -1
+        self.read_epoch: LeaderEpoch | None = None
         self.encoded_request = b""
         self.encoded_result: bytes | None = None
 
+    def is_at_end(self) -> bool:
+        """Return whether the position is the readable end of the last read, in the same leader epoch."""
+        fetch, epoch = self.fetch, self.read_epoch
+        return (
+            0 <= self.read_to == fetch.fetch_offset
+            and fetch.current_leader_epoch in (None, epoch)
+            and fetch.last_fetched_epoch in (None, epoch)
+        )
+
     def readable(self, replica: Replica) -> None:
         """Mark the partition as dirty, and wake the request that waits."""
-        session = self.session
+        session, self.read_to = self.session, -1
         session.dirty[self] = None
         if session.on_dirty is not None:
             session.on_dirty()
@@ -76,10 +101,10 @@ class FetchSession:
         self.used_s = 0.0
         self.cached_size = 0  # as the cache has counted it; 0 if it is not cached
         self.owner: dict[int, FetchSession] = {}  # the sessions of its connection, by id
-        self._options: tuple[str, bool] | None = None
+        self._rack, self._is_committed = "", False  # how the last request has read
 
-    def put(self, topic: TopicKey, fetch: FetchPartition) -> SessionPartition:
-        """Add a partition, or change its position."""
+    def put(self, topic: TopicKey, fetch: FetchPartition, needs_result: bool = True) -> SessionPartition:
+        """Add a partition, or change its position. Unless it ``needs_result`` in the response, it may become clean."""
         partitions = self.topics.get(topic)
         if partitions is None:
             partitions = self.topics[topic] = {}
@@ -90,7 +115,10 @@ class FetchSession:
             self.size += 1
         else:
             entry.fetch = fetch
-        self.dirty[entry] = None
+        if needs_result or not entry.is_at_end():
+            self.dirty[entry] = None
+        else:
+            self.dirty.pop(entry, None)
         return entry
 
     def forget(self, topic: TopicKey, partition: int) -> None:
@@ -117,11 +145,9 @@ class FetchSession:
 
     def set_options(self, request: FetchRequest) -> None:
         """Mark all partitions as dirty if this request reads them in another way than the last one."""
-        options = request.rack, request.committed
-        if options != self._options:
-            if self._options is not None:
-                self.mark_dirty(self.topics)
-            self._options = options
+        if request.rack != self._rack or request.committed != self._is_committed:
+            self._rack, self._is_committed = request.rack, request.committed
+            self.mark_dirty(self.topics)
 
     def mark_dirty(self, topics: Iterable[TopicKey]) -> None:
         """Have all partitions of these topics read again."""

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from functools import partial
 from itertools import islice
 from typing import Any, TypeVar
 
@@ -79,7 +78,6 @@ from ..coordinator.group.share.service import ShareService
 from ..coordinator.group.share.state import ShareGroupState
 from ..coordinator.group.streams.internal_topics import SendCreateTopic, create_missing
 from ..coordinator.group.streams.state import StreamsGroupState
-from ..coordinator.runtime import Future
 from ..coordinator.transaction.add_partitions import AddPartitions, join_transaction
 from ..errors import ApiError
 from ..peers.controller_channel import ControllerUnavailable
@@ -139,27 +137,28 @@ T = TypeVar("T")
 
 
 class DelayedCommit:
-    """A commit on the fast path that waits for its response."""
+    """A commit without a task. It takes the place of a future, so that its response needs no pass of the event loop."""
 
-    __slots__ = ("_future", "_on_response", "_shard")
+    __slots__ = ("_on_response", "_shard")
 
-    def __init__(
-        self, shard: GroupCoordinatorContext, future: Future, on_response: Callable[[OffsetCommitResponse], None]
-    ) -> None:
-        self._shard, self._on_response = shard, on_response
-        self._future: Future | None = future
-        future.add_done_callback(self._respond)
+    def __init__(self, shard: GroupCoordinatorContext, on_response: Callable[[OffsetCommitResponse], None]) -> None:
+        self._shard = shard
+        self._on_response: Callable[[OffsetCommitResponse], None] | None = on_response
 
-    def _respond(self, future: Future) -> None:
-        if self._future is not None:
-            self.forget()
-            self._on_response(future.result())
+    def done(self) -> bool:
+        return self._on_response is None
+
+    def cancel(self) -> None:
+        self._on_response = None
+
+    def set_result(self, response: OffsetCommitResponse) -> None:
+        if (on_response := self._on_response) is not None:
+            self._shard.release(self)
+            on_response(response)
 
     def forget(self) -> None:
         """Stop waiting, because the client has gone. The offsets may still be committed."""
-        if self._future is not None:
-            self._shard.release(self._future)
-            self._future = None
+        self._shard.release(self)
 
 
 class GroupsApi:
@@ -256,7 +255,7 @@ class GroupsApi:
     def begin_commit(
         self, request: OffsetCommitRequest, on_response: Callable[[OffsetCommitResponse], None]
     ) -> DelayedCommit | None:
-        """Handle a commit outside of a transaction without a task. ``on_response`` is called in a later turn.
+        """Handle a commit outside of a transaction without a task. ``on_response`` must not raise.
 
         Returns None unless this broker coordinates the group; ``handle`` then has the error.
         """
@@ -266,10 +265,11 @@ class GroupsApi:
             shard = self._coordinator.shard_of(request.group_id, may_be_empty=True)
         except ApiError:
             return None
-        future = shard.submit(
-            request, partial(shard.state.commit, request, now_s=clock.monotonic(), now_ms=clock.now_ms())
+        pending = DelayedCommit(shard, on_response)
+        shard.submit(
+            request, lambda _: shard.state.commit(request, pending, clock.monotonic(), clock.now_ms()), pending
         )
-        return DelayedCommit(shard, future, on_response)
+        return pending
 
     # --- FindCoordinator ---------------------------------------------------------------------------------------------
 

@@ -73,10 +73,6 @@ class RecordCursor(Cursor):
     def __init__(self, data: bytes) -> None:
         super().__init__(memoryview(data))
 
-    def take(self, size: int) -> bytes:
-        """Return a copy of the next ``size`` bytes."""
-        return bytes(self.raw(size))
-
     def i8(self) -> int:
         return int(self.fields(_INT8)[0])
 

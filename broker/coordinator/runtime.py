@@ -33,7 +33,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
 from math import inf
 from typing import Any, Generic, Protocol, TypeVar
 
@@ -47,6 +47,7 @@ from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.primitives import Malformed
 from ottla.raft.metadata.image import Partition, Topic
+from ottla.wire.deadlines import Deadlines
 
 from ..errors import ApiError
 from ..replication.replica import AckWaiter, Replica
@@ -72,7 +73,18 @@ BATCH_BYTES = 1 << 20
 RETRY_S = 1.0
 """Pause after a timeout whose records could not be appended."""
 
-Future = asyncio.Future[Any]
+
+class Future(Protocol):
+    """Gets the response to a request, as a future of asyncio does."""
+
+    def done(self) -> bool:
+        """Return whether it has its response, or was cancelled."""
+
+    def set_result(self, response: Any, /) -> None:
+        """Take the response."""
+
+    def cancel(self) -> object:
+        """Take no response any more."""
 
 
 class CoordinatorShard(Protocol[RecordT, ResponseT]):
@@ -96,7 +108,8 @@ class DeferredResponses:
 
     replies: list[tuple[Future, Any, Any]]  # future, response and request
     not_coordinator: Callable[[Any], Any]  # returns the response to a request if the commit fails
-    timer: asyncio.TimerHandle | None = None
+    deadlines: Deadlines
+    deadline: int = 0
 
     def committed(self, replica: Replica) -> None:
         """Send the responses, because everything on which they are based is committed."""
@@ -109,8 +122,7 @@ class DeferredResponses:
             _respond(future, self.not_coordinator(request))
 
     def _take(self) -> list[tuple[Future, Any, Any]]:
-        if self.timer is not None:
-            self.timer.cancel()
+        self.deadlines.discard(self.deadline)
         taken, self.replies = self.replies, []
         return taken
 
@@ -131,6 +143,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         self.end = Offset(0)  # of the log, once the current batch is flushed
         self._clock = clock
         self._commit_timeout_s = commit_timeout_s
+        self._deadlines = Deadlines()  # of the responses that wait for the high watermark
         self._waiting: dict[Future, RequestT] = {}
         self._promised: set[Future] = set()  # requests whose response is known and waits for the high watermark
         self._timer: asyncio.TimerHandle | None = None
@@ -239,23 +252,24 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
 
         ``decide`` may raise ApiError. The response may also wait for other requests.
         """
-        future = self.submit(request, decide)
+        future: asyncio.Future[ResponseT] = asyncio.get_running_loop().create_future()
+        self.submit(request, decide, future)
         try:
-            response: ResponseT = await future
-            return response
+            return await future
         finally:
             self.release(future)
 
-    def submit(self, request: RequestT, decide: Callable[[Future], CoordinatorResult[RecordT, ResponseT]]) -> Future:
-        """Do the same as ``handle``, but return the future of the response. The caller must ``release`` it."""
-        future: Future = asyncio.get_running_loop().create_future()
+    def submit(
+        self, request: RequestT, decide: Callable[[Future], CoordinatorResult[RecordT, ResponseT]], future: Future
+    ) -> None:
+        """Do the same as ``handle``, but give the response to ``future``. The caller must ``release`` it."""
         if not self.leads:
             future.set_result(self._not_coordinator(request))
-            return future
+            return
         if not self.loaded:
             reason = f"{self.what} is still being loaded"
             future.set_result(self.refusal(request, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, reason))
-            return future
+            return
         self._waiting[future] = request
         try:
             try:
@@ -272,7 +286,6 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
             raise
         finally:
             self._arm()  # now, since the response may have to wait for a timeout
-        return future
 
     def release(self, future: Future) -> None:
         """Forget a request, because it has its response or its client has gone."""
@@ -294,8 +307,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
                     if not future.done():
                         _respond(future, self.refusal(self._waiting[future], error, str(refused)))
                 raise
-        replies = outcome.replies + (outcome.accept() if outcome.accept is not None else [])
-        self._reply(replies)
+        self._reply(outcome.replies if outcome.accept is None else outcome.replies + outcome.accept())
 
     def _append(self, records: list[RecordT]) -> None:
         """Add records to the current batch or append them alone, and replay them. Raises ApiError."""
@@ -313,7 +325,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
     def _accumulate(self, records: list[EncodedRecord], now_ms: int) -> bool:
         """Add records to the current batch or to a new one. Returns False if the log may refuse them."""
         leader, partition_log = self.replica.leader, self.replica.log
-        if not self._has_appended or leader is None or not leader.enough_replicas or partition_log.is_restoring:
+        if not self._has_appended or leader is None or not leader.enough_replicas() or partition_log.is_restoring:
             return False
         if self._batch is None or not self._batch.add(records, now_ms):
             self.flush()
@@ -352,7 +364,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
     def _write(self, batch: bytes, *, need_all: bool) -> None:
         self.require_leader()
         # A transactional batch comes here only after the transaction's coordinator has this partition in it.
-        result = self.replica.append(memoryview(batch), need_all=need_all, in_transaction=True, by_coordinator=True)
+        result = self.replica.append(batch, need_all=need_all, in_transaction=True, by_coordinator=True)
         self.end = Offset(result.last_offset + 1)
 
     def require_leader(self) -> None:
@@ -380,11 +392,10 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         deferred = [(future, response, self._waiting[future]) for future, response in replies if not future.done()]
         if not deferred:
             return
-        pending = DeferredResponses(deferred, self._not_coordinator)
+        pending = DeferredResponses(deferred, self._not_coordinator, self._deadlines)
         self.replica.when_committed(self.end, pending)
         if pending.replies:
-            loop = asyncio.get_running_loop()
-            pending.timer = loop.call_later(self._commit_timeout_s, self._time_out, pending)
+            pending.deadline = self._deadlines.add(self._commit_timeout_s, partial(self._time_out, pending))
 
     def _not_coordinator(self, request: RequestT) -> ResponseT:
         return self.refusal(request, ErrorCode.NOT_COORDINATOR, f"{self.what} has another coordinator now")
@@ -523,7 +534,8 @@ class CoordinatorRuntime(ABC, Generic[ContextT]):
 
     def context(self, name: str) -> ContextT:
         """Return the context that coordinates this group id or transactional id. See ``context_at``."""
-        return self.context_at(0 if self.topic is None else partition_of(name, len(self.topic.partitions)))
+        topic = self.topic
+        return self.context_at(0 if topic is None else partition_of(name, len(topic.partitions)))
 
     def context_at(self, number: int) -> ContextT:
         """Return the context of a partition, if this broker coordinates it.
@@ -532,6 +544,9 @@ class CoordinatorRuntime(ABC, Generic[ContextT]):
         """
         if self._finishing:
             raise ApiError(ErrorCode.NOT_COORDINATOR, "this node is stopping")
+        shard = self._shards.get(number)
+        if shard is not None and shard.loaded and shard.leads:  # a replica gives up its role before it is replaced
+            return shard
         topic = self.topic
         if topic is None:
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{self.topic_name} does not exist yet")

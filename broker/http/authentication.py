@@ -22,7 +22,7 @@ from ottla.wire.tls import certified_user
 
 from ..api.security.authorization import ERRORS
 from ..metrics.clients import OpenConnection
-from ..metrics.request_metrics import current_timing
+from ..metrics.request_timing import current_timing
 from ..security.access import ANONYMOUS, SDK, Caller
 from ..security.accounts import LoginFailed
 from ..security.http_logins import HINT, HttpLogins

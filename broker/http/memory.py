@@ -17,7 +17,7 @@ from ottla.log.batch.records import RecordBatch
 from ottla.protocol.errors import OttlaError
 from ottla.wire.traffic import sent_bytes
 
-from ..metrics.request_metrics import waiting_as
+from ..metrics.request_timing import waiting_as
 from ..resources.idle_timer import LazyTimeout
 from ..resources.memory_budget import SIZE_CLASSES, MemoryBudget, Reservation
 

@@ -13,7 +13,8 @@ from aiohttp.typedefs import Handler, Middleware
 from ottla.raft.metadata.image import CONSUME, PRODUCE
 
 from ..api.dispatch import Api
-from ..metrics.request_metrics import RequestMetrics, RequestTiming, current_timing, status_error
+from ..metrics.request_metrics import RequestMetrics, status_error
+from ..metrics.request_timing import RequestTiming, current_timing
 from ..security.access import ANONYMOUS, Caller
 from .problem import CLIENT_LEFT, CONTENT_TYPE, problem
 

@@ -4,11 +4,11 @@ It corresponds to a KafkaChannel and its Processor in Kafka's SocketServer. Kafk
 in flight. Here requests are read ahead into a queue, and those of Produce are pipelined: each is begun on arrival, so a
 client's batches are appended in order and wait for their replicas at the same time. Any other request waits for all
 earlier ones and blocks all later ones, as in Kafka: a client may rely on a commit being complete before its next
-request is handled. A Produce that waits for a new partition (Postponed) also blocks later ones.
+request is handled. A Produce that waits for a new partition also blocks later ones.
 
-On the general path, one task handles the front of the queue. Fetch and common forms of Produce have fast paths,
-which need no task: a Fetch if the queue is empty and no response is unread, a Produce (fast_path.py) if all requests in
-the queue are on that path too.
+A request *waits* for its turn, is *begun*, and is *done* when its handler has called back. Produce, Fetch and
+OffsetCommit need no task for that, and their response is sent in the call that completes them. All other requests get a
+task. The connection itself has three states:
 
     open       reads requests and sends responses
     finishing  after ``finish``: discards input, completes the queue, then closes its sending side
@@ -19,6 +19,8 @@ and while the client is throttled.
 
 Invariants:
 
+* The requests that are begun are at the front of the queue.
+* No request is begun in a handler's callback, because a replica may be in the middle of a step then.
 * Only the request at the front of the queue gets a response. A Produce with acks=0 gets none.
 * No response is written while an earlier one fills the transport's buffer.
 * Each queued request counts against the node's memory budget until it leaves the queue.
@@ -27,32 +29,29 @@ Invariants:
 
 import asyncio
 import contextlib
-from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine
-from functools import partial
-from itertools import islice
-from typing import Protocol, cast
+from collections.abc import Callable, Coroutine
+from typing import Any, Protocol, cast
 
 import structlog
 
+from ottla.log.model import Buffer
 from ottla.protocol.primitives import INT32, Malformed, WithErrors
+from ottla.protocol.produce import ACKS_NONE
 from ottla.raft.metadata.image import KAFKA
-from ottla.wire.frames import SpareBuffer
+from ottla.wire.frames import ExtensionBase, SpareBuffer
 from ottla.wire.tls import certified_user, has_tls
 from ottla.wire.traffic import sent_bytes
 from ottla.wire.zero_copy import PartWriter, copied_bytes
 
-from ..api.fetch import LongPoll
-from ..api.groups import DelayedCommit
-from ..api.produce import DelayedProduce
-from ..metrics.request_metrics import RequestMetrics, RequestTiming
+from ..metrics.request_metrics import RequestMetrics
+from ..metrics.request_timing import RequestTiming
 from ..resources.idle_timer import LazyTimeout
 from ..resources.memory_budget import ArrivingMessage, MemoryBudget
 from ..security.accounts import certified_login
-from .apis.fetch import KafkaFetch
-from .apis.produce import is_unacknowledged
+from .apis.produce import KafkaProduce, is_unacknowledged
 from .codec.frames import SMALLEST_REQUEST, HttpRequestDetected, RequestFrameReader, RequestHeader, read_header
-from .request_context import CloseConnection, ConnectionLimits, FinalResponse, KafkaClient, Postponed, ResponseBuffers
+from .data_path import DataPath, Handler
+from .request_context import CloseConnection, ConnectionLimits, FinalResponse, KafkaClient, ResponseBuffers
 from .versions import OF_LOGINS, ApiKey
 
 log = structlog.get_logger(__name__)
@@ -97,11 +96,13 @@ class ResponseWriter:
         """Write one response, unless the connection is closing."""
         if self._transport.is_closing():
             return
-        size = sum(map(len, parts))
+        size = 0
+        for part in parts:
+            size += len(part)
         length = INT32.pack(size)
         message: list[bytes] = parts  # type: ignore[assignment]  # pieces of files come later in a long one
         if size <= JOINED_BYTES_MAX and not self._parts.is_full:
-            self._transport.write(b"".join((length, *message)))
+            self._transport.write(length + b"".join(message))
         else:
             self._parts.write((length + message[0], *message[1:]))
         if self._parts.is_full:
@@ -141,10 +142,7 @@ class ResponseWriter:
 
 LOGIN_BYTES_MAX = 64 << 10
 """Limit of a request during a login, or before it if clients must log in."""
-_PRODUCE, _FETCH, _OFFSET_COMMIT = ApiKey.PRODUCE, ApiKey.FETCH, ApiKey.OFFSET_COMMIT
-_orphans: set[asyncio.Task[None]] = set()
-"""The tasks that append the last batches of closed connections. The event loop keeps no reference to them."""
-_NO_FRAME = memoryview(b"")
+_PRODUCE, _FETCH = ApiKey.PRODUCE, ApiKey.FETCH
 BARE_TOKEN = RequestHeader(ApiKey.SASL_AUTHENTICATE, 0, 0, "", 0)
 """Stands for the header of a message that has none, after SaslHandshake of version 0."""
 WRONG_PORT_RESPONSE = (
@@ -159,35 +157,13 @@ class RequestProcessor(Protocol):
 
     request_metrics: RequestMetrics
     memory: MemoryBudget
-
-    def begin_fast_produce(
-        self, caller: KafkaClient, header: RequestHeader, frame: memoryview, on_done: Callable[[ResponseBuffers], None]
-    ) -> DelayedProduce | None:
-        """Append the batch of a request that qualifies for the fast path; ``on_done`` gets the response.
-
-        Returns None for others. Raises CloseConnection.
-        """
-
-    def begin_fast_commit(
-        self, caller: KafkaClient, header: RequestHeader, frame: memoryview, on_done: Callable[[ResponseBuffers], None]
-    ) -> DelayedCommit | None:
-        """Begin an OffsetCommit on the fast path, or return None if it does not qualify."""
-
-    def begin_fast_fetch(self, caller: KafkaClient, header: RequestHeader, frame: memoryview) -> KafkaFetch | None:
-        """Begin a fetch that needs no task. Returns None for others. Raises Malformed and CloseConnection."""
-
-    def begin_produce(
-        self, caller: KafkaClient, header: RequestHeader, frame: memoryview
-    ) -> Awaitable[ResponseBuffers | None] | None:
-        """Append the batches at once. Returns None if the client wants no response.
-
-        Raises Postponed, Malformed or CloseConnection.
-        """
+    data_path: DataPath
+    disk_has_capacity: Callable[[], bool]  # whether it keeps up with the appends
 
     def handle(
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview
     ) -> Coroutine[None, None, ResponseBuffers]:
-        """Handle any other request. Raises Malformed, CloseConnection or FinalResponse."""
+        """Handle a request that needs a task. Raises Malformed, CloseConnection or FinalResponse."""
 
     def opened(self, connection: "KafkaConnection") -> bool:
         """Register a new connection. Returns False if it must be closed."""
@@ -199,14 +175,8 @@ class RequestProcessor(Protocol):
     def closed(self, connection: "KafkaConnection") -> None:
         """Remove a closed connection."""
 
-    def request_received(self, size: int) -> bool:
-        """Count a request of ``size`` bytes. Returns whether there is capacity for another one."""
-
     def wait_for_capacity(self) -> Coroutine[None, None, None]:
         """Wait until there is capacity for another request."""
-
-    def request_completed(self, size: int) -> None:
-        """Stop counting a completed request."""
 
     def count_partial(self, change: int) -> None:
         """Count ``change`` more bytes of incomplete requests."""
@@ -215,30 +185,28 @@ class RequestProcessor(Protocol):
         """Count ``change`` more bytes of responses that clients have not read yet."""
 
 
-class _Request:
-    __slots__ = (
-        *("begun", "delayed", "frame", "header", "is_pipelined", "long_poll", "parts", "response", "size"),
-        "timing",
-    )
+class _Request(RequestTiming):
+    """An entry of a connection's queue, with its times."""
 
-    def __init__(self, header: RequestHeader, frame: memoryview, timing: RequestTiming) -> None:
-        self.header = header
-        self.timing = timing
-        self.frame = frame
-        self.size = len(frame)
-        self.is_pipelined = header.key is _PRODUCE
-        self.begun = False
-        self.response: Awaitable[ResponseBuffers | None] | None = None
-        self.delayed: DelayedProduce | DelayedCommit | None = None  # only fast paths set this and the next two
-        self.long_poll: LongPoll | None = None
-        self.parts: ResponseBuffers | None = None  # the response, once it is known
+    __slots__ = ("connection", "frame", "handler", "header", "is_done", "is_pipelined", "outcome", "size")
 
-    @property
-    def is_unacknowledged(self) -> bool:
-        return self.delayed is None and is_unacknowledged(self.header, self.frame)
+    connection: "KafkaConnection | None"  # None if it has a task
+    header: RequestHeader
+    frame: Buffer  # empty once it is begun without a task, so that the next request can use the memory
+    size: int
+    is_pipelined: bool  # later Produce requests may be begun before it is done
+    handler: Handler | None  # while it is begun without a task
+    is_done: bool
+    outcome: ResponseBuffers | Exception | None  # once it is done
+
+    def respond(self, outcome: ResponseBuffers | Exception | None) -> None:
+        """The callback of a handler without a task."""
+        self.is_done, self.outcome, self.handler = True, outcome, None
+        assert self.connection is not None
+        self.connection.completed(self)
 
 
-class KafkaConnection(asyncio.BufferedProtocol):
+class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
     """One client's connection. The listener closes it at ``deadline_s``, which every request moves."""
 
     _writer: ResponseWriter  # once the connection is made
@@ -253,23 +221,27 @@ class KafkaConnection(asyncio.BufferedProtocol):
         spare: SpareBuffer | None = None,
     ) -> None:
         self._server = server
+        self._memory = server.memory
         self._limits = limits
+        self._requests_max, self._bytes_max, self._idle_s = limits.requests, limits.request_bytes, limits.idle_s
         self._loop = asyncio.get_running_loop()
         self._reader = RequestFrameReader(shared, limits.frame_bytes, spare)
         self._metrics, self._now_s = server.request_metrics.kafka, server.request_metrics.now_s
         self._unsent: RequestTiming | None = None  # of the response that the client has not read yet
         self._held = 0
-        self._queue: deque[_Request] = deque()
+        self._queue: list[_Request] = []
+        self._begun = 0  # the number of requests in the queue that are begun or done
         self._queued_bytes = 0
         self._transport: asyncio.Transport | None = None
-        self._serving: asyncio.Task[None] | None = None
+        self._serving: asyncio.Task[None] | None = None  # of the request at the front
         self._capacity_wait: asyncio.Task[None] | None = None
-        self._is_appending = False  # while true, no response is sent; see _begin_newest
+        self._is_beginning = False  # while true, no response is sent; see _begin
         self._paused = False
         self._muted: asyncio.TimerHandle | None = None
         self._finishing = False  # reads no more requests, and completes those it has
         self._is_output_closed = False
         self._closing = False
+        self._is_orphaned = False  # it is closed, but still appends its requests with acks=0
         self.caller = KafkaClient("", "", listener)
         self.requests = 0  # so far
         self.opened_s = self._loop.time()
@@ -294,9 +266,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         """Release everything that belongs to the connection."""
-        if not self._closing:
-            self._keep_unacknowledged()
-        self._closing = True
+        was_closing, self._closing = self._closing, True
         self._server.closed(self)
         self._drop_incomplete()
         self._writer.close()
@@ -306,33 +276,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
         for task in (self._serving, self._capacity_wait):
             if task is not None:
                 task.cancel()
-        if self._serving is None:
-            self._drop_queue()  # otherwise _on_task_done does this, since the task may end before its first step
-
-    def _keep_unacknowledged(self) -> None:
-        """Continue the queued requests with acks=0: their client has disconnected and regards them as stored."""
-        kept = [each for each in self._queue if each.is_unacknowledged]
-        requests = [_Request(each.header, each.frame, each.timing) for each in kept]
-        for old, new in zip(kept, requests, strict=True):
-            new.begun, new.response, old.response = old.begun, old.response, None
-            self._server.request_received(new.size)
-        if requests:
-            task = self._loop.create_task(self._append_unacknowledged(requests))
-            _orphans.add(task)
-            task.add_done_callback(_orphans.discard)
-
-    async def _append_unacknowledged(self, requests: list[_Request]) -> None:
-        for request in requests:
-            with contextlib.suppress(
-                CloseConnection, Malformed
-            ):  # there is no connection to close; refusals are counted
-                try:
-                    if not request.begun:
-                        self._begin_produce(request)
-                    if request.response is not None:
-                        await request.response
-                finally:
-                    self._server.request_completed(request.size)
+        self._drop_queue(keeps_unacknowledged=not was_closing)  # their client regards them as stored
+        self._is_orphaned = bool(self._queue)
+        self._advance()
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the buffer for the next bytes."""
@@ -342,39 +288,31 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Handle the requests that are complete now."""
         if self._closing or self._finishing:
             return  # the bytes are read nevertheless, or the client would see a reset instead of the end
-        was_between = self._reader.between_requests
+        reader, was_between = self._reader, self._reader.between_requests
         try:
-            frames = self._reader.received(nbytes)
-            if self._reader.held_bytes != self._held:
-                self._hold(self._reader.held_bytes)
-            received_s = 0.0
+            frames = reader.received(nbytes)
+            if self._held or not reader.between_requests:
+                self._hold(reader.held_bytes)
+            received_s = self._now_s()
             for frame in frames:
-                now_s = self._now_s()
-                received_s = received_s or now_s
-                self._receive(frame, received_s, now_s)
-        except (Malformed, CloseConnection) as error:
-            self._refuse(error)
+                self._receive(frame, received_s)
+        except Exception as error:
+            self._advance()  # the requests before it are valid, and those with acks=0 are never sent again
+            self._close_for(error)
             return
-        except Exception:
-            self._fail()
-            return
-        self._set_deadline(bool(frames), was_between)
-        if self._arriving.is_waiting:
-            self._pause_or_resume()
+        # A request that has begun to arrive must be complete in time, even if bytes of it keep arriving.
+        if frames:
+            limit_s = self._idle_s if reader.between_requests else self._limits.frame_timeout_s
+            self.deadline_s = self._loop.time() + limit_s
+        elif was_between and not reader.between_requests:
+            self.deadline_s = min(self.deadline_s, self._loop.time() + self._limits.frame_timeout_s)
+        self._advance()
 
     def _memory_granted(self) -> None:
         """Read the request that had to wait for memory. Its time limit begins now."""
         if not self._reader.between_requests:
             self.deadline_s = self._loop.time() + self._limits.frame_timeout_s
         self._pause_or_resume()
-
-    def _set_deadline(self, has_received: bool, was_between: bool) -> None:
-        """Set the time limit. A request that has begun must be complete in time, even if bytes of it keep arriving."""
-        now_s, between = self._loop.time(), self._reader.between_requests
-        if has_received:
-            self.deadline_s = now_s + (self._limits.idle_s if between else self._limits.frame_timeout_s)
-        elif was_between and not between:
-            self.deadline_s = min(self.deadline_s, now_s + self._limits.frame_timeout_s)
 
     def eof_received(self) -> bool:
         """Close the connection: the client reads no more responses."""
@@ -391,7 +329,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def _drained(self) -> None:
         self._finish_unsent()
         self._note_activity()
-        self._loop.call_soon(self._advance)  # not now, because the transport is still writing
+        self._loop.call_soon(self._resume)  # not now, because the transport is still writing
 
     # --- requests ----------------------------------------------------------------------------------------------------
 
@@ -429,212 +367,171 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._reader.shortens_produce = not is_login
         self._reader.bytes_min = 0 if sasl is not None and sasl.has_bare_tokens else SMALLEST_REQUEST
 
-    def _receive(self, frame: memoryview, received_s: float, now_s: float) -> None:
-        """Handle a request. It was read at ``received_s``, together with those that were handled until ``now_s``."""
-        caller, queue = self.caller, self._queue
+    def _receive(self, frame: Buffer, received_s: float) -> None:
+        """Queue a request."""
+        caller, size = self.caller, len(frame)
         header = BARE_TOKEN if caller.sasl is not None and caller.sasl.has_bare_tokens else read_header(frame)
+        key = header.key
+        request = _Request(self._metrics[key], caller, received_s)
+        request.header, request.frame, request.size = header, frame, size
+        request.is_pipelined, request.handler, request.is_done = key is _PRODUCE, None, False
+        self._queue.append(request)
         self.requests += 1
-        metrics, queue_s = self._metrics[header.key], now_s - received_s
-        is_next_fetch = header.key is _FETCH and not queue and not self._writer.unread_bytes
-        timing = RequestTiming(metrics, caller, received_s, None, queue_s)
-        fetch = self._server.begin_fast_fetch(caller, header, frame) if is_next_fetch else None
-        if fetch is not None and (fetch.poll is None or fetch.poll.is_done):
-            parts = fetch.response()
-            timing.subject, timing.ready_s = caller.subject, self._now_s()
-            timing.local_s = timing.ready_s - now_s
-            self._send(parts, timing)
-            return
-        request = _Request(header, frame, timing)
-        if fetch is not None:
-            self._await_fetch(request, fetch, now_s)
-        queue.append(request)
-        self._queued_bytes += request.size
-        has_capacity = self._server.request_received(request.size)
-        if request.is_pipelined or (header.key is _OFFSET_COMMIT and len(queue) == 1 and not self._writer.unread_bytes):
-            self._begin_newest(request)
+        self._queued_bytes += size
+        self._memory.take(size)
+        has_capacity = not self._memory.full and (key is _FETCH or self._server.disk_has_capacity())
         if not has_capacity and self._capacity_wait is None:
             self._capacity_wait = self._loop.create_task(self._server.wait_for_capacity())
             self._capacity_wait.add_done_callback(self._on_capacity)
-        self._pause_or_resume()
-        self._advance()
-
-    def _await_fetch(self, request: _Request, fetch: KafkaFetch, started_s: float) -> None:
-        """Send the response to a fetch on the fast path when its long poll is done."""
-        poll, timing = fetch.poll, request.timing
-        assert poll is not None
-        request.begun, request.frame, request.long_poll = True, _NO_FRAME, poll
-        timing.subject, timing.local_s = self.caller.subject, self._now_s() - started_s
-
-        def on_done() -> None:
-            try:
-                done_s = self._now_s()
-                request.parts, timing.ready_s = fetch.response(), self._now_s()
-                timing.local_s += poll.local_s + timing.ready_s - done_s
-                timing.queue_s += poll.queue_s
-                self._advance()
-            except Exception:  # an error must not reach the other fetches that were woken
-                self._fail()
-
-        poll.on_done = on_done
-
-    def _begin_newest(self, request: _Request) -> None:
-        """Start the Produce or OffsetCommit request at the end of the queue, if its turn has come.
-
-        An append may commit earlier batches. Their responses wait until the queue is consistent again.
-        """
-        queue, self._is_appending = self._queue, True
-        try:
-            if len(queue) == 1 or (
-                queue[-2].delayed is not None and queue[-2].is_pipelined and len(queue) <= self._limits.requests
-            ):
-                on_done = partial(self._on_fast_response, request)
-                begin = self._server.begin_fast_produce if request.is_pipelined else self._server.begin_fast_commit
-                request.delayed = begin(self.caller, request.header, request.frame, on_done)
-            if request.delayed is None:
-                self._begin_produces()
-            else:
-                request.begun, request.frame = True, _NO_FRAME  # the next request can use the memory
-                timing = request.timing
-                timing.subject, timing.ready_s = self.caller.subject, self._now_s()
-                timing.local_s = timing.ready_s - timing.received_s - timing.queue_s
-        finally:
-            self._is_appending = False
-
-    def _on_fast_response(self, request: _Request, parts: ResponseBuffers) -> None:
-        """Send the response to a request on the fast path, now or in its turn."""
-        request.parts = parts
-        if request.begun:  # otherwise the append is still running
-            request.timing.ready_s = self._now_s()
-        try:
-            self._advance()
-        except Exception:  # an error must not reach the replica, which still has other requests to complete
-            self._fail()
 
     def _advance(self) -> None:
-        """Send the known responses at the front of the queue, and start the task if the next request needs it."""
-        if self._serving is not None or self._closing or self._is_appending:
+        """Begin the requests whose turn has come, and send the responses that are known."""
+        queue = self._queue
+        while not self._closing or self._is_orphaned:
+            if self._begun < len(queue) and self._may_begin():
+                self._begin(queue[self._begun])
+            elif not self._send_done():
+                break
+        self._pause_or_resume()
+
+    def _resume(self) -> None:
+        """The same for the event loop, which cannot call a C method."""
+        self._advance()
+
+    def _may_begin(self) -> bool:
+        """Return whether it is the turn of the first request that waits."""
+        request = self._queue[self._begun]
+        if not self._begun:
+            return request.is_pipelined or not self._writer.unread_bytes
+        previous = self._queue[self._begun - 1]
+        return request.is_pipelined and previous.is_pipelined and self._begun < self._requests_max
+
+    def _begin(self, request: _Request) -> None:
+        """An append may commit earlier batches. Their responses wait until the queue is consistent again."""
+        caller, started_s = self.caller, self._now_s()
+        self._begun += 1
+        self._is_beginning, request.connection = True, self
+        try:
+            handler: Any = self._server.data_path.begin(caller, request.header, request.frame, request.respond, request)
+        except Exception as error:
+            request.is_done, request.outcome = True, None
+            self._close_for(error, request)
             return
-        queue, writer = self._queue, self._writer
-        while queue and (parts := queue[0].parts) is not None and not writer.unread_bytes:
-            self._send(parts, queue[0].timing)
-            self._complete(queue.popleft())
-        if self._paused:
+        finally:
+            self._is_beginning = False
+        if handler is None and not request.is_done:
+            request.connection = None  # tasks that its handler starts keep the request in their context
+            self._serving = self._loop.create_task(self._serve(request))
+            return
+        if request.is_pipelined and handler.postponed is not None:
+            request.is_pipelined = False
+        request.handler, request.frame = None if request.is_done else handler, b""
+        request.subject, caller.subject, request.ready_s = caller.subject, None, self._now_s()
+        request.queue_s, request.local_s = started_s - request.received_s, request.ready_s - started_s
+        if caller.pause_ms:
+            request.throttle_s = caller.pause_ms / 1000
+
+    async def _serve(self, request: _Request) -> None:
+        caller, header = self.caller, request.header
+        try:
+            request.outcome = await request.run(self._server.handle(caller, header, memoryview(request.frame)))
+        except Exception as error:
+            request.outcome = error
+        except asyncio.CancelledError:
+            if self._serving is None or self._serving.cancelling():
+                raise
+            request.outcome = CloseConnection("the request waited for work that was cancelled")
+        request.subject, request.throttle_s, caller.subject = caller.subject, caller.pause_ms / 1000, None
+        request.is_done, self._serving = True, None
+        request.frame = b""
+        if caller.sasl is not None and header.key in OF_LOGINS:
+            self._limit_requests()
+        self._advance()
+
+    def completed(self, request: _Request) -> None:
+        """Send the response to a request without a task, now or in its turn."""
+        request.ready_s = self._now_s()
+        if self._is_beginning:
+            return
+        if pause_ms := self.caller.pause_ms:
+            request.throttle_s = pause_ms / 1000
+        self._send_done()
+        if self._begun < len(self._queue) and self._may_begin():
+            self._loop.call_soon(self._resume)
+        if self._paused or pause_ms:
             self._pause_or_resume()
-        if not queue:
-            if self._finishing and not writer.unread_bytes:
-                self._close_output()
-        elif queue[0].delayed is None and queue[0].long_poll is None and not writer.unread_bytes:
-            self._serving = self._loop.create_task(self._serve())
-            self._serving.add_done_callback(self._on_task_done)
 
-    def _begin_produces(self) -> None:
-        """Start the produce requests at the front of the queue, up to the limit of requests in flight."""
-        for request in islice(self._queue, self._limits.requests):
-            if request.is_pipelined and not request.begun:
-                self._begin_produce(request)
-            if not request.is_pipelined:
-                return
+    def _send_done(self) -> bool:
+        """Complete the requests at the front of the queue that are done. Returns whether there were any."""
+        queue, has_sent = self._queue, False
+        while queue and not self._writer.unread_bytes:
+            request = queue[0]
+            if not request.is_done:
+                break
+            del queue[0]
+            has_sent = True
+            self._begun -= 1
+            try:
+                self._send(request)
+            except Exception as error:  # it must not reach a replica, which has other requests to complete
+                self._close_for(error, request)
+            self._queued_bytes -= request.size
+            self._memory.give(request.size)
+            self._note_activity()
+        if self._finishing and not (queue or self._writer.unread_bytes or self._closing):
+            self._close_output()
+        return has_sent
 
-    def _begin_produce(self, request: _Request) -> None:
-        request.begun = True
-        caller, timing, started_s = self.caller, request.timing, self._now_s()
-        try:
-            request.response = self._server.begin_produce(self.caller, request.header, request.frame)
-        except Postponed as postponed:  # no later batch may overtake this one
-            request.is_pipelined, request.response = False, postponed.response
-        timing.subject, timing.ready_s, timing.throttle_s = caller.subject, self._now_s(), caller.pause_ms / 1000
-        timing.queue_s, timing.local_s = started_s - timing.received_s, timing.ready_s - started_s
-
-    async def _serve(self) -> None:
-        """Handle requests until the queue is empty, or the client does not read."""
-        try:
-            while self._queue and not self._closing and not self._writer.unread_bytes:
-                self._begin_produces()
-                request = self._queue[0]
-                parts = await self._handle(request)
-                if self.caller.sasl is not None and request.header.key in OF_LOGINS:
-                    self._limit_requests()
-                if parts is None:
-                    request.timing.finish(request.timing.ready_s)
-                elif not self._closing:
-                    self._send(parts, request.timing)
-                self._complete(self._queue.popleft())
-                self._pause_or_resume()
-        except FinalResponse as last:
-            self._send(last.parts, request.timing)
-            self._drop_queue()
-            self.finish()
-            self.deadline_s = self._loop.time() + self._limits.first_s
-        except (Malformed, CloseConnection) as error:
-            self._refuse(error)
-        except Exception:
-            self._fail()
-
-    def _on_task_done(self, task: asyncio.Task[None]) -> None:
-        self._serving = None
-        if self._closing:
-            self._drop_queue()
-        else:
-            self._advance()
-
-    def _fail(self) -> None:
-        log.exception("kafka.request.failed", api=self._queue[0].header.key.name if self._queue else None)
-        self._abort()
-
-    async def _handle(self, request: _Request) -> ResponseBuffers | None:
-        caller, timing = self.caller, request.timing
-        if request.begun:
-            if request.response is None:
-                return None
-            if request.is_unacknowledged:
-                request.response = asyncio.ensure_future(request.response)
-                parts = await asyncio.shield(request.response)  # it continues if the client closes the connection
-            else:
-                parts = await request.response
-            timing.ready_s = self._now_s()
-            return parts
-        caller.subject = None
-        parts = await timing.run(self._server.handle(caller, request.header, request.frame))
-        timing.subject, timing.throttle_s, caller.subject = caller.subject, caller.pause_ms / 1000, None
-        return parts
-
-    def _send(self, parts: ResponseBuffers, timing: RequestTiming) -> None:
+    def _send(self, request: _Request) -> None:
         """Write a response and count its errors. The request is finished once the transport has drained."""
-        if type(last := parts[-1]) is WithErrors:
-            timing.count_errors(last.errors)
-        self._writer.write(parts)
-        if self._writer.unread_bytes and self._unsent is None:
-            self._unsent = timing
-        else:
-            timing.finish(self._now_s())
+        outcome, request.outcome = request.outcome, None
+        if outcome is None:
+            request.finish(request.ready_s)
+        elif isinstance(outcome, Exception):
+            self._end_with(request, outcome)
+        elif not self._closing:
+            if type(last := outcome[-1]) is WithErrors:
+                request.count_errors(last.errors)
+            self._writer.write(outcome)
+            if self._writer.unread_bytes and self._unsent is None:
+                self._unsent = request
+            else:
+                request.finish(self._now_s())
+
+    def _end_with(self, request: _Request, error: Exception) -> None:
+        if not isinstance(error, FinalResponse):
+            self._close_for(error, request)
+            return
+        request.outcome = error.parts
+        self._send(request)
+        self._drop_queue(keeps_unacknowledged=False)
+        self.finish()
+        self.deadline_s = self._loop.time() + self._limits.first_s
 
     def _finish_unsent(self) -> None:
         if self._unsent is not None:
             timing, self._unsent = self._unsent, None
             timing.finish(self._now_s())
 
-    def _complete(self, request: _Request) -> None:
-        self._queued_bytes -= request.size
-        self._server.request_completed(request.size)
-        self._note_activity()
-
     def _note_activity(self) -> None:
         """Restart the idle timeout, unless a request is arriving or the connection is closing."""
         if self._reader.between_requests and not self._finishing:
-            self.deadline_s = self._loop.time() + self._limits.idle_s
+            self.deadline_s = self._loop.time() + self._idle_s
 
-    def _drop_queue(self) -> None:
-        while self._queue:
-            request = self._queue.popleft()
-            self._complete(request)
-            if request.delayed is not None:
-                request.delayed.forget()
-            elif request.long_poll is not None:
-                request.long_poll.cancel()
-            elif isinstance(request.response, Coroutine):
-                request.response.close()
-            elif isinstance(request.response, asyncio.Future):
-                request.response.cancel()
+    def _drop_queue(self, *, keeps_unacknowledged: bool) -> None:
+        requests, begun = self._queue[:], self._begun
+        self._queue.clear()
+        self._begun = 0
+        for index, request in enumerate(requests):
+            if keeps_unacknowledged and _is_unacknowledged(request):
+                self._queue.append(request)
+                self._begun += index < begun
+                continue
+            self._queued_bytes -= request.size
+            self._memory.give(request.size)
+            if (handler := request.handler) is not None:
+                request.handler = request.subject = None  # a fetch session refers to its request
+                handler.forget()
 
     # --- flow control ------------------------------------------------------------------------------------------------
 
@@ -661,12 +558,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._pause_or_resume()
 
     def _pause_or_resume(self) -> None:
+        if self._closing:
+            return
         if self.caller.pause_ms:
             self._mute()
-        full = len(self._queue) >= self._limits.requests or self._queued_bytes >= self._limits.request_bytes
+        full = len(self._queue) >= self._requests_max or self._queued_bytes >= self._bytes_max
         waits = self._capacity_wait is not None or self._muted is not None or self._arriving.is_waiting
         wanted = (full or waits) and not self._finishing
-        if wanted == self._paused or self._transport is None or self._closing:
+        if wanted == self._paused or self._transport is None:
             return
         self._paused = wanted
         if wanted:
@@ -690,7 +589,6 @@ class KafkaConnection(asyncio.BufferedProtocol):
             return
         self._finishing = True
         self._drop_incomplete()
-        self._pause_or_resume()
         self._advance()
 
     def _close_output(self) -> None:
@@ -703,8 +601,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
         else:
             self._transport.close()  # after everything has been sent
 
-    def _refuse(self, error: Exception) -> None:
-        if not self._closing:
+    def _close_for(self, error: Exception, request: _Request | None = None) -> None:
+        if not isinstance(error, Malformed | CloseConnection):
+            log.error("kafka.request.failed", api=request and request.header.key.name, exc_info=error)
+        elif not self._closing:
             level = log.info if isinstance(error, CloseConnection) else log.warning
             level("kafka.hung_up", why=str(error), client=self.caller.client_id, host=self.caller.host)
         if isinstance(error, HttpRequestDetected) and self._transport is not None and not self._closing:
@@ -712,7 +612,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             port = self._limits.http_port or "which is 7080 by default"
             self._transport.write(WRONG_PORT_RESPONSE.format(port=port).encode())
             self._transport.close()
-        else:
+        elif not self._is_orphaned:
             self._abort()
 
     def _abort(self) -> None:
@@ -724,6 +624,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Close the connection. Open requests get no response."""
         with contextlib.suppress(RuntimeError):
             self._abort()
+
+
+def _is_unacknowledged(request: _Request) -> bool:
+    if request.handler is None:
+        return is_unacknowledged(request.header, request.frame)
+    return isinstance(request.handler, KafkaProduce) and request.handler.acks == ACKS_NONE
 
 
 def _host(transport: asyncio.BaseTransport, which: str) -> str:

@@ -1,6 +1,6 @@
 """The context of a Kafka request: the client, the handlers' view of the broker, share sessions, and limits."""
 
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import count
 from typing import Any, NamedTuple, TypeVar
@@ -82,12 +82,12 @@ class KafkaClient(BatchSource):
     @property
     def principal(self) -> str:
         """The client as ACL entries name it."""
-        return ANONYMOUS if self.login is None else self.login.principal
+        return ANONYMOUS if (login := self.login) is None else login.principal
 
     @property
     def roles(self) -> frozenset[str]:
         """The roles that the login gives the client."""
-        return NO_ROLES if self.login is None else self.login.roles
+        return NO_ROLES if (login := self.login) is None else login.roles
 
     @property
     def program(self) -> str:
@@ -140,12 +140,11 @@ class KafkaClient(BatchSource):
         )
 
 
-class Postponed(Exception):
-    """A Produce request must wait before it is begun. ``response`` waits for it, and returns the response if any."""
+Respond = Callable[[ResponseBuffers | Exception | None], None]
+"""Completes a request without a task: with its response, with the reason to close the connection, or with neither.
 
-    def __init__(self, response: Coroutine[None, None, ResponseBuffers | None]) -> None:
-        super().__init__()
-        self.response = response
+It does not raise.
+"""
 
 
 class FinalResponse(Exception):

@@ -1,6 +1,5 @@
 """Routes less frequent Kafka requests to their handlers. Each handler serves all versions of its request."""
 
-from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, partial
 
@@ -10,7 +9,6 @@ from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.primitives import Malformed, TooLarge
 
-from ..api.groups import DelayedCommit
 from .codec.errors import encode_error
 from .codec.frames import RequestHeader, response_header
 from .codec.messages import (
@@ -87,14 +85,6 @@ async def handle_uncached(
 def _encoded(header: RequestHeader, response: HandlerResponse, throttle_ms: int) -> bytes:
     fields = response() if callable(response) else response
     return encode(header.key, header.version, {"throttle_time": duration(throttle_ms), **fields})
-
-
-@cache
-def fast_commit_handler() -> Callable[..., DelayedCommit | None]:
-    """Return the fast path of OffsetCommit. Its module is loaded with the schemas, by the first such request."""
-    from .apis.offset_commit import begin_fast_commit
-
-    return begin_fast_commit
 
 
 @cache

@@ -83,7 +83,7 @@ class SaslSession:
     def reaction(self, key: ApiKey) -> SaslAction | None:
         """Return what to do with a request, or None if the connection must be closed."""
         row = REACTIONS[self._state]
-        return row.get(key, row.get(None))
+        return row[key] if key in row else row.get(None)
 
     def begin(self, mechanism: str, possible: Sequence[str], version: int) -> int:
         """Begin an exchange. Returns the error code for the client; any error ends the connection."""

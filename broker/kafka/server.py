@@ -2,8 +2,8 @@
 
 KafkaServer corresponds to Kafka's SocketServer, together with the dispatch of KafkaApis. It has no network or handler
 threads: connections (connection.py) and handlers run on the event loop. One worker thread loads schemas, and decodes
-and encodes large messages. Produce, Fetch, Metadata, ApiVersions and the SASL requests have hand-written codecs and are
-dispatched here. All others go through router.py to a handler in apis/.
+and encodes large messages. data_path.py begins Produce, Fetch and OffsetCommit. Metadata, ApiVersions and the SASL
+requests have hand-written codecs and are dispatched here. All others go through router.py to a handler in apis/.
 
     bound      after ``bind``: the ports listen, so that a port in use is noticed early; connections are closed at once
     serving    after ``serve``: connections are accepted up to ``connections.max`` and the quota of their address
@@ -20,8 +20,8 @@ the new leaders. If there is no majority, it returns. Clients that still read ar
 Invariants:
 
 * The internal and the external port share all limits. A client gets the addresses of the listener that it uses.
-* Every request except those of SASL passes the check of the login before its handler runs, also on the fast path.
-* The fast path is off while any quota is set, since it measures nothing.
+* Every request except those of SASL passes the check of the login before its handler runs, and is charged to
+  the client's quotas, with or without a task.
 * When users, tokens or ACLs change, connections whose login has ended are closed, and waiting requests are authorized
   again.
 """
@@ -29,7 +29,6 @@ Invariants:
 import asyncio
 import contextlib
 import ssl
-import time
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -44,38 +43,31 @@ from ottla.log.environment.scheduling import next_tick
 from ottla.log.errors import LogError
 from ottla.protocol.nodes import PlainClient
 from ottla.protocol.primitives import TooLarge
-from ottla.raft.metadata.image import KAFKA, REQUESTS
+from ottla.raft.metadata.image import KAFKA
 from ottla.wire.frames import SpareBuffer
 from ottla.wire.port import Port
 
 from ..api.fetch import LongPolls
-from ..api.groups import DelayedCommit
-from ..api.produce import DelayedProduce
 from ..metrics.clients import OpenConnection
 from ..metrics.logs import port_of
 from ..metrics.node_metrics import Metrics
-from ..metrics.request_metrics import waiting_as
+from ..metrics.request_timing import waiting_as
 from ..resources.file_budget import Budgets, ClientPortLimits
 from ..security.access import is_private
 from ..security.audit import acting
 from ..security.issuer.tokens import IssuedTokens
 from ..settings import Settings
 from .apis.api_versions import handle_api_versions
-from .apis.fetch import TASKLESS_BYTES_MAX, KafkaFetch, begin_fetch, fetch
+from .apis.fetch import fetch
 from .apis.metadata import MetadataHandler
-from .apis.produce import begin_produce
 from .authentication import SaslAuthenticator
 from .codec.frames import SHARED_BYTES, RequestHeader, response_header
-from .codec.messages import is_loaded
 from .connection import KafkaConnection
-from .fast_path import begin_fast_produce
+from .data_path import DataPath
 from .request_context import BrokerView, KafkaClient, ResponseBuffers, limits_of
-from .router import fast_commit_handler, handle_too_large, handle_uncached, read_body
-from .throttling import OF_MEMBERS, charge, timed
+from .router import handle_too_large, handle_uncached, read_body
+from .throttling import OF_MEMBERS, timed
 from .versions import OF_LOGINS, OF_WHOLE_GROUPS, ApiKey
-
-if TYPE_CHECKING:
-    pass
 
 log = structlog.get_logger(__name__)
 
@@ -84,7 +76,6 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_PRODUCE, _FETCH = ApiKey.PRODUCE, ApiKey.FETCH
 SWEEP_S = 1.0
 """Interval of the search for connections whose time limit has passed."""
 ISOLATED_S = 3.0
@@ -115,12 +106,13 @@ def kafka_components(
     issued: IssuedTokens | None,
 ) -> KafkaComponents:
     """Connect the server to the components of a node that is ready."""
-    view = BrokerView(node.api, node.node_id, lambda: node.manager.image, lambda: node.quorum.leader_id)
+    image = partial(getattr, node.manager, "image")  # each request calls it, and a lambda costs more
+    view = BrokerView(node.api, node.node_id, image, lambda: node.quorum.leader_id)
     session_ms_max = settings.connections_max_reauth_ms
-    authenticator = SaslAuthenticator(lambda: node.manager.image, secret, clock, rng, session_ms_max, issued)
+    authenticator = SaslAuthenticator(image, secret, clock, rng, session_ms_max, issued)
     return KafkaComponents(
         view,
-        lambda: node.logs.has_capacity,
+        node.logs.capacity_check(),
         node.logs.wait_for_capacity,
         authenticator,
         lambda: node.readiness.is_isolated,
@@ -155,7 +147,8 @@ class KafkaServer:
         self._metadata: MetadataHandler | None = None
         self._logins: SaslAuthenticator | None = None
         self.must_log_in = False  # clients must log in, by the newest metadata
-        self._is_trial = False
+        self.disk_has_capacity: Callable[[], bool] = lambda: True
+        self.data_path: DataPath  # once it serves
         self._refused = self._throttled = self._sent_away = 0
         self._idle_since_s: dict[KafkaConnection, float] = {}  # while the node is isolated
         self._worker = ThreadPoolExecutor(1, "kafka")
@@ -182,9 +175,10 @@ class KafkaServer:
     def serve(self, components: KafkaComponents) -> None:
         """Start to serve clients."""
         assert self._ports
-        self._components = components
+        self._components, self.disk_has_capacity = components, components.has_capacity
         self._metadata = MetadataHandler(components.view)
         self._logins = components.logins
+        self.data_path = DataPath(components.view, components.logins, self._polls, self._metrics, self._small_bytes_max)
         if components.logins is not None:
             components.logins.access.log = components.view.api.security_log
         self.security_changed()
@@ -194,7 +188,7 @@ class KafkaServer:
         """Close the connections of changed users. Call this when users, ACLs or tokens have changed."""
         logins = self._logins
         if logins is not None:
-            self.must_log_in, self._is_trial = logins.access.is_on, logins.access.mode == "trial"
+            self.must_log_in, self.data_path.is_open = logins.access.is_on, logins.access.mode == "open"
             for connection in [each for each in self._connections if logins.has_ended(each.caller)]:
                 connection.disconnect()
             logins.access.in_flight.security_changed()
@@ -342,6 +336,7 @@ class KafkaServer:
             self._components.view.close_share_sessions(connection.caller)
         if self._components is not None and connection.caller.fetch_session is not None:
             self._components.view.api.reads.sessions.remove(connection.caller.fetch_session)
+        connection.caller.fetch_session = connection.caller.subject = None  # they refer to the client
         if self._last_closed is not None and not self._connections and not self._last_closed.done():
             self._last_closed.set_result(None)
 
@@ -353,12 +348,6 @@ class KafkaServer:
         """Count bytes of responses that clients have not read yet."""
         self._unsent_bytes += change
 
-    def request_received(self, size: int) -> bool:
-        """Count a request. Returns whether there is capacity for another one."""
-        self.memory.take(size)
-        assert self._components is not None
-        return not self.memory.full and self._components.has_capacity()
-
     async def wait_for_capacity(self) -> None:
         """Wait until there is capacity for another request."""
         assert self._components is not None
@@ -366,73 +355,13 @@ class KafkaServer:
         with contextlib.suppress(LogError):  # each produce request reports a failed disk
             await self._components.wait_for_capacity()
 
-    def request_completed(self, size: int) -> None:
-        """Stop counting a completed request."""
-        self.memory.give(size)
-
     # --- requests ----------------------------------------------------------------------------------------------------
-
-    def begin_fast_produce(
-        self, caller: KafkaClient, header: RequestHeader, frame: memoryview, on_done: Callable[[ResponseBuffers], None]
-    ) -> DelayedProduce | None:
-        """Append the batch on the fast path, or return None if it does not qualify. ``on_done`` gets the response."""
-        view = self._view_for_fast_path(caller, header)
-        return None if view is None else begin_fast_produce(view, caller, header, frame, on_done)
-
-    def begin_fast_commit(
-        self, caller: KafkaClient, header: RequestHeader, frame: memoryview, on_done: Callable[[ResponseBuffers], None]
-    ) -> DelayedCommit | None:
-        """Begin an OffsetCommit on the fast path, or return None if it does not qualify."""
-        view = self._view_for_fast_path(caller, header) if is_loaded(header.key, header.version) else None
-        return None if view is None else fast_commit_handler()(view, caller, header, frame, on_done)
-
-    def begin_fast_fetch(self, caller: KafkaClient, header: RequestHeader, frame: memoryview) -> KafkaFetch | None:
-        """Begin a fetch without a task, or return None if it does not qualify."""
-        is_small = len(frame) <= TASKLESS_BYTES_MAX and len(frame) <= self._small_bytes_max
-        view = self._view_for_fast_path(caller, header) if is_small else None
-        try:
-            return None if view is None else begin_fetch(view, caller, header, frame, self._polls)
-        except TooLarge:
-            return None  # the general path responds with an error
-
-    def _view_for_fast_path(self, caller: KafkaClient, header: RequestHeader) -> BrokerView | None:
-        """Return None if the request needs the general path, because of quotas or a missing login.
-
-        Raises CloseConnection.
-        """
-        assert self._components is not None
-        view = self._components.view
-        if view.api.meter.is_set:
-            return None
-        caller.client_id = header.client_id or caller.client_id
-        if self.must_log_in or self._is_trial or caller.sasl is not None:
-            if caller.login is None:
-                return None  # the general path records the missing login
-            self._check(caller, header.key)
-        return view
-
-    def begin_produce(
-        self, caller: KafkaClient, header: RequestHeader, frame: memoryview
-    ) -> Awaitable[ResponseBuffers | None] | None:
-        """Append the batches of a produce request at once. Returns None if the client wants no response."""
-        assert self._components is not None
-        caller.client_id = header.client_id or caller.client_id
-        self._check(caller, _PRODUCE)
-        view = self._components.view
-        if not view.api.meter.counts_time:
-            return begin_produce(view, caller, header, frame)
-        started_s = time.thread_time()
-        try:
-            return begin_produce(view, caller, header, frame)
-        finally:
-            charge(view, caller, REQUESTS, 100 * (time.thread_time() - started_s))
 
     def handle(
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview
     ) -> Coroutine[None, None, ResponseBuffers]:
-        """Handle any request except Produce. Raises Malformed, CloseConnection or FinalResponse."""
+        """Handle a request that the data path has declined. Raises Malformed, CloseConnection or FinalResponse."""
         assert self._components is not None
-        caller.client_id = header.client_id or caller.client_id
         response, view = partial(self._handle, caller, header, frame), self._components.view
         return timed(view, caller, response) if view.api.meter.counts_time else response()
 
@@ -442,13 +371,12 @@ class KafkaServer:
         if header.key in OF_LOGINS:
             assert self._logins is not None
             return await self._logins.handle(caller, header, frame)
-        self._check(caller, header.key)
         if header.key in OF_MEMBERS:
             caller.is_member = True
         try:
             if len(frame) > self._small_bytes_max and header.key not in OF_WHOLE_GROUPS:
                 raise TooLarge(f"it has {len(frame)} bytes; kafka.request.bytes.max is {self._small_bytes_max}")
-            if header.key is _FETCH:
+            if header.key is ApiKey.FETCH:
                 return await fetch(self._components.view, caller, header, frame, self._offload, self._polls)
             acting.set(caller)
             if header.key is ApiKey.METADATA:
@@ -460,11 +388,6 @@ class KafkaServer:
             return await handle_uncached(self._components.view, caller, header, request, self._offload)
         except TooLarge as reason:
             return await handle_too_large(caller, header, frame, reason, self._offload)
-
-    def _check(self, caller: KafkaClient, key: ApiKey) -> None:
-        """Raise CloseConnection if the login does not allow this request."""
-        if (self.must_log_in or self._is_trial or caller.sasl is not None) and self._logins is not None:
-            self._logins.check(caller, key)
 
     async def _offload(self, call: Callable[[], T]) -> T:
         """Run ``call`` in the listener's own thread.

@@ -13,7 +13,8 @@ from typing import NamedTuple, Protocol
 from ottla.log.model import BrokerId
 from ottla.raft.metadata.image import Broker, MetadataImage, Partition, Topic
 
-from .request_metrics import RequestMetrics, quantile_s
+from .request_metrics import RequestMetrics
+from .request_timing import quantile_s
 from .topic_traffic import TopicStats
 
 SERIES_MAX = 200_000

@@ -19,7 +19,8 @@ from ottla.raft.consensus.wal import WriteAheadLog
 from ottla.raft.metadata.feature_levels import NEWEST, level_to_use
 from ottla.raft.metadata.image import MetadataImage, Token
 
-from .request_metrics import BUCKETS_S as BUCKETS_S, LatencyHistogram as LatencyHistogram, RequestMetrics
+from .request_metrics import RequestMetrics
+from .request_timing import BUCKETS_S as BUCKETS_S, LatencyHistogram as LatencyHistogram
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
@@ -29,6 +30,10 @@ class Gauges(Protocol):
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
         """Yield the name, description and value of each gauge."""
+
+
+FALLBACK_REASONS = ("validation", "transaction", "new_partition", "large_fetch", "general_commit")
+"""Why a batch or a request of the data path needs a task; docs/internals/data-path.md explains each."""
 
 
 class Metrics:
@@ -43,6 +48,7 @@ class Metrics:
         self.by_request = RequestMetrics(now_s, slow_ms)
         self.bytes_in = 0  # bytes of received batches
         self.validated_batches: Mapping[str, int] = {}  # by result
+        self.fallbacks = dict.fromkeys(FALLBACK_REASONS, 0)
         self.bytes_to_consumers = 0
         self.bytes_to_replicas = 0
         self._request_seconds = self.by_request.handled
@@ -88,6 +94,14 @@ class Metrics:
         for result, count in self.validated_batches.items():
             validated.add_metric([result], count)
         yield validated
+        fallbacks = CounterMetricFamily(
+            "ottla_data_path_fallbacks",
+            "Batches and requests of the data path that needed a task, by reason",
+            labels=["reason"],
+        )
+        for reason, count in self.fallbacks.items():
+            fallbacks.add_metric([reason], count)
+        yield fallbacks
         sent = CounterMetricFamily("ottla_fetch_bytes", "Bytes of batches sent", labels=["to"])
         sent.add_metric(["consumer"], self.bytes_to_consumers)
         sent.add_metric(["replica"], self.bytes_to_replicas)

@@ -1,36 +1,12 @@
-"""Times each request of a client by phase, counts the errors in its response, and logs it if it was slow.
-
-This corresponds to Kafka's RequestChannel and RequestMetrics. A listener creates a ``RequestTiming`` when it has read a
-whole request, and finishes it when the socket has accepted the response. Handlers count nothing themselves, so a
-request that passes several handlers is counted once.
-
-    received         started                                    ready            sent
-       |---- queue ----|---- local and remote, in any order ----|----- send -----|
-
-    queue     the request waits for earlier requests of its connection, or for memory
-    local     this node works on it
-    remote    it waits for something else: replicas, a sync of the log, the quorum, another node, or new records
-    send      the response waits for earlier responses, and for the client to read it
-    total     the sum of these four
-    throttle  the delay that quotas impose. As in Kafka, it is no part of the total
-
-The fast paths stamp these times themselves. ``RequestTiming.run`` measures a coroutine: its steps are local time, and
-the time between them is remote, unless ``waiting_as`` names another phase.
-"""
+"""The request metrics of a node: errors and times (request_timing.py) by type of request, and the log of slow ones."""
 
 import math
 import re
-import types
 from base64 import urlsafe_b64encode
-from bisect import bisect_left, bisect_right
 from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from contextvars import ContextVar
+from collections.abc import Callable, Iterator, Sequence
 from functools import cache
-from itertools import accumulate, repeat
-from operator import sub
-from typing import Any, Literal, NamedTuple, Protocol, TypeVar, get_args
+from typing import Any, NamedTuple, get_args
 from uuid import UUID
 
 import msgspec
@@ -43,6 +19,8 @@ from ottla.protocol.fetch import FetchResponse
 from ottla.protocol.produce import ProduceResponse
 from ottla.protocol.schemas import SchemasResponse
 
+from .request_timing import PHASE_BUCKETS_S, PHASES, ApiMetrics, LatencyHistogram, RequestTiming, error_name
+
 log = structlog.get_logger(__name__)
 
 
@@ -51,27 +29,8 @@ log = structlog.get_logger(__name__)
 #
 # Both follow the declared fields of the messages, so a new message needs no code here.
 
-_NAMES: Mapping[int, str] = {
-    **{error.value: error.name for error in ErrorCode},
-    34: "ILLEGAL_SASL_STATE",  # only the Kafka listener sends these
-    58: "SASL_AUTHENTICATION_FAILED",
-    70: "FETCH_SESSION_ID_NOT_FOUND",
-    71: "INVALID_FETCH_SESSION_EPOCH",
-    72: "LISTENER_NOT_FOUND",
-    106: "FETCH_SESSION_TOPIC_ID_ERROR",
-    114: "MISMATCHED_ENDPOINT_TYPE",
-    115: "UNSUPPORTED_ENDPOINT_TYPE",
-}
-_BY_STABLE_CODE = {error.stable_code: error.name for error in ErrorCode}
 ELEMENTS_MAX = 1_000
 """Limit of the elements of a request that are searched for names."""
-
-
-def error_name(error: int | str) -> str:
-    """Return the label of an error number, or of a code such as ``OTTLA-NOT-READY``: Kafka's name, if it has one."""
-    if isinstance(error, int):
-        return _NAMES.get(error) or f"ERROR_{error}"
-    return _BY_STABLE_CODE.get(error) or error.removeprefix("OTTLA-").replace("-", "_")
 
 
 def status_error(status: int) -> str:
@@ -185,255 +144,11 @@ def _values(request: object) -> Iterator[tuple[str, str, Any]]:
         left += inner
 
 
-# --- Histogram --------------------------------------------------------------------------------------------------------
-# A histogram of durations for hot paths. That of prometheus_client takes a lock and five calls for each value.
+# --- Metrics of a node ------------------------------------------------------------------------------------------------
 
-BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
-
-
-class LatencyHistogram:
-    """Counts durations. ``buckets`` has one count for each bound of BUCKETS_S, and one for longer durations."""
-
-    __slots__ = ("buckets", "sum_s")
-
-    def __init__(self) -> None:
-        self.buckets = [0] * (len(BUCKETS_S) + 1)
-        self.sum_s = 0.0
-
-    def observe(self, seconds: float) -> None:
-        """Count one duration."""
-        self.buckets[bisect_left(BUCKETS_S, seconds)] += 1
-        self.sum_s += seconds
-
-    def observe_all(self, durations_s: list[float]) -> None:
-        """Count many durations. This takes fewer instructions for each of them than ``observe``."""
-        self.sum_s += sum(durations_s)
-        if max(durations_s) <= BUCKETS_S[0]:
-            self.buckets[0] += len(durations_s)
-            return
-        ordered, below = sorted(durations_s), 0
-        for index, up_to in enumerate((*map(bisect_right, repeat(ordered), BUCKETS_S), len(ordered))):
-            self.buckets[index] += up_to - below
-            below = up_to
-
-    @property
-    def counts(self) -> list[int]:
-        """A copy of the number of durations in each bucket."""
-        return self.buckets.copy()
-
-    def add_to(self, family: HistogramMetricFamily, *labels: str, bounds_s: Sequence[float] = BUCKETS_S) -> None:
-        """Add cumulative buckets to ``family`` under ``labels``. ``bounds_s`` must be a subset of BUCKETS_S."""
-        *bounded, count = accumulate(self.buckets)
-        buckets = [(str(bound), below) for bound, below in zip(BUCKETS_S, bounded, strict=True) if bound in bounds_s]
-        family.add_metric(labels, [*buckets, ("+Inf", count)], self.sum_s)
-
-
-def quantile_s(counts: Sequence[int], quantile: float) -> float:
-    """Estimate a quantile from the counts of buckets, as Prometheus's histogram_quantile does. 0 if all are empty."""
-    rank, below, lower_s = quantile * sum(counts), 0, 0.0
-    for upper_s, count in zip(BUCKETS_S, counts, strict=False):
-        if below + count >= rank:
-            return lower_s + (upper_s - lower_s) * (rank - below) / count if count else lower_s
-        below, lower_s = below + count, upper_s
-    return lower_s
-
-
-# --- Request timing ---------------------------------------------------------------------------------------------------
-
-T = TypeVar("T")
-
-PHASES = ("queue", "local", "remote", "send", "total", "throttle")
-PHASE_BUCKETS_S = (0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0)
-"""The exported buckets. They are few, since each type of request has a histogram for each phase."""
-LONG_POLLS = frozenset(
-    {
-        *("fetch", "share_fetch", "take_jobs", "join_group", "sync_group"),
-        *("GET:/v1/topics/{topic}/records", "POST:/v1/queues/{topic}/groups/{group}/leases"),
-    }
-)
-"""Requests that wait for records or other members by design. Their remote time does not make them slow."""
 SLOW_LINES_BURST, SLOW_LINES_PER_S = 10, 1.0
 """The rate limit of the log of slow requests."""
 NAMES_LOGGED_MAX = 5
-FAST_S = BUCKETS_S[0]
-"""Up to this total, all phases of a request are in the first bucket, so only their sums are needed."""
-PENDING_MAX = 100
-"""Requests of one type whose times are added to the histograms together."""
-
-
-class RequestSender(Protocol):
-    """The sender of a request. These are read only if the request is logged."""
-
-    @property
-    def host(self) -> str:
-        """Its IP address."""
-
-    @property
-    def principal(self) -> str:
-        """Its user, as ACL entries name it."""
-
-    @property
-    def program(self) -> str:
-        """Its client id and software."""
-
-
-class ApiMetrics:
-    """The metrics of one type of request in one protocol."""
-
-    def __init__(self, owner: "RequestMetrics", protocol: str, api: str) -> None:
-        self.owner = owner
-        self.protocol = protocol
-        self.api = api
-        self.slow_s = owner.slow_s
-        # Requests that are not in the histograms yet: the number and the sums of fast ones, and the times of others.
-        self.fast = 0
-        self.fast_queue_s = self.fast_local_s = self.fast_send_s = self.fast_total_s = 0.0
-        self.pending: list[float] = []  # queue, local, send and total of each request
-        self.until_flush = PENDING_MAX  # further requests until the next flush
-        self.phases = {phase: LatencyHistogram() for phase in PHASES}
-        self.errors = Counter[str]()
-        self.slow = 0
-
-    def flush(self) -> None:
-        """Add the noted times to the histograms. These loops run in C, which costs less than code for each request."""
-        if self.pending:
-            columns = [self.pending[start::4] for start in range(4)]
-            for histogram, durations_s in self._by_histogram(*columns):
-                histogram.observe_all(durations_s)
-            self.pending, self.until_flush = [], PENDING_MAX
-        if self.fast:
-            sums = [self.fast_queue_s], [self.fast_local_s], [self.fast_send_s], [self.fast_total_s]
-            for histogram, [sum_s] in self._by_histogram(*sums):
-                histogram.buckets[0] += self.fast
-                histogram.sum_s += sum_s
-            self.fast, self.fast_queue_s, self.fast_local_s, self.fast_send_s, self.fast_total_s = 0, 0.0, 0.0, 0.0, 0.0
-
-    def _by_histogram(
-        self, queue: list[float], local: list[float], send: list[float], total: list[float]
-    ) -> Iterator[tuple[LatencyHistogram, list[float]]]:
-        handled = list(map(sub, map(sub, total, send), queue))
-        remote = list(map(abs, map(sub, handled, local)))  # rounding may give less than 0
-        for phase, durations_s in zip(PHASES, (queue, local, remote, send, total), strict=False):
-            yield self.phases[phase], durations_s
-        if self.api in ("produce", "fetch"):  # Api times the other requests for this histogram
-            yield self.owner.handled.setdefault(self.api, LatencyHistogram()), handled
-
-    def count_errors(self, errors: Iterable[int | str]) -> None:
-        """Count error codes or their names.
-
-        Not those of protocol ``node``: the node that sent the request reports the result to its own client.
-        """
-        if self.protocol != "node":
-            for error, count in Counter(errors).items():
-                self.errors[error_name(error)] += count
-
-
-class RequestTiming(msgspec.Struct):
-    """The times of one request. ``received_s`` and ``ready_s`` are readings of the clock; the others are durations."""
-
-    metrics: ApiMetrics
-    client: RequestSender | None
-    received_s: float
-    subject: object = None  # the decoded request, or a topic id; only the log of slow requests reads it
-    queue_s: float = 0.0
-    local_s: float = 0.0
-    ready_s: float = 0.0
-    throttle_s: float = 0.0
-    errors: Sequence[int | str] = ()  # in the response; they are counted already
-    waited_s: float = 0.0  # between the steps of its handler, without what ``waiting_as`` has moved
-
-    def count_errors(self, errors: Sequence[int | str]) -> None:
-        """Count errors of the response."""
-        self.errors = (*self.errors, *errors)
-        self.metrics.count_errors(errors)
-
-    def delay(self, seconds: float) -> None:
-        """Move a time for which a quota has held the request out of the total."""
-        self.throttle_s += seconds
-        self.received_s += seconds
-
-    @types.coroutine
-    def run(self, work: Awaitable[T]) -> Generator[Any, Any, T]:
-        """Await the handler ``work``. The time until now was spent in the queue."""
-        now_s, steps = self.metrics.owner.now_s, work.__await__()
-        _current.set(self)
-        step_s = now_s()
-        self.queue_s = step_s - self.received_s
-        error: BaseException | None = None
-        while True:
-            try:
-                awaited = steps.send(None) if error is None else steps.throw(error)
-            except StopIteration as done:
-                result: T = done.value
-                return result
-            finally:
-                error = None  # its traceback refers to this frame
-                self.ready_s = now_s()
-                self.local_s += self.ready_s - step_s
-            try:
-                yield awaited
-            except GeneratorExit:
-                steps.close()
-                raise
-            except BaseException as thrown:  # such as a cancellation, which the handler gets
-                error = thrown
-            step_s = now_s()
-            self.waited_s += step_s - self.ready_s
-
-    def finish(self, sent_s: float) -> None:
-        """Record the request. Every request comes here, so this only notes its times; see ``ApiMetrics.flush``."""
-        metrics, total_s = self.metrics, sent_s - self.received_s
-        if total_s <= FAST_S:
-            metrics.fast += 1
-            metrics.fast_queue_s += self.queue_s
-            metrics.fast_local_s += self.local_s
-            metrics.fast_send_s += sent_s - self.ready_s
-            metrics.fast_total_s += total_s
-        else:
-            metrics.pending += (self.queue_s, self.local_s, sent_s - self.ready_s, total_s)
-            metrics.until_flush -= 1
-            if not metrics.until_flush:
-                metrics.flush()
-        if total_s >= metrics.slow_s or self.throttle_s:
-            self._finish_late(sent_s)
-        self.subject = None  # tasks that the handler has started keep this object in their context
-
-    def _finish_late(self, sent_s: float) -> None:
-        metrics, total_s, send_s = self.metrics, sent_s - self.received_s, sent_s - self.ready_s
-        remote_s = max(0.0, total_s - send_s - self.queue_s - self.local_s)
-        if self.throttle_s:
-            metrics.phases["throttle"].observe(self.throttle_s)
-        if total_s + self.throttle_s - (remote_s if metrics.api in LONG_POLLS else 0.0) >= metrics.slow_s:
-            metrics.owner.note_slow(self, (self.queue_s, self.local_s, remote_s, send_s, total_s, self.throttle_s))
-
-
-_current: ContextVar[RequestTiming | None] = ContextVar("timing", default=None)
-
-
-def current_timing() -> RequestTiming | None:
-    """Return the timing of the request whose handler runs, if there is one."""
-    return _current.get()
-
-
-@contextmanager
-def waiting_as(phase: Literal["queue", "local", "throttle"]) -> Iterator[None]:
-    """Count the waits of this block in ``phase`` of the current request instead of remote."""
-    timing = _current.get()
-    if timing is None:
-        yield
-        return
-    before_s = timing.waited_s
-    try:
-        yield
-    finally:
-        waited_s = timing.waited_s - before_s
-        timing.waited_s = before_s  # an enclosing block must not count it again
-        if phase == "queue":
-            timing.queue_s += waited_s
-        elif phase == "local":
-            timing.local_s += waited_s
-        else:
-            timing.delay(waited_s)
 
 
 class ProtocolMetrics(dict[Any, ApiMetrics]):

@@ -52,7 +52,8 @@ from ..api.dispatch import Api, ApiResponse
 from ..api.fetch_session import FetchSession
 from ..api.produce import DelayedProduce
 from ..api.security.authorization import RequestAuthorizer
-from ..metrics.request_metrics import RequestTiming, errors_in, waiting_as
+from ..metrics.request_metrics import errors_in
+from ..metrics.request_timing import RequestTiming, waiting_as
 from ..replication.replica_session import RESPONSE_BYTES_MAX
 from ..resources.idle_timer import LazyTimeout
 from ..resources.memory_budget import ArrivingMessage, MemoryBudget
@@ -361,20 +362,18 @@ class SdkConnection:
                     on_done = partial(_respond_completed, on_done, complete)
         has_quota = self._quota.applies
         started_s = time.thread_time() if has_quota else 0.0
-        if checks is not None and checks.caller.is_node:
-            pending = self._api.begin_produce(request, batches, self._source, by_node=True)
-        else:
-            pending = self._api.begin_produce(request, batches, self._source)
+        by_node = checks is not None and checks.caller.is_node
+        pending = self._api.begin_produce(request, batches, self._source, by_node=by_node)
         wait_s = self._quota.produced(size, time.thread_time() - started_s) if has_quota else 0.0
         timing.ready_s = self._now_s()
         timing.local_s = timing.ready_s - timing.received_s - timing.queue_s
         if request.acks == ACKS_NONE:
             self._pause_s = timing.throttle_s = min(wait_s, UNREAD_S_MAX)
-            if pending.deferred or pending.failed:  # the batches count as bytes in flight until they are appended
+            if pending.deferred or pending.refusals:  # the batches count as bytes in flight until they are appended
                 self._producing[self.requests] = pending, correlation_id, size, size
                 self._own.take(size)
                 self._total.take(size)
-                self._api.when_produced(pending, partial(self._appended, self.requests, timing))
+                pending.when_done(partial(self._appended, self.requests, timing))
             else:
                 timing.finish(timing.ready_s)
             return
@@ -383,7 +382,7 @@ class SdkConnection:
         self._total.take(size)
         if wait_s:
             on_done = partial(self._respond_throttled, wait_s, self.requests, timing, on_done)
-        self._api.when_produced(pending, on_done)
+        pending.when_done(on_done)
 
     def _respond_throttled(
         self,

@@ -1,7 +1,7 @@
 """Outgoing WebSocket streams to other nodes, after a handshake in which both sides prove the cluster's secret."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any, Generic, TypeVar
 
@@ -10,18 +10,6 @@ import msgspec
 
 from ottla.log.environment.randomness import RandomSource
 from ottla.log.model import BrokerId
-from ottla.protocol.fetch import ReplicaFetchRequest
-from ottla.protocol.frames import (
-    COMPACT,
-    BadFrame,
-    CompactPosition,
-    CompactResponse,
-    ResponseFrame,
-    decode_compact_response,
-    decode_response,
-    encode_compact_request,
-    encode_frame,
-)
 from ottla.raft.controller.controller import SubmitOutcome
 from ottla.raft.controller.log_elections import LogReport
 from ottla.raft.controller.sessions import Heartbeat, HeartbeatResult
@@ -249,57 +237,6 @@ class RemoteSubmitReply(msgspec.Struct, frozen=True):
     index: int | None
     result: bytes | None
     reason: str
-
-
-class ReplicaLink:
-    """A replica stream to a partition leader. The responses to fetches come back in order.
-
-    ``short`` is true if both ends may use the compact messages.
-    """
-
-    def __init__(self, stream: WebSocketStream, *, short: bool = False) -> None:
-        self.short = short
-        self._stream = stream
-        self._number = 0
-
-    def deliver(
-        self, on_response: Callable[[ResponseFrame | CompactResponse], None], on_end: Callable[[str], None]
-    ) -> None:
-        """Call ``on_response`` with each response, and ``on_end`` once with the reason when no more will come."""
-
-        def take(frame: Payload) -> None:
-            try:
-                response = decode_compact_response(frame) if frame and frame[0] >= COMPACT else decode_response(frame)
-            except BadFrame as error:
-                self._stream.reason = str(error)
-                self._stream.abort()
-                return
-            on_response(response)
-
-        self._stream.deliver(take, lambda: on_end(self._stream.reason))
-
-    def send(self, request: ReplicaFetchRequest) -> None:
-        """Send a fetch. Raises LinkLost."""
-        self._number += 1
-        self._send(encode_frame(self._number, request))
-
-    def send_short(self, positions: Sequence[CompactPosition]) -> None:
-        """Continue to fetch these partitions. Raises LinkLost."""
-        self._send(encode_compact_request(positions))
-
-    def _send(self, message: bytes) -> None:
-        try:
-            self._stream.send(message)
-        except StreamEnded as error:
-            raise LinkLost(str(error)) from error
-
-    def abort(self) -> None:
-        """End the stream now. ``on_end`` is called with the reason."""
-        self._stream.abort()
-
-    async def close(self) -> None:
-        """Close the stream."""
-        await self._stream.close()
 
 
 # --- coordinator client -----------------------------------------------------------------------------------------------

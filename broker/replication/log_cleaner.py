@@ -25,7 +25,7 @@ from ottla.log.environment.scheduling import RunBlocking, in_turns
 from ottla.log.environment.storage import Storage
 from ottla.log.errors import CorruptBatch, LogError, StorageFull
 from ottla.log.model import BrokerId, Offset, TopicPartition
-from ottla.log.partition.durability import NO_SPACE
+from ottla.log.partition.data_directory import NO_SPACE
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.segment import Segment
 

@@ -3,10 +3,9 @@
 Every method is one whole step between two awaits: when it returns, log, role and waiting requests agree.
 """
 
-import asyncio
-from collections import deque
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 import structlog
 
@@ -18,7 +17,7 @@ from ottla.log.environment.file_region import Content
 from ottla.log.environment.page_cache import PageLoader
 from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.errors import CorruptLog, LogError
-from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId, TopicPartition
+from ottla.log.model import BrokerId, Buffer, LeaderEpoch, Offset, TopicId, TopicPartition
 from ottla.log.partition.leader_epochs import EpochStart
 from ottla.log.partition.partition_log import AppendResult, PartitionLog, RemoteRecords
 from ottla.log.remote_pointer import NO_POINTER, RemotePointer
@@ -26,11 +25,11 @@ from ottla.log.segment.producer_snapshot import SnapshotEntry
 from ottla.log.segment.txn_index import AbortedTransaction
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import AbortedRange, DivergingEpoch, FetchPartition, FetchResult
+from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.raft.metadata.image import MetadataImage, Partition
 
 from ..errors import ApiError
 from ..metrics.topic_traffic import TopicStats
-from ..resources.background_tasks import BackgroundTasks, OnBug
 from .replica_roles import FollowerStep, PartitionFollower, PartitionLeader, SessionClock
 
 log = structlog.get_logger(__name__)
@@ -39,48 +38,6 @@ log = structlog.get_logger(__name__)
 # Produce requests that wait until the high watermark passes them. No callbacks are called from here.
 #
 # The caller first removes released requests from the queue. It responds to them once its own state is consistent.
-
-Waiter = TypeVar("Waiter")
-
-
-class ProducePurgatory(Generic[Waiter]):
-    """Requests that wait for an offset, in the order of these offsets."""
-
-    def __init__(self) -> None:
-        self._waiting: deque[tuple[Offset, Waiter]] = deque()
-
-    def __len__(self) -> int:
-        """Return the number of waiting requests."""
-        return len(self._waiting)
-
-    def add(self, required: Offset, waiter: Waiter) -> None:
-        """Add a request that is released when the high watermark reaches ``required``."""
-        if not self._waiting or required >= self._waiting[-1][0]:
-            self._waiting.append((required, waiter))
-            return
-        # A retried batch waits for its original offset, which is before the end of the queue.
-        at = next(i for i, (offset, _) in enumerate(self._waiting) if offset > required)
-        self._waiting.insert(at, (required, waiter))
-
-    def release(self, high_watermark: Offset) -> list[Waiter]:
-        """Remove and return all requests that the high watermark has reached."""
-        released: list[Waiter] = []
-        while self._waiting and self._waiting[0][0] <= high_watermark:
-            released.append(self._waiting.popleft()[1])
-        return released
-
-    def discard(self, waiter: Waiter) -> None:
-        """Remove a request that gave up waiting."""
-        self._waiting = deque(entry for entry in self._waiting if entry[1] is not waiter)
-
-    def drain(self) -> list[Waiter]:
-        """Remove and return all requests, because the partition's leader changed."""
-        released = [waiter for _, waiter in self._waiting]
-        self._waiting.clear()
-        return released
-
-
-# --- replica ----------------------------------------------------------------------------------------------------------
 
 
 class AckWaiter(Protocol):
@@ -93,6 +50,53 @@ class AckWaiter(Protocol):
         """The append will not be confirmed here, for example because the leader changed."""
 
 
+class ProducePurgatory:
+    """Requests that wait for an offset, in the order of these offsets."""
+
+    __slots__ = ("_offsets", "_waiters")
+
+    def __init__(self) -> None:
+        self._offsets: list[Offset] = []
+        self._waiters: list[AckWaiter] = []
+
+    def __len__(self) -> int:
+        """Return the number of waiting requests."""
+        return len(self._waiters)
+
+    def add(self, required: Offset, waiter: AckWaiter) -> None:
+        """Add a request that is released when the high watermark reaches ``required``."""
+        if not self._offsets or required >= self._offsets[-1]:
+            self._offsets.append(required)
+            self._waiters.append(waiter)
+            return
+        # A retried batch waits for its original offset, which is before the end of the queue.
+        at = bisect_right(self._offsets, required)
+        self._offsets.insert(at, required)
+        self._waiters.insert(at, waiter)
+
+    def release(self, high_watermark: Offset) -> list[AckWaiter]:
+        """Remove and return all requests that the high watermark has reached."""
+        if not self._offsets or high_watermark >= self._offsets[-1]:
+            return self.drain()
+        count = bisect_right(self._offsets, high_watermark)
+        released = self._waiters[:count]
+        del self._offsets[:count], self._waiters[:count]
+        return released
+
+    def discard(self, waiter: AckWaiter) -> None:
+        """Remove a request that gave up waiting."""
+        for at in reversed([at for at, other in enumerate(self._waiters) if other is waiter]):
+            del self._offsets[at], self._waiters[at]
+
+    def drain(self) -> list[AckWaiter]:
+        """Remove and return all requests."""
+        released, self._offsets, self._waiters = self._waiters, [], []
+        return released
+
+
+# --- replica ----------------------------------------------------------------------------------------------------------
+
+
 class DelayedFetch(Protocol):
     """A consumer's fetch that waits for data. It is woken when the high watermark rises or the role changes."""
 
@@ -101,7 +105,7 @@ class DelayedFetch(Protocol):
 
 
 class LogReader(DelayedFetch, Protocol):
-    """A follower's session. It is woken by every append, and informed of the high watermark without a wake-up."""
+    """A partition of a follower's session. Every append wakes it, but a new high watermark does not."""
 
     def advanced(self, replica: "Replica") -> None:
         """The high watermark rose."""
@@ -127,6 +131,7 @@ class Replica:
     ) -> None:
         self.name = name
         self.partition = name.partition
+        self.is_internal = name.topic in INTERNAL_TOPICS
         self.topic_id = topic_id
         self.log = partition_log
         self.loader = _BLOCKING_READS  # every read of the log on the event loop is one of its attempts
@@ -137,14 +142,16 @@ class Replica:
         # The checkpoint of the high watermark may be older than that of the log start offset.
         self._high_watermark = max(min(high_watermark, partition_log.log_end_offset), partition_log.log_start_offset)
         self._is_current = is_current
-        self._acks: ProducePurgatory[AckWaiter] = ProducePurgatory()
-        self._durable: ProducePurgatory[AckWaiter] = ProducePurgatory()
+        # The leaders that ``is_current`` has confirmed. Whoever sets this clears it with each new image.
+        self.confirmed: set[PartitionLeader] | None = None
+        self._acks = ProducePurgatory()
+        self._durable = ProducePurgatory()
         self.on_growth: Callable[[Replica], None] = _nothing
         self.on_deletion: Callable[[Replica], None] = _nothing  # records were deleted, but not yet permanently
         self.on_suspicion: Callable[[Replica, Offset], None] = _ignore_offset
         self.pointer = NO_POINTER  # to its remote records
         self.trim_remote: Callable[[Replica, Offset], None] = _ignore_offset  # asks for a pointer with this start
-        self._log_readers: dict[LogReader, None] = {}
+        self._log_readers: tuple[LogReader, ...] = ()
         self._readers: dict[DelayedFetch, None] = {}
         self._next_change: dict[DelayedFetch, None] = {}  # readers that are woken once
         self._trims: dict[DelayedFetch, None] = {}
@@ -204,6 +211,7 @@ class Replica:
         self._high_watermark = self.high_watermark
         self.leader = self.follower = self.known_leader = None
         self.log.end_truncation()
+        self.log.recent.clear()
         self._fail_waiters()
 
     def _drop_role(self, state: Partition) -> None:
@@ -229,45 +237,41 @@ class Replica:
     @failpoint("leader.append")
     def append(
         self,
-        batch: memoryview | RecordBatch,
-        *,
+        batch: Buffer | RecordBatch,
         need_all: bool,
         may_be_forgotten: bool = False,
         in_transaction: bool = False,
         by_coordinator: bool = False,
+        now_ms: int | None = None,
     ) -> AppendResult:
         """Append one batch of a producer. Raises ApiError; then nothing was written.
 
         ``need_all`` is true for acks=all, which needs min.insync.replicas. The others are explained at
         ``PartitionLog.append_as_leader``.
         """
-        leader = self.leader or self.require_leader()
+        leader = self.require_leader() if self.leader is None else self.leader
         if self.log.is_restoring:
             raise ApiError(
                 ErrorCode.NOT_ENOUGH_REPLICAS,
                 f"{self.name} takes no records until a backup is restored into its topic: see restore.backup",
             )
-        if need_all and not leader.enough_replicas:
+        if need_all and not leader.enough_replicas():
             raise ApiError(
                 ErrorCode.NOT_ENOUGH_REPLICAS,
                 f"{self.name} has {len(leader.isr.committed)} in-sync replicas, min.insync.replicas is "
                 f"{leader.min_insync}",
             )
+        end_before = self.log.log_end_offset
         try:
             result = self.log.append_as_leader(
-                batch,
-                leader.leader_epoch,
-                may_be_forgotten=may_be_forgotten,
-                in_transaction=in_transaction,
-                by_coordinator=by_coordinator,
+                batch, leader.leader_epoch, may_be_forgotten, in_transaction, by_coordinator, now_ms
             )
         except LogError as error:
             raise ApiError(ErrorCode.named(error.code), str(error)) from error
-        first, last, _, _, is_duplicate = result
-        if not is_duplicate:
+        if self.log.log_end_offset > end_before:  # it is no duplicate
             traffic = self.traffic
             traffic.bytes_in += batch.size_bytes if isinstance(batch, RecordBatch) else len(batch)
-            traffic.messages_in += last - first + 1
+            traffic.messages_in += self.log.log_end_offset - end_before
             self._note_growth(leader)
         return result
 
@@ -318,7 +322,7 @@ class Replica:
     def _note_growth(self, leader: PartitionLeader) -> None:
         may_need_syncs = self.log.may_need_syncs
         advanced = leader.appended(self.log.log_end_offset, self._held if may_need_syncs else None)
-        for reader in (*self._log_readers,):
+        for reader in self._log_readers:
             reader.readable(self)
         if may_need_syncs:
             self.on_growth(self)
@@ -371,7 +375,7 @@ class Replica:
         self, replica: BrokerId, offset: Offset, session: SessionClock, log_start: Offset | None = None
     ) -> None:
         """Apply a follower's fetch: it has everything below ``offset``, and its log starts at ``log_start``."""
-        leader = self.leader or self.require_leader()
+        leader = self.require_leader() if self.leader is None else self.leader
         if leader.fetched(replica, offset, session):
             self._committed()
         if log_start is not None and leader.starts_at(replica, log_start):
@@ -425,7 +429,7 @@ class Replica:
         Records below it never come back. Raises ApiError.
         """
         starts = [start for broker, start in self.require_leader().log_starts() if is_live(broker)]
-        return min([self.log.log_start_offset, *starts])
+        return min(self.log.log_start_offset, min(starts, default=self.log.log_start_offset))
 
     @failpoint("leader.isr_committed")
     def isr_committed(self, state: Partition, min_insync: int, now_s: float) -> None:
@@ -444,9 +448,12 @@ class Replica:
     @failpoint("leader.acknowledge")
     def _committed(self) -> None:
         """Acknowledge everything below the high watermark, if this leader epoch is still valid in the newest image."""
-        leader = self.leader or self.require_leader()
-        if not self._is_current(self, leader.leader_epoch):
-            return  # the image is about to depose this leader, and waiting requests fail then
+        leader = self.require_leader() if self.leader is None else self.leader
+        if self.confirmed is None or leader not in self.confirmed:
+            if not self._is_current(self, leader.leader_epoch):
+                return  # the image is about to depose this leader, and waiting requests fail then
+            if self.confirmed is not None:
+                self.confirmed.add(leader)
         for waiter in self._acks.release(leader.high_watermark):
             waiter.committed(self)
         for reader in self._log_readers:
@@ -456,32 +463,40 @@ class Replica:
 
     # --- step of the follower ----------------------------------------------------------------------------------------
 
-    @failpoint("follower.apply")
-    def apply(self, step: FollowerStep, batches: memoryview) -> None:
+    def apply(self, step: FollowerStep, batches: Buffer) -> None:
         """Execute a follower's step, in the order of its fields.
 
         Raises LogError if the disk or the batches are bad.
         """
-        reset_to, truncate_to, append, committed, log_start, _ = step
+        is_cut = step.reset_to is not None or step.truncate_to is not None
+        if step.reset_to is not None:
+            log.info("log.started_anew", partition=str(self.name), at=step.reset_to, epoch=self.leader_epoch)
+            self.log.truncate_fully_and_start_at(step.reset_to)
+            self._high_watermark = step.reset_to
+        if step.truncate_to is not None:
+            log.info("log.truncated", partition=str(self.name), to=step.truncate_to, epoch=self.leader_epoch)
+            self.log.truncate_to(step.truncate_to)
+        if is_cut:
+            self.log.end_truncation()
+        committed = self._high_watermark if step.high_watermark is None else step.high_watermark
+        self.replicate(batches if step.append else b"", committed, step.log_start, None)
+        if is_cut:
+            self.wake_readers()
+
+    @failpoint("follower.apply")
+    def replicate(self, batches: Buffer, committed: Offset, log_start: Offset | None, now_ms: int | None) -> None:
+        """Append the leader's batches, if any, and then take over its high watermark and its log start offset.
+
+        Raises LogError if the disk or the batches are bad.
+        """
         own = self.log
-        before = self._high_watermark, own.log_start_offset
-        if reset_to is not None:
-            log.info("log.started_anew", partition=str(self.name), at=reset_to, epoch=self.leader_epoch)
-            own.truncate_fully_and_start_at(reset_to)
-            self._high_watermark = reset_to
-        if truncate_to is not None:
-            log.info("log.truncated", partition=str(self.name), to=truncate_to, epoch=self.leader_epoch)
-            own.truncate_to(truncate_to)
-        if reset_to is not None or truncate_to is not None:
-            own.end_truncation()
-        if append:
+        committed_before, start_before = self._high_watermark, own.log_start_offset
+        if batches:
             if self.copied_clean_below and self.follower is not None and self.follower.removals is None:
                 self.copied_clean_below = Offset(0)  # this leader has not said how far it has compacted
-            own.append_as_follower(batches)
+            own.append_as_follower(batches, now_ms)
             if own.may_need_syncs:
                 self.on_growth(self)
-        if committed is None:
-            committed = self._high_watermark
         if committed > own.log_end_offset:
             committed = own.log_end_offset
         if log_start is not None:
@@ -490,8 +505,8 @@ class Replica:
             if own.written_log_start < own.log_start_offset:
                 self.on_deletion(self)
         self._high_watermark = committed if committed > own.log_start_offset else own.log_start_offset
-        has_readers = self._readers or self._next_change
-        if has_readers and (truncate_to is not None or before != (self._high_watermark, own.log_start_offset)):
+        has_changed = committed_before != self._high_watermark or start_before != own.log_start_offset
+        if has_changed and (self._readers or self._next_change):
             self.wake_readers()  # consumers that read from this follower (KIP-392)
 
     # --- waiting readers ---------------------------------------------------------------------------------------------
@@ -506,7 +521,7 @@ class Replica:
 
     def watch_log(self, reader: LogReader) -> None:
         """Wake ``reader`` at every append as well, until ``unwatch``."""
-        self._log_readers[reader] = None
+        self._log_readers += (reader,)
 
     def watch_trims(self, reader: DelayedFetch) -> None:
         """Wake ``reader`` when the low watermark may have risen or the role changes, until ``unwatch``."""
@@ -517,12 +532,15 @@ class Replica:
         self._readers.pop(reader, None)
         self._next_change.pop(reader, None)
         self._trims.pop(reader, None)
-        self._log_readers.pop(reader, None)  # type: ignore[call-overload]
+        if reader in self._log_readers:
+            self._log_readers = tuple([other for other in self._log_readers if other is not reader])
 
     def wake_readers(self) -> None:
         """Wake the consumers that watch this replica, because a read may return something else now."""
         once, self._next_change = self._next_change, {}
-        for reader in (*self._readers, *once):
+        if self._readers:
+            self._wake(self._readers)
+        for reader in once:
             reader.readable(self)
 
     def wake_followers(self) -> None:
@@ -542,75 +560,6 @@ def _ignore_offset(replica: Replica, offset: Offset) -> None:
     """Default of ``on_suspicion`` and ``trim_remote``: nothing checks the log, and it is not tiered."""
 
 
-# --- flush policy -----------------------------------------------------------------------------------------------------
-# Syncs logs as their topics demand (``flush=ack``, ``flush.messages`` and ``flush.ms``).
-#
-# With ``flush=ack`` an append counts only once it is synced. A log has one sync at a time, and records appended
-# meanwhile wait for the next one (group commit).
-
-
-class GroupSync:
-    """Syncs the logs of all replicas of a node."""
-
-    def __init__(self, run_blocking: RunBlocking, on_failure: Callable[[], None], on_bug: OnBug) -> None:
-        """``on_failure`` is called when a sync failed; the log directory is marked as failed by then."""
-        self._run_blocking = run_blocking
-        self._on_failure = on_failure
-        self._wanted: dict[Replica, bool] = {}  # replicas being synced, and whether another sync is needed afterwards
-        self._timers: dict[Replica, asyncio.TimerHandle] = {}
-        self._tasks = BackgroundTasks(on_bug)
-
-    def appended(self, replica: Replica) -> None:
-        """Sync the replica's log if its topic demands it, now or after ``flush.ms``. Call this after each append."""
-        if not replica.log.may_need_syncs:
-            return
-        config = replica.log.config
-        limit = config.flush_messages
-        if replica.log.counts_once_durable or (limit is not None and _unsynced_records(replica) >= limit):
-            self.want(replica)
-        elif config.flush_ms is not None and replica not in self._timers:
-            loop = asyncio.get_running_loop()
-            self._timers[replica] = loop.call_later(config.flush_ms / 1000, self._due, replica)
-
-    def want(self, replica: Replica) -> None:
-        """Sync the replica's log as soon as possible, and settle its flush setting (``PartitionLog.settle_flush``)."""
-        if replica in self._wanted:
-            self._wanted[replica] = True
-            return
-        self._wanted[replica] = False
-        self._tasks.begin(self._drive(replica), f"sync-{replica.name}")
-
-    async def stop(self) -> None:
-        """Cancel all timers and syncs."""
-        for timer in self._timers.values():
-            timer.cancel()
-        await self._tasks.stop()
-
-    def _due(self, replica: Replica) -> None:
-        del self._timers[replica]
-        self.want(replica)
-
-    async def _drive(self, replica: Replica) -> None:
-        try:
-            again = True
-            while again:
-                self._wanted[replica] = False
-                await self._run_blocking(replica.log.sync)
-                if not replica.log.flush_is_settled:
-                    await self._run_blocking(replica.log.settle_flush)
-                replica.synced()
-                again = self._wanted[replica]
-        except LogError as error:  # the log directory has failed, and reports it everywhere
-            log.error("log.sync.failed", partition=str(replica.name), problem=str(error))
-            self._on_failure()
-        finally:
-            del self._wanted[replica]
-
-
-def _unsynced_records(replica: Replica) -> int:
-    return replica.log.log_end_offset - replica.log.recovery_point
-
-
 # --- partition reads --------------------------------------------------------------------------------------------------
 # Reads of one partition on its leader. Consumers and followers are subject to the same checks.
 #
@@ -625,7 +574,7 @@ def check_epoch(replica: Replica, epoch: LeaderEpoch | None) -> PartitionLeader:
     """Return the leader's state if this broker leads in the reader's leader epoch (KIP-320). Raises ApiError."""
     leader = replica.leader
     if epoch is None or epoch == replica.leader_epoch:
-        return leader or replica.require_leader()
+        return replica.require_leader() if leader is None else leader
     if epoch < replica.leader_epoch:
         raise ApiError(ErrorCode.FENCED_LEADER_EPOCH, f"leader epoch {epoch} is over: it is {replica.leader_epoch} now")
     if leader is None and replica.known_leader is None:
@@ -633,14 +582,13 @@ def check_epoch(replica: Replica, epoch: LeaderEpoch | None) -> PartitionLeader:
     raise ApiError(ErrorCode.UNKNOWN_LEADER_EPOCH, f"this broker does not know leader epoch {epoch} yet")
 
 
-def is_in_newest_epoch(log: PartitionLog, fetch: FetchPartition) -> bool:
-    """Return whether the reader is in the newest epoch and within this log.
+def is_in_newest_epoch(log: PartitionLog, offset: int, last_epoch: LeaderEpoch | None) -> bool:
+    """Return whether a reader is within this log, and in its newest epoch as far as it says.
 
-    This is the fast path, with no search in the epochs.
+    Then ``check_position`` has nothing to search in the epochs.
     """
-    return (
-        fetch.last_fetched_epoch == log.latest_epoch
-        and log.log_start_offset <= fetch.fetch_offset <= log.log_end_offset
+    return (last_epoch is None or last_epoch == log.latest_epoch) and (
+        log.log_start_offset <= offset <= log.log_end_offset
     )
 
 
@@ -652,8 +600,10 @@ def check_position(replica: Replica, fetch: FetchPartition) -> DivergingEpoch | 
     """
     log = replica.log
     epoch, offset, end_offset = fetch.last_fetched_epoch, fetch.fetch_offset, log.log_end_offset
+    if is_in_newest_epoch(log, offset, epoch):
+        return None
     if epoch is not None and (epoch != log.latest_epoch or offset > end_offset):
-        is_lost = log.lacks_remote_epochs and all(epoch < known for known, _ in log.epochs.entries)
+        is_lost = log.lacks_remote_epochs and not [known for known, _ in log.epochs.entries if known <= epoch]
         if is_lost and epoch != replica.pointer.end_epoch:
             raise ApiError(ErrorCode.REPLICA_NOT_AVAILABLE, f"{replica.name} needs leader epochs from the remote store")
         end = log.end_offset_for_epoch(epoch)
@@ -669,82 +619,46 @@ def check_position(replica: Replica, fetch: FetchPartition) -> DivergingEpoch | 
     return None
 
 
-def note_damage(replica: Replica, fetch: FetchPartition) -> None:
-    """Have the log checked if the reader reports that the data it got from there was damaged."""
-    if fetch.damaged:
-        replica.on_suspicion(replica, Offset(fetch.fetch_offset))
-
-
 def read(
-    replica: Replica, fetch: FetchPartition, max_bytes: int, *, committed: bool = False, skips_empty: bool = False
+    replica: Replica, fetch: FetchPartition, max_bytes: int, committed: bool = False, skips_empty: bool = False
 ) -> PartitionRead:
     """Handle a consumer's fetch with at most ``max_bytes`` below the high watermark, or with one larger batch.
 
     If ``committed`` is true, the records end below the last stable offset. Errors are part of the response; they are
     not raised.
     """
-    leader, stored, diverging = replica.leader, replica.log, None
-    if (
-        leader is None
-        or fetch.damaged
-        or fetch.current_leader_epoch not in (None, replica.leader_epoch)
-        or not stored.log_start_offset <= fetch.fetch_offset <= stored.log_end_offset
-        or (fetch.last_fetched_epoch is not None and fetch.last_fetched_epoch != stored.latest_epoch)
-    ):  # otherwise these checks would find nothing
-        try:
-            leader = check_epoch(replica, fetch.current_leader_epoch)
-            diverging = check_position(replica, fetch)
-            note_damage(replica, fetch)
-        except ApiError as refused:
-            return refusal(replica, fetch, refused.error, str(refused)), b""
-    stable = stored.last_stable_offset(leader.high_watermark)
+    try:
+        leader = check_epoch(replica, fetch.current_leader_epoch)
+        diverging = check_position(replica, fetch)
+    except ApiError as refused:
+        return refusal(replica, fetch, refused.error, str(refused)), b""
+    if fetch.damaged:
+        replica.on_suspicion(replica, Offset(fetch.fetch_offset))
+    stable = replica.log.last_stable_offset(leader.high_watermark)
     limit = stable if committed else leader.high_watermark
     try:
         data = b"" if diverging is not None else read_data(replica, fetch, max_bytes, limit, skips_empty)
     except (LogError, OSError) as error:
         return failed_read(replica, fetch, error), b""
-    result = response_of(replica, fetch, leader, len(data), diverging)
+    result = response_of(replica, leader, len(data), diverging)
     result.last_stable_offset = stable
-    if committed and diverging is None:
-        return with_transactions(replica, fetch, (result, data), stable, committed=True)
-    return result, data
+    return _with_aborted(replica, fetch, result, data) if committed and diverging is None else (result, data)
 
 
-def with_transactions(
-    replica: Replica, fetch: FetchPartition, response: PartitionRead, stable: Offset, *, committed: bool
-) -> PartitionRead:
-    """Add to a successful response the last stable offset and the aborted transactions."""
-    result, data = response
-    result.last_stable_offset = stable
-    if committed and not replica.log.has_aborted:
-        result.aborted = ()
-    elif committed:
+def _with_aborted(replica: Replica, fetch: FetchPartition, result: FetchResult, data: Content) -> PartitionRead:
+    """Add the aborted transactions to a successful response."""
+    result.aborted = ()
+    if data and replica.log.has_aborted:
         try:
-            found = replica.loader.attempt(replica.log.aborted_in, Offset(fetch.fetch_offset), data)
+            aborted = replica.loader.attempt(replica.log.aborted_in, Offset(fetch.fetch_offset), data)
         except (LogError, OSError) as error:
             return failed_read(replica, fetch, error), b""
-        result.aborted = tuple(map(_range_of, found))
-    return response
+        result.aborted = tuple(map(_range_of, aborted))
+    return result, data
 
 
 def _range_of(aborted: AbortedTransaction) -> AbortedRange:
     return AbortedRange(aborted.producer_id, aborted.first_offset, aborted.last_offset)
-
-
-def read_checked(
-    replica: Replica,
-    fetch: FetchPartition,
-    leader: PartitionLeader,
-    max_bytes: int,
-    limit: Offset,
-    skips_empty: bool = False,
-) -> PartitionRead:
-    """Respond to a reader whose epoch and position have been checked, with records below ``limit``."""
-    try:
-        data = read_data(replica, fetch, max_bytes, limit, skips_empty)
-    except (LogError, OSError) as error:
-        return failed_read(replica, fetch, error), b""
-    return response_of(replica, fetch, leader, len(data), None), data
 
 
 def read_data(
@@ -754,16 +668,23 @@ def read_data(
 
     ``skips_empty`` is explained at ``PartitionLog.read_without_empty``. The caller counts the bytes if it sends them.
     """
-    offset, size = Offset(fetch.fetch_offset), fetch.max_bytes if fetch.max_bytes < max_bytes else max_bytes
+    own, offset, size = replica.log, fetch.fetch_offset, fetch.max_bytes
+    if size > max_bytes:
+        size = max_bytes
+    data: Content | None
     # An offset between high watermark and log end is valid for a consumer, but there is nothing to read yet (KIP-392).
     if offset >= limit or size <= 0:
-        data: Content = b""
-    elif skips_empty:
-        data = replica.loader.attempt(replica.log.read_without_empty, offset, size, limit)
-    else:
-        data = replica.loader.attempt(replica.log.read_zero_copy, offset, size, limit)
+        data = b""
+    elif offset < own.log_start_offset or (data := own.recent.read(offset, size, limit)) is None:
+        data = _read_files(replica.loader, own, Offset(offset), size, limit, skips_empty)
     replica.traffic.reads += 1
     return data
+
+
+def _read_files(
+    loader: PageLoader, own: PartitionLog, offset: Offset, size: int, limit: Offset, skips_empty: bool
+) -> Content:
+    return loader.attempt(own.read_without_empty if skips_empty else own.read_zero_copy, offset, size, limit)
 
 
 def failed_read(replica: Replica, fetch: FetchPartition, error: LogError | OSError) -> FetchResult:
@@ -775,20 +696,20 @@ def failed_read(replica: Replica, fetch: FetchPartition, error: LogError | OSErr
     return refusal(replica, fetch, ErrorCode.named(error.code), str(error))
 
 
-def response_of(
-    replica: Replica, fetch: FetchPartition, leader: PartitionLeader, size: int, diverging: DivergingEpoch | None
-) -> FetchResult:
+def response_of(replica: Replica, leader: PartitionLeader, size: int, diverging: DivergingEpoch | None) -> FetchResult:
     """Return a successful fetch response for one partition, or one with a diverging epoch."""
+    end, start = leader.high_watermark, replica.log.log_start_offset
     return FetchResult(
-        topic_id=fetch.topic_id,
-        partition=fetch.partition,
-        error=_NO_ERROR,
-        high_watermark=leader.high_watermark,
-        log_start_offset=replica.log.log_start_offset,
-        size=size,
-        diverging=diverging,
-        leader=leader.local,
-        leader_epoch=leader.leader_epoch,
+        replica.topic_id,
+        replica.partition,
+        _NO_ERROR,
+        end,
+        start,
+        size,
+        diverging,
+        "",
+        leader.local,
+        leader.leader_epoch,
     )
 
 
@@ -830,7 +751,7 @@ def read_replica(leader: PartitionLeader, image: MetadataImage, offset: Offset, 
 
 
 def read_as_follower(
-    replica: Replica, fetch: FetchPartition, max_bytes: int, *, committed: bool = False, skips_empty: bool = False
+    replica: Replica, fetch: FetchPartition, max_bytes: int, committed: bool = False, skips_empty: bool = False
 ) -> PartitionRead:
     """Read a partition as its follower, up to the high watermark known here.
 
@@ -860,8 +781,9 @@ def read_as_follower(
         size=len(data),
         leader=replica.known_leader,
         leader_epoch=replica.leader_epoch,
+        last_stable_offset=stable,
     )
-    return with_transactions(replica, fetch, (result, data), stable, committed=committed)
+    return _with_aborted(replica, fetch, result, data) if committed else (result, data)
 
 
 def _check(replica: Replica, fetch: FetchPartition) -> None:

@@ -25,28 +25,34 @@ Invariants:
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from functools import partial
 
 import structlog
 
 from ottla.log.environment.backoff import Backoff
+from ottla.log.environment.clock import Clock
 from ottla.log.environment.page_cache import ReadPending
 from ottla.log.errors import CorruptBatch, LogError, StorageFailed, UnexpectedOffset
-from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicIdPartition, new_tuple
+from ottla.log.model import BrokerId, Buffer, LeaderEpoch, Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, RemovalNotice, ReplicaFetchRequest
 from ottla.protocol.frames import (
+    COMPACT,
     BadFrame,
     CompactPosition,
     CompactResponse,
     PartitionNumbers,
     ResponseFrame,
+    decode_compact_response,
+    decode_response,
+    encode_compact_request,
+    encode_frame,
     split_batches,
 )
+from ottla.wire.frames import Payload
+from ottla.wire.stream import StreamEnded, WebSocketStream
 
 from ..peers.controller_channel import LinkLost
-from ..peers.node_streams import ReplicaLink
 from ..resources.background_tasks import BackgroundTasks, OnBug
 from ..resources.idle_timer import LazyTimeout
 from .absent_replicas import AbsentReplicas, may_keep
@@ -67,6 +73,57 @@ RESPONSE_SLACK_S = 5.0
 """A leader that is silent for its longest wait and this much more is considered gone, whatever the socket says."""
 
 
+class ReplicaLink:
+    """A replica stream to a partition leader. The responses to fetches come back in order.
+
+    ``short`` is true if both ends may use the compact messages.
+    """
+
+    def __init__(self, stream: WebSocketStream, *, short: bool = False) -> None:
+        self.short = short
+        self._stream = stream
+        self._number = 0
+
+    def deliver(
+        self, on_response: Callable[[ResponseFrame | CompactResponse], None], on_end: Callable[[str], None]
+    ) -> None:
+        """Call ``on_response`` with each response, and ``on_end`` once with the reason when no more will come."""
+
+        def take(frame: Payload) -> None:
+            try:
+                response = decode_compact_response(frame) if frame and frame[0] >= COMPACT else decode_response(frame)
+            except BadFrame as error:
+                self._stream.reason = str(error)
+                self._stream.abort()
+                return
+            on_response(response)
+
+        self._stream.deliver(take, lambda: on_end(self._stream.reason))
+
+    def send(self, request: ReplicaFetchRequest) -> None:
+        """Send a fetch. Raises LinkLost."""
+        self._number += 1
+        self._send(encode_frame(self._number, request))
+
+    def send_short(self, positions: list[CompactPosition]) -> None:
+        """Continue to fetch these partitions. Raises LinkLost."""
+        self._send(encode_compact_request(positions))
+
+    def _send(self, message: bytes) -> None:
+        try:
+            self._stream.send(message)
+        except StreamEnded as error:
+            raise LinkLost(str(error)) from error
+
+    def abort(self) -> None:
+        """End the stream now. ``on_end`` is called with the reason."""
+        self._stream.abort()
+
+    async def close(self) -> None:
+        """Close the stream."""
+        await self._stream.close()
+
+
 class ReplicaFetcher:
     """Fetches from one leader. ``connect`` opens a stream to it, and raises LinkLost.
 
@@ -81,11 +138,13 @@ class ReplicaFetcher:
         wait_s_max: float,
         partition_bytes_max: int,
         on_bug: OnBug,
+        clock: Clock,
         follower_throttle: TokenBucket | None = None,
         absent: AbsentReplicas | None = None,
         guard: TruncationGuard | None = None,
     ) -> None:
         self.leader = leader
+        self._clock = clock
         self._absent = absent
         self._guard = guard
         self._follower_throttle = follower_throttle
@@ -93,12 +152,12 @@ class ReplicaFetcher:
         self._wait_ms_max = int(wait_s_max * 1000)
         self._partition_bytes_max = partition_bytes_max
         self._replicas: dict[TopicIdPartition, Replica] = {}
-        self._to_fetch: dict[TopicIdPartition, None] = {}  # partitions to name in the next request
+        self._to_fetch: dict[TopicIdPartition, _Named | None] = {}  # for the next request; None: look it up in _named
         self._forget: dict[TopicIdPartition, None] = {}
         self._damaged: set[TopicIdPartition] = set()  # partitions whose last data could not be appended
         self._preparing: set[Replica] = set()  # they wait for a checkpoint or for their removals to be written
         self._numbers = PartitionNumbers()
-        self._named: dict[TopicIdPartition, _Named] = {}  # what the leader knows from this stream
+        self._named: dict[int, _Named] = {}  # what the leader knows from this stream, by number
         self._link: ReplicaLink | None = None
         self._outstanding = 0
         self._got_response = False  # on the current stream
@@ -124,7 +183,7 @@ class ReplicaFetcher:
         key = TopicIdPartition(replica.topic_id, replica.partition)
         if self._replicas.pop(key, None) is not None:
             self._to_fetch.pop(key, None)
-            self._named.pop(key, None)
+            self._named.pop(self._numbers.get(key), None)
             self._damaged.discard(key)
             self._forget[key] = None
 
@@ -197,7 +256,7 @@ class ReplicaFetcher:
         try:
             self._outstanding -= 1
             self._got_response = True
-            if isinstance(frame, CompactResponse):
+            if isinstance(frame, list):
                 self._apply_short(frame)
             elif isinstance(frame.message, FetchResponse):
                 self._apply(frame.message, frame.body)
@@ -252,8 +311,9 @@ class ReplicaFetcher:
         """Return the positions of the partitions to name, or None if the leader must learn more than these."""
         positions: list[CompactPosition] = []
         continued: list[_Named] = []
-        for key in self._to_fetch:
-            named = self._named.get(key)
+        for key, named in self._to_fetch.items():
+            if named is None:
+                named = self._named.get(self._numbers.get(key))
             if named is None or (self._damaged and key in self._damaged) or not named.is_continued():
                 return None
             continued.append(named)
@@ -273,7 +333,7 @@ class ReplicaFetcher:
                 fetch = self._request(key, replica, replica.follower)
                 changed.append(fetch)
                 number = self._numbers.name(key)
-                self._named[key] = _Named(number, replica, replica.follower, fetch.last_fetched_epoch)
+                self._named[number] = _Named(key, number, replica, replica.follower, fetch.last_fetched_epoch)
             elif replica is not None:
                 unsynced.append(key)
         forgotten = [(key.topic_id, key.partition) for key in self._forget]
@@ -293,7 +353,7 @@ class ReplicaFetcher:
             log.log_end_offset,
             log.latest_epoch,
             self._partition_bytes_max,
-            log.durable_log_start,
+            log.durable_log_start(),
             damaged=key in self._damaged,
         )
 
@@ -307,25 +367,46 @@ class ReplicaFetcher:
             raise LinkLost(str(error)) from error
         for result, batches in zip(response.partitions, parts, strict=True):
             key = TopicIdPartition(result.topic_id, result.partition)
-            if result.error is not ErrorCode.NONE or result.diverging is not None:
-                # the leader has dropped the partition, so the next request must be a full one
-                self._named.pop(key, None)
+            is_dropped = result.error is not ErrorCode.NONE or result.diverging is not None
+            if is_dropped and (named := self._named.get(self._numbers.get(key))) is not None:
+                named.is_dropped = True
             replica = self._replicas.get(key)
             if replica is not None and replica.follower is not None and key not in self._to_fetch:
                 self._apply_one(key, replica, replica.follower, result, batches)
 
     def _apply_short(self, response: CompactResponse) -> None:
         """Apply a response in the compact form in one step."""
-        results, batches = response
-        for index, (number, epoch, size, high_watermark, log_start) in enumerate(results):
-            key = self._numbers.key_of(number)
-            replica = None if key is None else self._replicas.get(key)
-            if key is None or replica is None or key in self._to_fetch:
-                continue
-            follower = replica.follower
-            if follower is not None and epoch == follower.leader_epoch:
-                step = new_tuple(FollowerStep, (None, None, size > 0, high_watermark, log_start, False))
-                self._take_step(key, replica, follower, step, batches[index])
+        now_ms = self._clock.now_ms()
+        for number, epoch, batches, high_watermark, log_start in response:
+            named = self._named.get(number)
+            if named is not None and epoch == named.follower.leader_epoch and named.key not in self._to_fetch:
+                self._replicate(named, batches, high_watermark, log_start, now_ms)
+
+    def _replicate(
+        self, named: "_Named", batches: Buffer, high_watermark: Offset, log_start: Offset | None, now_ms: int | None
+    ) -> None:
+        """Apply the batches and offsets of one partition, and acknowledge them."""
+        replica, follower = named.replica, named.follower
+        own = replica.log
+        if replica.follower is not follower:
+            return
+        if batches:
+            if own.remote is not None and _is_below_segments(replica, batches):
+                return  # it was fetched before the log began anew at the remote end
+            if follower.is_repeated(batches, own.log_end_offset):
+                batches = b""
+        try:
+            replica.replicate(batches, high_watermark, log_start, now_ms)
+        except LogError as error:
+            self._failed(named.key, replica, error)
+            return
+        if self._damaged:
+            self._damaged.discard(named.key)
+        if batches or follower.reported_log_start != own.durable_log_start():  # the leader must learn what changed
+            if replica.is_throttled or own.may_need_syncs:
+                self._continue_fetching(named.key, replica, len(batches))
+            else:
+                self._to_fetch[named.key] = named
 
     def _apply_one(
         self,
@@ -343,10 +424,15 @@ class ReplicaFetcher:
         step = follower.handle_response(result, replica.log.log_end_offset, replica.log.end_offset_for_epoch)
         if step.truncate_to is not None:
             self._truncate(key, replica, follower, step.truncate_to, result)
-            return
-        if step.wait:
+        elif step.reset_to is not None:
+            self._cut(key, replica, step)
+        elif step.wait:
             log.debug("replica.waits", partition=str(replica.name), error=result.error.name, why=result.message)
-        self._take_step(key, replica, follower, step, batches)
+            self._damaged.discard(key)
+            self._later(key)
+        elif (named := self._named.get(self._numbers.get(key))) is not None:
+            committed = replica.high_watermark if step.high_watermark is None else step.high_watermark
+            self._replicate(named, batches, committed, step.log_start, None)
 
     def _truncate(
         self, key: TopicIdPartition, replica: Replica, follower: PartitionFollower, offset: Offset, result: FetchResult
@@ -362,7 +448,7 @@ class ReplicaFetcher:
         step = FollowerStep(truncate_to=offset)
         if _cuts_into_compacted(replica, offset):
             step = FollowerStep(reset_to=result.log_start_offset or Offset(0))
-        self._take_step(key, replica, follower, step, memoryview(b""))
+        self._cut(key, replica, step)
         if guard is not None and committed and not committed_above(replica, offset):  # otherwise it was postponed
             guard.note_dropped(replica, offset, committed)
 
@@ -382,40 +468,28 @@ class ReplicaFetcher:
             replica.copied_clean_below = clean_below if is_empty else min(replica.copied_clean_below, clean_below)
             self._acknowledge(key, replica)
         else:
-            self._take_step(key, replica, follower, FollowerStep(reset_to=start), memoryview(b""))
+            self._cut(key, replica, FollowerStep(reset_to=start))
             if self._absent is not None and own.log_end_offset == own.log_start_offset:
                 self._absent.note_fresh_start(replica, log_end, notice)
 
-    def _take_step(
-        self,
-        key: TopicIdPartition,
-        replica: Replica,
-        follower: PartitionFollower,
-        step: FollowerStep,
-        batches: memoryview,
-    ) -> None:
-        appends = step.append
-        if appends and replica.log.remote is not None and _is_below_segments(replica, batches):
-            return  # it was fetched before the log began anew at the remote end
-        if appends and follower.is_repeated(batches, replica.log.log_end_offset):
-            appends, step = False, step._replace(append=False)
+    def _cut(self, key: TopicIdPartition, replica: Replica, step: FollowerStep) -> None:
+        """Truncate the log or start it anew, and fetch from there."""
         try:
-            if not appends and _cuts(step) and self._postpones(key, replica, step.truncate_to):
+            if self._postpones(key, replica, step.truncate_to):
                 return
-            replica.apply(step, batches)
+            replica.apply(step, b"")
         except LogError as error:
-            log.warning("replica.append.failed", partition=str(replica.name), code=error.code, problem=str(error))
-            if isinstance(error, CorruptBatch | UnexpectedOffset):
-                self._refuse_damaged(key, error)
-            else:
-                self._later(key)
+            self._failed(key, replica, error)
             return
-        if self._damaged:
-            self._damaged.discard(key)
-        if not appends and step.wait:
+        self._damaged.discard(key)
+        self._continue_fetching(key, replica, 0)
+
+    def _failed(self, key: TopicIdPartition, replica: Replica, error: LogError) -> None:
+        log.warning("replica.append.failed", partition=str(replica.name), code=error.code, problem=str(error))
+        if isinstance(error, CorruptBatch | UnexpectedOffset):
+            self._refuse_damaged(key, error)
+        else:
             self._later(key)
-        elif appends or _cuts(step) or follower.reported_log_start != replica.log.durable_log_start:
-            self._continue_fetching(key, replica, len(batches))  # the leader must learn what changed
 
     def _postpones(self, key: TopicIdPartition, replica: Replica, truncate_to: Offset | None) -> bool:
         """Return whether a truncation would wait for the disk. Raises LogError.
@@ -503,14 +577,25 @@ class ReplicaFetcher:
             self._send_changes_soon()
 
 
-@dataclass(slots=True)
 class _Named:
     """A partition in the leader's fetch session: its number, its role when added, and the log's last epoch."""
 
-    number: int
-    replica: Replica
-    follower: PartitionFollower
-    last_epoch: LeaderEpoch | None
+    __slots__ = ("follower", "is_dropped", "key", "last_epoch", "number", "replica")
+
+    def __init__(
+        self,
+        key: TopicIdPartition,
+        number: int,
+        replica: Replica,
+        follower: PartitionFollower,
+        last_epoch: LeaderEpoch | None,
+    ) -> None:
+        self.key = key
+        self.number = number
+        self.replica = replica
+        self.follower = follower
+        self.last_epoch = last_epoch
+        self.is_dropped = False  # after an error, the next fetch must be a full one; data may still be in flight
 
     def is_continued(self) -> bool:
         """Return whether the log's end can be acknowledged, and the leader needs to learn nothing else."""
@@ -518,13 +603,14 @@ class _Named:
         log = replica.log
         return (
             replica.follower is follower
+            and not self.is_dropped
             and log.latest_epoch == self.last_epoch
-            and follower.reported_log_start == log.durable_log_start
+            and follower.reported_log_start == log.durable_log_start()
             and (not log.may_need_syncs or replica.is_durable)
         )
 
 
-def _is_below_segments(replica: Replica, batches: memoryview) -> bool:
+def _is_below_segments(replica: Replica, batches: Buffer) -> bool:
     """Return whether batches begin among the remote records that a log continues."""
     start = replica.log.local_start_offset
     return replica.log.log_start_offset < start and int.from_bytes(batches[:8], "big") < start
@@ -538,10 +624,6 @@ def _cuts_into_compacted(replica: Replica, offset: Offset) -> bool:
     own = replica.log
     committed = max(replica.high_watermark, own.first_dirty_offset)
     return own.local_start_offset < offset < committed and (own.config.compacts or own.has_gaps)
-
-
-def _cuts(step: FollowerStep) -> bool:
-    return step.truncate_to is not None or step.reset_to is not None
 
 
 class _FetchWhenDurable:

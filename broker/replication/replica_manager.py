@@ -49,7 +49,7 @@ from ottla.log.model import (
     TopicPartition,
     new_tuple,
 )
-from ottla.log.partition.durability import NO_FILES, NO_SPACE
+from ottla.log.partition.data_directory import NO_FILES, NO_SPACE
 from ottla.log.partition.leader_epochs import EpochStart
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.producer_snapshot import SnapshotEntry
@@ -63,9 +63,10 @@ from ..errors import ApiError
 from ..metrics.topic_traffic import TopicStats
 from ..resources.background_tasks import BackgroundTasks, OnBug
 from .absent_replicas import AbsentReplicas
+from .group_sync import GroupSync
 from .log_configs import log_config
 from .log_tasks import DeletionWriter, LogOpener, LogRemover
-from .replica import GroupSync, Replica
+from .replica import Replica
 from .replica_roles import FollowerStep, PartitionLeader
 from .throttle import (
     FOLLOWER_RATE,
@@ -201,6 +202,7 @@ class ReplicaManager:
         self.logs = logs
         self.clock = clock
         self.image: MetadataImage = empty_image()
+        self._confirmed: set[PartitionLeader] = set()  # by this image; see ``is_current``
         self.replicas: dict[TopicIdPartition, Replica] = {}
         self.traffic: dict[str, TopicStats] = {}  # by topic
         self.offline: dict[TopicIdPartition, LogError] = {}  # replicas whose logs could not be opened, or failed later
@@ -356,6 +358,7 @@ class ReplicaManager:
     def apply_image(self, image: MetadataImage) -> None:
         """Take the roles of a newer image. Partitions that have not changed are skipped."""
         before, self.image = self.image, image
+        self._confirmed.clear()
         if self.remote is not None and before.remote is not image.remote:
             self.remote.image_changed(before, image)
         if not self.active:
@@ -622,6 +625,7 @@ class ReplicaManager:
         self._check_start(replica)
         replica.traffic = self.traffic.setdefault(name.topic, replica.traffic)
         replica.loader, replica.run_blocking = self.loader, self.run_blocking
+        replica.confirmed = self._confirmed
         replica.on_growth = self._group_sync.appended
         replica.on_deletion = self._deletions.write
         if self.remote is not None:

@@ -24,24 +24,25 @@ Invariants:
 """
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from typing import NamedTuple
 
 from ottla.log.environment.failpoints import failpoint
-from ottla.log.model import BrokerEpoch, BrokerId, LeaderEpoch, Offset, OffsetAndEpoch, PartitionEpoch, TopicId
+from ottla.log.model import BrokerEpoch, BrokerId, Buffer, LeaderEpoch, Offset, OffsetAndEpoch, PartitionEpoch, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResult
 
 # --- ISR --------------------------------------------------------------------------------------------------------------
 
 
-@dataclass(slots=True)
 class InSyncReplicas:
     """One leader's view of the ISR. ``pending`` is the set that an open AlterPartition request proposes, or None."""
 
-    committed: frozenset[BrokerId]
-    partition_epoch: PartitionEpoch
-    pending: frozenset[BrokerId] | None = None
+    __slots__ = ("committed", "partition_epoch", "pending")
+
+    def __init__(self, committed: frozenset[BrokerId], partition_epoch: PartitionEpoch) -> None:
+        self.committed = committed
+        self.partition_epoch = partition_epoch
+        self.pending: frozenset[BrokerId] | None = None
 
     @property
     def maximal(self) -> frozenset[BrokerId]:
@@ -71,25 +72,29 @@ class InSyncReplicas:
 # --- partition leader -------------------------------------------------------------------------------------------------
 
 
-@dataclass(slots=True)
 class SessionClock:
     """The time of a follower's last request. All partitions of its stream share it, so one request renews them all."""
 
-    heard_at_s: float
-    broker_epoch: BrokerEpoch  # of the follower's incarnation: only its log is known (KIP-903)
-    closed: bool = False
+    __slots__ = ("broker_epoch", "closed", "heard_at_s")
+
+    def __init__(self, heard_at_s: float, broker_epoch: BrokerEpoch) -> None:
+        self.heard_at_s = heard_at_s
+        self.broker_epoch = broker_epoch  # of the follower's incarnation: only its log is known (KIP-903)
+        self.closed = False
 
 
-@dataclass(slots=True)
 class FollowerState:
     """A follower's state as the leader knows it in this epoch."""
 
-    caught_up_at_s: float  # last time at which it surely had the leader's whole log
-    log_end: Offset | None = None  # it has everything below; None until its first fetch of this epoch
-    log_start: Offset = Offset(0)  # noqa: RUF009 - start offset of its log
-    session: SessionClock | None = None
-    seen_log_end: Offset | None = None  # the leader's log end at the follower's last fetch ...
-    seen_at_s: float = 0.0  # ... and the time of that fetch
+    __slots__ = ("caught_up_at_s", "log_end", "log_start", "seen_at_s", "seen_log_end", "session")
+
+    def __init__(self, caught_up_at_s: float) -> None:
+        self.caught_up_at_s = caught_up_at_s  # last time at which it surely had the leader's whole log
+        self.log_end: Offset | None = None  # it has everything below; None until its first fetch of this epoch
+        self.log_start = Offset(0)  # start offset of its log
+        self.session: SessionClock | None = None  # of its last fetch
+        self.seen_log_end = Offset(0)  # the leader's log end at that fetch ...
+        self.seen_at_s = caught_up_at_s  # ... and its time
 
     @property
     def live(self) -> bool:
@@ -173,7 +178,7 @@ class PartitionLeader:
             offset = log_end
             if now_s > follower.caught_up_at_s:
                 follower.caught_up_at_s = now_s
-        elif follower.seen_log_end is not None and offset >= follower.seen_log_end:
+        elif offset >= follower.seen_log_end:
             # It now has everything that the leader had at the time of the previous fetch.
             follower.caught_up_at_s = max(follower.caught_up_at_s, follower.seen_at_s)
         follower.seen_log_end, follower.seen_at_s = log_end, now_s
@@ -256,9 +261,8 @@ class PartitionLeader:
                 return False
         return True
 
-    @property
     def enough_replicas(self) -> bool:
-        """Whether a write with acks=all is accepted now: the ISR has at least min.insync.replicas members."""
+        """Return whether a write with acks=all is accepted now: the ISR has at least min.insync.replicas members."""
         return len(self.isr.committed) >= self.min_insync
 
     @property
@@ -288,11 +292,12 @@ class PartitionLeader:
         candidate, before, isr = self.held, self.high_watermark, self.isr
         if candidate <= before or len(isr.committed) < self.min_insync:
             return False
-        for replica in isr.committed if isr.pending is None else isr.maximal:
+        members = isr.committed if isr.pending is None else isr.maximal
+        for replica in members:
             if replica == self.local:
                 continue
-            held = self.followers[replica].log_end
-            if held is None or held <= before:
+            follower = self.followers[replica]
+            if follower.log_end is None or (held := follower.log_end) <= before:
                 return False
             if held < candidate:
                 candidate = held
@@ -324,7 +329,7 @@ class PartitionFollower:
         self.leader_epoch = leader_epoch
         self.reported_log_start: Offset | None = None  # in the last fetch
         self.removals: int | None = None  # of the leader's last RemovalNotice that it has accepted
-        self._fetch_offset: int | None = None  # offset of the last fetch
+        self._fetch_offset = -1  # offset of the last fetch
         self._repeated_offset: int | None = None  # data from this offset on may arrive twice
 
     def next_fetch(
@@ -361,7 +366,7 @@ class PartitionFollower:
             self._repeated_offset = log_end
         self._fetch_offset = log_end
 
-    def is_repeated(self, batches: memoryview, log_end: Offset) -> bool:
+    def is_repeated(self, batches: Buffer, log_end: Offset) -> bool:
         """Return whether these batches are a second copy of what the log has.
 
         Two fetches can name the same offset, for example if the second one only reports a new log start. The leader may

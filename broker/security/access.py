@@ -105,7 +105,7 @@ class AccessControl:
         or_cluster: bool,
     ) -> bool:
         """Return whether a request may do this, and note a refusal. In mode ``trial``, it may, but is noted too."""
-        mode = self.mode
+        mode = self._security().mode
         if mode == "open":
             return True
         principal, host, roles = sender.principal, sender.host, sender.roles

@@ -62,7 +62,7 @@ from ..peers.coordinator_messages import (
     decode_response,
     encode,
 )
-from ..peers.node_streams import CoordinatorClient, ReplicaLink, RpcChannel
+from ..peers.node_streams import CoordinatorClient, RpcChannel
 from ..replication.alter_partition_manager import AlterPartitionManager, OfflineReporter
 from ..replication.damaged_replicas import DamagedReplicas, log_ends
 from ..replication.directory_balance import DirectoryBalancer
@@ -71,7 +71,7 @@ from ..replication.disk_monitor import DiskMonitor
 from ..replication.log_cleaner import LogCleaner, LogCleanerSettings
 from ..replication.removed_replicas import RemovedReplicas
 from ..replication.replica_comparison import ReplicaComparison
-from ..replication.replica_fetcher import ReplicaFetcher, ReplicaFetcherManager
+from ..replication.replica_fetcher import ReplicaFetcher, ReplicaFetcherManager, ReplicaLink
 from ..replication.replica_manager import ReplicaManager
 from ..replication.scrub_steps import ScrubSteps
 from ..replication.scrubber import Scrubber
@@ -605,6 +605,7 @@ class Components(QuorumComponents):
         return ReplicaFetcher(
             leader,
             connect_replica,
+            clock=self.manager.clock,
             wait_s_max=self._settings.replica_fetch_wait_max_ms / 1000,
             partition_bytes_max=self._settings.replica_fetch_max_bytes,
             on_bug=self.manager.on_bug,

@@ -14,7 +14,7 @@ from ottla.log.environment.scheduling import RunBlocking, next_tick
 from ottla.log.environment.storage import Storage
 from ottla.log.errors import LogError, StorageFailed
 from ottla.log.model import BrokerEpoch, DirectoryId, TopicIdPartition
-from ottla.log.partition.durability import NO_SPACE
+from ottla.log.partition.data_directory import NO_SPACE
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.protocol.admin import MAX_PARTITION_ENTRIES
 from ottla.protocol.features import LOG_STARTS_LEVEL, REPLACED_LOGS_LEVEL

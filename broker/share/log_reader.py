@@ -120,7 +120,9 @@ class ShareLogReader:
         return not in_flight.has_available
 
     def _read(self, offset: Offset, size: int, limit: Offset) -> bytes:
-        return self._from_log(self._replica.log.read, offset, size, limit)
+        own = self._replica.log
+        recent = own.recent.read(offset, size, limit) if offset >= own.log_start_offset else None
+        return recent or self._from_log(own.read, offset, size, limit)
 
     def _from_log(self, read: Callable[[Offset, *Arguments], T], offset: Offset, *arguments: *Arguments) -> T:
         """Call a method of the log, and raise its errors as ApiError."""

@@ -13,7 +13,7 @@ from .batch_format import CONTROL_BIT, CRC_START, MAGIC, PREFIX_SIZE, TRANSACTIO
 from .checksum import crc32c
 from .columns import ATTRIBUTES, NO_HEADERS, NULL, encode_run
 from .compression import Compression, compress
-from .varints import TABLE_SIZE, VARINTS, decode_varint as decode_varint, encode_varint
+from .varints import TABLE_SIZE, VARINTS, encode_varint
 
 _varints = VARINTS  # a C variable in the compiled form
 _BEFORE_CRC_END = struct.Struct(">qiibI")

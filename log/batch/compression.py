@@ -39,6 +39,8 @@ XERIAL_BLOCK = 32 * 1024
 DEFLATE_RATIO_MAX = 1032
 SNAPPY_RATIO_MAX = 22
 """Three bytes copy at most 64."""
+LZ4_RATIO_MAX = 255
+"""Each further byte of a length copies at most so many."""
 LZ4_MAGIC, ZSTD_MAGIC, ZSTD_SKIPPABLE_MAGIC = 0x184D2204, 0xFD2FB528, 0x184D2A5
 ZSTD_BLOCK_BYTES_MAX = 128 << 10
 BLOCKS_MAX = 4096
@@ -100,18 +102,19 @@ def _snappy_bound(data: memoryview) -> int:
 
 def _lz4_bound(data: memoryview) -> int:
     """Count the blocks: | magic: u32 | flags: u8 | block size: u8 | options | u8 | ( length: u32 | block )* | 0 |."""
-    magic, flags, sizes = _LZ4_HEADER.unpack_from(data)
+    magic, flags, sizes = _LZ4_HEADER.unpack_from(data, 0)
     if magic != LZ4_MAGIC:
         raise CorruptBatch("the batch is marked as lz4, but has no lz4 frame")
     if not flags & 0x20:
         raise CorruptBatch("lz4 data has linked blocks, which Kafka's Java client cannot read")
     position = _LZ4_HEADER.size + (8 if flags & 0x08 else 0) + (4 if flags & 0x01 else 0) + 1
     blocks, checksum_bytes = 0, 4 if flags & 0x10 else 0
-    while length := _UINT32.unpack_from(data, position)[0]:
+    while (length := _UINT32.unpack_from(data, position)[0]) != 0:
         position += 4 + (length & 0x7FFFFFFF) + checksum_bytes
         if (blocks := blocks + 1) > BLOCKS_MAX:
             return UNBOUNDED
-    return blocks << (8 + 2 * int(sizes >> 4 & 7))
+    size: int = blocks << (8 + 2 * (sizes >> 4 & 7))
+    return size
 
 
 def _zstd_bound(data: memoryview) -> int:
@@ -222,9 +225,11 @@ def _compress_lz4(data: Buffer, level: int | None) -> bytes:
 def _decompress_lz4(data: Buffer, max_bytes: int) -> bytes:
     import lz4.frame
 
-    decompressor = lz4.frame.LZ4FrameDecompressor()
-    restored: bytes = decompressor.decompress(data, max_bytes + 1)
-    if len(restored) <= max_bytes and not decompressor.eof:
+    # The library allocates the limit that it is given.
+    restored: bytes
+    limit = min(max_bytes, len(data) * LZ4_RATIO_MAX) + 1
+    restored, _, is_complete = lz4.frame.decompress_chunk(lz4.frame.create_decompression_context(), data, limit)
+    if len(restored) <= max_bytes and not is_complete:
         raise CorruptBatch("lz4 data ends early")
     return restored
 

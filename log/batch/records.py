@@ -34,6 +34,7 @@ _CRC = struct.Struct(">I")
 _ATTRIBUTES = struct.Struct(">h")
 CRC_POSITION, ATTRIBUTES_POSITION, MAX_TIMESTAMP_POSITION = 17, 21, 35
 _LOG_FIELDS_BYTES = _LOG_FIELDS.size
+_CODECS = tuple(Compression)
 COPIED_BYTES_MAX = 4 << 10
 """Up to this size, a copy of some bytes costs less than a memoryview of them."""
 
@@ -52,6 +53,7 @@ class RecordBatch:
         "base_timestamp",
         "buffer",
         "crc",
+        "has_valid_header",
         "last_offset",
         "last_offset_delta",
         "leader_epoch",
@@ -113,6 +115,7 @@ class RecordBatch:
         self.producer_epoch = None if producer_epoch < 0 else producer_epoch
         self.base_sequence = None if sequence < 0 else sequence
         self.buffer = b""
+        self.has_valid_header = False  # set by ``validated_header``, so that the CRC is computed once
 
     @staticmethod
     def parse(buffer: Buffer, position: int = 0) -> "RecordBatch":
@@ -131,8 +134,8 @@ class RecordBatch:
     def compression(self) -> Compression:
         """The batch's compression codec. Raises CorruptBatch if the attributes name none."""
         try:
-            return Compression(self.attributes & CODEC_MASK)
-        except ValueError:
+            return _CODECS[self.attributes & CODEC_MASK]
+        except IndexError:
             raise CorruptBatch(f"there is no compression codec {self.attributes & CODEC_MASK}") from None
 
     @property
@@ -234,10 +237,7 @@ class RecordBatch:
             data, position = bytes(self.buffer), HEADER_SIZE
         else:
             data, position = decompress(codec, memoryview(self.buffer)[HEADER_SIZE:], max_bytes), 0
-        try:
-            columns = decode_records(self, data, position)
-        except IndexError as error:  # the data ends too early
-            raise CorruptBatch(f"the batch at offset {self.base_offset} has a bad record: {error}") from error
+        columns = decode_records(self, data, position)
         if self.attributes & LOG_APPEND_TIME_BIT:  # then all records have the header's time
             columns.timestamps = [self.max_timestamp] * len(columns.offsets)
         return columns
@@ -269,7 +269,7 @@ def batches_in(buffer: Buffer) -> Iterator[RecordBatch]:
     """Yield the batches in ``buffer``. Raises CorruptBatch if it ends inside a batch."""
     position = 0
     while position < len(buffer):
-        batch = RecordBatch.parse(buffer, position)
+        batch = batch_at(buffer, position)
         yield batch
         position += batch.size_bytes
 

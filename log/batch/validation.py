@@ -1,11 +1,10 @@
 """Validation of record batches: what a leader requires of producers, and a follower of its leader."""
 
-from typing import NamedTuple
+from functools import lru_cache
 
 from ..config import LogConfig
 from ..errors import BatchTooLarge, CorruptBatch, DecompressionLimitExceeded, InvalidBatch, UnexpectedOffset
-from ..model import Buffer, LeaderEpoch, Offset, new_tuple
-from .batch_builder import decode_varint
+from ..model import Buffer, LeaderEpoch, Offset
 from .batch_format import (
     CODEC_MASK,
     CONTROL_BIT,
@@ -17,7 +16,33 @@ from .batch_format import (
 )
 from .compression import Compression, decompress, decompressed_size_bound
 from .markers import read_marker
-from .records import RecordBatch
+from .records import RecordBatch, batch_at
+from .varints import decode_varint
+
+
+class BatchRules:
+    """The settings of a topic that every append reads, as fields that the compiled form reads in C."""
+
+    __slots__ = (
+        *("after_max_ms", "before_max_ms", "config", "is_stamped", "max_decompressed_message_bytes"),
+        *("max_message_bytes", "needs_keys", "needs_more", "segment_bytes", "segment_index_bytes"),
+    )
+
+    def __init__(self, config: LogConfig) -> None:
+        self.config = config
+        self.max_message_bytes = config.max_message_bytes
+        self.max_decompressed_message_bytes = config.max_decompressed_message_bytes
+        self.segment_bytes, self.segment_index_bytes = config.segment_bytes, config.segment_index_bytes
+        self.before_max_ms = config.message_timestamp_before_max_ms
+        self.after_max_ms = config.message_timestamp_after_max_ms
+        self.is_stamped = config.message_timestamp_type != "CreateTime"  # the leader's time replaces the producer's
+        self.needs_keys = config.compacts
+        self.needs_more = config.checks_schemas or config.compression_type != "producer"  # than ``validate_records``
+
+
+rules_of = lru_cache(maxsize=256)(BatchRules)
+"""Returns the rules for these settings. Logs share them, so that they stay in the processor's cache."""
+
 
 # --- record validation ------------------------------------------------------------------------------------------------
 # Validation of the records inside a produced batch, as in Kafka's LogValidator.
@@ -26,13 +51,16 @@ from .records import RecordBatch
 # record_decoder.py cannot read, names the records that break a rule of the topic (KIP-467), and corrects the header's
 # largest timestamp, on which retention and the time index rely.
 #
-# That takes about as long as everything else that a leader does with a large batch, so a busy leader validates only
-# some batches (broker/api/batch_validator.py). ``needs_validation`` finds those that it must not leave out.
+# Decompression, or the walk in the interpreter, takes about as long as everything else that a leader does with a large
+# batch. So a busy leader validates only some of these batches (broker/api/batch_validator.py). ``needs_validation``
+# finds those that it must not leave out.
 
 NO_TIMESTAMP = -1
 INT64_MAX = 2**63 - 1
 RECORD_ERRORS_MAX = 10_000
 """A refusal names at most this many records. That is the largest batch of librdkafka by default."""
+VARINT_BYTES_MAX = 5
+"""Limit of a length, a count or an offset delta. Kafka's Java client reads no longer ones."""
 _NO_KEY = "the topic is compacted, so every record needs a key"
 
 
@@ -45,38 +73,26 @@ class InvalidRecords(InvalidBatch):
         self.record_errors = record_errors
 
 
-class TimestampRange(NamedTuple):
-    """The timestamps that a topic accepts at some moment (KIP-937). NO_TIMESTAMP is always accepted."""
-
-    earliest_ms: int
-    latest_ms: int
-
-    @classmethod
-    def of(cls, config: LogConfig, now_ms: int) -> "TimestampRange":
-        """Return the range by the leader's clock. With LogAppendTime, the producer's timestamps do not matter."""
-        if config.message_timestamp_type != "CreateTime":
-            return cls(-(2**64), 2**64)
-        latest_ms = min(now_ms + config.message_timestamp_after_max_ms, INT64_MAX)
-        return new_tuple(cls, (now_ms - config.message_timestamp_before_max_ms, latest_ms))
-
-    def range_error(self, timestamp_ms: int) -> str:
-        """Return the reason to refuse a timestamp that is not in the range."""
-        if timestamp_ms > self.latest_ms:
-            return (
-                f"timestamp {timestamp_ms} is too far in the future (limit {self.latest_ms}); "
-                "check the producer's clock"
-            )
-        return f"timestamp {timestamp_ms} is too far in the past (limit {self.earliest_ms})"
+def timestamp_error(timestamp_ms: int, rules: BatchRules, now_ms: int) -> str | None:
+    """Return why the topic refuses a timestamp by the leader's clock (KIP-937), or None if it accepts it."""
+    if rules.is_stamped or timestamp_ms == NO_TIMESTAMP:
+        return None
+    if timestamp_ms > now_ms and timestamp_ms - now_ms > rules.after_max_ms:  # in this order, nothing exceeds 64 bits
+        limit_ms = now_ms + rules.after_max_ms
+        return f"timestamp {timestamp_ms} is too far in the future (limit {limit_ms}); check the producer's clock"
+    if timestamp_ms < now_ms - rules.before_max_ms:
+        return f"timestamp {timestamp_ms} is too far in the past (limit {now_ms - rules.before_max_ms})"
+    return None
 
 
-def needs_validation(batch: RecordBatch, config: LogConfig, now_ms: int) -> bool:
+def needs_validation(batch: RecordBatch, rules: BatchRules, now_ms: int) -> bool:
     """Return whether the header or the framing of the compressed data gives a reason to validate the records.
 
     This neither decompresses nor reads a record.
     """
-    if not batch.base_timestamp <= batch.max_timestamp <= now_ms + config.message_timestamp_after_max_ms:
+    if not 0 < batch.base_timestamp <= batch.max_timestamp or batch.attributes & LOG_APPEND_TIME_BIT:
         return True
-    if batch.base_timestamp <= 0 or batch.attributes & LOG_APPEND_TIME_BIT:
+    if batch.max_timestamp - now_ms > rules.after_max_ms:
         return True
     if not batch.attributes & CODEC_MASK:
         return batch.size_bytes > MAX_DECOMPRESSED_BYTES
@@ -88,47 +104,43 @@ def needs_validation(batch: RecordBatch, config: LogConfig, now_ms: int) -> bool
 
 
 def validate_records(
-    batch: RecordBatch, config: LogConfig, now_ms: int, max_bytes: int = MAX_DECOMPRESSED_BYTES
+    batch: RecordBatch, rules: BatchRules, now_ms: int, max_bytes: int = MAX_DECOMPRESSED_BYTES
 ) -> Buffer:
     """Return the bytes to store of a batch with a valid header: its own buffer, or a copy with a corrected header.
 
     Raises InvalidBatch, and DecompressionLimitExceeded if the records have more than ``max_bytes``. Call this from an
     executor unless ``max_bytes`` is small.
     """
-    is_stamped = config.message_timestamp_type != "CreateTime"
-    if is_stamped and batch.attributes & LOG_APPEND_TIME_BIT:
+    if rules.is_stamped and batch.attributes & LOG_APPEND_TIME_BIT:
         reason = "only a broker may mark timestamps as log append time"
         errors = [(index, reason) for index in range(min(batch.record_count, RECORD_ERRORS_MAX))]
         raise InvalidRecords("INVALID_TIMESTAMP", errors, batch.record_count, batch.record_count)
     try:
-        content = memoryview(batch.buffer)[HEADER_SIZE:]
-        if batch.attributes & CODEC_MASK or len(content) > max_bytes:
-            codec = batch.compression
+        if batch.attributes & CODEC_MASK or batch.size_bytes - HEADER_SIZE > max_bytes:
+            codec, content = batch.compression, memoryview(batch.buffer)[HEADER_SIZE:]
             decompressed_size_bound(codec, content)  # it refuses framing that our libraries accept, but Java's do not
-            data = decompress(codec, content, max_bytes)
+            largest_ms = _walk(decompress(codec, content, max_bytes), 0, batch, rules, now_ms)
         else:
-            data = content.tobytes()
-        largest_ms = _walk(data, batch, config, TimestampRange.of(config, now_ms))
+            largest_ms = _walk(bytes(batch.buffer), HEADER_SIZE, batch, rules, now_ms)
     except DecompressionLimitExceeded:
         raise
     except CorruptBatch as error:
         raise InvalidBatch("INVALID_RECORD", f"the batch is unreadable: {error}") from error
-    if is_stamped or (largest_ms == batch.max_timestamp and not batch.attributes & LOG_APPEND_TIME_BIT):
+    if rules.is_stamped or (largest_ms == batch.max_timestamp and not batch.attributes & LOG_APPEND_TIME_BIT):
         return batch.buffer
     return batch.with_create_time(largest_ms)
 
 
-def _walk(data: bytes, batch: RecordBatch, config: LogConfig, allowed: TimestampRange) -> int:
-    """Return the largest timestamp of the records in ``data``. Raises CorruptBatch and InvalidBatch.
+def _walk(data: bytes, start: int, batch: RecordBatch, rules: BatchRules, now_ms: int) -> int:
+    """Return the largest timestamp of the records in ``data`` from ``start`` on. Raises CorruptBatch and InvalidBatch.
 
     batch_format.py describes the layout. Varints of one and two bytes are inlined, because calls cost most.
     """
-    base_ms, largest_ms = batch.base_timestamp, NO_TIMESTAMP
-    earliest_ms, latest_ms = allowed
-    needs_keys = config.compacts
-    length_max = 2 * (config.max_decompressed_message_bytes if batch.attributes & CODEC_MASK else len(data))
+    largest_ms, last_time, time_error = NO_TIMESTAMP, -1, None
+    needs_keys = rules.needs_keys
+    length_max = 2 * (rules.max_decompressed_message_bytes if batch.attributes & CODEC_MASK else len(data))
     errors: list[tuple[int, str]] = []
-    invalid = index = position = 0
+    invalid, index, position = 0, 0, start
     code = "INVALID_RECORD"
     try:
         for index in range(batch.record_count):
@@ -146,7 +158,15 @@ def _walk(data: bytes, batch: RecordBatch, config: LogConfig, allowed: Timestamp
             elif (more := data[position + 2]) < 0x80:
                 time, position = time & 0x7F | more << 7, position + 3
             else:
-                time, position = _zigzag(data, position + 1)
+                time, (delta_ms, position) = -1, decode_varint(data, position + 1)
+            if time != last_time or time < 0:  # most records have the timestamp of the one before
+                if time >= 0:
+                    delta_ms = (time >> 1) ^ -(time & 1)
+                last_time = time
+                timestamp_ms = _timestamp(batch, delta_ms) if time else batch.base_timestamp
+                time_error = timestamp_error(timestamp_ms, rules, now_ms)
+                if timestamp_ms > largest_ms:
+                    largest_ms = timestamp_ms
             offset = data[position]
             if offset < 0x80:
                 position += 1
@@ -171,15 +191,12 @@ def _walk(data: bytes, batch: RecordBatch, config: LogConfig, allowed: Timestamp
             if length > length_max:
                 limit = f"max.decompressed.message.bytes is {length_max >> 1}"
                 raise InvalidBatch("INVALID_RECORD", f"record {index} has {length >> 1} bytes, and {limit}")
-            time = base_ms + ((time >> 1) ^ -(time & 1))
-            if time > largest_ms:
-                largest_ms = time
             if needs_keys and key == 1:
                 reason = _NO_KEY
-            elif earliest_ms <= time <= latest_ms or time == NO_TIMESTAMP:
+            elif time_error is None:
                 continue
             else:
-                code, reason = "INVALID_TIMESTAMP", allowed.range_error(time)
+                code, reason = "INVALID_TIMESTAMP", time_error
             invalid += 1
             if invalid <= RECORD_ERRORS_MAX:
                 errors.append((index, reason))
@@ -188,33 +205,46 @@ def _walk(data: bytes, batch: RecordBatch, config: LogConfig, allowed: Timestamp
     except CorruptBatch as error:
         raise CorruptBatch(f"record {index} of {batch.record_count} is invalid: {error}") from None
     if position != len(data):
-        raise CorruptBatch(f"{batch.record_count} records have {position} bytes, but the batch has {len(data)}")
+        sizes = f"{position - start} bytes, but the batch has {len(data) - start}"
+        raise CorruptBatch(f"{batch.record_count} records have {sizes}")
     if invalid:
         raise InvalidRecords(code, errors, invalid, batch.record_count)
     return largest_ms
 
 
+def _timestamp(batch: RecordBatch, delta_ms: int) -> int:
+    timestamp_ms = batch.base_timestamp + delta_ms
+    if not -INT64_MAX <= timestamp_ms <= INT64_MAX:
+        raise InvalidBatch("INVALID_TIMESTAMP", f"timestamp {timestamp_ms} has more than 64 bits")
+    return timestamp_ms
+
+
 def _zigzag(data: bytes, position: int) -> tuple[int, int]:
     """Return the varint at ``position`` in its zig-zag form, like the inlined code, and the position after it."""
-    number, position = decode_varint(data, position)
-    return (number << 1 if number >= 0 else ~(number << 1)), position
+    number = 0
+    for index in range(VARINT_BYTES_MAX):
+        byte = data[position + index]
+        number |= (byte & 0x7F) << 7 * index
+        if byte < 0x80:
+            return number, position + index + 1
+    raise CorruptBatch(f"a variable-length integer has more than {VARINT_BYTES_MAX} bytes")
 
 
 def _skip_bytes(data: bytes, position: int) -> int:
     """Return the position after a length and that many bytes. Null is one byte: compaction recognises no other form."""
     if data[position] == 1:
         return position + 1
-    size, position = decode_varint(data, position)
-    if size < 0:
-        raise CorruptBatch(f"it has a length of {size}")
-    return position + size
+    size, position = _zigzag(data, position)
+    if size & 1:
+        raise CorruptBatch(f"it has a length of {~(size >> 1)}")
+    return position + (size >> 1)
 
 
 def _skip_headers(data: bytes, position: int) -> int:
-    count, position = decode_varint(data, position)
-    if count < 0:
-        raise CorruptBatch(f"it has {count} headers")
-    for _ in range(count):
+    count, position = _zigzag(data, position)
+    if count & 1:
+        raise CorruptBatch(f"it has {~(count >> 1)} headers")
+    for _ in range(count >> 1):
         if data[position] == 1:
             raise CorruptBatch("a header has no name")
         position = _skip_bytes(data, _skip_bytes(data, position))
@@ -223,28 +253,26 @@ def _skip_headers(data: bytes, position: int) -> int:
 
 # --- header validation ------------------------------------------------------------------------------------------------
 
+_LAST_CODEC = max(Compression).value
 RECORD_BYTES_MIN = 7
 """Smallest record: length, attributes, two deltas, key length, value length and header count, a byte each."""
 
 
-def validated(data: Buffer | RecordBatch, config: LogConfig, now_ms: int, by_coordinator: bool = False) -> RecordBatch:
+def validated(data: Buffer | RecordBatch, rules: BatchRules, now_ms: int, by_coordinator: bool = False) -> RecordBatch:
     """Return the batch in ``data`` if a leader may append it. Raises CorruptBatch, BatchTooLarge or InvalidBatch.
 
     ``data`` may be a batch that is parsed already. ``by_coordinator`` allows a producer's batch without a sequence: a
     group's coordinator writes it for the producer.
     """
-    batch = validated_header(data, config.max_message_bytes, by_coordinator)
+    batch = validated_header(data, rules.max_message_bytes, by_coordinator)
     if batch.attributes & LOG_APPEND_TIME_BIT:
         raise InvalidBatch("INVALID_TIMESTAMP", "only a broker may mark a batch's timestamps as log append time")
-    newest_ms = batch.max_timestamp
-    if not -config.message_timestamp_before_max_ms <= newest_ms - now_ms <= config.message_timestamp_after_max_ms:
-        allowed = TimestampRange.of(config, now_ms)
-        if newest_ms != NO_TIMESTAMP and not allowed.earliest_ms <= newest_ms <= allowed.latest_ms:
-            raise InvalidBatch("INVALID_TIMESTAMP", allowed.range_error(newest_ms))
-    if batch.size_bytes > config.segment_bytes:
+    if (reason := timestamp_error(batch.max_timestamp, rules, now_ms)) is not None:
+        raise InvalidBatch("INVALID_TIMESTAMP", reason)
+    if batch.size_bytes > rules.segment_bytes:
         raise InvalidBatch(
             "RECORD_LIST_TOO_LARGE",
-            f"the batch is {batch.size_bytes} bytes and segment.bytes is {config.segment_bytes}; send smaller batches",
+            f"the batch is {batch.size_bytes} bytes and segment.bytes is {rules.segment_bytes}; send smaller batches",
         )
     return batch
 
@@ -252,16 +280,18 @@ def validated(data: Buffer | RecordBatch, config: LogConfig, now_ms: int, by_coo
 def validated_header(data: Buffer | RecordBatch, max_message_bytes: int, by_coordinator: bool = False) -> RecordBatch:
     """Do the checks of ``validated`` that hold before the header's timestamps are corrected."""
     try:
-        batch = data if isinstance(data, RecordBatch) else RecordBatch.parse(data)
+        batch = data if isinstance(data, RecordBatch) else batch_at(data, 0)
     except CorruptBatch as error:  # clients would send the same bytes again after CORRUPT_MESSAGE
         raise InvalidBatch("INVALID_RECORD", str(error)) from error
     if batch.magic != MAGIC:
         message = f"the batch has magic {batch.magic}; send record batches of version 2"
         raise InvalidBatch("INVALID_RECORD", message) if 0 <= batch.magic < MAGIC else CorruptBatch(message)
-    if not isinstance(data, RecordBatch) and batch.size_bytes != len(data):
+    if batch is not data and batch.size_bytes != len(data):  # type: ignore[arg-type]
         raise InvalidBatch("INVALID_RECORD", "send exactly one batch per partition in a produce request")
     if batch.size_bytes > max_message_bytes:
         raise BatchTooLarge(batch.size_bytes, max_message_bytes)
+    if batch.has_valid_header:
+        return batch
     batch.verify_crc()
     if batch.attributes:
         _check_attributes(batch)
@@ -280,6 +310,7 @@ def validated_header(data: Buffer | RecordBatch, max_message_bytes: int, by_coor
         raise InvalidBatch(
             "INVALID_RECORD", f"producer {batch.producer_id} sent a batch without an epoch or without a sequence"
         )
+    batch.has_valid_header = True
     return batch
 
 
@@ -302,10 +333,10 @@ def validated_from_leader(data: Buffer, log_end_offset: Offset, latest_epoch: Le
     Raises CorruptBatch or UnexpectedOffset.
     """
     batches: list[RecordBatch] = []
-    view, position, size = memoryview(data), 0, len(data)
+    position, size = 0, len(data)
     expected, epoch = log_end_offset, latest_epoch
     while position < size:
-        batch = RecordBatch.parse(view, position)
+        batch = batch_at(data, position)
         check_stored(batch)
         batch.verify_crc()
         if batch.attributes & CONTROL_BIT:
@@ -325,7 +356,7 @@ def validated_from_leader(data: Buffer, log_end_offset: Offset, latest_epoch: Le
 
 def _check_attributes(batch: RecordBatch) -> None:
     attributes = batch.attributes
-    if attributes & CODEC_MASK > Compression.ZSTD:
+    if attributes & CODEC_MASK > _LAST_CODEC:
         raise InvalidBatch("UNSUPPORTED_COMPRESSION_TYPE", f"there is no compression codec {attributes & CODEC_MASK}")
     if attributes & CONTROL_BIT:
         raise InvalidBatch("INVALID_RECORD", "only a broker may write control batches")

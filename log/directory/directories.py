@@ -30,9 +30,10 @@ from ..environment.storage import File, Storage
 from ..errors import LogError, StorageFailed
 from ..model import BrokerEpoch, Offset, TopicId, TopicPartition
 from ..partition.checkpoint import write_atomically
-from ..partition.durability import NO_SPACE
+from ..partition.data_directory import NO_SPACE
 from ..partition.partition_log import PartitionLog
 from ..partition.producer_state import EXPIRATION_MS
+from ..partition.recent_batches import RecentBudget
 from .interrupted_moves import InterruptedMoves
 from .manager import RESERVE_BYTES, LogManager, Quarantined, Removals, Stray, release_ballast
 
@@ -201,10 +202,17 @@ class LogDirectories:
         managers: list[LogManager] = []
         returned: list[LogManager] = []
         broken: dict[Path, str] = {}
+        recent_budget = RecentBudget()
         for path in paths:
             try:
                 manager = LogManager(
-                    storage, path, clock, rng, reserve_bytes, producer_expiration_ms=producer_expiration_ms
+                    storage,
+                    path,
+                    clock,
+                    rng,
+                    reserve_bytes,
+                    producer_expiration_ms=producer_expiration_ms,
+                    recent_budget=recent_budget,
                 )
                 was_claimed = storage.exists(path / META_FILE)
                 directory_id, was_damaged = claim(storage, path, owner, clock.now_ms())
@@ -480,6 +488,10 @@ class LogDirectories:
         """Whether ``wait_for_capacity`` would return at once."""
         managers = self.managers
         return managers[0].has_capacity if len(managers) == 1 else all(manager.has_capacity for manager in managers)
+
+    def capacity_check(self) -> Callable[[], bool]:
+        """Return ``has_capacity`` as one function, for a caller that needs it for each request."""
+        return self.managers[0].capacity_check() if len(self.managers) == 1 else lambda: self.has_capacity
 
     async def wait_for_capacity(self) -> None:
         """Wait until every healthy directory has less unsynced bytes than its limit.

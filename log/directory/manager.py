@@ -52,9 +52,10 @@ from ..partition.checkpoint import (
     write_clean_shutdown,
 )
 from ..partition.damage import restore_topic_id
-from ..partition.durability import NO_SPACE, UNSYNCED_BYTES_MAX, DataDirectory
+from ..partition.data_directory import NO_SPACE, UNSYNCED_BYTES_MAX, DataDirectory
 from ..partition.partition_log import LogConfig, PartitionLog
 from ..partition.producer_state import EXPIRATION_MS
+from ..partition.recent_batches import RecentBudget
 from .directory_checkpoints import DirectoryCheckpoints, LogOffsets
 
 # --- flusher ----------------------------------------------------------------------------------------------------------
@@ -84,7 +85,7 @@ class Flusher:
         self._rng = rng
         self._logs = logs
         self._checkpoint = checkpoint
-        self._unsynced_bytes_max = unsynced_bytes_max
+        shared.unsynced_bytes_max = unsynced_bytes_max
         self.wanted = asyncio.Event()
         self._is_idle = False  # the last flush found nothing to sync
         self._owes_checkpoint = False
@@ -132,7 +133,7 @@ class Flusher:
     @property
     def has_capacity(self) -> bool:
         """Whether ``wait_for_capacity`` would return at once."""
-        return self._shared.unsynced_bytes < self._unsynced_bytes_max and self._shared.failed is None
+        return self._shared.has_capacity()
 
     async def wait_for_capacity(self) -> None:
         """Wait until unsynced bytes are below the limit. See ``LogManager.wait_for_capacity``."""
@@ -223,6 +224,7 @@ class LogManager:
         reserve_bytes: int = RESERVE_BYTES,
         unsynced_bytes_max: int = UNSYNCED_BYTES_MAX,
         producer_expiration_ms: int = EXPIRATION_MS,
+        recent_budget: RecentBudget | None = None,
     ) -> None:
         """Create the directory if it does not exist, and read its checkpoints. Raises OSError."""
         if not storage.exists(data_directory):
@@ -232,7 +234,9 @@ class LogManager:
         self._storage = storage
         self._clock = clock
         self._rng = rng
-        self._shared = DataDirectory(storage, data_directory, clock, reserve_bytes, producer_expiration_ms)
+        self._shared = DataDirectory(
+            storage, data_directory, clock, reserve_bytes, producer_expiration_ms, recent_budget
+        )
         self._logs: dict[TopicPartition, PartitionLog] = {}
         self._checkpoints = DirectoryCheckpoints(storage, data_directory, self.logs)
         self._flusher = Flusher(
@@ -617,6 +621,10 @@ class LogManager:
     def has_capacity(self) -> bool:
         """Whether ``wait_for_capacity`` would return at once."""
         return self._flusher.has_capacity
+
+    def capacity_check(self) -> Callable[[], bool]:
+        """Return ``has_capacity`` as one function, for a caller that needs it for each request."""
+        return self._shared.has_capacity
 
     async def wait_for_capacity(self) -> None:
         """Wait until the directory has less unsynced bytes than its limit.

@@ -10,7 +10,8 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from ..environment.storage import WRITE_BYTES_MAX, Storage
+from ..environment.storage import Storage
+from ..environment.system_file import WRITE_BYTES_MAX
 from ..model import Offset
 from ..segment.producer_snapshot import is_snapshot_name
 from ..segment.segment import Segment

@@ -2,7 +2,8 @@
 
 A leader appends with ``append_as_leader``, which validates a batch, detects duplicates and assigns offsets. A follower
 appends with ``append_as_follower``, which stores the leader's bytes unchanged, and truncates where its log diverges.
-Unlike UnifiedLog, this class does not know the high watermark: each read is given its upper bound.
+Unlike UnifiedLog, this class does not know the high watermark: each read is given its upper bound. A leader's
+newest batches are also in ``recent``, where readers look before they ``read`` the files.
 
 Four offsets describe the log::
 
@@ -32,7 +33,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from itertools import islice
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 from ..batch.batch_format import HEADER_SIZE
 from ..batch.markers import Marker, build_marker
@@ -44,7 +45,7 @@ from ..environment.failpoints import failpoint
 from ..environment.file_region import Content, content_bytes
 from ..environment.storage import Buffer, File, Storage
 from ..errors import CorruptBatch, CorruptLog, OffsetOutOfRange, StorageFailed, StorageFull
-from ..model import LeaderEpoch, Offset, OffsetAndEpoch, ProducerEpoch, ProducerId, TopicId, TopicPartition, new_tuple
+from ..model import LeaderEpoch, Offset, OffsetAndEpoch, ProducerEpoch, ProducerId, TopicId, TopicPartition
 from ..remote_pointer import RemotePointer
 from ..segment.producer_snapshot import SnapshotEntry
 from ..segment.segment import PIECE_BYTES_MIN, Segment, SegmentFacts, offset_after, without_empty_batches
@@ -52,9 +53,11 @@ from ..segment.segments import SegmentList
 from ..segment.txn_index import AbortedTransaction
 from .checkpoint import bind_to_topic
 from .damage import condemn, refuse_condemned
-from .durability import DataDirectory, Durability, SyncPoint
+from .data_directory import DataDirectory, SyncPoint
+from .durability import Durability
 from .leader_epochs import EpochStart, LeaderEpochCache
 from .producer_state import OpenTransaction, ProducerStateManager
+from .recent_batches import BATCH_BYTES_MAX, RecentBatches
 from .recovery import OFFSET_MAX, RecoveredLog, recover
 from .removals import Removals
 from .swap import PendingSwap, finish_swaps, is_compacted, is_deleting, mark_compacted
@@ -63,13 +66,14 @@ EMPTY_BATCHES_MAX = 20_000
 """A read skips at most this many batches without records, which takes about 30 ms."""
 
 
-class AppendResult(NamedTuple):
+class AppendResult:
     """The offsets at which a leader stored a batch. For a duplicate, they are those of its first copy."""
+
+    __slots__ = ("base_offset", "is_duplicate", "last_offset", "log_append_time_ms")
 
     base_offset: Offset
     last_offset: Offset
     log_append_time_ms: int | None  # None: the producer's timestamps are kept
-    log_start_offset: Offset
     is_duplicate: bool
 
 
@@ -98,8 +102,9 @@ class PartitionLog:
     """The log of one partition replica.
 
     ``log_start_offset`` is the first offset still readable. Retention removes the segments below it later.
-    ``log_end_offset`` is the next offset to be assigned. Only this class changes them. They are attributes and not
-    properties, because the hot path reads them often.
+    ``log_end_offset`` is the next offset to be assigned. ``latest_epoch`` is the highest leader epoch that has begun
+    in this log, even without records. Only this class changes them. They are attributes and not properties, because the
+    hot path reads them often.
     """
 
     def __init__(
@@ -128,6 +133,9 @@ class PartitionLog:
         self._has_remote_epochs = False
         self.empty_batches_end = Offset(0)  # all batches from this offset on have records
         self._epochs = recovered.epochs
+        self.latest_epoch = self._epochs.cache.latest
+        self._saved_epoch: int | None = -1  # the latest epoch, once an append has found it in its file
+        self.recent = RecentBatches(data_directory.recent_budget)
         self._producers: ProducerStateManager = recovered.producers
         self.has_aborted = any(segment.aborted.may_have_entries for segment in recovered.segments)  # at any time
         unsynced = sum(s.size_bytes for s in recovered.segments if s.next_offset > recovery_point)
@@ -361,11 +369,6 @@ class PartitionLog:
         segments = self._segments.from_offset(offset)
         return sum(each.size_bytes - each.position_of(max(offset, each.base_offset)) for each in segments)
 
-    def last_batch_from(self, offset: Offset) -> bytes | None:
-        """Return everything from ``offset`` to the log's end if that is one small batch in memory. Otherwise None."""
-        tail = self._segments.active.tail
-        return tail[1] if tail is not None and tail[0] == offset and offset >= self.log_start_offset else None
-
     def loading(self, offset: Offset, max_bytes: int) -> Callable[[], None]:
         """Return a function that prefetches this part of the log into the page cache, so that ``read`` is quick.
 
@@ -442,11 +445,6 @@ class PartitionLog:
         return newest.largest_timestamp_offset
 
     @property
-    def latest_epoch(self) -> LeaderEpoch | None:
-        """The highest leader epoch that has begun in this log, even without records."""
-        return self._epochs.cache.latest
-
-    @property
     def epochs(self) -> LeaderEpochCache:
         """A copy of all leader epochs."""
         return LeaderEpochCache(self._epochs.entries)
@@ -506,12 +504,13 @@ class PartitionLog:
     def config(self, config: LogConfig) -> None:
         if config.flushes_before_ack and not self.config.flushes_before_ack:
             self._durability.promise_from_now()
-        self._segments.config = config
+        self._segments.configure(config)
         self._derive_from(config)
 
     def _derive_from(self, config: LogConfig) -> None:
         """Cache the values derived from the settings that each append needs."""
         self._flushes_before_ack = config.flushes_before_ack
+        self.rules = self._segments.rules
         self.stores_as_sent = config.stores_as_sent
         self.is_restoring = config.is_restoring
         if config.flushes_before_ack or config.flush_messages is not None or config.flush_ms is not None:
@@ -521,34 +520,33 @@ class PartitionLog:
         self,
         data: Buffer | RecordBatch,
         leader_epoch: LeaderEpoch,
-        *,
         may_be_forgotten: bool = False,
         in_transaction: bool = False,
         by_coordinator: bool = False,
+        now_ms: int | None = None,
     ) -> AppendResult:
         """Append one batch, given as bytes or parsed, at the log end offset with ``leader_epoch``.
 
         ``may_be_forgotten`` and ``in_transaction`` are explained at ``ProducerStateManager.check``, ``by_coordinator``
         at ``validated``. Raises CorruptBatch, InvalidBatch, BatchTooLarge, OutOfOrderSequence, InvalidProducerEpoch,
         UnknownProducerId, InvalidTransactionState, StorageFull or StorageFailed; the log is then unchanged.
+
+        A caller with many batches passes ``now_ms``, so that the clock is read once.
         """
-        latest_epoch = self._epochs.cache.latest
-        assert latest_epoch is None or leader_epoch >= latest_epoch
-        config, now_ms = self._segments.config, self._clock.now_ms()
-        batch = validated(data, config, now_ms, by_coordinator)
-        time_ms = now_ms if config.message_timestamp_type == "LogAppendTime" else None
-        if batch.producer_id is not None:
-            first = self._producers.check(batch, may_be_forgotten=may_be_forgotten, in_transaction=in_transaction)
-            if first is not None:
-                time_ms = None if time_ms is None else first.timestamp
-                return AppendResult(first.base_offset, first.last_offset, time_ms, self.log_start_offset, True)
-        if time_ms is None:
-            parts = batch.stamped(self.log_end_offset, leader_epoch)
+        assert self.latest_epoch is None or leader_epoch >= self.latest_epoch
+        if now_ms is None:
+            now_ms = self._clock.now_ms()
+        batch = validated(data, self.rules, now_ms, by_coordinator)
+        first, result = self._producers.check(batch, may_be_forgotten, in_transaction), AppendResult()
+        result.is_duplicate = first is not None
+        if first is None:
+            result.log_append_time_ms = now_ms if self.rules.is_stamped else None
+            self._append_stamped(batch, leader_epoch, result.log_append_time_ms, now_ms)
+            result.base_offset, result.last_offset = batch.base_offset, batch.last_offset
         else:
-            records = memoryview(batch.buffer)[HEADER_SIZE:]
-            parts = batch.stamped_header(self.log_end_offset, leader_epoch, time_ms), records
-        self._append_run((batch,), parts, batch.size_bytes, now_ms)
-        return new_tuple(AppendResult, (batch.base_offset, batch.last_offset, time_ms, self.log_start_offset, False))
+            result.log_append_time_ms = first.timestamp if self.rules.is_stamped else None
+            result.base_offset, result.last_offset = first.base_offset, first.last_offset
+        return result
 
     def append_marker(self, marker: Marker, leader_epoch: LeaderEpoch, *, raises_epoch: bool) -> Offset:
         """Append the end of a producer's transaction, unless the log has it already.
@@ -560,10 +558,24 @@ class PartitionLog:
         if not self._producers.check_marker(marker, raises_epoch=raises_epoch):
             now_ms = self._clock.now_ms()
             batch = RecordBatch.parse(build_marker(marker, now_ms))
-            self._append_run((batch,), batch.stamped(self.log_end_offset, leader_epoch), batch.size_bytes, now_ms)
+            self._append_stamped(batch, leader_epoch, None, now_ms)
         return self.log_end_offset
 
-    def append_as_follower(self, data: Buffer) -> Offset:
+    def _append_stamped(self, batch: RecordBatch, leader_epoch: LeaderEpoch, time_ms: int | None, now_ms: int) -> None:
+        """Append a leader's batch with its offset, its epoch and, unless it is None, the log append time."""
+        if time_ms is None:
+            parts = batch.stamped(self.log_end_offset, leader_epoch)
+        else:
+            records = memoryview(batch.buffer)[HEADER_SIZE:]
+            parts = batch.stamped_header(self.log_end_offset, leader_epoch, time_ms), records
+        if batch.size_bytes > BATCH_BYTES_MAX:
+            self._append_run([batch], parts, batch.size_bytes, now_ms)
+            return
+        stored = parts[0] + parts[1]
+        self._append_run([batch], (stored,), batch.size_bytes, now_ms)
+        self.recent.add(batch.base_offset, batch.next_offset, stored)
+
+    def append_as_follower(self, data: Buffer, now_ms: int | None = None) -> Offset:
         """Append whole batches exactly as the leader stored them; returns the new log end offset.
 
         Everything is checked before anything is written. Raises CorruptBatch, UnexpectedOffset, StorageFull or
@@ -572,17 +584,19 @@ class PartitionLog:
         """
         if self.log_end_offset == self.log_start_offset:
             self._start_inside_first(data)
+        if now_ms is None:
+            now_ms = self._clock.now_ms()
         end = self.log_end_offset
-        batches = validated_from_leader(data, end, self._epochs.cache.latest)
+        batches = validated_from_leader(data, end, self.latest_epoch)
         if batches and self._segments.is_one_run(batches, len(data)):
-            self._append_run(batches, (data,), len(data), self._clock.now_ms())
+            self._append_run(batches, (data,), len(data), now_ms)
             return self.log_end_offset
         self._expect_gaps(batches, end)
         view = memoryview(data)
         position = 0
         for run in self._segments.runs(batches):
-            size = sum(batch.size_bytes for batch in run)
-            self._append_run(run, (view[position : position + size],), size, self._clock.now_ms())
+            size = sum([batch.size_bytes for batch in run])
+            self._append_run(run, (view[position : position + size],), size, now_ms)
             position += size
         return self.log_end_offset
 
@@ -594,15 +608,12 @@ class PartitionLog:
         before the recovery point passes it. This also applies if the disk is full, because the leader must be able to
         serve reads, and to lead again once there is space.
         """
-        if not self.unsynced_bytes:
-            self._is_settled = False
-            self._epochs.assign_in_memory(epoch, self.log_end_offset)
-            return
-        try:
-            with self._shared.guarded():
+        if self.unsynced_bytes:
+            with suppress(StorageFull), self._shared.guarded():
                 self._assign_epochs([(epoch, self.log_end_offset)])
-        except StorageFull:
-            self._epochs.assign_in_memory(epoch, self.log_end_offset)
+                return
+        self._epochs.assign_in_memory(epoch, self.log_end_offset)
+        self._epochs_changed()
 
     def prepare_truncation(self, offset: Offset | None) -> Callable[[], None] | None:
         """Return a blocking function that writes the checkpoint which a truncation would wait for, if there is one.
@@ -638,7 +649,7 @@ class PartitionLog:
             return
         with self._shared.guarded():
             offset = self._segments.batch_start(offset)
-            self._forget_swap()
+            self._begin_cut()
             self._durability.lower_recovery_point(offset)
         self.first_dirty_offset = min(self.first_dirty_offset, offset)
         # the new end may be inside the batch in which the log starts
@@ -655,7 +666,7 @@ class PartitionLog:
     def truncate_fully_and_start_at(self, offset: Offset) -> None:
         """Remove everything. The empty log then starts and ends at ``offset``. Raises StorageFailed."""
         with self._shared.guarded():
-            self._forget_swap()
+            self._begin_cut()
             self._durability.lower_recovery_point(Offset(0))
         with self._shared.guarded(fatal=True):
             self._segments.reset_at(offset)
@@ -676,6 +687,7 @@ class PartitionLog:
             self.truncate_fully_and_start_at(Offset(0))
         with self._shared.guarded(fatal=True):
             self._epochs.assign(epochs)
+            self._epochs_changed()
             self._durability.write_start(offset, producers)
             self._segments.reset_at(offset)  # it syncs the directory before it creates the segment
             self.log_end_offset = self.first_dirty_offset = offset
@@ -711,7 +723,8 @@ class PartitionLog:
         cache.truncate_from_start(self.log_start_offset)
         self._epochs.take_back(cache)
         self._epochs.try_to_save()
-        self._has_remote_epochs, self._is_settled = True, False
+        self._epochs_changed()
+        self._has_remote_epochs = True
 
     def advance_log_start(self, offset: Offset) -> bool:
         """Raise the log start offset to ``offset``. Returns whether it was lower.
@@ -736,11 +749,10 @@ class PartitionLog:
         if self.missing_from is None and self.written_log_start < self.log_start_offset:
             self._epochs.cache.truncate_from_start(self.log_start_offset)
             self._epochs.try_to_save(force=True)
-            self._is_settled = False
+            self._epochs_changed()
 
-    @property
     def durable_log_start(self) -> Offset:
-        """The offset below which no record comes back, not even after a crash."""
+        """Return the offset below which no record comes back, not even after a crash."""
         start, written = self.log_start_offset, self.written_log_start
         return start if start < written else written
 
@@ -768,23 +780,27 @@ class PartitionLog:
             end = batch.next_offset
 
     @failpoint("log.append")
-    def _append_run(self, run: Sequence[RecordBatch], parts: Sequence[Buffer], size: int, now_ms: int) -> None:
+    def _append_run(self, run: list[RecordBatch], parts: Sequence[Buffer], size: int, now_ms: int) -> None:
         """Write batches that go into one segment: first their epochs, then their bytes, then the state in memory.
 
         ``parts`` have ``size`` bytes together.
         """
         last, segments = run[-1], self._segments
-        self._shared.admit(size)
-        epochs_before = self._epochs.cache
+        self._shared.admit(size, now_ms)
+        epochs_before = None
         try:
             if segments.roll_if_needed(size, last.last_offset, last.max_timestamp, now_ms):
                 self._note_rolled()
-            if last.leader_epoch != epochs_before.latest or not self._epochs.is_saved:
-                self._assign_epochs((batch.leader_epoch, batch.base_offset) for batch in run)
+            if last.leader_epoch != self._saved_epoch:
+                epochs_before = self._epochs.cache
+                self._assign_epochs([(batch.leader_epoch, batch.base_offset) for batch in run])
+                self._saved_epoch = last.leader_epoch
             active = segments.active
             active.append(parts, run)
         except (OSError, CorruptLog) as error:
-            self._epochs.take_back(epochs_before)
+            if epochs_before is not None:
+                self._epochs.take_back(epochs_before)
+                self._epochs_changed()
             raise self._shared.translate_error(error) from error
         self.log_end_offset = last.next_offset
         self._is_settled = False
@@ -796,9 +812,10 @@ class PartitionLog:
             if batch.producer_id is not None and (aborted := self._producers.update(batch, now_ms)) is not None:
                 active.aborted.append(aborted)
                 self.has_aborted = True
-        self._shared.note_appended(size, self._sync_point.appended(size))
+        self._shared.note_appended(size, self._sync_point)
 
     def _note_rolled(self) -> None:
+        self.recent.clear()  # as in Kafka, a read ends with its segment
         self._snapshots.take(self.log_end_offset, self._producers.capture())
         # Recovery cannot distinguish a torn segment that has a successor from damage, so flush soon.
         self._shared.on_flush_wanted()
@@ -808,16 +825,21 @@ class PartitionLog:
         """Write new epochs to their file before a batch of theirs is in the log. Copy, persist, publish."""
         self._is_settled = False
         self._epochs.assign((epoch, start) for epoch, start in starts if epoch is not None)
+        self._epochs_changed()
 
-    def _forget_swap(self) -> None:
-        """Cancel a swap that is being prepared in the background, because the log is being truncated."""
+    def _epochs_changed(self) -> None:
+        self.latest_epoch, self._saved_epoch, self._is_settled = self._epochs.cache.latest, -1, False
+
+    def _begin_cut(self) -> None:
+        """Forget what a truncation invalidates: the recent batches, and a swap that is being prepared."""
         self.cuts += 1
+        self.recent.clear()
         self._swap.forget()
 
     def _forget_from(self, end: Offset) -> None:
         """Remove epochs and producer state from ``end`` on, after the log was cut there."""
-        self._is_settled = False
         self._epochs.truncate_from_end(end)
+        self._epochs_changed()
         with self._shared.guarded(fatal=True):
             if self._snapshots.drop_above(end):
                 self._segments.note_names_changed()
@@ -877,6 +899,7 @@ class PartitionLog:
         with self._shared.guarded():
             if count == self.segment_count:
                 self._segments.roll()
+                self.recent.clear()
             if self.remote is None:
                 self.advance_log_start(self.segments[count].base_offset)
                 self._save_start()
@@ -922,6 +945,7 @@ class PartitionLog:
 
         Returns False if the log was truncated meanwhile; ``new`` is deleted then.
         """
+        self.recent.clear()
         self.empty_batches_end = max(self.empty_batches_end, new.next_offset)
         return not self._durability.closed and self._swap.finish(old, new)
 
@@ -971,7 +995,8 @@ class PartitionLog:
         self._snapshots.continue_in(directory)
         self._swap = PendingSwap(self._storage, directory, shared, self._segments)
         self._durability.continue_in(directory, shared)
-        shared.note_appended(self.unsynced_bytes, self.unsynced_bytes)
+        shared.unsynced_bytes += self.unsynced_bytes
+        shared.note_appended(0, self._sync_point)  # they may need a flush now
 
     def storage_failed(self, error: OSError) -> None:
         """Handle an OSError of background work. It marks the data directory as failed, unless the disk is full."""

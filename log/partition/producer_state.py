@@ -23,9 +23,9 @@ Invariants:
 - A marker that raises the epoch drops the cached batches but keeps the epoch, so late batches are rejected.
 """
 
+import struct
 from collections import deque
 from collections.abc import Iterable
-from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from ..batch.batch_format import CONTROL_BIT, SEQUENCE_COUNT, TRANSACTIONAL_BIT
@@ -38,7 +38,7 @@ from ..errors import (
     OutOfOrderSequence,
     UnknownProducerId,
 )
-from ..model import Offset, ProducerEpoch, ProducerId, new_tuple
+from ..model import Offset, ProducerEpoch, ProducerId
 from ..segment.producer_snapshot import SnapshotEntry
 from ..segment.txn_index import AbortedTransaction
 
@@ -139,20 +139,38 @@ class _Stored(NamedTuple):
     timestamp: int
 
 
-_UNKNOWN = Offset(0)
+_STORED = struct.Struct(">iiqqq")
+_KEPT_BYTES = BATCHES_KEPT * _STORED.size
+_SEQUENCE_MAX = SEQUENCE_COUNT - 1
+_LONG_AGO_MS = -(2**62)
 
 
-_LONG_AGO_MS = -(2**63)
-
-
-@dataclass(slots=True)
 class _Producer:
-    epoch: ProducerEpoch
-    seen_ms: int
-    coordinator_epoch: int = -1  # of its last marker
-    markers: int = 0  # since this process knows the producer
-    next_offset: Offset = _UNKNOWN  # after its last batch or marker since then
-    batches: deque[_Stored] = field(default_factory=lambda: deque(maxlen=BATCHES_KEPT))
+    """One session of a producer. Its cached batches are packed, since only a retry or a snapshot reads them."""
+
+    __slots__ = ("_packed", "coordinator_epoch", "epoch", "markers", "next_offset", "next_sequence", "seen_ms")
+
+    def __init__(self, epoch: ProducerEpoch, seen_ms: int, coordinator_epoch: int = -1, markers: int = 0) -> None:
+        self.epoch = epoch
+        self.seen_ms = seen_ms
+        self.coordinator_epoch = coordinator_epoch  # of its last marker
+        self.markers = markers  # since this process knows the producer
+        self.next_offset = Offset(0)  # after its last batch or marker since then
+        self.next_sequence = -1  # after its newest cached batch; -1 if none is cached
+        self._packed = b""
+
+    def cache(self, sequence: int, base_offset: int, last_offset: int, timestamp: int) -> None:
+        """Cache a batch, and forget the oldest one if there are more than BATCHES_KEPT."""
+        last_sequence = (sequence + (last_offset - base_offset)) & _SEQUENCE_MAX
+        self.next_sequence = (last_sequence + 1) & _SEQUENCE_MAX
+        older = self._packed
+        packed = _STORED.pack(sequence, last_sequence, base_offset, last_offset, timestamp)
+        self._packed = (older[_STORED.size : _KEPT_BYTES] if len(older) == _KEPT_BYTES else older) + packed
+
+    @property
+    def batches(self) -> list[_Stored]:
+        """The cached batches, oldest first."""
+        return list(map(_Stored._make, _STORED.iter_unpack(self._packed)))
 
 
 class ProducerStateManager:
@@ -173,7 +191,7 @@ class ProducerStateManager:
         return len(self._producers)
 
     def check(
-        self, batch: RecordBatch, *, may_be_forgotten: bool = False, in_transaction: bool = False
+        self, batch: RecordBatch, may_be_forgotten: bool = False, in_transaction: bool = False
     ) -> DuplicateBatch | None:
         """Return where ``batch`` is already stored, or None if it may be appended.
 
@@ -189,12 +207,12 @@ class ProducerStateManager:
         if producer is None:
             if not may_be_forgotten and batch.base_sequence is not None:
                 _check_first(batch)
-        elif batch.producer_epoch != producer.epoch or not producer.batches:
+        elif batch.producer_epoch != producer.epoch or producer.next_sequence < 0:
             _check_epoch(batch.producer_id, batch.producer_epoch, producer)
             if batch.base_sequence is not None:  # offsets that are committed in a transaction have none
                 _check_new_epoch(batch)
-        elif batch.base_sequence is not None and (duplicate := _find_or_check_next(batch, producer)) is not None:
-            return duplicate
+        elif batch.base_sequence != producer.next_sequence and batch.base_sequence is not None:
+            return _first_copy(batch, producer)
         if batch.attributes & TRANSACTIONAL_BIT or batch.producer_id in self.transactions.open:
             self._check_transaction(batch, in_transaction)
         return None
@@ -258,9 +276,7 @@ class ProducerStateManager:
             aborted = self._end_transaction(batch, producer)
         else:
             if (sequence := batch.base_sequence) is not None:
-                last_sequence = (sequence + batch.last_offset_delta) % SEQUENCE_COUNT
-                fields = sequence, last_sequence, batch.base_offset, batch.last_offset, batch.max_timestamp
-                producer.batches.append(new_tuple(_Stored, fields))
+                producer.cache(sequence, batch.base_offset, batch.last_offset, batch.max_timestamp)
             if batch.attributes & TRANSACTIONAL_BIT and batch.record_count:  # compaction leaves empty batches
                 self.transactions.begin(producer_id, batch.base_offset)
         if not 0 <= now_ms - self._oldest_seen_ms <= self.expiration_ms or len(producers) > self._producers_max:
@@ -383,8 +399,7 @@ class ProducerStateManager:
         if entry.last_sequence < 0 or entry.offset_delta < 0 or entry.last_offset < entry.offset_delta:
             return  # a producer without batches
         base_sequence = (entry.last_sequence - entry.offset_delta) % SEQUENCE_COUNT
-        base_offset, last_offset = Offset(entry.last_offset - entry.offset_delta), Offset(entry.last_offset)
-        producer.batches.append(_Stored(base_sequence, entry.last_sequence, base_offset, last_offset, entry.timestamp))
+        producer.cache(base_sequence, entry.last_offset - entry.offset_delta, entry.last_offset, entry.timestamp)
 
 
 def _captured(stored: _Stored | None, seen_ms: int) -> tuple[int, int, int, int]:
@@ -417,15 +432,12 @@ def _check_new_epoch(batch: RecordBatch) -> None:
         )
 
 
-def _find_or_check_next(batch: RecordBatch, producer: _Producer) -> DuplicateBatch | None:
-    sequence = batch.base_sequence
+def _first_copy(batch: RecordBatch, producer: _Producer) -> DuplicateBatch:
+    """Return where a batch that does not have the next sequence is stored already. Raises OutOfOrderSequence."""
     for stored in producer.batches:
-        if stored.base_sequence == sequence and stored.last_sequence == batch.last_sequence:
+        if stored.base_sequence == batch.base_sequence and stored.last_sequence == batch.last_sequence:
             return DuplicateBatch(stored.base_offset, stored.last_offset, stored.timestamp)
-    expected = (producer.batches[-1].last_sequence + 1) % SEQUENCE_COUNT
-    if sequence != expected:
-        raise OutOfOrderSequence(
-            f"producer {batch.producer_id} sent sequence {batch.base_sequence} but {expected} was expected; retry the "
-            "batches before it first"
-        )
-    return None
+    raise OutOfOrderSequence(
+        f"producer {batch.producer_id} sent sequence {batch.base_sequence} but {producer.next_sequence} was expected; "
+        "retry the batches before it first"
+    )

@@ -19,7 +19,7 @@ from ..model import Offset
 from ..segment.segment import Segment
 from ..segment.segment_names import CLEANED, DELETED, LOG_SUFFIX, SWAP, TXN_INDEX_SUFFIX, segment_name
 from ..segment.segments import SegmentList
-from .durability import DataDirectory
+from .data_directory import DataDirectory
 
 COMPACTED_FILE = "compacted"
 """File in a partition's directory: the log may have gaps between batches.

@@ -36,10 +36,9 @@ ALIGNED_READ_BYTES_MIN = 64 << 10
 PIECE_BYTES_MIN = 32 << 10
 """Smaller parts of a file are read, because that costs no more than to send them without a copy."""
 KNOWN_STARTS_MAX = 64
-TAIL_BYTES_MAX = 8 << 10
-"""Largest size of a last batch that stays in memory. Followers fetch just that batch."""
 
 # The fields needed to read a batch: | base_offset: i64 | length: i32 | 11 bytes | last_offset_delta: i32 |
+# A damaged base offset may be any number, so comparisons add nothing to it: the sum might not fit into 64 bits.
 EXTENT = struct.Struct(">qi11xi")
 LENGTH_AND_COUNT = struct.Struct(">8xi45xi")
 
@@ -116,16 +115,16 @@ class Segment:
         self.size_bytes = self._file.size()
         self._index_interval_bytes = index_interval_bytes
         self._starts: dict[Offset, int] = {}  # offsets known to start a batch, where readers at the tail continue
-        self.tail: tuple[Offset, bytes] | None = None  # first offset and bytes of the last batch, if it is small
         self.time_index = TimeIndex(storage, self._named(TIME_INDEX_SUFFIX), base_offset)
         self.aborted = TxnIndex(storage, self._named(TXN_INDEX_SUFFIX), base_offset, exists=has_aborted)
         self.first_append_ms: int | None = None  # when this process first appended
         self._first_timestamp: int | None = None  # of the first batch; -1: it has none; None: not read yet
+        self.accepts_until_ms = 0  # batches with a timestamp below this are known not to make it too old
         self.closed = False
         self.cuts = 0  # number of truncations; between two of them, the files only grow
         self._storage = storage
         self._unindexed_bytes = 0
-        self._largest: TimedOffset | None = None
+        self._largest_ms, self._largest_offset = -1, base_offset  # see ``largest_timestamp_offset``; -1: none
         self._largest_is_known = True
         # header of the last batch, set by ``ends_soundly``; None in an empty file
         self.last_batch: RecordBatch | None = None
@@ -150,10 +149,7 @@ class Segment:
         assert isinstance(data, bytes)
         return data
 
-    def _read(self, offset: Offset, max_bytes: int, upper_bound: Offset, *, may_be_piece: bool) -> Content:
-        tail = self.tail
-        if tail is not None and offset == tail[0] and upper_bound >= self.next_offset and len(tail[1]) <= max_bytes:
-            return tail[1]
+    def _read(self, offset: Offset, max_bytes: int, upper_bound: Offset, may_be_piece: bool) -> Content:
         start = self._find(offset)
         if start is None:
             return b""
@@ -166,10 +162,9 @@ class Segment:
 
     def read_zero_copy(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> Content:
         """Return the same as ``read``, but as a FileRegion if that is large. The batches are not parsed."""
-        if self.tail is None or offset != self.tail[0]:
-            start, size = self._extent(offset, max_bytes, upper_bound)
-            if size >= PIECE_BYTES_MIN:
-                return self._file.piece(start, size)
+        start, size = self._extent(offset, max_bytes, upper_bound)
+        if size >= PIECE_BYTES_MIN:
+            return self._file.piece(start, size)
         return self._read(offset, max_bytes, upper_bound, may_be_piece=True)
 
     def _extent(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> tuple[int, int]:
@@ -250,9 +245,9 @@ class Segment:
         header = self._file.read(position, HEADER_SIZE) if 0 <= position < self.size_bytes else b""
         if len(header) < HEADER_SIZE:
             return None
-        base_offset, length, last_delta = EXTENT.unpack_from(header)
+        base_offset, length, last_delta = EXTENT.unpack_from(header, 0)
         is_sound = length + PREFIX_SIZE >= HEADER_SIZE and last_delta >= 0
-        return base_offset if is_sound and base_offset + last_delta == last_offset else None
+        return base_offset if is_sound and base_offset == last_offset - last_delta else None
 
     def _header_at(self, position: int) -> RecordBatch | None:
         try:
@@ -272,7 +267,7 @@ class Segment:
             cursor = 0
             while cursor + EXTENT.size <= len(window):
                 base_offset, length, last_delta = EXTENT.unpack_from(window, cursor)
-                if base_offset + last_delta >= offset:
+                if base_offset >= offset - last_delta:
                     return position + cursor
                 cursor += self._checked_size(length, position + cursor)
             position += cursor
@@ -299,7 +294,7 @@ class Segment:
         while position + HEADER_SIZE <= limit:
             base_offset, length, last_delta = EXTENT.unpack_from(data, position)
             end = position + self._checked_size(length, start + position)
-            if end > limit or base_offset + last_delta >= upper_bound:
+            if end > limit or base_offset >= upper_bound - last_delta:
                 break
             position, next_offset = end, Offset(base_offset + last_delta + 1)
         return position, next_offset
@@ -307,9 +302,9 @@ class Segment:
     def _read_one(self, data: bytes, start: int, upper_bound: Offset, may_be_piece: bool) -> Content:
         """Return the batch at ``start``, which is larger than the requested size."""
         base_offset, length, last_delta = EXTENT.unpack_from(data)
-        if base_offset + last_delta >= self.next_offset:  # otherwise a reader would wait here forever
+        if base_offset >= self.next_offset - last_delta:  # otherwise a reader would wait here forever
             raise CorruptLog(f"{self.path}: impossible offsets at byte {start}; restart the node to check the log")
-        if base_offset + last_delta >= upper_bound:
+        if base_offset >= upper_bound - last_delta:
             return b""
         size = self._checked_size(length, start)
         if may_be_piece and PIECE_BYTES_MIN <= size <= self.size_bytes - start:
@@ -376,51 +371,54 @@ class Segment:
         size_bytes += self.size_bytes
         return size_bytes <= segment_bytes and size_bytes <= INT32_MAX and last_offset - self.base_offset <= INT32_MAX
 
-    def append(self, parts: Sequence[Buffer], batches: Sequence[RecordBatch]) -> None:
+    def append(self, parts: Sequence[Buffer], batches: list[RecordBatch]) -> None:
         """Write whole batches, whose bytes are ``parts``, with one gathered write.
 
         After an OSError the file has been cut back and nothing has changed. CorruptLog means that it could not be cut
         back, and this segment must not be written again.
         """
-        small = b"".join(parts) if len(batches) == 1 and batches[0].size_bytes <= TAIL_BYTES_MAX else None
         try:
-            self._file.append_many(parts if small is None else (small,))
+            self._file.append_many(parts)
         except OSError as error:
             self._cut_back(error)
             raise
-        offset, position = self.next_offset, self.size_bytes
-        if not position:
+        start = position = self.size_bytes
+        if not start:
             self._first_timestamp = batches[0].max_timestamp
-        self._remember_start(offset, position)
-        self.tail = None if small is None else (offset, small)
-        self.is_sealed = False
+        self.is_sealed = is_indexed = False
         for batch in batches:
-            self.note_batch(batch, position)
+            is_indexed |= self.note_batch(batch, position)
             self.size_bytes = position = position + batch.size_bytes
+        if position - start > SCAN_BYTES:  # readers get smaller batches from memory (recent_batches.py)
+            self._remember_start(self.next_offset, start)
         self.next_offset = batch.next_offset
-        if self.index.file.wants_flush:
+        if is_indexed and self.index.file.wants_flush:
             self.try_to_flush_indexes()
 
-    def note_batch(self, batch: RecordBatch, position: int) -> None:
-        """Index the batch at ``position`` if the last entry is far enough back (Kafka's LogSegment.append)."""
+    def note_batch(self, batch: RecordBatch, position: int) -> bool:
+        """Index the batch at ``position`` if the last entry is far enough back (Kafka's LogSegment.append).
+
+        Returns whether it did.
+        """
         if not self._largest_is_known:
             self._largest_timestamp()
-        largest = self._largest
-        if batch.max_timestamp > (-1 if largest is None else largest[0]):
-            self._largest = new_tuple(TimedOffset, (batch.max_timestamp, batch.last_offset))
-        if self._unindexed_bytes > self._index_interval_bytes:
-            self.index.append(batch.last_offset, position)
-            if self._largest is not None:
-                self.time_index.append_if_later(self._largest)
-            self.index_bytes = max(self.index.bytes_if_grown(), self.time_index.bytes_if_grown())
-            self._unindexed_bytes = 0
-        self._unindexed_bytes += batch.size_bytes
+        if batch.max_timestamp > self._largest_ms:
+            self._largest_ms, self._largest_offset = batch.max_timestamp, batch.last_offset
+        if self._unindexed_bytes <= self._index_interval_bytes:
+            self._unindexed_bytes += batch.size_bytes
+            return False
+        self.index.append(batch.last_offset, position)
+        if (largest := self._largest_timestamp()) is not None:
+            self.time_index.append_if_later(largest)
+        self.index_bytes = max(self.index.bytes_if_grown(), self.time_index.bytes_if_grown())
+        self._unindexed_bytes = batch.size_bytes
+        return True
 
     def reset_indexes(self) -> None:
         """Clear the indexes of offsets and times, before a scan that calls ``note_batch`` for every batch."""
         self.index.reset()
         self.time_index.reset()
-        self._largest, self._largest_is_known = None, True
+        self._largest_ms, self._largest_is_known = -1, True
         self._unindexed_bytes = self.index_bytes = 0
 
     def find_time(self, timestamp_ms: int) -> ScannedBatch | None:
@@ -469,13 +467,12 @@ class Segment:
         """
         self.cuts += 1
         self._starts.clear()
-        self.tail = None
         self._file.truncate(position)
         self.cut_unsynced = True
         self.index.truncate_to_position(position)
         self.time_index.truncate_to(next_offset)
         self.aborted.truncate_to(next_offset)
-        self._largest, self._largest_is_known = None, False
+        self._largest_ms, self._largest_is_known = -1, False
         self.is_sealed = False
         self.size_bytes = position
         if not position:
@@ -498,7 +495,6 @@ class Segment:
 
         After an OSError they may be incomplete.
         """
-        self.tail = None
         if (largest := self._largest_timestamp()) is not None:
             self.time_index.append_if_later(largest)
         self._flush_indexes()
@@ -621,7 +617,7 @@ class Segment:
         if latest > (-1 if timed is None else timed.timestamp_ms):
             return False  # a sealed segment's time index has its largest timestamp
         self.next_offset, self.last_batch, self._unindexed_bytes = expected, last, unindexed
-        self._largest, self._largest_is_known, self.is_sealed = None, False, True
+        self._largest_ms, self._largest_is_known, self.is_sealed = -1, False, True
         return True
 
     def _largest_timestamp(self) -> TimedOffset | None:
@@ -633,19 +629,20 @@ class Segment:
         if not self._largest_is_known:
             self._largest_is_known = True
             try:
-                self._largest = entry = self.time_index.last
+                entry = self.time_index.last
                 position = self._indexed_position(self.index.last)
                 if position is None or (entry is not None and self._position_of_timed(entry) is None):
-                    self._largest, position = None, 0
+                    entry, position = None, 0
+                self._largest_ms, self._largest_offset = entry or (-1, self.base_offset)
                 for _, batch in self.scan(position):
-                    if batch.max_timestamp > (-1 if self._largest is None else self._largest.timestamp_ms):
-                        self._largest = TimedOffset(batch.max_timestamp, batch.last_offset)
+                    if batch.max_timestamp > self._largest_ms:
+                        self._largest_ms, self._largest_offset = batch.max_timestamp, batch.last_offset
             except (ReadPending, OSError):
                 self._largest_is_known = False
                 raise
             except CorruptBatch as error:
                 raise CorruptLog(str(error)) from error
-        return self._largest
+        return None if self._largest_ms < 0 else new_tuple(TimedOffset, (self._largest_ms, self._largest_offset))
 
     def _position_of_timed(self, entry: TimedOffset) -> int | None:
         """Return the position of the batch that an entry of the time index means; None if there is no such batch."""

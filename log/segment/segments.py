@@ -7,6 +7,7 @@ from pathlib import Path
 from zlib import crc32
 
 from ..batch.records import RecordBatch
+from ..batch.validation import INT64_MAX, rules_of
 from ..config import LogConfig
 from ..environment.failpoints import failpoint
 from ..environment.storage import File, Storage
@@ -26,10 +27,9 @@ class SegmentList:
         assert segments
         self._storage = storage
         self._directory = directory
-        self.config = config
+        self.config, self.rules = config, rules_of(config)
         self._segments = list(segments)
         self.active = self._segments[-1]  # the last segment; stored, because each append uses it about ten times
-        self._accepts_until: tuple[LogConfig, Segment, int] | None = None  # see _is_old
         self._names_unsynced = True
         self._sealed_unsynced = deque(segment for segment in self._segments if segment.indexes_unsynced)
 
@@ -43,6 +43,10 @@ class SegmentList:
     def start_offset(self) -> Offset:
         """First offset of the first segment."""
         return self._segments[0].base_offset
+
+    def configure(self, config: LogConfig) -> None:
+        """Apply other settings from the next append on."""
+        self.config, self.rules, self.active.accepts_until_ms = config, rules_of(config), 0
 
     def containing(self, offset: Offset) -> Segment:
         """Return the segment that contains ``offset``, or would contain it."""
@@ -62,17 +66,13 @@ class SegmentList:
 
         After an OSError nothing has changed.
         """
-        active, config = self.active, self.config
+        active, rules = self.active, self.rules
         if active.size_bytes == 0:  # an empty segment accepts a batch of any size
             return False
-        known = self._accepts_until
         if (
-            active.has_capacity_for(size_bytes, last_offset, config.segment_bytes)
-            and active.index_bytes <= config.segment_index_bytes
-            and (
-                (known is not None and known[0] is config and known[1] is active and -1 < newest_ms < known[2])
-                or not self._is_old(newest_ms, now_ms)
-            )
+            active.has_capacity_for(size_bytes, last_offset, rules.segment_bytes)
+            and active.index_bytes <= rules.segment_index_bytes
+            and (-1 < newest_ms < active.accepts_until_ms or not self._is_old(newest_ms, now_ms))
         ):
             return False
         self._storage.admit_segments(self._directory, 1)
@@ -89,7 +89,7 @@ class SegmentList:
             return True
         first_ms = self.active.first_timestamp_ms
         if first_ms is not None:
-            self._accepts_until = self.config, self.active, first_ms + self._span_ms_max()
+            self.active.accepts_until_ms = min(first_ms + self._span_ms_max(), INT64_MAX)
         return False
 
     def is_old(self, newest_ms: int, now_ms: int) -> bool:
@@ -107,16 +107,17 @@ class SegmentList:
             limit_ms -= crc32(seed) % (min(config.segment_jitter_ms, limit_ms) + 1)
         return max(1, limit_ms)
 
-    def is_one_run(self, batches: Sequence[RecordBatch], size_bytes: int) -> bool:
-        """Return whether ``batches``, which have ``size_bytes``, have no gaps and all fit into the active segment."""
-        expected, too_late_ms = self.active.next_offset, batches[0].max_timestamp + self.config.roll_ms
+    def is_one_run(self, batches: list[RecordBatch], size_bytes: int) -> bool:
+        """Return whether ``batches``, which have ``size_bytes``, have no gaps and all go into one segment."""
+        expected, first = self.active.next_offset, batches[0]
+        if len(batches) == 1:
+            return first.base_offset == expected
+        too_late_ms = first.max_timestamp + self.config.roll_ms
         for batch in batches:
             if batch.base_offset != expected or batch.max_timestamp >= too_late_ms:
                 return False
             expected = batch.next_offset
-        return len(batches) == 1 or self.active.has_capacity_for(
-            size_bytes, batch.last_offset, self.config.segment_bytes
-        )
+        return self.active.has_capacity_for(size_bytes, batch.last_offset, self.config.segment_bytes)
 
     def runs(self, batches: Sequence[RecordBatch]) -> Iterator[list[RecordBatch]]:
         """Yield ``batches`` in runs that fit into one segment each. Append each run before requesting the next."""
@@ -141,7 +142,7 @@ class SegmentList:
         if kept > 1 and self._segments[kept - 1].base_offset == offset:
             kept -= 1  # this segment would be empty
         self._drop(kept)
-        self._accepts_until = None  # the active segment may get another first timestamp
+        self.active.accepts_until_ms = 0  # it may get another first timestamp
         self.active.truncate_to(offset)
 
     def reset_at(self, offset: Offset) -> None:

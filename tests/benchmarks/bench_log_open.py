@@ -19,7 +19,8 @@ from ottla.log.batch.checksum import crc32c
 from ottla.log.batch.records import RecordBatch
 from ottla.log.config import LogConfig
 from ottla.log.environment.clock import SystemClock
-from ottla.log.environment.storage import Buffer, SystemFile, SystemStorage
+from ottla.log.environment.storage import Buffer, SystemStorage
+from ottla.log.environment.system_file import SystemFile
 from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicPartition
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.segment_names import segment_name

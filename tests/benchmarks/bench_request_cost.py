@@ -31,7 +31,7 @@ from ottla.protocol.fetch import FetchPartition, FetchRequest
 from ottla.protocol.primitives import topic_id_bytes
 from ottla.protocol.produce import ProducePartition, ProduceRequest
 from tests.broker.kafka.node import Raw
-from tests.broker.kafka.test_fast_path import fetch, produce
+from tests.broker.kafka.test_data_path import fetch, produce
 from tests.processes.harness import Cluster, NodeProcess
 
 ROOT = Path(__file__).parents[2]
@@ -103,8 +103,8 @@ def cases(raw: Raw, sdk: Connection, topic: str, topic_id: str, batch: bytes) ->
 
     wanted = UUID(bytes=topic_id_bytes(topic_id)), {"partition_max_bytes": len(batch)}
     return {
-        "Kafka produce, fast path": partial(kafka_produce, produce(topic, batch)),
-        "Kafka produce, general path": partial(kafka_produce, produce(topic, batch, acks=1)),
+        "Kafka produce, acks=all": partial(kafka_produce, produce(topic, batch)),
+        "Kafka produce, acks=1": partial(kafka_produce, produce(topic, batch, acks=1)),
         "Kafka fetch": partial(kafka_fetch, fetch(*wanted)),
         "Kafka fetch with a rack": partial(kafka_fetch, fetch(*wanted, rack_id="r")),
         "SDK produce": sdk_produce,

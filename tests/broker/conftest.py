@@ -1,21 +1,21 @@
 """Fixtures that the tests of stopping nodes share."""
 
 import asyncio
-from typing import Any
 
 import pytest
 
-from ottla.broker.api.fetch import LongPolls
+from ottla.broker.api.fetch import LongPoll
 
 
 @pytest.fixture
 def polled(monkeypatch: pytest.MonkeyPatch) -> asyncio.Event:
     """Return an event that is set when a request waits for new records."""
-    event, add = asyncio.Event(), LongPolls.add
+    event, begin = asyncio.Event(), LongPoll.begin
 
-    def noted(self: LongPolls, poll: Any) -> None:
-        add(self, poll)
-        event.set()
+    def noted(poll: LongPoll, *arguments: object) -> None:
+        begin(poll, *arguments)
+        if not poll.is_done:
+            event.set()
 
-    monkeypatch.setattr(LongPolls, "add", noted)
+    monkeypatch.setattr(LongPoll, "begin", noted)
     return event

@@ -75,7 +75,8 @@ def test_we_open_what_kafka_wrote(tmp_path: Path, clean: bool) -> None:
         assert found.batch.base_offset == base_offset
     assert log.end_offset_for_epoch(LeaderEpoch(3)) == (1031, 3)
     again = batch(2, producer=(7, 1, 37))
-    assert log.append_as_leader(again, LeaderEpoch(5))[:2] == (1037, 1038)
+    result = log.append_as_leader(again, LeaderEpoch(5))
+    assert (result.base_offset, result.last_offset) == (1037, 1038)
     log.close()
 
 

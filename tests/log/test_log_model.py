@@ -14,7 +14,7 @@ from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
 from ottla.log.config import LogConfig
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
-from tests.log.builders import PARTITION, TOPIC_ID, HandClock
+from tests.log.builders import PARTITION, TOPIC_ID, HandClock, whole
 from tests.log.housekeeping import batches_of, drive, inline, log_cleaner_of, manager_of, records_of
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut
 
@@ -245,6 +245,15 @@ class LogMachine(RuleBasedStateMachine):
         for at in newest.values():
             gone_tombstone = self.written[at].value is None and at < self.clean_below
             assert at in found or gone_tombstone, f"the newest record of {self.written[at].key!r} is lost"
+
+    @invariant()
+    def copies_in_memory_are_current(self) -> None:
+        if not hasattr(self, "log"):
+            return
+        log = self.log
+        assert log.latest_epoch == log.epochs.latest
+        if (recent := log.recent.read(log.log_start_offset, 1 << 20, log.log_end_offset)) is not None:
+            assert recent == whole(log)
 
     @invariant()
     def segments_are_in_order(self) -> None:

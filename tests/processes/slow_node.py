@@ -13,7 +13,8 @@ from pathlib import Path
 from ottla.broker import main as run
 from ottla.broker.node import Node
 from ottla.cli.main import main
-from ottla.log.environment.storage import SystemFile, SystemStorage
+from ottla.log.environment.storage import SystemStorage
+from ottla.log.environment.system_file import SystemFile
 
 
 class SlowFile(SystemFile):

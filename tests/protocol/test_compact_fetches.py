@@ -16,24 +16,22 @@ from ottla.protocol.frames import (
     encode_frame,
 )
 
-U32, U64 = st.integers(0, 2**32 - 1), st.integers(0, 2**64 - 1)
+U32, I64 = st.integers(0, 2**32 - 1), st.integers(-(2**63), 2**63 - 1)
 
 
-@given(st.lists(st.tuples(U32, U64), max_size=5))
+@given(st.lists(st.tuples(U32, I64), max_size=5))
 def test_a_question_is_read_as_it_was_written(positions):
     message = encode_compact_request(positions)
     assert message[0] >= COMPACT
     assert list(decode_compact_request(message)) == positions
 
 
-@given(st.lists(st.tuples(U32, U32, st.binary(max_size=40), U64, U64), max_size=5))
+@given(st.lists(st.tuples(U32, U32, st.binary(max_size=40), I64, I64), max_size=5))
 def test_a_response_is_read_as_it_was_written(parts):
     news = [(number, epoch, len(data), high, start) for number, epoch, data, high, start in parts]
     message = encode_compact_response(news) + b"".join(part[2] for part in parts)
     assert message[0] >= COMPACT
-    found = decode_compact_response(message)
-    assert list(found.results) == news
-    assert [bytes(each) for each in found.batches] == [part[2] for part in parts]
+    assert decode_compact_response(message) == parts
 
 
 def test_no_frame_is_taken_for_a_short_message():
@@ -65,6 +63,6 @@ def test_numbers_are_never_given_twice():
     numbers = PartitionNumbers()
     first, second = (TopicIdPartition(TopicId("t"), partition) for partition in (0, 1))
     assert [numbers.name(first), numbers.name(first)] == [0, 0]
-    numbers.forget(first)
+    assert [numbers.forget(first), numbers.forget(first), numbers.get(first)] == [0, None, -1]
     assert [numbers.name(second), numbers.name(first)] == [1, 2]
-    assert [numbers.key_of(number) for number in range(3)] == [None, second, first]
+    assert [numbers.get(second), numbers.get(first)] == [1, 2]

@@ -134,7 +134,7 @@ def short_messages() -> dict[str, str]:
     return {
         "one position": frames.encode_compact_request(positions[:1]).hex(),
         "two positions": frames.encode_compact_request(positions).hex(),
-        "one partition": frames.encode_one_response(1, 2, *news[0][3:], b"abc").hex(),
+        "one partition": (frames.encode_compact_response(news[:1]) + b"abc").hex(),
         "two partitions": frames.encode_compact_response(news).hex(),
     }
 

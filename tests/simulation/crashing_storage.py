@@ -27,7 +27,8 @@ from pathlib import Path
 
 from ottla.log.environment.page_cache import ATTEMPT
 from ottla.log.environment.randomness import RandomSource
-from ottla.log.environment.storage import NOWAIT_BYTES_MAX, Buffer, DirectoryLocked, DiskSpace
+from ottla.log.environment.storage import Buffer, DirectoryLocked, DiskSpace
+from ottla.log.environment.system_file import NOWAIT_BYTES_MAX
 
 SECTOR = 512
 PAGE = 4096

@@ -6,7 +6,6 @@ from typing import Any
 from ottla.broker.coordinator.transaction.records import TransactionState
 from ottla.broker.replication.replica import Replica
 from ottla.broker.replication.replica_roles import PartitionLeader
-from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.broker.server.components import Components
 from ottla.log.batch.markers import read_marker
 from ottla.log.batch.records import batches_in
@@ -141,15 +140,10 @@ class Invariants:
             self._hold(leader.high_watermark >= before, f"{where}: high watermark fell from {before}")
             self._high_watermarks[key] = leader.high_watermark
             self._check_complete(where, partition, leader)
-            for session in replica._log_readers:
-                entry = (
-                    session._entries.get(TopicIdPartition(*partition)) if isinstance(session, ReplicaSession) else None
-                )
+            for entry in replica._log_readers:
                 self._hold(
-                    entry is None
-                    or entry.leader is not leader
-                    or entry.fetch.current_leader_epoch == leader.leader_epoch,
-                    f"{where}: a fetch of epoch {entry and entry.fetch.current_leader_epoch} counts in another",
+                    entry.leader is not leader or entry.fetch.current_leader_epoch == leader.leader_epoch,
+                    f"{where}: a fetch of epoch {entry.fetch.current_leader_epoch} counts in another",
                 )
 
     def _check_complete(self, where: str, partition: Any, leader: PartitionLeader) -> None:

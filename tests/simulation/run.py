@@ -11,6 +11,8 @@ import sys
 import time
 from pathlib import Path
 
+from ottla.broker.api import batch_validator
+
 from .planted import PLANTED
 from .story import run_seed
 from .world import Outcome, free_silently, ignore_logs
@@ -20,6 +22,8 @@ def main() -> int:
     """Return the number of failed seeds."""
     arguments = _arguments()
     ignore_logs()
+    if arguments.hashes:  # the forms differ on purpose in which batches they validate, and which in an executor
+        batch_validator.IS_COMPILED = True
     first, _, last = arguments.seeds.partition(":")
     seeds = range(int(first), int(last) if last else int(first) + 1)
     ran = failed = 0
@@ -52,6 +56,7 @@ def _tell(outcome: Outcome, spent: float, arguments: argparse.Namespace) -> None
         plant = f" --plant {arguments.plant}" if arguments.plant else ""
         nodes = f" --nodes {arguments.nodes}" if arguments.nodes else ""
         options = f"--seeds {outcome.seed} --time {arguments.time:g}{nodes}{only}{plant} --trace FILE"
+        options += " --hashes" if arguments.hashes else ""
         print(f"     again: python -m tests.simulation.run {options}")
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from ottla.log.batch.markers import Marker
-from ottla.log.model import Offset, ProducerEpoch, ProducerId, TopicPartitionKey
+from ottla.log.model import Offset, ProducerEpoch, ProducerId, TopicId, TopicPartitionKey
 from ottla.protocol.committed_offsets import (
     CommitPartition,
     CommittedPartition,
@@ -131,10 +131,10 @@ def commit(
     producer = None if of is None else (of.producer_id, ProducerEpoch(of.producer_epoch))
     records, results = [], []
     for requested in request.partitions:
-        error = _commit_error(requested, find_topic, metadata_bytes_max)
-        results.append(CommittedPartition(requested.topic, requested.partition, error))
         found = find_topic(requested.topic)
-        if error is ErrorCode.NONE and found is not None:
+        error = _commit_error(requested, found, metadata_bytes_max)
+        results.append(CommittedPartition(requested.topic, requested.partition, error))
+        if not error and found is not None:
             value = CommittedOffset(
                 Offset(requested.offset), requested.leader_epoch, requested.metadata, now_ms, found[0]
             )
@@ -143,10 +143,10 @@ def commit(
     return records, tuple(results)
 
 
-def _commit_error(requested: CommitPartition, find_topic: FindTopic, metadata_bytes_max: int) -> ErrorCode:
-    if len(requested.metadata.encode("utf-16-le")) > 2 * metadata_bytes_max:  # Kafka counts Java's characters
+def _commit_error(requested: CommitPartition, found: tuple[TopicId, int] | None, metadata_bytes_max: int) -> ErrorCode:
+    metadata = requested.metadata
+    if metadata and len(metadata.encode("utf-16-le")) > 2 * metadata_bytes_max:  # Kafka counts Java's characters
         return ErrorCode.OFFSET_METADATA_TOO_LARGE
-    found = find_topic(requested.topic)
     if found is None or requested.partition >= found[1]:
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     if requested.topic_id is not None and requested.topic_id != found[0]:

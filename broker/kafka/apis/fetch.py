@@ -1,4 +1,4 @@
-"""The request Fetch. It is decoded and encoded by hand, and needs a task only if it is large or quotas apply.
+"""The request Fetch. It is decoded and encoded by hand, and needs a task only if it is large.
 
     request    | replica id: i32 (to 14) | max wait ms: i32 | min bytes: i32 | max bytes: i32 | isolation: i8 |
                  session id: i32 (7+) | session epoch: i32 (7+) | topics: array of
@@ -15,21 +15,22 @@
 
 A connection has at most one fetch session (KIP-227), which ends with it. A client that opens none, such as librdkafka,
 has one all the same, with the id 0. It remembers the bytes of each partition in the last request and in the last
-response. So an unchanged partition is found in a dict and copied, and no Python code runs for it.
+response. So an unchanged partition is found in a dict and copied, and is neither decoded, read nor encoded.
 
 A *label* is a topic as the client has named it, in the encoding of request and response.
 """
 
 import asyncio
 import struct
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Collection, Sequence
 from functools import lru_cache, partial
 from itertools import chain
-from operator import attrgetter
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, TypeAlias
+
+import msgspec
 
 from ottla.log.environment.file_region import Content
-from ottla.log.model import Offset, TopicId, new_tuple
+from ottla.log.model import Buffer, Offset, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import (
     FINAL_EPOCH,
@@ -47,6 +48,7 @@ from ottla.protocol.primitives import (
     NO_TAGS,
     NO_TOPIC_ID,
     Cursor,
+    Malformed,
     count,
     size,
     string,
@@ -59,11 +61,12 @@ from ottla.raft.metadata.image import CONSUME, REQUESTS, MetadataImage
 from ...api.fetch import TURN, LongPoll, LongPolls, SharedReads
 from ...api.fetch_session import FetchSession, RefusedTopics, SessionPartition
 from ...errors import ApiError
+from ...metrics.request_timing import RequestTiming
 from ...replication.replica import PartitionRead
 from ..codec.errors import current_leader, node_endpoints
 from ..codec.frames import RequestHeader, response_header
-from ..codec.messages import BoundedCursor, RunInExecutor
-from ..request_context import BrokerView, KafkaClient, ResponseBuffers
+from ..codec.messages import RunInExecutor
+from ..request_context import BrokerView, KafkaClient, Respond, ResponseBuffers
 from ..throttling import charge
 from ..versions import SUPPORTED_VERSIONS, ApiKey
 from .produce import NO_TOPIC
@@ -73,21 +76,19 @@ from .produce import NO_TOPIC
 TOPIC_IDS_SINCE = 13
 READ_COMMITTED = 1
 _FLEXIBLE_SINCE = SUPPORTED_VERSIONS[ApiKey.FETCH].flexible
-_LIMITS = struct.Struct(">4xiiib")
-_LIMITS_AND_SESSION = struct.Struct(">4xiiibii")  # followers do not use this protocol, so the replica id is skipped
-_LIMITS_SINCE_15 = struct.Struct(">iiibii")
+_LIMITS, _LIMITS_AND_SESSION = struct.Struct(">iiib"), struct.Struct(">iiibii")
+_PARTITION_9, _PARTITION_12 = struct.Struct(">iiq8xi"), struct.Struct(">iiqi8xi")
 _PARTITION = {
     **dict.fromkeys(range(4, 5), struct.Struct(">iqi")),
     **dict.fromkeys(range(5, 9), struct.Struct(">iq8xi")),
-    **dict.fromkeys(range(9, 12), struct.Struct(">iiq8xi")),
-    **dict.fromkeys(range(12, SUPPORTED_VERSIONS[ApiKey.FETCH].newest + 1), struct.Struct(">iiqi8xi")),
+    **dict.fromkeys(range(9, 12), _PARTITION_9),
+    **dict.fromkeys(range(12, SUPPORTED_VERSIONS[ApiKey.FETCH].newest + 1), _PARTITION_12),
 }
-_ONE_TOPIC = struct.Struct(f"{_LIMITS_AND_SESSION.format}B16sB")  # with the counts of topics and of partitions
-_ONE_TOPIC_SINCE_15 = struct.Struct(f"{_LIMITS_SINCE_15.format}B16sB")
-_NOTHING_ELSE = b"\x00\x01\x01\x00"  # no tags of the topic, no forgotten topics, no rack, no tags
+CACHED_BYTES_MAX = 512
+"""The topics of a request up to this size are decoded once. Consumers that keep up send the same ones."""
 
 
-class DecodedFetch(NamedTuple):
+class DecodedFetch(msgspec.Struct):
     """A Fetch request. ``request`` has the limits, the options and the session's id and epoch, but no partitions.
 
     ``topics`` has each label with the bytes of its partitions, for ``decode_partition``.
@@ -98,79 +99,61 @@ class DecodedFetch(NamedTuple):
     forgotten: list[tuple[bytes, Sequence[int]]]
 
 
-def decode_fetch(frame: memoryview, position: int, version: int) -> DecodedFetch:
+def decode_fetch(frame: Buffer, position: int, version: int) -> DecodedFetch:
     """Decode the request from ``position`` on. Raises Malformed.
 
     Limits below 1 count as 1, because the first batch is returned whatever they are (KIP-74).
     """
-    limits, topics, forgotten, rack = _fields_of_one_topic(frame, position, version) or _fields(
-        frame, position, version
-    )
-    max_wait_ms, min_bytes, max_bytes, isolation, session_id, session_epoch = limits
-    request = FetchRequest(
-        max_wait_ms=max_wait_ms if max_wait_ms > 0 else 0,
-        min_bytes=min_bytes if min_bytes > 0 else 0,
-        max_bytes=max_bytes if max_bytes > 0 else 1,
-        partitions=(),
-        rack=rack,
-        committed=isolation == READ_COMMITTED,
-        skips_empty=True,
-        session_id=session_id,
-        session_epoch=session_epoch,
-    )
-    return new_tuple(DecodedFetch, (request, topics, forgotten))
-
-
-_Fields: TypeAlias = tuple[Sequence[int], list[tuple[bytes, Sequence[bytes]]], list[tuple[bytes, Sequence[int]]], str]
-
-
-def _fields(frame: memoryview, position: int, version: int) -> _Fields:
-    """Return the limits with the session, the topics, the forgotten topics and the rack."""
-    flexible = version >= _FLEXIBLE_SINCE
-    cursor = BoundedCursor(frame, position)
+    at = position if version >= 15 else position + INT32.size  # followers do not use this protocol, nor its replica id
+    end = at + (_LIMITS_AND_SESSION.size if version >= 7 else _LIMITS.size)
+    if end > len(frame):
+        raise Malformed(f"a Fetch request of {len(frame)} bytes has no limits")
     if version >= 7:
-        limits = cursor.fields(_LIMITS_SINCE_15 if version >= 15 else _LIMITS_AND_SESSION)
+        wait_ms, min_bytes, max_bytes, isolation, session_id, epoch = _LIMITS_AND_SESSION.unpack_from(frame, at)
     else:
-        limits = (*cursor.fields(_LIMITS), 0, FINAL_EPOCH)
+        wait_ms, min_bytes, max_bytes, isolation = _LIMITS.unpack_from(frame, at)
+        session_id, epoch = 0, FINAL_EPOCH
+    rest = frame[end:]
+    is_small = type(rest) is bytes and len(rest) <= CACHED_BYTES_MAX
+    topics, forgotten, rack = (_cached_topics if is_small else _decode_topics)(rest, version)
+    if wait_ms < 0 or min_bytes < 0 or max_bytes < 1:
+        wait_ms, min_bytes, max_bytes = max(wait_ms, 0), max(min_bytes, 0), max(max_bytes, 1)
+    committed, skips_empty = isolation == READ_COMMITTED, True
+    request = FetchRequest(wait_ms, min_bytes, max_bytes, (), rack, committed, skips_empty, session_id, epoch)
+    return DecodedFetch(request, topics, forgotten)
+
+
+def _decode_topics(
+    data: Buffer, version: int
+) -> tuple[list[tuple[bytes, Sequence[bytes]]], list[tuple[bytes, Sequence[int]]], str]:
+    """Return the topics, the forgotten topics and the rack. Callers do not change them."""
+    flexible, cursor = version >= _FLEXIBLE_SINCE, Cursor(data)
     topics: list[tuple[bytes, Sequence[bytes]]] = []
     for _ in range(cursor.counted(flexible) or 0):
-        topics.append((_label(cursor, version), _partitions(cursor, frame, version)))
+        topics.append((_label(cursor, version), _partitions(cursor, data, version)))
         cursor.tags(flexible)
     forgotten: list[tuple[bytes, Sequence[int]]] = []
     for _ in range((cursor.counted(flexible) or 0) if version >= 7 else 0):
-        label = _label(cursor, version)
-        forgotten.append((label, [cursor.int32() for _ in range(cursor.counted(flexible) or 0)]))
+        forgotten.append((_label(cursor, version), _numbers(cursor, flexible)))
         cursor.tags(flexible)
-    return limits, topics, forgotten, (cursor.string(flexible) or "") if version >= 11 else ""
+    return topics, forgotten, (cursor.string(flexible) or "") if version >= 11 else ""
 
 
-def _fields_of_one_topic(frame: memoryview, position: int, version: int) -> _Fields | None:
-    """Return the same in one step, if the request has one topic id, few partitions and nothing else. Otherwise None."""
-    layout = _ONE_TOPIC_SINCE_15 if version >= 15 else _ONE_TOPIC
-    start = position + layout.size
-    if version < TOPIC_IDS_SINCE or start > len(frame):
-        return None
-    *limits, topics, label, number = layout.unpack_from(frame, position)
-    length = _PARTITION[version].size
-    end = start + (number - 1) * (length + 1)
-    if (
-        topics != 2
-        or not 0 < number < 0x80
-        or frame[end:] != _NOTHING_ELSE
-        or any(frame[start + length : end : length + 1])
-    ):
-        return None
-    return limits, [(label, _slices(length, True, number - 1).unpack_from(frame, start))], [], ""
+_cached_topics: Any = lru_cache(maxsize=64)(_decode_topics)
 
 
-def _label(cursor: BoundedCursor, version: int) -> bytes:
+def _numbers(cursor: Cursor, flexible: bool) -> list[int]:
+    return [cursor.int32() for _ in range(cursor.counted(flexible) or 0)]
+
+
+def _label(cursor: Cursor, version: int) -> bytes:
     if version >= TOPIC_IDS_SINCE:
-        return cursor.raw(16).tobytes()
+        return cursor.take(16)
     flexible = version >= _FLEXIBLE_SINCE
     return string(cursor.string(flexible) or "", flexible)
 
 
-def _partitions(cursor: BoundedCursor, frame: memoryview, version: int) -> Sequence[bytes]:
+def _partitions(cursor: Cursor, frame: Buffer, version: int) -> Sequence[bytes]:
     """Return the bytes of each partition of a topic, without its tags."""
     flexible, length = version >= _FLEXIBLE_SINCE, _PARTITION[version].size
     number = cursor.counted(flexible) or 0
@@ -178,7 +161,7 @@ def _partitions(cursor: BoundedCursor, frame: memoryview, version: int) -> Seque
     if flexible and any(frame[start + length : start + number * step : step]):  # a partition has tags
         found = []
         for _ in range(number):
-            found.append(cursor.raw(length).tobytes())
+            found.append(cursor.take(length))
             cursor.tags(flexible)
         return found
     if number <= TURN:
@@ -194,14 +177,13 @@ def _slices(length: int, flexible: bool, number: int) -> struct.Struct:
 
 def decode_partition(encoded: bytes, version: int, topic_id: TopicId) -> FetchPartition:
     """Decode one partition of ``DecodedFetch.topics``."""
-    fields = _PARTITION[version].unpack(encoded)
     current = last = -1
     if version >= 12:
-        index, current, offset, last, max_bytes = fields
+        index, current, offset, last, max_bytes = _PARTITION_12.unpack_from(encoded, 0)
     elif version >= 9:
-        index, current, offset, max_bytes = fields
+        index, current, offset, max_bytes = _PARTITION_9.unpack_from(encoded, 0)
     else:
-        index, offset, max_bytes = fields
+        index, offset, max_bytes = _PARTITION[version].unpack(encoded)
     return FetchPartition(
         topic_id,
         index,
@@ -215,7 +197,7 @@ def decode_partition(encoded: bytes, version: int, topic_id: TopicId) -> FetchPa
 def topic_name(image: MetadataImage, label: bytes, version: int) -> str | None:
     """Return the name of a requested topic, which need not exist, or None if no topic has the id."""
     if version < TOPIC_IDS_SINCE:
-        return Cursor(memoryview(label)).string(version >= _FLEXIBLE_SINCE) or ""
+        return Cursor(label).string(version >= _FLEXIBLE_SINCE) or ""
     topic = None if label == NO_TOPIC_ID else image.topic_by_id(topic_id_of(label))
     return None if topic is None else topic.name
 
@@ -236,32 +218,66 @@ ListedTopics: TypeAlias = dict[bytes, list[SessionPartition]]
 
 
 class KafkaFetchSession(FetchSession):
-    """The session of a Kafka connection, in one version of the request."""
+    """The session of a Kafka connection, in one version of the request. It handles one request at a time.
 
-    def __init__(self, version: int) -> None:
+    ``_accept`` takes the request. Then call ``put_topic`` for its topics, ``begin``, and ``response`` when
+    ``poll`` is done.
+    """
+
+    def __init__(self, view: BrokerView, caller: KafkaClient, polls: LongPolls, version: int) -> None:
         super().__init__()
         self.version = version
+        self._view = view
+        self._reads, self._meter = view.api.reads, view.api.meter
+        self._caller = caller
+        self._polls = polls
         self._by_request: dict[bytes, dict[bytes, SessionPartition]] = {}  # those of the last full request, by label
+        self.poll: LongPoll | None = LongPoll(self._reads, polls, self, partial(_unreadable, view, caller, version))
+        self.header: RequestHeader  # this and the following belong to the current request
+        self.listed: ListedTopics | None = None  # None: the request is incremental
+        self._respond: Any = None  # these two are set while it waits without a task
+        self._timing: Any = None
 
-    def apply_full(self, view: BrokerView, decoded: DecodedFetch, listed: ListedTopics) -> Iterator[None]:
-        """Keep exactly the partitions of a full request, and list them. Yields after every TURN changed ones."""
-        changed = 0
-        for label, encoded in decoded.topics:
-            known = self._by_request.setdefault(label, {})
-            entries, at = list(map(known.get, encoded)), -1
-            missing = entries.count(None)
-            topic_id = _topic_id(view, label, self.version) if missing else NO_TOPIC
-            for _ in range(missing):
-                at = entries.index(None, at + 1)
-                entry = entries[at] = self.put(label, decode_partition(encoded[at], self.version, topic_id))
-                known.pop(entry.encoded_request, None)
-                known[encoded[at]], entry.encoded_request = entry, encoded[at]
-                if not (changed := changed + 1) % TURN:
-                    yield
-            listed.setdefault(label, []).extend(entries)  # type: ignore[arg-type]
-        named = set(chain.from_iterable(listed.values()))
-        if len(named) < sum(map(len, listed.values())):
-            self._use_last_positions(view, decoded, listed)
+    def close(self) -> None:
+        """Remove all partitions, for good."""
+        super().close()
+        self._by_request.clear()
+        self.poll = self.listed = None  # without cycles, it is freed at once
+
+    # --- partitions --------------------------------------------------------------------------------------------------
+
+    def put_topic(self, label: bytes, encoded: Sequence[bytes]) -> None:
+        """Apply some or all of the requested partitions of a topic."""
+        if self.listed is None:
+            self._put_changed(label, encoded, False)
+            return
+        known = self._by_request.setdefault(label, {})  # only the partitions that have changed are decoded
+        entries: list[Any] = list(map(known.get, encoded))
+        missing, at = entries.count(None), -1
+        topic_id = _topic_id(self._view, label, self.version) if missing else NO_TOPIC
+        for _ in range(missing):
+            at = entries.index(None, at + 1)
+            entry = entries[at] = self.put(label, decode_partition(encoded[at], self.version, topic_id))
+            known.pop(entry.encoded_request, None)
+            known[encoded[at]], entry.encoded_request = entry, encoded[at]
+        self.listed.setdefault(label, []).extend(entries)
+
+    def _put_changed(self, label: bytes, encoded: Sequence[bytes], needs_result: bool) -> None:
+        if self._by_request:
+            self._by_request.clear()
+        topic_id = _topic_id(self._view, label, self.version)
+        for partition in encoded:
+            self.put(label, decode_partition(partition, self.version, topic_id), needs_result)
+
+    def _keep_only(self, decoded: DecodedFetch, listed: ListedTopics) -> list[SessionPartition]:
+        """Remove the partitions that a full request has not listed. Returns the others, in its order."""
+        order = list(chain.from_iterable(listed.values()))
+        named = set(order)
+        if len(named) < len(order):  # as in Kafka, the last position of a partition counts, and it has one result
+            for label, encoded in decoded.topics:
+                self._put_changed(label, encoded, True)
+            listed.update({label: list(dict.fromkeys(entries)) for label, entries in listed.items()})
+            order = list(dict.fromkeys(order))
         if len(named) < self.size:
             for entry in self.partitions():
                 if entry not in named:
@@ -269,50 +285,89 @@ class KafkaFetchSession(FetchSession):
                     self.forget(entry.topic, entry.fetch.partition)
         if len(self._by_request) > len(self.topics):
             self._by_request = {label: known for label, known in self._by_request.items() if known}
+        return order
 
-    def _use_last_positions(self, view: BrokerView, decoded: DecodedFetch, listed: ListedTopics) -> None:
-        """Handle a request that names a partition twice: as in Kafka, the last one counts, and has one result."""
-        for _ in self.apply_incremental(view, decoded._replace(forgotten=[])):
-            pass
-        listed.update({label: list(dict.fromkeys(entries)) for label, entries in listed.items()})
-
-    def apply_incremental(self, view: BrokerView, decoded: DecodedFetch) -> Iterator[None]:
-        """Add, change and remove the partitions that a request names. Yields after every TURN of them."""
-        self._by_request.clear()
-        changed = 0
-        for label, encoded in decoded.topics:
-            topic_id = _topic_id(view, label, self.version)
-            for each in encoded:
-                self.put(label, decode_partition(each, self.version, topic_id))
-                if not (changed := changed + 1) % TURN:
-                    yield
-        for label, partitions in decoded.forgotten:
-            for partition in partitions:
-                self.forget(label, partition)
-
-    def close(self) -> None:
-        """Remove all partitions."""
-        super().close()
-        self._by_request.clear()
-
-    def resolve_names(self, view: BrokerView) -> None:
+    def _resolve_names(self) -> None:
         """Look up the names of topics that do not exist any more, since they may belong to new topics now."""
-        topic_by_id = view.image.topic_by_id
         for entry in self.dirty:
-            if topic_by_id(entry.fetch.topic_id) is None:
-                entry.fetch.topic_id = _topic_id(view, entry.topic, self.version)
+            if self._view.image.topic_by_id(entry.fetch.topic_id) is None:
+                entry.fetch.topic_id = _topic_id(self._view, entry.topic, self.version)
 
+    # --- requests ----------------------------------------------------------------------------------------------------
 
-def _session_error(session: KafkaFetchSession | None, request: FetchRequest, version: int) -> int:
-    """Return why an incremental request does not continue the connection's session, or 0."""
-    if session is None or not session.id or session.id != request.session_id:
-        return _FETCH_SESSION_ID_NOT_FOUND
-    if session.next_epoch != request.session_epoch:
-        return _INVALID_FETCH_SESSION_EPOCH
-    if session.version != version:
-        is_renamed = (session.version >= TOPIC_IDS_SINCE) != (version >= TOPIC_IDS_SINCE)
-        return _FETCH_SESSION_TOPIC_ID_ERROR if is_renamed else _FETCH_SESSION_ID_NOT_FOUND
-    return 0
+    def begin(self, decoded: DecodedFetch) -> ResponseBuffers | None:
+        """Read the dirty partitions. Returns the response, or None if ``poll`` waits for more."""
+        cache, request, order = self._reads.sessions, decoded.request, None
+        if self.listed is not None:
+            order = self._keep_only(decoded, self.listed)
+        elif decoded.forgotten:
+            self._by_request.clear()
+            for label, partitions in decoded.forgotten:
+                for partition in partitions:
+                    self.forget(label, partition)
+        if self.version < TOPIC_IDS_SINCE:
+            self._resolve_names()
+        if not cache.retain(self):
+            if order is None and self.size:
+                cache.remove(self)
+                return _refusal(self.header, _FETCH_SESSION_ID_NOT_FOUND)
+        elif request.session_epoch == INITIAL_EPOCH:
+            cache.assign_id(self, self.owner)
+        elif order is not None and self.id:
+            cache.withdraw_id(self)
+        if self._meter.is_set and (pause_ms := charge(self._view, self._caller, CONSUME, 0)):
+            return self._throttled(pause_ms)
+        assert self.poll is not None
+        self._caller.subject = self
+        self.poll.begin(request, order)
+        return self.response(self.poll) if self.poll.is_done else None
+
+    def _throttled(self, pause_ms: int) -> ResponseBuffers:
+        """Return an empty response. As in Kafka, it opens no session, but continues one."""
+        if self.listed is not None:
+            self._reads.sessions.withdraw_id(self)
+        if not self.cached_size:
+            self._reads.sessions.remove(self)
+        return encode_fetch(self.header, self.id, {}, {}, (), NO_TAGS, pause_ms)
+
+    def when_done(self, respond: Respond, timing: RequestTiming) -> LongPoll:
+        """Call ``respond`` with the response of the request that waits. Returns its long poll."""
+        assert self.poll is not None
+        self._respond, self._timing, self.poll.on_done = respond, timing, self._on_done
+        return self.poll
+
+    def _on_done(self, poll: LongPoll) -> None:
+        respond, timing = self._respond, self._timing
+        self._respond = self._timing = None
+        outcome: ResponseBuffers | Exception
+        try:
+            outcome = self.response(poll)
+        except Exception as error:  # a bug; it must not reach the other fetches that were woken
+            outcome = error
+        timing.local_s += poll.local_s
+        timing.queue_s += poll.queue_s
+        respond(outcome)
+
+    def response(self, poll: LongPoll) -> ResponseBuffers:
+        """Return the whole response, once ``poll`` is done."""
+        listed, self.listed = self.listed, None
+        found = poll.results(listed is None)
+        if listed is None:
+            listed = {}
+            for entry in found:
+                listed.setdefault(entry.topic, []).append(entry)
+        records, errors, sent_bytes = encode_results(found, self.version, self._polls.shared)
+        if sent_bytes:
+            self._caller.has_fetched = True
+        end_tags, pause_ms = NO_TAGS, 0
+        if errors and self.version >= 16:
+            leaders = [result.leader for result, _ in found.values() if result.leader is not None and result.error]
+            end_tags = node_endpoints(self._view, self._caller, leaders)
+        if self._meter.is_set:
+            if self._meter.counts_time:
+                charge(self._view, self._caller, REQUESTS, 100 * poll.local_s)  # the reads after its wait
+            pause_ms = charge(self._view, self._caller, CONSUME, sent_bytes)
+        return encode_fetch(self.header, self.id, listed, records, errors, end_tags, pause_ms)
 
 
 # --- handler ----------------------------------------------------------------------------------------------------------
@@ -321,134 +376,80 @@ TASKLESS_BYTES_MAX = 64 << 10
 """A request up to this size, which is about 2,000 partitions, is decoded and applied in one step."""
 
 
-class KafkaFetch:
-    """One Fetch of a consumer: run ``prepare``, then ``begin``, and take ``response`` when the long poll is done."""
-
-    __slots__ = ("_caller", "_decoded", "_error", "_header", "_listed", "_polls", "_session", "_view", "poll")
-
-    def __init__(
-        self, view: BrokerView, caller: KafkaClient, header: RequestHeader, decoded: DecodedFetch, polls: LongPolls
-    ) -> None:
-        self._view = view
-        self._caller = caller
-        self._header = header
-        self._decoded = decoded
-        self._polls = polls
-        self._error = 0
-        self._listed: ListedTopics | None = None  # of a full request
-        self._session: KafkaFetchSession
-        self.poll: LongPoll | None = None  # None: the response has no partitions
-
-    def prepare(self) -> Iterator[None]:
-        """Apply the request to the connection's session. Yields where other tasks may run."""
-        view, caller, decoded, version = self._view, self._caller, self._decoded, self._header.version
-        request, cache = decoded.request, view.api.reads.sessions
-        session: KafkaFetchSession | None = caller.fetch_session
-        if request.session_epoch not in (INITIAL_EPOCH, FINAL_EPOCH):
-            self._error = _session_error(session, request, version)
-            if session is None or self._error:
-                return
-            session.next_epoch = next_epoch(request.session_epoch)
-            steps = session.apply_incremental(view, decoded)
-        else:
-            if session is not None and (session.version != version or not session.cached_size):
-                cache.remove(session)
-                session = None
-            if session is None:
-                session = caller.fetch_session = KafkaFetchSession(version)
-            self._listed = {}
-            steps = session.apply_full(view, decoded, self._listed)
-        self._session, session.used_s = session, view.api.now_s()  # so that it is not evicted meanwhile
-        yield from steps
-        if version < TOPIC_IDS_SINCE:
-            session.resolve_names(view)
-        if not cache.retain(session):
-            if self._listed is None and session.size:
-                self._error = _FETCH_SESSION_ID_NOT_FOUND
-                cache.remove(session)
-        elif request.session_epoch == INITIAL_EPOCH:
-            cache.assign_id(session, session.owner)
-        elif session.id and request.session_epoch == FINAL_EPOCH:
-            cache.withdraw_id(session)
-
-    def begin(self) -> None:
-        """Read the session's dirty partitions, and wait for more if need be."""
-        if self._error:
-            return
-        session, listed = self._session, self._listed
-        self._caller.subject = session
-        order = None if listed is None else list(chain.from_iterable(listed.values()))
-        reads, request = self._view.api.reads, self._decoded.request
-        authorize = partial(_unreadable, self._view, self._caller, self._header.version)
-        self.poll = LongPoll(reads, self._polls, session, request, authorize, order)
-        self.poll.begin()
-
-    def throttled(self, pause_ms: int) -> ResponseBuffers:
-        """Return an empty response in place of ``begin``. As in Kafka, it opens no session, but continues one."""
-        if self._error:
-            return self.response()
-        cache, session = self._view.api.reads.sessions, self._session
-        if self._listed is not None:
-            cache.withdraw_id(session)
-        if not session.cached_size:
-            cache.remove(session)
-        return encode_fetch(self._header, session.id, {}, {}, throttle_ms=pause_ms)
-
-    def response(self) -> ResponseBuffers:
-        """Return the whole response. Call this once."""
-        view, caller, version = self._view, self._caller, self._header.version
-        if self.poll is None:
-            return _refusal(self._header, self._error)
-        listed = self._listed
-        found = self.poll.results(changed_only=listed is None)
-        if listed is None:
-            listed = {}
-            for entry in found:
-                listed.setdefault(entry.topic, []).append(entry)
-        records, errors, sent_bytes = encode_results(found, version, self._polls.shared)
-        if sent_bytes:
-            caller.has_fetched = True
-        end_tags = NO_TAGS
-        if errors and version >= 16:
-            leaders = (each.leader for each, _ in found.values() if each.leader is not None and each.error)
-            end_tags = node_endpoints(view, caller, leaders)
-        pause_ms = charge(view, caller, CONSUME, sent_bytes) if view.api.meter.is_set else 0
-        return encode_fetch(self._header, self._session.id, listed, records, errors, end_tags, pause_ms)
+def _accept(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: FetchRequest, polls: LongPolls
+) -> int:
+    """Make a request the current one of the connection's session. Returns why it does not continue that, or 0."""
+    session: KafkaFetchSession | None = caller.fetch_session
+    version, epoch = header.version, request.session_epoch
+    if epoch in (INITIAL_EPOCH, FINAL_EPOCH):
+        if session is None or session.version != version or not session.cached_size:
+            if session is not None:
+                view.api.reads.sessions.remove(session)
+            session = caller.fetch_session = KafkaFetchSession(view, caller, polls, version)
+        session.listed = {}
+    elif session is None or not session.id or session.id != request.session_id:
+        return _FETCH_SESSION_ID_NOT_FOUND
+    elif session.next_epoch != epoch:
+        return _INVALID_FETCH_SESSION_EPOCH
+    elif session.version != version:
+        is_renamed = (session.version >= TOPIC_IDS_SINCE) != (version >= TOPIC_IDS_SINCE)
+        return _FETCH_SESSION_TOPIC_ID_ERROR if is_renamed else _FETCH_SESSION_ID_NOT_FOUND
+    else:
+        session.listed, session.next_epoch = None, next_epoch(epoch)
+    session.header = header
+    return 0
 
 
 def begin_fetch(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, frame: memoryview, polls: LongPolls
-) -> KafkaFetch:
-    """Begin a request of at most TASKLESS_BYTES_MAX, for a client without quotas. Raises Malformed."""
-    begun = KafkaFetch(view, caller, header, decode_fetch(frame, header.body_at, header.version), polls)
-    for _ in begun.prepare():
-        pass
-    begun.begin()
-    return begun
+    view: BrokerView,
+    caller: KafkaClient,
+    header: RequestHeader,
+    frame: Buffer,
+    polls: LongPolls,
+    respond: Respond,
+    timing: RequestTiming,
+) -> LongPoll | None:
+    """Begin a request of at most TASKLESS_BYTES_MAX. Returns its long poll if it waits. Raises Malformed."""
+    decoded = decode_fetch(frame, header.body_at, header.version)
+    if error := _accept(view, caller, header, decoded.request, polls):
+        respond(_refusal(header, error))
+        return None
+    session: KafkaFetchSession = caller.fetch_session
+    for label, encoded in decoded.topics:
+        session.put_topic(label, encoded)
+    if (response := session.begin(decoded)) is None:
+        return session.when_done(respond, timing)
+    respond(response)
+    return None
 
 
 async def fetch(
     view: BrokerView,
     caller: KafkaClient,
     header: RequestHeader,
-    frame: memoryview,
+    frame: Buffer,
     run_in_executor: RunInExecutor,
     polls: LongPolls,
 ) -> ResponseBuffers:
-    """Handle any request in a task. Raises Malformed."""
-    read = partial(decode_fetch, frame, header.body_at, header.version)
-    decoded = await run_in_executor(read) if len(frame) > TASKLESS_BYTES_MAX else read()
-    handled = KafkaFetch(view, caller, header, decoded, polls)
-    for _ in handled.prepare():
-        await asyncio.sleep(0)
-    if view.api.meter.is_set and (pause_ms := charge(view, caller, CONSUME, 0)):
-        return handled.throttled(pause_ms)
-    handled.begin()
-    if handled.poll is not None:
-        await handled.poll.wait()
-        if view.api.meter.counts_time:
-            charge(view, caller, REQUESTS, 100 * handled.poll.local_s)  # these reads ran outside of the task
-    return handled.response()
+    """Handle a larger request, and let other tasks run after every TURN partitions. Raises Malformed."""
+    decoded = await run_in_executor(partial(decode_fetch, frame, header.body_at, header.version))
+    if error := _accept(view, caller, header, decoded.request, polls):
+        return _refusal(header, error)
+    session: KafkaFetchSession = caller.fetch_session
+    session.used_s, since_turn = view.api.now_s(), 0  # so that it is not evicted meanwhile
+    for label, encoded in decoded.topics:
+        for start in range(0, len(encoded) or 1, TURN):
+            session.put_topic(label, turn := encoded[start : start + TURN])
+            if (since_turn := since_turn + len(turn)) >= TURN:
+                since_turn = 0
+                await asyncio.sleep(0)
+    if (response := session.begin(decoded)) is not None:
+        return response
+    poll = session.poll
+    assert poll is not None
+    await poll.wait()
+    return session.response(poll)
 
 
 def _unreadable(view: BrokerView, caller: KafkaClient, version: int, labels: Collection[bytes]) -> RefusedTopics:
@@ -471,7 +472,8 @@ _EMPTY_ARRAY = {False: INT32.pack(0), True: b"\x01"}
 _THROTTLE_AND_SESSION = struct.Struct(">i2xi")
 _OFFSETS = struct.Struct(">ihqq")
 _OFFSETS_AND_LOG_START = struct.Struct(">ihqqq")
-_ENCODED_RESULT: Callable[[SessionPartition], Any] = attrgetter("encoded_result")
+JOINED_BYTES_MAX = 4 << 10
+"""The records of a partition are copied into the response up to this size."""
 
 EncodedRecords: TypeAlias = dict[SessionPartition, tuple[bytes, Content]]
 """For each partition with records, the bytes before them, and the records."""
@@ -517,29 +519,33 @@ def encode_fetch(
     end_tags: bytes = NO_TAGS,
     throttle_ms: int = 0,
 ) -> ResponseBuffers:
-    """Return the whole response, after ``encode_results``. Records are separate pieces, so that they are not copied."""
+    """Return the whole response, after ``encode_results``. Large records are separate pieces, and are not copied."""
     version = header.version
     flexible = version >= _FLEXIBLE_SINCE
     tags = NO_TAGS if flexible else b""
     pieces: list[Content] = []
     text = [
-        response_header(header.key, version, header.correlation_id),
+        INT32.pack(header.correlation_id),
+        tags,
         _THROTTLE_AND_SESSION.pack(throttle_ms, session_id) if version >= 7 else INT32.pack(throttle_ms),
         count(len(listed), flexible),
     ]
     for label, entries in listed.items():
         text += label, count(len(entries), flexible)
-        encoded, start = list(map(_ENCODED_RESULT, entries)), 0
-        for _ in range(encoded.count(None)):
-            at = encoded.index(None, start)
-            before, data = records[entries[at]]
-            pieces += b"".join([*text, *encoded[start:at], before]), data
-            text, start = [tags], at + 1
-        text += encoded[start:]
+        for entry in entries:
+            if entry.encoded_result is not None:
+                text.append(entry.encoded_result)
+                continue
+            before, data = records[entry]
+            if isinstance(data, bytes) and len(data) <= JOINED_BYTES_MAX:
+                text += before, data, tags
+            else:
+                pieces += b"".join([*text, before]), data
+                text = [tags]
         text.append(tags)
     if flexible:
         text.append(end_tags)
-    pieces.append(with_errors(b"".join(text), errors))
+    pieces.append(with_errors(b"".join(text), errors) if errors else b"".join(text))
     return pieces
 
 

@@ -25,6 +25,7 @@ from ottla.protocol.primitives import (
     INT32,
     NO_TAGS,
     NO_TOPIC_ID,
+    Cursor,
     Malformed,
     count,
     int32s,
@@ -38,7 +39,7 @@ from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.security.decisions import CLUSTER
 
 from ...errors import ApiError
-from ..codec.messages import LARGE_REQUEST_BYTES, LARGE_RESPONSE_ELEMENTS, BoundedCursor, RunInExecutor
+from ..codec.messages import LARGE_REQUEST_BYTES, LARGE_RESPONSE_ELEMENTS, RunInExecutor
 from ..hidden_parts import allowed_operations
 from ..request_context import AdvertisedAddress, BrokerView, KafkaClient, advertised_controller
 from ..versions import ApiKey, is_flexible
@@ -74,7 +75,7 @@ class DecodedMetadata(NamedTuple):
 def decode_metadata(frame: memoryview, position: int, version: int) -> DecodedMetadata:
     """Decode the request from ``position`` on. Raises Malformed."""
     flexible = is_flexible(ApiKey.METADATA, version)
-    cursor = BoundedCursor(frame, position)
+    cursor = Cursor(frame, position)
     count = cursor.counted(flexible)
     topics = None if count is None else [_read_topic(cursor, version, flexible) for _ in range(count)]
     if topics is None and version == 0:
@@ -85,7 +86,7 @@ def decode_metadata(frame: memoryview, position: int, version: int) -> DecodedMe
     return DecodedMetadata(topics or None if version == 0 else topics, allow, of_topics, cluster)
 
 
-def _read_topic(cursor: BoundedCursor, version: int, flexible: bool) -> RequestedTopic:
+def _read_topic(cursor: Cursor, version: int, flexible: bool) -> RequestedTopic:
     topic_id = None
     if version >= TOPIC_IDS_SINCE:
         raw = bytes(cursor.raw(16))

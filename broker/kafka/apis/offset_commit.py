@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
@@ -27,26 +26,22 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import NEGATIVE_OFFSETS_LEVEL
 from ottla.protocol.group_admin import FindCoordinatorRequest, FindCoordinatorResponse
 from ottla.protocol.message import MAX_REQUEST_PARTITIONS
-from ottla.protocol.primitives import INT32, NO_TAGS, Malformed, count, nullable_string, topic_id_of, with_errors
 from ottla.protocol.transactions import AddToTransactionRequest
 from ottla.raft.metadata.feature_levels import level_to_use
-from ottla.raft.metadata.image import MetadataImage, ResourceType, Topic
+from ottla.raft.metadata.image import MetadataImage, Topic
 
-from ...api.groups import DelayedCommit
 from ...coordinator.group.decision import INTERNAL_TOPIC
 from ...coordinator.runtime import partition_of
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
-from ..codec.messages import LARGE_REQUEST_BYTES, BoundedCursor, ResponseFields, field, id_of, pieces, uuid_of
-from ..request_context import BrokerView, KafkaClient, KafkaHandler, ResponseBuffers, check_bounds
-from ..versions import JOINS_SINCE, SUPPORTED_VERSIONS, ApiKey
+from ..codec.messages import ResponseFields, field, id_of, pieces, uuid_of
+from ..request_context import BrokerView, KafkaClient, KafkaHandler, check_bounds
+from ..versions import JOINS_SINCE, ApiKey
+from .small_commit import known_to_commits
 from .transactions import call_coordinator
 
 if TYPE_CHECKING:
     from ..codec import requests, responses
-
-NO_GROUP_SINCE = 9
-"""First version of OffsetCommit whose clients know GROUP_ID_NOT_FOUND."""
 
 NAMED_MAX = 1_000
 """If a client names more partitions, all offsets of the group are fetched. Usually there are fewer."""
@@ -82,7 +77,7 @@ async def offset_commit(
         partitions=(),
         group_instance_id=field(request, "group_instance_id"),
     )
-    return await commit_all(view, request.topics, commit, partial(_known_to_commits, version=header.version))
+    return await commit_all(view, request.topics, commit, partial(known_to_commits, version=header.version))
 
 
 async def commit_all(
@@ -146,12 +141,6 @@ def _outcomes_of(
         error = known(response.error)
         return {(each.topic, each.partition): error for each in commit.partitions}
     return _errors(response.partitions)
-
-
-def _known_to_commits(error: ErrorCode, version: int) -> ErrorCode:
-    """Return an error that the client's version knows. Older ones know only that they are no longer members."""
-    missing = error is ErrorCode.GROUP_ID_NOT_FOUND and version < NO_GROUP_SINCE
-    return ErrorCode.ILLEGAL_GENERATION if missing else error
 
 
 def _commit(name: str, topic: requests.OffsetCommitTopic, partition: requests.OffsetCommitPartition) -> CommitPartition:
@@ -333,107 +322,6 @@ async def offset_delete(
 def _exists(view: BrokerView, partition: OffsetPartition) -> bool:
     topic = view.image.topics.get(partition.topic)
     return topic is not None and 0 <= partition.partition < len(topic.partitions)
-
-
-# --- fast path of OffsetCommit ----------------------------------------------------------------------------------------
-# It needs no task and no general codec. The coordinator decides as it does for the general path, and both send the same
-# bytes.
-#
-# request:   | group id | generation | member id | instance id (from 7) | topics | tags |
-# topic:     | name, or id (from 10) | partitions | tags |
-# partition: | index | offset | leader epoch | metadata | tags |
-
-_FLEXIBLE_SINCE = SUPPORTED_VERSIONS[ApiKey.OFFSET_COMMIT].flexible
-_FAST_SINCE, _INSTANCE_SINCE, _TOPIC_IDS_SINCE = 6, 7, 10
-_PARTITION = struct.Struct(">iqi")  # index, offset, leader epoch
-_NOT_THROTTLED = bytes(4)
-_OUTCOME = struct.Struct(">ih")  # index, error
-
-_FastTopic = tuple[str, bytes, int]
-"""A topic's name, its bytes in request and response up to the first partition, and the number of its partitions."""
-
-
-def begin_fast_commit(
-    view: BrokerView,
-    caller: KafkaClient,
-    header: RequestHeader,
-    frame: memoryview,
-    on_done: Callable[[ResponseBuffers], None],
-) -> DelayedCommit | None:
-    """Begin a small, valid and permitted commit to existing partitions, if this broker coordinates its group.
-
-    Otherwise nothing happens, and the result is None. ``on_done`` gets the response in a later turn.
-    """
-    if header.version < _FAST_SINCE or len(frame) > LARGE_REQUEST_BYTES:
-        return None
-    try:
-        commit, topics = _decode_fast(view.image, header.version, BoundedCursor(frame, header.body_at))
-        check_bounds(commit)
-    except (Malformed, ApiError):
-        return None
-    needs: list[tuple[ResourceType, str]] = []
-    if caller.evaluates_acls:
-        needs = [("group", commit.group_id), *(("topic", name) for name, _, _ in topics)]
-        if not all(caller.may("read", *each) for each in needs):
-            return None
-    pending = view.api.begin_commit(commit, lambda response: on_done(_encode_fast(header, commit, topics, response)))
-    if pending is not None:
-        caller.subject = commit
-        for each in needs:
-            caller.is_permitted("read", *each)  # for the audit log
-    return pending
-
-
-def _decode_fast(
-    image: MetadataImage, version: int, cursor: BoundedCursor
-) -> tuple[OffsetCommitRequest, list[_FastTopic]]:
-    """Decode a request's body. Raises Malformed also if it is valid, but needs the general path."""
-    flexible = version >= _FLEXIBLE_SINCE
-    group_id, (generation,), member_id = cursor.string(flexible), cursor.fields(INT32), cursor.string(flexible)
-    instance_id = cursor.string(flexible) if version >= _INSTANCE_SINCE else None
-    topics, partitions = [], []
-    for _ in range(cursor.counted(flexible) or 0):
-        if version >= _TOPIC_IDS_SINCE:
-            label = cursor.raw(16).tobytes()
-            topic = image.topic_by_id(topic_id := topic_id_of(label))
-        else:
-            name = cursor.string(flexible) or ""
-            topic, topic_id, label = image.topics.get(name), None, nullable_string(name, flexible)
-        number = cursor.counted(flexible)
-        if topic is None or not number:
-            raise Malformed("a topic is unknown or has no partitions")
-        topics.append((topic.name, label + count(number, flexible), number))
-        for _ in range(number):
-            (index, offset, epoch), metadata = cursor.fields(_PARTITION), cursor.string(flexible)
-            if index >= len(topic.partitions):  # ``check_bounds`` refuses negative indexes and offsets
-                raise Malformed("a partition is unknown")
-            leader_epoch = None if epoch < 0 else epoch
-            partitions.append(CommitPartition(topic.name, index, offset, leader_epoch, metadata or "", topic_id))
-            cursor.tags(flexible)
-        cursor.tags(flexible)
-    cursor.tags(flexible)
-    if group_id is None or member_id is None or not topics:
-        raise Malformed("a field is null, or there is no topic")
-    generation = None if generation < 0 else generation
-    return OffsetCommitRequest(group_id, generation, member_id, tuple(partitions), instance_id), topics
-
-
-def _encode_fast(
-    header: RequestHeader, commit: OffsetCommitRequest, topics: list[_FastTopic], response: OffsetCommitResponse
-) -> ResponseBuffers:
-    flexible = header.version >= _FLEXIBLE_SINCE
-    tags = NO_TAGS if flexible else b""
-    outcomes = _outcomes_of(commit, response, partial(_known_to_commits, version=header.version))
-    parts, errors, at = [INT32.pack(header.correlation_id), tags, _NOT_THROTTLED, count(len(topics), flexible)], [], 0
-    for name, label, number in topics:
-        parts.append(label)
-        for each in commit.partitions[at : at + number]:
-            if error := outcomes[name, each.partition]:
-                errors.append(error)
-            parts += _OUTCOME.pack(each.partition, error), tags
-        parts.append(tags)
-        at += number
-    return (with_errors(b"".join(parts) + tags, errors),)
 
 
 # --- offsets in transactions (KIP-98, KIP-447) ------------------------------------------------------------------------

@@ -9,31 +9,37 @@ response   | topics: array of | name | partitions: array of | index: i32 | error
              | throttle ms: i32 (1+) | tags: 0 node endpoints (10+) |
 """
 
+import asyncio
 import struct
-from collections.abc import Awaitable, Mapping, Sequence
-from typing import NamedTuple
+from typing import TypeAlias
 
-from ottla.log.model import TopicId, new_tuple
+from ottla.log.model import Buffer, TopicId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.primitives import INT32, INT64, NO_TAGS, Malformed, count, nullable_string, string, with_errors
-from ottla.protocol.produce import ACKS_NONE, ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
-from ottla.raft.metadata.image import PRODUCE, Topic
+from ottla.protocol.primitives import (
+    INT32,
+    INT64,
+    NO_TAGS,
+    Cursor,
+    Malformed,
+    count,
+    nullable_string,
+    string,
+    with_errors,
+)
+from ottla.protocol.produce import ACKS_NONE, ProduceRequest, ProduceResponse, ProduceResult
+from ottla.raft.metadata.image import PRODUCE
 
-from ...api.produce import WAIT_S_MAX, DelayedProduce, PendingProduce
-from ...metrics.request_metrics import errors_in
+from ...api.produce import WAIT_S_MAX, DelayedProduce
 from ..codec.errors import current_leader, node_endpoints
-from ..codec.frames import RequestHeader, response_header
-from ..codec.messages import BoundedCursor
+from ..codec.frames import RequestHeader
 from ..codec.oversized_produce import omitted_size
-from ..request_context import BrokerView, CloseConnection, KafkaClient, Postponed, ResponseBuffers
+from ..request_context import BrokerView, CloseConnection, KafkaClient, Respond, ResponseBuffers
 from ..throttling import charge
 from ..versions import JOINS_SINCE, SUPPORTED_VERSIONS, ApiKey
 
-OLDEST = SUPPORTED_VERSIONS[ApiKey.PRODUCE].oldest
+_OLDEST = SUPPORTED_VERSIONS[ApiKey.PRODUCE].oldest
 CODEC_AT = 22
 """Position of the low byte of a batch's attributes. Its lowest three bits are the compression codec."""
-OFFSET_0 = bytes(8)
-"""The first bytes of a producer's batch: its base offset."""
 ZSTD = 4
 TRANSACTIONAL = 16
 """A bit of the attributes."""
@@ -41,7 +47,7 @@ ZSTD_SINCE = 7
 ABORTABLE_SINCE = 11
 """First version whose clients know TRANSACTION_ABORTABLE."""
 NO_TOPIC = TopicId("")
-_NO_RECORDS = memoryview(b"")
+_BATCH_START = struct.Struct(">q14xB")  # base offset, and the byte at CODEC_AT
 _FLEXIBLE_SINCE = SUPPORTED_VERSIONS[ApiKey.PRODUCE].flexible
 _JOINS_SINCE = JOINS_SINCE[ApiKey.PRODUCE]
 _ACKS_AND_TIMEOUT = struct.Struct(">hi")
@@ -51,48 +57,48 @@ _INDEX_AND_VARINT = struct.Struct(">iBB")
 _NO_DETAILS = b"\x01\x00\x00"  # of a flexible result: no record errors, no message, no tags
 
 
-class ProducedPartition(NamedTuple):
-    """One partition of the request, with its topic's name. ``records`` is None if the request has null."""
-
-    topic: str
-    partition: int
-    records: memoryview | None
+ProducedTopics: TypeAlias = list[tuple[str, list[tuple[int, Buffer | None]]]]
+"""Each topic's name with its partitions: their index, and their batch or None for null."""
+_Refusal: TypeAlias = tuple[ErrorCode, str]
 
 
-class DecodedProduce(NamedTuple):
-    """A decoded Produce request."""
-
-    transactional_id: str | None
-    acks: int
-    timeout_ms: int
-    partitions: list[ProducedPartition]
+# --- request ----------------------------------------------------------------------------------------------------------
 
 
-def decode_produce(frame: memoryview, position: int, version: int) -> DecodedProduce:
-    """Decode the request from ``position`` on. Raises Malformed."""
+def decode_produce(frame: Buffer, position: int, version: int) -> tuple[str | None, int, int, ProducedTopics]:
+    """Return the transactional id, acks, the timeout in ms and the topics of a request. Raises Malformed."""
     flexible = version >= _FLEXIBLE_SINCE
-    cursor = BoundedCursor(frame, position)
-    transactional_id = cursor.string(flexible) if version >= OLDEST else None
-    acks, timeout_ms = cursor.fields(_ACKS_AND_TIMEOUT)
-    partitions: list[ProducedPartition] = []
+    cursor = Cursor(frame, position)
+    transactional_id = cursor.string(flexible) if version >= _OLDEST else None
+    acks, timeout_ms = _ACKS_AND_TIMEOUT.unpack_from(frame, cursor.skip(_ACKS_AND_TIMEOUT.size))
+    topics: ProducedTopics = []
     for _ in range(cursor.counted(flexible) or 0):
-        topic = cursor.string(flexible) or ""
-        partitions += _decode_partitions(frame, cursor, topic, flexible)
+        name = cursor.string(flexible) or ""
+        if partitions := _decode_partitions(frame, cursor, flexible):
+            topics.append((name, partitions))
         cursor.tags(flexible)
     cursor.tags(flexible)
-    return DecodedProduce(transactional_id, acks, timeout_ms, partitions)
+    return transactional_id, acks, timeout_ms, _merged(topics) if len(topics) > 1 else topics
 
 
-def _decode_partitions(frame: memoryview, cursor: BoundedCursor, topic: str, flexible: bool) -> list[ProducedPartition]:
+def _merged(topics: ProducedTopics) -> ProducedTopics:
+    """Join the entries of a topic that is named twice: as in Kafka, the response has it once."""
+    by_name: dict[str, list[tuple[int, Buffer | None]]] = {}
+    for name, partitions in topics:
+        by_name.setdefault(name, []).extend(partitions)
+    return list(by_name.items())
+
+
+def _decode_partitions(frame: Buffer, cursor: Cursor, flexible: bool) -> list[tuple[int, Buffer | None]]:
     """Decode the partitions of one topic.
 
     Small batches take one step each. The cursor reads all others, and those that are null, tagged or malformed.
     """
-    partitions: list[ProducedPartition] = []
+    partitions: list[tuple[int, Buffer | None]] = []
     number = cursor.counted(flexible) or 0
     at, size = cursor.position, len(frame)
     for _ in range(number):
-        start, end = 0, -1
+        index, start, end = 0, 0, -1
         if at + _INDEX_AND_LENGTH.size > size:
             pass
         elif not flexible:
@@ -105,60 +111,22 @@ def _decode_partitions(frame: memoryview, cursor: BoundedCursor, topic: str, fle
             elif high < 0x80:
                 start, end = at + 6, at + 5 + (low & 0x7F | high << 7)
         if start <= end < size and not (flexible and frame[end]):
-            partitions.append(new_tuple(ProducedPartition, (topic, index, frame[start:end])))
+            partitions.append((index, frame[start:end]))
             at = end + flexible
         else:
             cursor.position = at
-            partitions.append(ProducedPartition(topic, cursor.int32(), cursor.bytes_(flexible)))
+            partitions.append((cursor.int32(), cursor.bytes_(flexible)))
             cursor.tags(flexible)
             at = cursor.position
     cursor.position = at
     return partitions
 
 
-def begin_produce(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, frame: memoryview
-) -> Awaitable[ResponseBuffers | None] | None:
-    """Append all batches that can be appended now, in order. Returns an awaitable for the response.
-
-    With acks=0 there is none. If a batch fails then, the awaitable raises CloseConnection: when the connection closes,
-    the client looks for the leader again, as with Kafka. Raises Malformed, and Postponed if this broker may soon lead a
-    new partition.
-    """
-    decoded = decode_produce(frame, header.body_at, header.version)
-    pause_ms = charge(view, caller, PRODUCE, len(frame)) if view.api.meter.is_set else 0
-    refused = _refusals(decoded, header.version)
-    if caller.evaluates_acls:
-        refused |= _not_permitted(caller, decoded)
-    named = decoded.partitions
-    if refused:
-        named = [each for index, each in enumerate(named) if index not in refused]
-    request = ProduceRequest(
-        acks=decoded.acks,
-        timeout_ms=int(WAIT_S_MAX * 1000) if decoded.acks == ACKS_NONE else max(0, decoded.timeout_ms),
-        partitions=_targets(view.image.topics, named),
-        transactional_id=decoded.transactional_id or "",
-        begins=header.version >= _JOINS_SINCE,
-    )
-    caller.subject = request
-    batches = [each.records or _NO_RECORDS for each in named]
-    pending = view.api.begin_produce(request, batches, caller, may_be_forgotten=True)
-    if pending.has_refused and isinstance(pending, PendingProduce):
-        late = [index for index, result in pending.refused() if view.api.new_partitions.may_come(result)]
-        if late:
-            raise Postponed(_respond_late(view, caller, header, decoded, refused, pending, pause_ms, named, late))
-    if decoded.acks != ACKS_NONE:
-        return _handle(view, caller, header, decoded, refused, pending, pause_ms)
-    if refused or pending.failed or pending.deferred:
-        return _finish_unacknowledged(view, caller, header, refused, pending)
-    return None
-
-
-def is_unacknowledged(header: RequestHeader, frame: memoryview) -> bool:
+def is_unacknowledged(header: RequestHeader, frame: Buffer) -> bool:
     """Return whether this is a Produce request with acks=0."""
-    if header.key is not ApiKey.PRODUCE or header.version < OLDEST:
+    if header.key is not ApiKey.PRODUCE or header.version < _OLDEST:
         return False
-    cursor = BoundedCursor(frame, header.body_at)
+    cursor = Cursor(frame, header.body_at)
     try:
         cursor.string(header.version >= _FLEXIBLE_SINCE)
         return bool(cursor.fields(_ACKS_AND_TIMEOUT)[0] == ACKS_NONE)
@@ -166,169 +134,178 @@ def is_unacknowledged(header: RequestHeader, frame: memoryview) -> bool:
         return False
 
 
-async def _finish_unacknowledged(
-    view: BrokerView,
-    caller: KafkaClient,
-    header: RequestHeader,
-    refused: dict[int, tuple[ErrorCode, str]],
-    pending: DelayedProduce,
-) -> None:
-    """Wait until the batches of a request with acks=0 are appended. Meanwhile they count as bytes in flight."""
-    response = await view.api.finish_produce(pending)
-    if refused or pending.failed:
-        early = (ProduceResult(NO_TOPIC, -1, error, message=message) for error, message in refused.values())
-        response = ProduceResponse((*early, *(_known(each, header.version) for each in response.partitions)))
-        view.api.request_metrics.kafka[header.key].count_errors(errors_in(response))  # no response carries them
-        view.api.note_unacknowledged(caller, response)
-        raise CloseConnection("a Produce request with acks=0 failed")
+# --- handler ----------------------------------------------------------------------------------------------------------
 
 
-async def _respond_late(
-    view: BrokerView,
-    caller: KafkaClient,
-    header: RequestHeader,
-    decoded: DecodedProduce,
-    refused: dict[int, tuple[ErrorCode, str]],
-    pending: PendingProduce,
-    pause_ms: int,
-    named: list[ProducedPartition],
-    late: list[int],
-) -> ResponseBuffers | None:
-    """Append the batches of new partitions once this broker leads them. ``late`` has their indexes in ``named``."""
-    await view.api.new_partitions.wait([(named[index].topic, named[index].partition) for index in late])
-    batches = [named[index].records or _NO_RECORDS for index in late]
-    pending.append_again(batches, late, _targets(view.image.topics, named))
-    if decoded.acks != ACKS_NONE:
-        return await _handle(view, caller, header, decoded, refused, pending, pause_ms)
-    await _finish_unacknowledged(view, caller, header, refused, pending)
+class KafkaProduce:
+    """One Produce request. The constructor appends all batches that can be appended now. Raises Malformed.
+
+    ``respond`` is called when all batches are done, possibly by the constructor. With acks=0 there is no response. If a
+    batch fails then, the connection is closed, so that the client looks for the leader again, as with Kafka.
+
+    ``postponed`` is set while the request waits for a new partition. No later batch may overtake it.
+    """
+
+    __slots__ = ("_caller", "_header", "_pause_ms", "_pending", "_respond", "_sizes", "_view", "acks", "postponed")
+
+    def __init__(
+        self, view: BrokerView, caller: KafkaClient, header: RequestHeader, frame: Buffer, respond: Respond
+    ) -> None:
+        self._header = header
+        version, api = self._header.version, view.api
+        transactional_id, acks, timeout_ms, topics = decode_produce(frame, self._header.body_at, version)
+        self._view = view
+        self._caller = caller
+        self._respond = respond
+        self.acks = acks
+        self._pause_ms = charge(view, caller, PRODUCE, len(frame)) if api.meter.is_set else 0
+        self._sizes: list[tuple[str, int]] = []  # each topic with the number of its partitions
+        self.postponed: asyncio.Task[None] | None = None
+        timeout_ms = int(WAIT_S_MAX * 1000) if acks == ACKS_NONE else timeout_ms if timeout_ms > 0 else 0
+        options = ProduceRequest(acks, timeout_ms, (), transactional_id or "", version >= _JOINS_SINCE)
+        self._pending = DelayedProduce(api.produces, options, caller, True)
+        caller.subject = self._pending
+        self._append(topics, transactional_id, version)
+        if not (self._pending.refusals and self._postpones(topics)):
+            self._pending.when_done(self._on_done)
+
+    def forget(self) -> None:
+        """Do not respond any more, because the client has disconnected."""
+        self._pending.forget()
+        if self.postponed is not None:
+            self.postponed.cancel()
+
+    def _append(self, topics: ProducedTopics, transactional_id: str | None, version: int) -> None:
+        caller, pending, image = self._caller, self._pending, self._pending.context.manager.image
+        of_request = _request_refusal(caller, topics, transactional_id, version)
+        for name, partitions in topics:
+            self._sizes.append((name, len(partitions)))
+            topic, of_topic = image.topics.get(name), of_request
+            topic_id = NO_TOPIC if topic is None else topic.topic_id
+            if of_topic is None and image.security.mode != "open" and not caller.is_permitted("write", "topic", name):
+                of_topic = ErrorCode.TOPIC_AUTHORIZATION_FAILED, f"{caller.principal} may not write to this topic"
+            for partition, records in partitions:
+                if (refusal := of_topic or _batch_refusal(records, version)) is None:
+                    pending.append(topic_id, partition, records)  # type: ignore[arg-type]  # None is refused
+                else:
+                    pending.refuse(topic_id, partition, *refusal)
+
+    def _postpones(self, topics: ProducedTopics) -> bool:
+        """Wait for those of the refused partitions that this broker may soon lead. Returns whether there are any."""
+        named = [(name, partition, records or b"") for name, partitions in topics for partition, records in partitions]
+        may_come = self._view.api.new_partitions.may_come
+        if late := {index: named[index] for index, result in enumerate(self._pending.results) if may_come(result)}:
+            self._pending.context.metrics.fallbacks["new_partition"] += 1
+            self.postponed = asyncio.get_running_loop().create_task(self._append_late(late))
+        return bool(late)
+
+    async def _append_late(self, late: dict[int, tuple[str, int, Buffer]]) -> None:
+        try:
+            await self._view.api.new_partitions.wait([(name, partition) for name, partition, _ in late.values()])
+            for index, (name, partition, records) in late.items():
+                self._pending.append(self._view.topic_id(name) or NO_TOPIC, partition, records, index)
+            self._pending.when_done(self._on_done)
+        except Exception as error:  # a bug; the client must not wait for ever
+            self._respond(error)
+
+    def _on_done(self, response: ProduceResponse) -> None:
+        outcome: ResponseBuffers | Exception | None
+        try:
+            outcome = self._unacknowledged(response) if self.acks == ACKS_NONE else self._encoded(response.partitions)
+        except Exception as error:  # a bug; it must not reach the replica, which has other requests to complete
+            outcome = error
+        self._respond(outcome)
+
+    def _unacknowledged(self, response: ProduceResponse) -> CloseConnection | None:
+        errors = [_known(result.error, self._header.version) for result in response.partitions if result.error]
+        if not errors:
+            return None
+        self._view.api.request_metrics.kafka[self._header.key].count_errors(errors)  # no response carries them
+        self._view.api.note_unacknowledged(self._caller, response)
+        return CloseConnection("a Produce request with acks=0 failed")
+
+    def _encoded(self, results: tuple[ProduceResult, ...]) -> ResponseBuffers:
+        header, leaders = self._header, []
+        for result in results:
+            if result.leader is not None:
+                leaders.append(result.leader)
+        end_tags = node_endpoints(self._view, self._caller, leaders) if leaders and header.version >= 10 else NO_TAGS
+        return (encode_produce(header, self._sizes, results, end_tags, self._pause_ms),)
+
+
+def _request_refusal(caller: KafkaClient, topics: ProducedTopics, name: str | None, version: int) -> _Refusal | None:
+    """Return the error of all partitions, if there is one. ``name`` is the request's transactional id."""
+    if version < _OLDEST:
+        message = f"Produce is supported from version {_OLDEST} on, not in {version}; update the client"
+        return ErrorCode.UNSUPPORTED_VERSION, message
+    for _, partitions in topics:
+        for _, records in partitions:
+            if records is not None and len(records) > CODEC_AT and records[CODEC_AT] & TRANSACTIONAL:
+                return _transaction_refusal(caller, name)
     return None
 
 
-def _targets(topics: Mapping[str, Topic], named: list[ProducedPartition]) -> tuple[ProducePartition, ...]:
-    targets: list[ProducePartition] = []
-    last_name, topic_id = None, NO_TOPIC
-    for name, partition, records in named:
-        if name is not last_name:
-            topic = topics.get(name)
-            last_name, topic_id = name, NO_TOPIC if topic is None else topic.topic_id
-        targets.append(ProducePartition(topic_id, partition, len(records or _NO_RECORDS)))
-    return tuple(targets)
-
-
-def _refusals(decoded: DecodedProduce, version: int) -> dict[int, tuple[ErrorCode, str]]:
-    """Return the errors that are known without a log, by the partition's index in the request."""
-    indexes = range(len(decoded.partitions))
-    if version < OLDEST:
-        message = f"Produce is supported from version {OLDEST} on, not in {version}; update the client"
-        return dict.fromkeys(indexes, (ErrorCode.UNSUPPORTED_VERSION, message))
-    refused: dict[int, tuple[ErrorCode, str]] = {}
-    for index, (_, _, records) in enumerate(decoded.partitions):
-        if not records:
-            refused[index] = ErrorCode.INVALID_RECORD, "a Produce request needs one record batch for each partition"
-        elif len(records) <= CODEC_AT:  # a placeholder is that short
-            if (omitted := omitted_size(records)) is not None:
-                message = (
-                    f"the batch has {omitted} bytes, and its request exceeds frame.bytes.max; send smaller batches"
-                )
-                refused[index] = ErrorCode.MESSAGE_TOO_LARGE, message
-        elif records[CODEC_AT] & TRANSACTIONAL and decoded.transactional_id is None:
-            message = "a transactional batch needs a transactional id"
-            return dict.fromkeys(indexes, (ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, message))
-        elif INT64.unpack_from(records)[0]:
-            refused[index] = ErrorCode.INVALID_RECORD, "the base offset of a producer's batch must be 0"
-        elif version < ZSTD_SINCE and records[CODEC_AT] & 7 == ZSTD:
-            message = f"zstd needs version {ZSTD_SINCE} of Produce or later; update the client"
-            refused[index] = ErrorCode.UNSUPPORTED_COMPRESSION_TYPE, message
-    return refused
-
-
-def _is_transactional(named: ProducedPartition) -> bool:
-    records = named.records or b""
-    return len(records) > CODEC_AT and bool(records[CODEC_AT] & TRANSACTIONAL)
-
-
-def _not_permitted(caller: KafkaClient, decoded: DecodedProduce) -> dict[int, tuple[ErrorCode, str]]:
-    """Return the partitions that the client may not write to, by their index in the request."""
-    name = decoded.transactional_id if any(map(_is_transactional, decoded.partitions)) else None
+def _transaction_refusal(caller: KafkaClient, name: str | None) -> _Refusal | None:
+    if name is None:
+        return ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "a transactional batch needs a transactional id"
     if name and not caller.is_permitted("write", "transactional-id", name):
-        reason = (
-            ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-            f"{caller.principal} may not use this transactional id",
-        )
-        return dict.fromkeys(range(len(decoded.partitions)), reason)
-    return {
-        index: (ErrorCode.TOPIC_AUTHORIZATION_FAILED, f"{caller.principal} may not write to this topic")
-        for index, named in enumerate(decoded.partitions)
-        if not caller.is_permitted("write", "topic", named.topic)
-    }
+        return ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, f"{caller.principal} may not use this transactional id"
+    return None
 
 
-async def _handle(
-    view: BrokerView,
-    caller: KafkaClient,
-    header: RequestHeader,
-    decoded: DecodedProduce,
-    refused: dict[int, tuple[ErrorCode, str]],
-    pending: DelayedProduce,
-    pause_ms: int,
-) -> ResponseBuffers:
-    response = await view.api.finish_produce(pending)
-    done = iter(response.partitions)
-    results = [
-        ProduceResult(NO_TOPIC, named.partition, refused[index][0], message=refused[index][1])
-        if index in refused
-        else next(done)
-        for index, named in enumerate(decoded.partitions)
-    ]
-    by_topic = [(named.topic, result) for named, result in zip(decoded.partitions, results, strict=True)]
-    return encode_response(view, caller, header, by_topic, pause_ms)
+def _batch_refusal(records: Buffer | None, version: int) -> _Refusal | None:
+    """Return the error of a batch that breaks a rule of Kafka's protocol. The log checks all other rules."""
+    if not records:
+        return ErrorCode.INVALID_RECORD, "a Produce request needs one record batch for each partition"
+    if len(records) < _BATCH_START.size:  # a placeholder is that short
+        if (omitted := omitted_size(memoryview(records))) is None:
+            return None
+        message = f"the batch has {omitted} bytes, and its request exceeds frame.bytes.max; send smaller batches"
+        return ErrorCode.MESSAGE_TOO_LARGE, message
+    base_offset, attributes = _BATCH_START.unpack_from(records, 0)
+    if base_offset:
+        return ErrorCode.INVALID_RECORD, "the base offset of a producer's batch must be 0"
+    if version < ZSTD_SINCE and attributes & 7 == ZSTD:
+        message = f"zstd needs version {ZSTD_SINCE} of Produce or later; update the client"
+        return ErrorCode.UNSUPPORTED_COMPRESSION_TYPE, message
+    return None
 
 
-def encode_response(
-    view: BrokerView,
-    caller: KafkaClient,
-    header: RequestHeader,
-    results: Sequence[tuple[str, ProduceResult]],
-    pause_ms: int = 0,
-) -> ResponseBuffers:
-    """Return the whole response. ``results`` is explained at ``encode_produce``."""
-    leaders = [result.leader for _, result in results if result.leader is not None]
-    body = encode_produce(
-        [(name, _known(result, header.version) if result.error else result) for name, result in results],
-        header.version,
-        node_endpoints(view, caller, leaders) if leaders and header.version >= 10 else NO_TAGS,
-        pause_ms,
-    )
-    return (response_header(header.key, header.version, header.correlation_id), body)
+# --- response ---------------------------------------------------------------------------------------------------------
 
 
-def _known(result: ProduceResult, version: int) -> ProduceResult:
-    """Return the result with an error that this version's clients know. They name topics, not topic ids."""
-    if not result.error:
-        return result
-    if result.error is ErrorCode.UNKNOWN_TOPIC_ID:
-        result.error = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-    elif result.error is ErrorCode.TRANSACTION_ABORTABLE and version < ABORTABLE_SINCE:
-        result.error = ErrorCode.INVALID_TXN_STATE
-    return result
+def _known(error: ErrorCode, version: int) -> ErrorCode:
+    """Return an error that this version's clients know. They name topics, not topic ids."""
+    if error is ErrorCode.UNKNOWN_TOPIC_ID:
+        return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    if error is ErrorCode.TRANSACTION_ABORTABLE and version < ABORTABLE_SINCE:
+        return ErrorCode.INVALID_TXN_STATE
+    return error
 
 
 def encode_produce(
-    results: Sequence[tuple[str, ProduceResult]], version: int, end_tags: bytes, throttle_ms: int = 0
+    header: RequestHeader,
+    sizes: list[tuple[str, int]],
+    results: tuple[ProduceResult, ...],
+    end_tags: bytes,
+    throttle_ms: int,
 ) -> bytes:
-    """Encode the response's body. ``results`` has topic names, with the partitions of a topic side by side."""
+    """Encode the whole response. ``sizes`` has each topic's name, and how many of the results belong to it."""
+    version = header.version
     flexible = version >= _FLEXIBLE_SINCE
-    topics: dict[str, list[bytes]] = {}
+    tags = NO_TAGS if flexible else b""
+    pieces = [INT32.pack(header.correlation_id), tags, count(len(sizes), flexible)]
     errors: list[int] = []
-    for name, result in results:
-        topics.setdefault(name, []).append(_encode_result(result, version, flexible))
-        if result.error:
-            errors.append(result.error)
-    pieces = [count(len(topics), flexible)]
-    for name, partitions in topics.items():
-        pieces += (string(name, flexible), count(len(partitions), flexible), *partitions)
-        if flexible:
-            pieces.append(NO_TAGS)
+    start = 0
+    for name, number in sizes:
+        pieces.append(string(name, flexible))
+        pieces.append(count(number, flexible))
+        for result in results[start : start + number]:
+            if error := result.error:
+                errors.append(error := _known(error, version))
+            pieces.append(_encode_result(result, error, version, flexible))
+        pieces.append(tags)
+        start += number
     if version >= 1:
         pieces.append(INT32.pack(throttle_ms))
     if flexible:
@@ -336,15 +313,16 @@ def encode_produce(
     return with_errors(b"".join(pieces), errors) if errors else b"".join(pieces)
 
 
-def _encode_result(result: ProduceResult, version: int, flexible: bool) -> bytes:
+def _encode_result(result: ProduceResult, error: ErrorCode, version: int, flexible: bool) -> bytes:
+    first, time_ms, start = result.base_offset, result.log_append_time_ms, result.log_start_offset
     numbers = _RESULT.pack(
         result.partition,
-        result.error,
-        -1 if result.base_offset is None else result.base_offset,
-        -1 if result.log_append_time_ms is None else result.log_append_time_ms,
-        -1 if result.log_start_offset is None else result.log_start_offset,
+        error,
+        -1 if first is None else first,
+        -1 if time_ms is None else time_ms,
+        -1 if start is None else start,
     )
-    if flexible and not (result.error or result.message or result.record_errors):
+    if flexible and not error:
         return numbers + _NO_DETAILS
     pieces = [numbers if version >= 5 else numbers[: -INT64.size] if version >= 2 else numbers[: -2 * INT64.size]]
     if version >= 8:
@@ -353,5 +331,5 @@ def _encode_result(result: ProduceResult, version: int, flexible: bool) -> bytes
             pieces += (INT32.pack(index), nullable_string(reason, flexible), NO_TAGS if flexible else b"")
         pieces.append(nullable_string(result.message or None, flexible))
     if flexible:
-        pieces.append(current_leader(result.error, result.leader, result.leader_epoch, 0) if version >= 10 else NO_TAGS)
+        pieces.append(current_leader(error, result.leader, result.leader_epoch, 0) if version >= 10 else NO_TAGS)
     return b"".join(pieces)

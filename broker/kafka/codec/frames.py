@@ -6,9 +6,8 @@ client that only announces a large request gets little memory.
 """
 
 import struct
-from typing import NamedTuple
 
-from ottla.log.model import new_tuple
+from ottla.log.model import Buffer
 from ottla.protocol.primitives import INT32, NO_TAGS, Cursor, Malformed
 from ottla.wire.frames import TIGHT_READ_BYTES, MessageMemory, SpareBuffer
 
@@ -23,6 +22,9 @@ HEADSTART = 8
 SPARE_HEADSTART = 32
 """A request may get the spare buffer if it is at most this many times as large as the bytes received."""
 UNRESERVED_BYTES_MAX = 16 << 10
+SLICED_BYTES_MAX = 16 << 10
+"""A larger request is passed on as a memoryview, so that its batches are not copied again."""
+_LENGTH_BYTES = INT32.size
 SMALLEST_REQUEST = 10
 """Api key, version, correlation id and the length of the client id."""
 
@@ -40,26 +42,22 @@ class RequestFrameReader:
     """
 
     def __init__(self, shared: bytearray, bytes_max: int, spare: SpareBuffer | None = None) -> None:
-        self._shared = memoryview(shared)
+        self._shared, self._shared_bytes = memoryview(shared), shared
         self._spare = spare or SpareBuffer()
         self.bytes_min, self.bytes_max = SMALLEST_REQUEST, bytes_max  # limits of one request
         self.shortens_produce = False  # whether a larger Produce request is read without its large batches
         self.memory: MessageMemory | None = None
         self._oversized: OversizedProduce | None = None
-        self._start = bytearray()  # an incomplete length field
+        self._start = b""  # an incomplete length field
         self._frame = bytearray()
         self._length = 0  # of the incomplete request; 0 without one
         self._filled = 0
+        self.between_requests = True  # no byte of a next request has arrived
 
     @property
     def held_bytes(self) -> int:
         """The size of the buffer for an incomplete request."""
         return len(self._frame if self._oversized is None else self._oversized.kept)
-
-    @property
-    def between_requests(self) -> bool:
-        """Whether no byte of a next request has arrived."""
-        return not self._length and not self._start and self._oversized is None
 
     def buffer(self) -> memoryview:
         """Return the buffer for the next bytes."""
@@ -79,17 +77,21 @@ class RequestFrameReader:
         if self.memory is not None:
             self.memory.release()
 
-    def received(self, size: int) -> list[memoryview]:
+    def received(self, size: int) -> list[Buffer]:
         """Note that ``size`` more bytes are in the buffer, and return the requests that are complete now.
 
         Raises Malformed.
         """
+        frames: list[Buffer]
         if self._oversized is not None:
-            return self._shorten(self._shared[:size])
-        if not self._length:
-            return self._split(self._shared[:size])
-        self._filled += size
-        return [self._finish()] if self._filled == self._length else []
+            frames = self._shorten(self._shared[:size])
+        elif not self._length:
+            frames = self._split(self._shared_bytes, size)
+        else:
+            self._filled += size
+            frames = [self._finish()] if self._filled == self._length else []
+        self.between_requests = not self._length and not self._start and self._oversized is None
+        return frames
 
     def _finish(self) -> memoryview:
         whole = self._frame
@@ -97,36 +99,40 @@ class RequestFrameReader:
         self._spare.offer(whole)
         return memoryview(whole).toreadonly()
 
-    def _split(self, data: memoryview) -> list[memoryview]:
+    def _split(self, data: bytearray, size: int) -> list[Buffer]:
+        """Return the complete requests in the first ``size`` bytes of ``data``, and keep the rest."""
         if self._start:
-            data = memoryview(bytes(self._start) + bytes(data))
-            self._start = bytearray()
-        frames: list[memoryview] = []
+            data = bytearray(self._start) + data[:size]
+            size, self._start = len(data), b""
+        frames: list[Buffer] = []
         position = 0
-        while len(data) - position >= INT32.size:
-            length = self._checked(INT32.unpack_from(data, position)[0])
-            position += INT32.size
-            if length > self.bytes_max:
+        while size - position >= _LENGTH_BYTES:
+            length = INT32.unpack_from(data, position)[0]
+            position += _LENGTH_BYTES
+            if not self.bytes_min <= length <= self.bytes_max:
+                self._check_oversized(length)
                 self._oversized = OversizedProduce(length, self.bytes_max)
                 self._reserve(self.bytes_max)
-                return frames + self._shorten(data[position:])
+                return frames + self._shorten(memoryview(data)[position:size])
             end = position + length
-            if end > len(data):
-                self._begin(length, data[position:])
+            if end > size:
+                self._begin(length, memoryview(data)[position:size])
                 return frames
-            frames.append(memoryview(bytes(data[position:end])))
+            frame = data[position:end]
+            frames.append(bytes(frame) if length <= SLICED_BYTES_MAX else memoryview(frame).toreadonly())
             position = end
-        self._start += data[position:]
+        if position < size:
+            self._start = bytes(data[position:size])
         return frames
 
-    def _shorten(self, data: memoryview) -> list[memoryview]:
+    def _shorten(self, data: memoryview) -> list[Buffer]:
         request = self._oversized
         assert request is not None
         rest = request.feed(data)
         if request.missing:
             return []
         self.drop()
-        return [memoryview(request.kept).toreadonly(), *self._split(rest)]
+        return [memoryview(request.kept).toreadonly(), *self._split(bytearray(rest), len(rest))]
 
     def _reserve(self, size: int) -> bool:
         return size <= UNRESERVED_BYTES_MAX or self.memory is None or self.memory.reserve(size)
@@ -140,16 +146,14 @@ class RequestFrameReader:
         self._frame = spare or bytearray(min(length, max(GROWN_FROM_BYTES, HEADSTART * len(first))))
         memoryview(self._frame)[: len(first)] = first  # a bytearray itself would copy ``first`` twice
 
-    def _checked(self, length: int) -> int:
-        if self.bytes_min <= length <= self.bytes_max:
-            return length
+    def _check_oversized(self, length: int) -> None:
+        """Raise Malformed for a length outside of the limits, unless the request can be read without its batches."""
         if INT32.pack(length) in (b"GET ", b"POST", b"HEAD", b"PUT "):
             raise HttpRequestDetected("this is the Kafka port, and the client sent HTTP")
         if INT32.pack(length)[:2] == b"\x16\x03":
             raise Malformed("the client uses TLS, which this port does not support")
-        if self.shortens_produce and self.bytes_max < length <= REQUEST_BYTES_MAX:
-            return length
-        raise Malformed(f"a request has {length} bytes, not {self.bytes_min} to {self.bytes_max}")
+        if not (self.shortens_produce and self.bytes_max < length <= REQUEST_BYTES_MAX):
+            raise Malformed(f"a request has {length} bytes, not {self.bytes_min} to {self.bytes_max}")
 
 
 # --- headers ----------------------------------------------------------------------------------------------------------
@@ -158,69 +162,67 @@ class RequestFrameReader:
 
 CLIENT_ID_MAX = 255
 """Limit of the characters of a client id that are kept."""
-_NUMBERS = struct.Struct(">hhi")
-_KEYS = {key.value: key for key in SUPPORTED_VERSIONS}
+_START = struct.Struct(">hhih")  # api key, version, correlation id, length of the client id
+_KEYS = {key.value: (key, advertised(key)[0], *versions[1:]) for key, versions in SUPPORTED_VERSIONS.items()}
+"""Each api key with its oldest advertised, its newest and its first flexible version."""
 _API_VERSIONS = ApiKey.API_VERSIONS
-_START = struct.Struct(">iih")  # api key and version as one number, correlation id, length of the client id
-_KINDS = {
-    key << 16 | version: (key, version, int(is_flexible(key, version)))
-    for key in (ApiKey.PRODUCE, ApiKey.FETCH)
-    for version in range(SUPPORTED_VERSIONS[key].oldest, SUPPORTED_VERSIONS[key].newest + 1)
-}
-"""Api key, version, and the bytes that a header without tags has after the client id."""
 
 
-class RequestHeader(NamedTuple):
+class RequestHeader:
     """A request's header.
 
     ``body_at`` is the position of the body. ``is_supported`` is False for an unsupported version of ApiVersions.
     """
 
-    key: ApiKey
-    version: int
-    correlation_id: int
-    client_id: str
-    body_at: int
-    is_supported: bool = True
+    __slots__ = ("body_at", "client_id", "correlation_id", "is_supported", "key", "version")
+
+    def __init__(
+        self, key: ApiKey, version: int, correlation_id: int, client_id: str, body_at: int, is_supported: bool = True
+    ) -> None:
+        self.key = key
+        self.version = version
+        self.correlation_id = correlation_id
+        self.client_id = client_id
+        self.body_at = body_at
+        self.is_supported = is_supported
 
 
-def read_header(frame: memoryview) -> RequestHeader:
+def read_header(frame: Buffer) -> RequestHeader:
     """Decode a request's header. Raises Malformed if the request is not supported.
 
     ApiVersions is accepted in every version: its response lists the supported ones (KIP-511). Produce is accepted in
     every advertised version, and refuses the unsupported ones itself.
     """
-    if (header := _read_fast(frame)) is not None:
-        return header
-    cursor = Cursor(frame)
-    number, version, correlation_id = cursor.fields(_NUMBERS)
-    key = _KEYS.get(number)
-    if key is None:
+    size = len(frame)
+    if size < SMALLEST_REQUEST:
+        raise Malformed(f"a request of {size} bytes has no header")
+    number, version, correlation_id, length = _START.unpack_from(frame, 0)
+    if (known := _KEYS.get(number)) is None:
         raise Malformed(f"requests with api key {number} are not supported")
-    oldest, newest, flexible_since = SUPPORTED_VERSIONS[key]
+    key, oldest, newest, flexible_since = known
     if not oldest <= version <= newest:
         if key is _API_VERSIONS:
-            return RequestHeader(key, version, correlation_id, "", len(frame), is_supported=False)
-        if not advertised(key)[0] <= version <= newest:
-            raise Malformed(f"{key.name} is supported in versions {oldest} to {newest}, not in {version}")
-    client_id = cursor.string(False) or ""  # not compact in any version, so that every broker can read it
-    cursor.tags(version >= flexible_since)
-    return new_tuple(RequestHeader, (key, version, correlation_id, client_id[:CLIENT_ID_MAX], cursor.position, True))
-
-
-def _read_fast(frame: memoryview) -> RequestHeader | None:
-    """Decode a valid header of Produce or Fetch with a short client id and without tags. Otherwise return None."""
+            return RequestHeader(key, version, correlation_id, "", size, is_supported=False)
+        supported = f"{SUPPORTED_VERSIONS[key].oldest} to {newest}"
+        raise Malformed(f"{key.name} is supported in versions {supported}, not in {version}")
+    end = SMALLEST_REQUEST + (length if length > 0 else 0)  # never a compact string, so that every broker can read it
+    if end > size:
+        raise Malformed(f"a client id of {length} bytes does not fit a request of {size}")
     try:
-        kind, correlation_id, length = _START.unpack_from(frame)
-        key, version, tags = _KINDS[kind]
-        end = _START.size + length
-        if not 0 <= length <= CLIENT_ID_MAX or end > len(frame) or (tags and frame[end]):
-            return None
-        return new_tuple(
-            RequestHeader, (key, version, correlation_id, str(frame[_START.size : end], "utf-8"), end + tags, True)
-        )
-    except (struct.error, LookupError, UnicodeDecodeError):
-        return None
+        client_id = str(frame[SMALLEST_REQUEST:end], "utf-8")
+    except UnicodeDecodeError as error:
+        raise Malformed(f"the client id is not UTF-8: {error.reason}") from error
+    if version >= flexible_since:
+        end = end + 1 if end < size and not frame[end] else _after_tags(frame, end)
+    return RequestHeader(
+        key, version, correlation_id, client_id[:CLIENT_ID_MAX] if length > CLIENT_ID_MAX else client_id, end
+    )
+
+
+def _after_tags(frame: Buffer, position: int) -> int:
+    cursor = Cursor(frame, position)
+    cursor.tags(True)
+    return cursor.position
 
 
 def response_header(key: ApiKey, version: int, correlation_id: int) -> bytes:

@@ -19,6 +19,7 @@ from uuid import UUID
 
 from ottla.log.model import TopicId
 from ottla.protocol.primitives import (
+    ELEMENTS_MAX,
     INT16,
     NO_TAGS,
     NO_TOPIC_ID,
@@ -43,33 +44,10 @@ from ..versions import OF_WHOLE_GROUPS, ApiKey
 # bytes ends the process. Here a request has at most ``ELEMENTS_MAX`` elements. Reading these takes a tenth of a second,
 # in which the event loop is blocked. Requests of whole groups may have more.
 
-ELEMENTS_MAX = 30_000
-"""Limit of the elements in all arrays of one request together."""
-
 GROUP_ELEMENTS_MAX = 300_000
-"""The same for a request that can name all partitions of the cluster, each in its own topic."""
+"""The limit for a request that can name all partitions of the cluster, each in its own topic."""
 
-FieldReader = Callable[["BoundedCursor"], Any]
-
-
-class BoundedCursor(Cursor):
-    """A cursor that limits the number of array elements."""
-
-    def __init__(self, data: memoryview, position: int = 0, elements_max: int = ELEMENTS_MAX) -> None:
-        super().__init__(data, position)
-        self._elements_max = self._elements_left = elements_max
-
-    def counted(self, flexible: bool) -> int | None:
-        """Read the number of elements of an array. Returns None for a null array."""
-        count = self.uvarint() - 1 if flexible else self.int32()
-        if count < 0:
-            if count < -1:
-                raise Malformed(f"an array has {count} elements")
-            return None
-        self._elements_left -= count
-        if self._elements_left < 0:
-            raise TooLarge(f"the request has more than {self._elements_max} elements")
-        return count
+FieldReader = Callable[[Cursor], Any]
 
 
 def reader_of(schema: Any) -> FieldReader:
@@ -83,7 +61,7 @@ def reader_of(schema: Any) -> FieldReader:
     }
     defaults = {each.name: each.default for each in fields(schema) if "tag" in each.metadata}
 
-    def read(cursor: BoundedCursor) -> Any:
+    def read(cursor: Cursor) -> Any:
         values = {name: read_field(cursor) for name, read_field in plain}
         if flexible:
             values.update(defaults)
@@ -93,7 +71,7 @@ def reader_of(schema: Any) -> FieldReader:
     return read
 
 
-def _read_tags(cursor: BoundedCursor, known: dict[int, tuple[str, FieldReader]], values: dict[str, Any]) -> None:
+def _read_tags(cursor: Cursor, known: dict[int, tuple[str, FieldReader]], values: dict[str, Any]) -> None:
     for _ in range(cursor.uvarint()):
         tag, size = cursor.uvarint(), cursor.uvarint()
         start = cursor.position
@@ -127,7 +105,7 @@ def _entity_reader(annotation: Any) -> FieldReader | None:
 
 
 def _array_reader(element: FieldReader, flexible: bool, optional: bool) -> FieldReader:
-    def read(cursor: BoundedCursor) -> Any:
+    def read(cursor: Cursor) -> Any:
         count = cursor.counted(flexible)
         if count is None:
             if not optional:
@@ -180,7 +158,7 @@ def _fixed(layout: struct.Struct) -> FieldReader:
 def _duration(layout: struct.Struct) -> FieldReader:
     number = _fixed(layout)
 
-    def read(cursor: BoundedCursor) -> timedelta:
+    def read(cursor: Cursor) -> timedelta:
         try:
             return timedelta(milliseconds=number(cursor))
         except OverflowError as error:
@@ -189,12 +167,12 @@ def _duration(layout: struct.Struct) -> FieldReader:
     return read
 
 
-def _read_uuid(cursor: BoundedCursor) -> UUID | None:
+def _read_uuid(cursor: Cursor) -> UUID | None:
     raw = bytes(cursor.raw(16))
     return None if raw == NO_TOPIC_ID else UUID(bytes=raw)
 
 
-def _bytes(cursor: BoundedCursor, flexible: bool) -> bytes | None:
+def _bytes(cursor: Cursor, flexible: bool) -> bytes | None:
     found = cursor.bytes_(flexible)
     return None if found is None else bytes(found)
 
@@ -203,7 +181,7 @@ def _required(read: FieldReader, optional: bool) -> FieldReader:
     if optional:
         return read
 
-    def checked(cursor: BoundedCursor) -> Any:
+    def checked(cursor: Cursor) -> Any:
         value = read(cursor)
         if value is None:
             raise Malformed("a field is null, which is not allowed there")
@@ -414,7 +392,7 @@ def decode(key: ApiKey, version: int, body: memoryview, elements_max: int | None
     if elements_max is None:
         elements_max = GROUP_ELEMENTS_MAX if key in OF_WHOLE_GROUPS else ELEMENTS_MAX
     try:
-        return _reader(key, version)(BoundedCursor(body, elements_max=elements_max))
+        return _reader(key, version)(Cursor(body, elements_max=elements_max))
     except TooLarge:
         raise
     except Malformed as error:

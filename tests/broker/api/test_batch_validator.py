@@ -6,16 +6,18 @@ import pytest
 
 from ottla.broker.api import batch_validator
 from ottla.broker.api.batch_validator import FIRST_BATCHES, ON_LOOP_BYTES_MAX, BatchSource, BatchValidator
-from ottla.broker.api.produce import PendingProduce
+from ottla.broker.api.produce import DelayedProduce
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
 from ottla.log.batch.records import RecordBatch, batches_in
+from ottla.log.compiled import IS_COMPILED
 from ottla.log.model import Offset, ProducerEpoch, ProducerId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.produce import ProducePartition, ProduceRequest
+from ottla.protocol.produce import ProduceRequest
 from ottla.raft.metadata.commands import AlterConfigs, AlterConfigs2, AlterConfigs3, ConfigChange, LongConfigChange
 from ottla.raft.metadata.results import Done
 
+from ..producing import context_of, response_to
 from ..small_quorum import TOPIC, A, OneBroker, SmallQuorum
 
 
@@ -46,19 +48,26 @@ class Producer:
         self.source = BatchSource()
         self.validator = BatchValidator(broker.manager.run_blocking, None, broker.manager.clock)
 
-    def send(self, data: bytes, *, acks: int = -1, timeout_ms: int = 60_000) -> PendingProduce:
-        target = ProducePartition(TOPIC, 0, len(data))
-        pending = PendingProduce(
-            self.broker.manager, self.validator, ProduceRequest(acks, timeout_ms, (target,)), self.source
-        )
-        pending.append([memoryview(data)])
+    def send(self, data: bytes, *, acks: int = -1, timeout_ms: int = 60_000) -> DelayedProduce:
+        request = ProduceRequest(acks, timeout_ms, ())
+        pending = DelayedProduce(context_of(self.broker, self.validator), request, self.source)
+        pending.append(TOPIC, 0, data)
         return pending
 
-    async def errors(self, *pending: PendingProduce) -> list[ErrorCode]:
-        return [(await one.response()).partitions[0].error for one in pending]
+    async def errors(self, *pending: DelayedProduce) -> list[ErrorCode]:
+        return [(await response_to(one)).partitions[0].error for one in pending]
 
 
 BIG = ON_LOOP_BYTES_MAX + 1
+OFF_LOOP = Compression.ZSTD if IS_COMPILED else Compression.NONE
+"""The codec with which a big batch goes to the executor."""
+
+
+async def test_compiled_a_big_uncompressed_batch_is_validated_on_the_event_loop(broker: OneBroker) -> None:
+    producer = Producer(broker)
+    pending = producer.send(records(b"k", size=BIG))
+    assert broker.replica().log.log_end_offset == int(IS_COMPILED)
+    assert await producer.errors(pending) == [ErrorCode.NONE]
 
 
 @pytest.mark.parametrize(("size", "codec"), [(10, Compression.NONE), (BIG, Compression.NONE), (10, Compression.ZSTD)])
@@ -79,7 +88,7 @@ async def test_batches_of_an_ordinary_topic_are_not_inspected(broker: OneBroker)
 async def test_small_batches_wait_behind_a_large_one(broker: OneBroker) -> None:
     producer = Producer(broker)
     broker.executor.free.clear()
-    pending = [producer.send(records(b"k", sequence=n, size=BIG if n == 0 else 10)) for n in range(5)]
+    pending = [producer.send(records(b"k", sequence=n, size=BIG if n == 0 else 10, codec=OFF_LOOP)) for n in range(5)]
     assert broker.replica().log.log_end_offset == 0
     await broker.release()
     assert await producer.errors(*pending) == [ErrorCode.NONE] * 5, "in order, or sequences would not run on"
@@ -90,7 +99,7 @@ async def test_small_batches_wait_behind_a_large_one(broker: OneBroker) -> None:
 async def test_who_gave_up_is_stored_all_the_same(broker: OneBroker, acks: int) -> None:
     producer = Producer(broker)
     broker.executor.free.clear()
-    pending = producer.send(records(b"k", size=BIG), acks=acks, timeout_ms=1)
+    pending = producer.send(records(b"k", size=BIG, codec=OFF_LOOP), acks=acks, timeout_ms=1)
     if acks:
         assert await producer.errors(pending) == [ErrorCode.REQUEST_TIMED_OUT]
     await broker.release()
@@ -106,7 +115,7 @@ async def test_waiters_are_notified_when_the_inspection_fails(broker: OneBroker)
 
     producer = Producer(broker)
     producer.validator = BatchValidator(broken, None, broker.manager.clock)
-    pending = [producer.send(records(b"k", sequence=n, size=BIG)) for n in range(3)]
+    pending = [producer.send(records(b"k", sequence=n, size=BIG, codec=OFF_LOOP)) for n in range(3)]
     assert await producer.errors(*pending) == [ErrorCode.NOT_LEADER_OR_FOLLOWER] * 3
     for task in list(producer.validator._tasks):
         with pytest.raises(RuntimeError):
@@ -155,7 +164,7 @@ async def test_a_retry_is_recognised_whatever_the_codec_was(broker: OneBroker) -
     sent = records(b"k", size=BIG)
     for codec in ("lz4", "zstd", "producer"):
         set_codec(broker, codec)
-        response = await producer.send(sent).response()
+        response = await response_to(producer.send(sent))
         assert [(one.error, one.base_offset) for one in response.partitions] == [(ErrorCode.NONE, 0)]
     assert [batch.compression for batch in stored(broker)] == [Compression.LZ4]
 
@@ -173,6 +182,7 @@ async def test_a_codec_leaves_a_large_batch_to_the_executor(broker: OneBroker) -
     assert await producer.errors(*pending) == [ErrorCode.NONE] * 4
 
 
+@pytest.mark.interpreted
 async def test_a_batch_in_the_right_codec_needs_no_executor(broker: OneBroker, monkeypatch) -> None:
     set_codec(broker, "zstd")
     broker.executor.free.clear()

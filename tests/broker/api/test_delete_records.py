@@ -91,7 +91,7 @@ async def test_waiters_at_the_leader_are_notified_at_once(broker):
     follower.collect(1 << 20)
     follower.receive(ReplicaFetchRequest(60_000, 1 << 20))
     reported = asyncio.Event()
-    follower.when_ready(reported.set)
+    follower.on_ready = reported.set
     assert not follower.ready
     deletion = asyncio.create_task(delete(broker, (TOPIC, None), timeout_ms=1))
     await asyncio.wait_for(reported.wait(), 10)

@@ -6,50 +6,40 @@ import errno
 import pytest
 from msgspec.structs import replace
 
-from ottla.broker.api.batch_validator import BatchSource, BatchValidator
+from ottla.broker.api.batch_validator import BatchSource
 from ottla.broker.api.fetch import LongPolls
 from ottla.broker.api.list_offsets import list_offsets
-from ottla.broker.api.produce import WAIT_S_MAX, DelayedProduce, FastPathProduce, PendingProduce, begin_fast
+from ottla.broker.api.produce import DelayedProduce
 from ottla.broker.replication.replica_session import ReplicaSession
-from ottla.log.batch.batch_format import TRANSACTIONAL_BIT
-from ottla.log.batch.checksum import crc32c
 from ottla.log.batch.records import batches_in
 from ottla.log.model import LeaderEpoch
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchRequest, ReplicaFetchRequest
 from ottla.protocol.offsets import EARLIEST, LATEST, ListOffsetsRequest, OffsetQuery
-from ottla.protocol.produce import ProducePartition, ProduceRequest
+from ottla.protocol.produce import ProduceRequest
 from ottla.raft.metadata.commands import DeleteTopic, FenceBroker
-from ottla.wire.deadlines import Deadlines
 
+from ..producing import context_of, response_to
 from ..small_quorum import OTHER, TOPIC, A, B, C, OneBroker, SmallQuorum, a_batch, fetch
 
 LONG_MS = 60_000
 
 
-@pytest.fixture(params=[False, True], ids=["general", "short"])
-async def broker(request) -> OneBroker:
+@pytest.fixture
+async def broker() -> OneBroker:
     quorum = SmallQuorum(A, B, C)
     quorum.create("t", TOPIC, A, B, C)
     quorum.create("alone", OTHER, A)
     broker = OneBroker(quorum)
-    broker.tries_short_path = request.param
+    broker.produces = context_of(broker)
     await broker.start()
     return broker
 
 
 def produce(broker: OneBroker, *batches: bytes, acks=-1, topics=(TOPIC,), timeout_ms=LONG_MS) -> DelayedProduce:
-    targets = tuple(ProducePartition(topic, 0, len(b)) for topic, b in zip(topics, batches, strict=True))
-    validator, request = (
-        BatchValidator(broker.manager.run_blocking, None, broker.manager.clock),
-        ProduceRequest(acks, timeout_ms, targets),
-    )
-    if broker.tries_short_path and len(batches) == 1:
-        fast = begin_fast(broker.manager, validator, request, memoryview(batches[0]), BatchSource(), False)
-        if fast is not None:
-            return fast
-    pending = PendingProduce(broker.manager, validator, request, BatchSource())
-    pending.append([memoryview(batch) for batch in batches])
+    pending = DelayedProduce(broker.produces, ProduceRequest(acks, timeout_ms, ()), BatchSource())
+    for topic, batch in zip(topics, batches, strict=True):
+        pending.append(topic, 0, batch)
     return pending
 
 
@@ -68,7 +58,7 @@ class Followers:
 
 
 async def waiting(pending: DelayedProduce) -> asyncio.Task:
-    task = asyncio.create_task(pending.response())
+    task = asyncio.create_task(response_to(pending))
     await asyncio.sleep(0)
     await asyncio.sleep(0)
     assert not task.done()
@@ -76,7 +66,7 @@ async def waiting(pending: DelayedProduce) -> asyncio.Task:
 
 
 async def result_of(pending):
-    (result,) = (await pending.response()).partitions
+    (result,) = (await response_to(pending)).partitions
     return result
 
 
@@ -91,24 +81,12 @@ async def test_acks_all_waits_for_every_in_sync_replica(broker):
     assert (result.error, result.base_offset, result.log_start_offset) == (ErrorCode.NONE, 0, 0)
 
 
-async def test_only_a_simple_request_takes_the_fast_path(broker):
+async def test_internal_topics_and_missing_keys_are_refused(broker):
     broker.quorum.create("__consumer_offsets", "I" * 22, A)
     broker.quorum.create("keyed", "K" * 22, A)
     await broker.see()
     keyed = broker.replica("K" * 22).log
     keyed.config = replace(keyed.config, cleanup_policy="compact")
-    assert isinstance(produce(broker, a_batch()), FastPathProduce) == broker.tries_short_path
-    in_transaction = bytearray(a_batch(producer=(1, 0, 0)))
-    in_transaction[22] |= TRANSACTIONAL_BIT
-    in_transaction[17:21] = crc32c(in_transaction[21:]).to_bytes(4, "big")
-    stored = broker.replica().log
-    stored.append_as_leader(bytes(in_transaction), 0, in_transaction=True)  # so that the log would accept it again
-    for unusual in (
-        produce(broker, a_batch(), acks=1),
-        produce(broker, a_batch(), timeout_ms=int(WAIT_S_MAX * 1000) + 1),
-        produce(broker, bytes(in_transaction)),
-    ):
-        assert isinstance(unusual, PendingProduce)
     for topic, error in (("I", ErrorCode.INVALID_TOPIC_EXCEPTION), ("K", ErrorCode.INVALID_RECORD)):
         assert (await result_of(produce(broker, a_batch(), topics=(topic * 22,)))).error is error
 
@@ -118,7 +96,7 @@ async def test_a_result_has_the_brokers_time_and_each_batch_is_counted_once(brok
     replica.log.config = replace(replica.log.config, message_timestamp_type="LogAppendTime")
     result = await result_of(produce(broker, a_batch(count=3), topics=(OTHER,)))
     assert result.log_append_time_ms == broker.clock.now_ms()
-    assert produce(broker, b"\0" * 80, topics=(OTHER,)).failed
+    assert produce(broker, b"\0" * 80, topics=(OTHER,)).refusals == 1
     assert (replica.traffic.batches, replica.traffic.refused_batches, replica.traffic.messages_in) == (2, 1, 3)
 
 
@@ -138,22 +116,22 @@ async def test_a_failed_write_is_tried_once_and_each_request_names_its_cause_onc
 
 
 async def test_the_callback_runs_once_and_leaves_nothing_behind(broker):
-    followers, deadlines, reported = Followers(broker), Deadlines(), []
+    followers, deadlines, reported = Followers(broker), broker.produces.deadlines, []
     pending = produce(broker, a_batch())
-    pending.when_done(reported.append, deadlines)
+    pending.when_done(reported.append)
     assert (reported, len(deadlines)) == ([], 1)
     followers.acknowledge(1)
     assert [result.error for response in reported for result in response.partitions] == [ErrorCode.NONE]
     assert not len(deadlines)
     known = produce(broker, a_batch(), acks=1)
-    known.when_done(reported.append, deadlines)
+    known.when_done(reported.append)
     assert (len(reported), len(deadlines)) == (2, 0), "in the call, where all is known"
 
 
 async def test_a_cancelled_waiter_is_not_notified_and_is_removed_everywhere(broker):
-    followers, deadlines, reported = Followers(broker), Deadlines(), []
+    followers, deadlines, reported = Followers(broker), broker.produces.deadlines, []
     pending = produce(broker, a_batch())
-    pending.when_done(reported.append, deadlines)
+    pending.when_done(reported.append)
     pending.forget()
     assert not len(deadlines)
     assert not len(broker.replica()._acks)
@@ -254,7 +232,7 @@ async def test_bad_batches_and_bad_requests_change_nothing(broker):
 
 async def test_each_partition_of_a_request_has_its_own_result(broker):
     pending = produce(broker, a_batch(), a_batch(), a_batch(), topics=(OTHER, "X" * 22, OTHER))
-    errors = [result.error for result in (await pending.response()).partitions]
+    errors = [result.error for result in (await response_to(pending)).partitions]
     assert errors == [ErrorCode.NONE, ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.INVALID_REQUEST]
 
 
@@ -396,6 +374,7 @@ async def test_only_the_first_batch_may_be_larger_than_the_budget(broker):
 async def test_a_disk_that_cannot_be_read_is_a_coded_error(broker):
     for _ in range(2):  # the last one is still in memory
         produce(broker, a_batch(), topics=(OTHER,))
+    broker.replica(OTHER).log.recent.clear()
     broker.storage.fail("read", name_contains="alone-0")
     response, _ = await fetch(broker.manager, ask(FetchPartition(OTHER, 0, 0)))
     assert response.partitions[0].error is ErrorCode.KAFKA_STORAGE_ERROR

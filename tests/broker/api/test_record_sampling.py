@@ -7,6 +7,7 @@ from ottla.broker.api import batch_validator
 from ottla.broker.api.batch_validator import FIRST_BATCHES, SAMPLE_INTERVAL, BatchSource, BatchValidator, RecordSampler
 from ottla.broker.errors import ApiError
 from ottla.log.batch.records import RecordBatch
+from ottla.log.compiled import IS_COMPILED
 from ottla.protocol.error_codes import ErrorCode
 
 from ...compatibility.differential.batches import GZIP, Batch, Record
@@ -55,7 +56,7 @@ async def replica(monkeypatch):
 def past_its_first_batches(validator, replica, *client):
     source = BatchSource(*client)
     for _ in range(FIRST_BATCHES):
-        assert validator.admit(replica, memoryview(GOOD), source).buffer == GOOD
+        assert validator.admit(replica, memoryview(GOOD), source, NOW_MS).buffer == GOOD
     return source
 
 
@@ -64,17 +65,18 @@ def test_a_client_that_was_wrong_is_validated_on_all_its_connections(replica):
     faulty, again, other = (past_its_first_batches(validator, replica, "h", name) for name in ("old", "old", "new"))
     unset = memoryview(Batch([Record(NOW_MS)] * 2, header={"max_timestamp": -1}).encode())
     with capture_logs() as logs:
-        assert validator.admit(replica, unset, faulty).buffer == GOOD
-        assert isinstance(validator.admit(replica, memoryview(EQUAL_OFFSETS), again), ApiError)
+        assert validator.admit(replica, unset, faulty, NOW_MS).buffer == GOOD
+        assert isinstance(validator.admit(replica, memoryview(EQUAL_OFFSETS), again, NOW_MS), ApiError)
     assert [(each["event"], each["client"]) for each in logs] == [("produce.invalid_batch", "old")]
-    assert validator.admit(replica, memoryview(GOOD), other).buffer == GOOD
-    assert validator.counts == {"valid": 3 * FIRST_BATCHES, "corrected": 1, "refused": 1, "skipped": 1}
+    assert validator.admit(replica, memoryview(GOOD), other, NOW_MS).buffer == GOOD
+    valid, skipped = (1, 0) if IS_COMPILED else (0, 1)  # compiled, every uncompressed batch is validated
+    assert validator.counts == {"valid": 3 * FIRST_BATCHES + valid, "corrected": 1, "refused": 1, "skipped": skipped}
 
 
 def test_no_batch_is_stored_that_followers_could_not_fetch(replica):
     validator = BatchValidator(None, None, HandClock(), batch_bytes_max=1000)
     replica.log.config = type(replica.log.config)(compression_type="uncompressed")
     refused = validator.admit(
-        replica, memoryview(Batch([Record(NOW_MS, value=bytes(1000))], GZIP).encode()), BatchSource()
+        replica, memoryview(Batch([Record(NOW_MS, value=bytes(1000))], GZIP).encode()), BatchSource(), NOW_MS
     )
     assert refused.error is ErrorCode.MESSAGE_TOO_LARGE

@@ -1,26 +1,27 @@
 """The cost of a small batch, in calls of Python functions: from a request with many partitions to its response."""
 
 import asyncio
+import struct
 from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
 from ottla.broker.api.batch_validator import BatchSource, BatchValidator
-from ottla.broker.api.produce import PendingProduce
+from ottla.broker.api.produce import DelayedProduce
 from ottla.broker.kafka.apis.produce import decode_produce, encode_produce
-from ottla.broker.kafka.codec.frames import read_header
+from ottla.broker.kafka.codec.frames import RequestHeader, read_header
 from ottla.broker.kafka.versions import ApiKey
 from ottla.log.directory.manager import LOGS_PER_CALL, LogManager
 from ottla.log.model import TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.primitives import NO_TAGS, Malformed
-from ottla.protocol.produce import ProducePartition, ProduceRequest, ProduceResult
-from ottla.wire.deadlines import Deadlines
+from ottla.protocol.produce import ProduceRequest, ProduceResult
 from tests.calls import counted_calls
 from tests.simulation.crashing_storage import SeededRandomSource
 
 from ..kafka.kio_bytes import frame_of, inner, request_class
+from ..producing import context_of
 from ..small_quorum import TOPIC, A, OneBroker, SmallQuorum, a_batch
 
 PARTITIONS = 40
@@ -39,12 +40,12 @@ def produce_to_all(broker, sequence):
     """Send an idempotent batch to each partition, and return the calls."""
     validator = BatchValidator(broker.manager.run_blocking, None, broker.clock, validates_all=True)
     batch = a_batch(producer=(7, 0, sequence))
-    targets = tuple(ProducePartition(TOPIC, partition, len(batch)) for partition in range(PARTITIONS))
-    pending = PendingProduce(broker.manager, validator, ProduceRequest(-1, 1000, targets), BatchSource())
+    pending = DelayedProduce(context_of(broker, validator), ProduceRequest(-1, 1000, ()), BatchSource())
     responses = []
     with counted_calls() as calls:
-        pending.append([memoryview(batch)] * PARTITIONS)
-        pending.when_done(responses.append, Deadlines())
+        for partition in range(PARTITIONS):
+            pending.append(TOPIC, partition, batch)
+        pending.when_done(responses.append)
     assert [(each.error, each.base_offset) for each in responses[0].partitions] == [(0, sequence)] * PARTITIONS
     return calls
 
@@ -62,7 +63,8 @@ def test_small_batches_are_decoded_without_a_call_for_each(version):
     frame = request_with(version, [bytes(70), bytes(300)] * 100)
     at = read_header(frame).body_at
     with counted_calls() as calls:
-        assert len(decode_produce(frame, at, version).partitions) == 200
+        *_, [(_, partitions)] = decode_produce(frame, at, version)
+    assert len(partitions) == 200
     assert calls.total() < 50
 
 
@@ -71,7 +73,7 @@ def test_every_size_of_a_length_is_decoded_and_every_truncation_is_malformed(ver
     batches = [None, b"", *(b"\x01" * size for size in (1, 126, 127, 128, 16_382, 16_383, 16_384, 3))]
     frame = request_with(version, batches)
     at = read_header(frame).body_at
-    assert decode_produce(frame, at, version).partitions == [("t", *each) for each in enumerate(batches)]
+    assert decode_produce(frame, at, version)[-1] == [("t", list(enumerate(batches)))]
     for end in (*range(at, at + 500), *range(len(frame) - 30, len(frame))):
         with pytest.raises(Malformed):
             decode_produce(frame[:end], at, version)
@@ -80,24 +82,32 @@ def test_every_size_of_a_length_is_decoded_and_every_truncation_is_malformed(ver
 def test_the_tags_of_a_partition_are_skipped():
     frame = bytes(request_with(12, [b"first", b"second"])).replace(b"first\x00", b"first\x01\x07\x02ab")
     view = memoryview(frame)
-    assert decode_produce(view, read_header(view).body_at, 12).partitions == [("t", 0, b"first"), ("t", 1, b"second")]
+    assert decode_produce(view, read_header(view).body_at, 12)[-1] == [("t", [(0, b"first"), (1, b"second")])]
+
+
+def test_the_entries_of_a_topic_that_is_named_twice_are_joined():
+    entries = [struct.pack(">hciiic", 1, name, 1, index, 1, b"x") for index, name in enumerate((b"a", b"b", b"a"))]
+    body = struct.pack(">hhii", -1, 1, 0, len(entries)) + b"".join(entries)
+    assert decode_produce(body, 0, 8)[-1] == [("a", [(0, b"x"), (2, b"x")]), ("b", [(1, b"x")])]
 
 
 def test_a_successful_result_is_encoded_in_one_call():
-    results = [("t", ProduceResult(TOPIC, partition, ErrorCode.NONE, 5, 0)) for partition in range(200)]
+    results = tuple(ProduceResult(TOPIC, partition, ErrorCode.NONE, 5, 0) for partition in range(200))
     with counted_calls() as calls:
-        encode_produce(results, 12, NO_TAGS)
+        encode_produce(RequestHeader(ApiKey.PRODUCE, 12, 1, "", 0), [("t", 200)], results, NO_TAGS, 0)
     assert calls.total() < 220
 
 
+@pytest.mark.interpreted
 async def test_a_leader_parses_a_batch_once(broker):
     for sequence in range(3):
         calls = produce_to_all(broker, sequence)
-    assert calls["RecordBatch.parse_header"] == PARTITIONS
+    assert calls["RecordBatch.__init__"] == PARTITIONS
     assert not calls["ProducerStateManager.expire"]
     assert calls.total() <= 68 * PARTITIONS  # 14 of them are in the simulated disk and clock
 
 
+@pytest.mark.interpreted
 async def test_a_follower_appends_a_run_of_batches_with_few_calls_for_each(broker):
     for sequence in range(22):
         produce_to_all(broker, sequence)
@@ -110,7 +120,7 @@ async def test_a_follower_appends_a_run_of_batches_with_few_calls_for_each(broke
         follower.append_as_follower(data)
     assert follower.read(0, 1 << 20, 22) == leader.read(0, 1 << 20, 22)
     assert calls["Segment.append"] == 1
-    assert calls.total() <= 8 * 20
+    assert calls.total() <= 7 * 20 + 27  # for each batch, and for the run, half of those in the simulated disk
 
 
 @pytest.mark.parametrize("offsets", [(2,), (1, 3)])
@@ -128,9 +138,10 @@ async def test_a_follower_notes_a_gap_before_or_inside_a_run(broker, offsets):
 @pytest.mark.parametrize("data", [a_batch() * 2, a_batch()[:-1], a_batch()[:30]], ids=["two", "cut", "no header"])
 async def test_only_exactly_one_batch_is_passed_on_parsed(broker, data):
     validator = BatchValidator(broker.manager.run_blocking, None, broker.clock)
-    assert validator.admit(broker.replica(), memoryview(data), BatchSource()).error is ErrorCode.INVALID_RECORD
+    assert validator.admit(broker.replica(), memoryview(data), BatchSource(), 0).error is ErrorCode.INVALID_RECORD
 
 
+@pytest.mark.interpreted
 async def test_logs_share_the_calls_in_the_executor_and_idle_ones_are_not_synced(broker):
     async def inline(work):
         handed_over.append(work)

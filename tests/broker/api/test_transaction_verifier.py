@@ -5,10 +5,11 @@ from collections.abc import Iterable
 
 import pytest
 
-from ottla.broker.api.batch_validator import TransactionVerifier
+from ottla.broker.api.transaction_verifier import TransactionVerifier
 from ottla.broker.errors import ApiError
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.markers import Marker
+from ottla.log.batch.records import RecordBatch
 from ottla.log.model import ProducerEpoch, ProducerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.produce import ACKS_ALL, ProduceRequest
@@ -54,7 +55,7 @@ class Leader:
                 refused = reason
             done.set_result(refused)
 
-        self._validator.admit(ProduceRequest(ACKS_ALL, 1000, (), "id", begins), replica, batch, then)
+        self._validator.admit(ProduceRequest(ACKS_ALL, 1000, (), "id", begins), replica, RecordBatch.parse(batch), then)
         return done
 
     def end(self, epoch: int, partitions: Iterable[int], *, raises_epoch: bool = True) -> None:

@@ -66,7 +66,9 @@ async def shard(here: Coordinating):
 
 def submit(shard, offset: int, metadata: str = "", **more) -> asyncio.Future:
     request = OffsetCommitRequest(GROUP, None, "", (CommitPartition("t", 0, offset, None, metadata),), **more)
-    return shard.submit(request, lambda waiter: shard.state.commit(request, waiter, 0.0, 0))
+    future = asyncio.get_running_loop().create_future()
+    shard.submit(request, lambda waiter: shard.state.commit(request, waiter, 0.0, 0), future)
+    return future
 
 
 def batches(here: Coordinating) -> list[RecordBatch]:
@@ -86,6 +88,7 @@ async def committed_offset(here: Coordinating) -> int:
     return (await reading).partitions[0].offset
 
 
+@pytest.mark.interpreted
 async def test_the_decisions_of_one_turn_share_an_append_and_a_timeout(here: Coordinating, shard) -> None:
     with counted_calls() as calls:
         futures = [submit(shard, offset) for offset in range(100)]
@@ -160,6 +163,7 @@ async def test_transactional_batches_and_markers_keep_their_order(here: Coordina
     assert await committed_offset(here) == 4
 
 
+@pytest.mark.interpreted
 async def test_a_failed_flush_is_forgotten_and_a_full_disk_costs_one_load(
     here: Coordinating, shard, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -99,6 +99,7 @@ async def test_a_new_coordinator_finishes_what_the_last_one_began(here: Sharing)
     await after.coordinator.stop()
 
 
+@pytest.mark.interpreted
 async def test_progress_is_not_stored_before_the_decision_is_committed(here: Sharing) -> None:
     """Otherwise a lost decision would leave its state epoch to another one."""
     shard = here.coordinator.shard_of("workers")

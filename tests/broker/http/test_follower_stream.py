@@ -119,12 +119,12 @@ async def test_an_expired_wait_gets_an_empty_response(world):
 async def test_a_follower_that_supports_compact_responses_gets_them(world):
     world.append()
     world.stream.on_message(encode_frame(1, ReplicaFetchRequest(60_000, BUDGET, (name(0),), short=True)))
-    [(number, epoch, size, high_watermark, _)], [data] = decode_compact_response(await world.stream.sent.get())
-    assert (number, epoch, size, high_watermark) == (0, 0, len(data), 0)
+    [(number, epoch, data, high_watermark, _)] = decode_compact_response(await world.stream.sent.get())
+    assert (number, epoch, bool(data), high_watermark) == (0, 0, True, 0)
     world.stream.on_message(encode_compact_request([(0, 1)]))
     assert world.stream.sent.empty(), "it waits as long as the last long question said"
     world.append(b"two")
-    _, [data] = decode_compact_response(await world.stream.sent.get())
+    [(_, _, data, _, _)] = decode_compact_response(await world.stream.sent.get())
     assert b"two" in bytes(data)
 
 
@@ -142,6 +142,7 @@ async def test_any_other_message_gets_an_error_and_ends_the_session(world):
     assert world.stream.sent.empty()
 
 
+@pytest.mark.interpreted
 async def test_a_bug_of_ours_ends_the_stream_and_hangs_nobody(world, monkeypatch):
     def bug(budget: int):
         raise RuntimeError("a bug")

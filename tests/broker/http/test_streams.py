@@ -43,6 +43,9 @@ class FakeProduce:
     def __init__(self, gate: asyncio.Future) -> None:
         self.gate = gate
 
+    def when_done(self, on_done) -> None:
+        self.gate.add_done_callback(lambda gate: gate.cancelled() or on_done(gate.result()[0]))
+
     def forget(self) -> None:
         self.gate.cancel()
 
@@ -65,14 +68,11 @@ class FakeApi:
     def fetch(self, request, sessions, authorize):
         return self._begun(request)
 
-    def begin_produce(self, request, batches, source):
+    def begin_produce(self, request, batches, source, by_node):
         if request.acks == 0:
             self.begun.put_nowait(request)
-            return SimpleNamespace(deferred=0, failed=False)
+            return SimpleNamespace(deferred=0, refusals=0)
         return FakeProduce(self._begun(request))
-
-    def when_produced(self, pending, on_done):
-        pending.gate.add_done_callback(lambda gate: gate.cancelled() or on_done(gate.result()[0]))
 
     def _begun(self, request):
         gate = asyncio.get_running_loop().create_future()

@@ -12,7 +12,7 @@ from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.security.quotas import QuotaManager
 from ottla.log.model import BrokerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.raft.metadata.image import KAFKA
+from ottla.raft.metadata.image import KAFKA, NO_SECURITY
 
 TOPIC_ID = TopicId("T" * 21 + "A")
 
@@ -41,6 +41,7 @@ class FakeView:
             brokers={number: SimpleNamespace(rack=None, listeners=()) for number in self._addresses},
             group_configs={},
             broker_configs={},
+            security=NO_SECURITY,
             topic_by_id=lambda topic_id: topic if topic_id == TOPIC_ID else None,
         )
 

@@ -2,6 +2,7 @@
 
 import contextlib
 import random
+from collections import Counter
 from dataclasses import fields, is_dataclass
 from datetime import UTC, datetime, timedelta
 from functools import cache
@@ -33,7 +34,7 @@ from ottla.protocol.produce import ProduceResult
 
 from ...examples import examples
 from .examples import example
-from .kio_bytes import body_of, every_version, read_response, request_class
+from .kio_bytes import body_of, every_version, read_response, request_class, split_header
 
 KNOWN = sorted({int(code) for code in KioError} & {int(code) for code in ErrorCode})
 ERRORS = st.sampled_from([ErrorCode(code) for code in KNOWN])
@@ -79,11 +80,7 @@ def test_produce_requests_are_read_as_kio_writes_them(version: int, data: st.Dat
         ),
     )
     found = decode_produce(memoryview(b"head" + body_of(entity)), 4, version)
-    assert (found.transactional_id, found.acks, found.timeout_ms) == (transactional_id, acks, timeout_ms)
-    expected = [(name, index, records) for name, of_topic in topics for index, records in of_topic]
-    assert [
-        (p.topic, p.partition, None if p.records is None else bytes(p.records)) for p in found.partitions
-    ] == expected
+    assert found == (transactional_id, acks, timeout_ms, [topic for topic in topics if topic[1]])
 
 
 @pytest.mark.parametrize("version", versions(ApiKey.PRODUCE))
@@ -95,7 +92,9 @@ def test_produce_responses_are_written_as_kio_reads_them(version: int, data: st.
             st.builds(
                 lambda name, partition, error, base, start, time, text, leader: (
                     name,
-                    ProduceResult(TopicId("t"), partition, error, base, start, text, leader, LeaderEpoch(3), time),
+                    ProduceResult(
+                        TopicId("t"), partition, error, base, start, text if error else "", leader, LeaderEpoch(3), time
+                    ),
                 ),
                 st.sampled_from(["a", "b", "ü"]),
                 st.integers(0, 9),
@@ -109,14 +108,22 @@ def test_produce_responses_are_written_as_kio_reads_them(version: int, data: st.
             max_size=5,
         )
     )
-    found = read_response(ApiKey.PRODUCE, version, encode_produce(results, version, NO_TAGS))
+    results.sort(key=lambda each: each[0])  # ``decode_produce`` joins the entries of a topic
+    header, sizes = RequestHeader(ApiKey.PRODUCE, version, 7, "", 0), [*Counter(name for name, _ in results).items()]
+    encoded = encode_produce(header, sizes, tuple(result for _, result in results), NO_TAGS, 0)
+    correlation_id, body = split_header(ApiKey.PRODUCE, version, encoded)
+    assert correlation_id == 7
+    found = read_response(ApiKey.PRODUCE, version, body)
+    known = {ErrorCode.UNKNOWN_TOPIC_ID: ErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
+    if version < 11:
+        known[ErrorCode.TRANSACTION_ABORTABLE] = ErrorCode.INVALID_TXN_STATE
     by_name: dict[str, list[ProduceResult]] = {}
     for name, result in results:
         by_name.setdefault(name, []).append(result)
     assert [topic.name for topic in found.responses] == list(by_name)
     for topic in found.responses:
         for read, result in zip(topic.partition_responses, by_name[topic.name], strict=True):
-            assert (read.index, read.error_code) == (result.partition, result.error)
+            assert (read.index, read.error_code) == (result.partition, known.get(result.error, result.error))
             assert read.base_offset == (-1 if result.base_offset is None else result.base_offset)
             time_ms = None if read.log_append_time is None else round(read.log_append_time.timestamp() * 1000)
             assert time_ms == result.log_append_time_ms
@@ -187,7 +194,7 @@ def test_fetch_responses_are_written_as_kio_reads_them(version: int, data: st.Da
                 OFFSETS,
                 st.none() | st.builds(DivergingEpoch, st.just(LeaderEpoch(2)), st.just(Offset(7))),
                 st.none() | st.integers(1, 9).map(BrokerId),
-                st.binary(max_size=200),
+                st.binary(max_size=200) | st.sampled_from([4096, 4097]).map(bytes),
             ),
             max_size=6,
         )
@@ -207,7 +214,8 @@ def test_fetch_responses_are_written_as_kio_reads_them(version: int, data: st.Da
         listed.setdefault(entry.topic, []).append(entry)
     records, errors, _ = encode_results(dict(zip(entries, zip(results, parts, strict=True), strict=True)), version)
     written = encode_fetch(RequestHeader(ApiKey.FETCH, version, 1, "", 0), 9, listed, records, errors)
-    assert all(any(piece is part for piece in written) for part in parts if part), "records are never copied"
+    for part in filter(None, parts):
+        assert any(piece is part for piece in written) == (len(part) > 4096), "only small records are copied"
     found = read_response(ApiKey.FETCH, version, b"".join(written)[4 + flexible :])
     assert getattr(found, "session_id", 9) == 9
     read = [

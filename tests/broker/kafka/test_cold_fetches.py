@@ -13,8 +13,11 @@ from .test_fetch_sessions import WAIT, Consumer, Node, by_partition, request
 async def cold_node(partitions=2, size=100):
     """Return a node with one batch in each partition, and a later one. Its disk does not respond yet."""
     node = await Node().start(partitions)
-    for partition in [*range(partitions)] * 2:
-        node.append(partition, size)
+    for _ in range(2):
+        for replica in node.broker.manager.replicas.values():
+            replica.log.recent.clear()  # only the later batch stays in memory
+        for partition in range(partitions):
+            node.append(partition, size)
     node.broker.storage.evict()
     node.broker.disk.free.clear()
     return node
@@ -87,13 +90,13 @@ async def test_loads_are_bounded_and_every_partition_gets_its_turn(monkeypatch):
     assert all(sum(sizes(response).values()) for response in responses)
 
 
-async def test_a_read_at_the_tail_costs_one_call_of_the_loader_and_none_of_the_file():
+async def test_a_read_at_the_tail_calls_neither_the_loader_nor_the_file():
     node = await cold_node(partitions=1)
     consumer = Consumer(node)
     with counted_calls() as calls:
         begun = consumer.begin(request({0: 2}, max_wait=WAIT))
         node.append(0)
-        await begun.poll.wait()
-    assert sizes(consumer.decode(begun.response()))[0] > 0
+        await begun
+    assert sizes(consumer.decode(begun.result()))[0] > 0
     names = "PageLoader.attempt", "PageLoader.on_miss", "CrashingFile.read", "CrashingFile.is_cached"
-    assert [calls[name] for name in names] == [1, 0, 0, 0]
+    assert [calls[name] for name in names] == [0, 0, 0, 0]

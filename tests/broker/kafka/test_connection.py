@@ -3,7 +3,7 @@
 import asyncio
 import random
 import struct
-from collections.abc import Awaitable
+import weakref
 from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
@@ -18,11 +18,12 @@ from ottla.broker.kafka.request_context import (
     CloseConnection,
     ConnectionLimits,
     KafkaClient,
-    Postponed,
+    Respond,
     ResponseBuffers,
 )
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.metrics.request_metrics import RequestMetrics
+from ottla.broker.metrics.request_timing import current_timing
 from ottla.broker.resources.idle_timer import PROGRESS_MIN
 from ottla.broker.resources.memory_budget import MemoryBudget
 
@@ -83,7 +84,6 @@ class FakeServer:
         self.on_done: dict[int, Any] = {}
         self.forgotten: list[int] = []
         self.on_append = lambda: None
-        self.inflight = 0
         self.memory = MemoryBudget(1 << 20)
         self.has_room: asyncio.Event | None = None
         self.stays = True
@@ -99,34 +99,38 @@ class FakeServer:
         self.responses[header.correlation_id] = future
         return future
 
-    def begin_fast_produce(self, caller: KafkaClient, header: RequestHeader, frame: memoryview, on_done: Any) -> Any:
-        """A request that ends with "u" takes the fast path. With "U", its response is known at once."""
-        if frame[-1:] not in (b"u", b"U"):
-            return None
-        self.on_append()
-        number = header.correlation_id
-        self.begun.append(number)
-        self.on_done[number] = partial(on_done, (struct.pack(">i", number),))
-        if frame[-1:] == b"U":
-            self.on_done.pop(number)()
-        return SimpleNamespace(forget=partial(self.forgotten.append, number))
+    @property
+    def data_path(self) -> "FakeServer":
+        return self
 
-    def begin_fast_fetch(self, caller: KafkaClient, header: RequestHeader, frame: memoryview):
-        fetch = SimpleNamespace(poll=None, response=lambda: (struct.pack(">i", header.correlation_id),))
-        return fetch if frame[-1:] == b"u" else None
+    @property
+    def inflight(self) -> int:
+        return self.memory.used
 
-    def begin_produce(
-        self, caller: KafkaClient, header: RequestHeader, frame: memoryview
-    ) -> Awaitable[ResponseBuffers] | None:
-        self.on_append()
-        if frame[-1:] == b"!":
-            self.begun.append(header.correlation_id)
+    def begin(self, caller: KafkaClient, header: RequestHeader, frame: bytes, respond: Respond, timing: Any) -> Any:
+        """The last byte of a Produce says how it ends. Other requests need a task, except a Fetch with "u".
+
+        "u": by ``on_done``. "U": at once. "!": without a response. "x": with an error. Otherwise by ``responses``, and
+        with "?" it is postponed until then.
+        """
+        number, kind = header.correlation_id, bytes(frame[-1:])
+        if header.key is ApiKey.PRODUCE:
+            self.on_append()
+        elif kind == b"u":
+            kind = b"U"
+        else:
             return None
-        if frame[-1:] == b"x":
+        if kind == b"x":
             raise CloseConnection("as asked")
-        if frame[-1:] == b"?":
-            raise Postponed(self.handle(caller, header, frame))
-        return self.future(header)
+        if kind not in b"uU!":
+            future = self.future(header)
+            future.add_done_callback(lambda _: future.cancelled() or respond(future.result()))
+            return SimpleNamespace(forget=future.cancel, postponed=future if kind == b"?" else None)
+        self.begun.append(number)
+        self.on_done[number] = partial(respond, None if kind == b"!" else (struct.pack(">i", number),))
+        if kind != b"u":
+            self.on_done.pop(number)()
+        return SimpleNamespace(forget=partial(self.forgotten.append, number), postponed=None)
 
     async def handle(self, caller: KafkaClient, header: RequestHeader, frame: memoryview) -> ResponseBuffers:
         return await self.future(header)
@@ -136,16 +140,12 @@ class FakeServer:
 
     def closed(self, connection: KafkaConnection) -> None: ...
 
-    def request_received(self, size: int) -> bool:
-        self.inflight += size
+    def disk_has_capacity(self) -> bool:
         return self.has_room is None
 
     async def wait_for_capacity(self) -> None:
         assert self.has_room is not None
         await self.has_room.wait()
-
-    def request_completed(self, size: int) -> None:
-        self.inflight -= size
 
     def count_unsent(self, change: int) -> None:
         self.unsent_bytes += change
@@ -155,8 +155,8 @@ class FakeServer:
 
 
 class Story:
-    def __init__(self, limits: ConnectionLimits = LIMITS) -> None:
-        self.server = FakeServer()
+    def __init__(self, limits: ConnectionLimits = LIMITS, server: FakeServer | None = None) -> None:
+        self.server = server or FakeServer()
         self.transport = FakeTransport()
         self.connection = KafkaConnection(self.server, limits, bytearray(1 << 16))
         self.connection.connection_made(self.transport)
@@ -330,7 +330,7 @@ async def test_no_produce_overtakes_one_that_waits_for_its_partition() -> None:
     for number, tail in ((1, b""), (2, b"?"), (3, b"")):
         story.send(ApiKey.PRODUCE, number, tail)
     await settle()
-    assert story.server.begun == [1]
+    assert story.server.begun == [1, 2]
     await story.handle(1)
     assert story.server.begun == [1, 2]
     story.send(ApiKey.PRODUCE, 4)
@@ -409,7 +409,9 @@ async def test_a_large_request_waits_for_its_memory_and_is_then_read() -> None:
     await settle()
     assert (story.transport.reading, story.server.memory.used) == (True, len(frame) - 4)
     story.receive(frame[100:])
-    assert (story.server.begun, story.server.memory.used, story.transport.aborted) == ([1], 0, False)
+    assert (story.server.begun, story.server.memory.used, story.transport.aborted) == ([1], len(frame) - 4, False)
+    await story.handle(1)
+    assert story.server.memory.used == 0
 
 
 @pytest.mark.parametrize("waits", [False, True])
@@ -519,7 +521,7 @@ async def test_a_partial_request_is_dropped_when_the_server_drains() -> None:
     assert (story.server.partial, story.server.begun, story.transport.aborted) == (0, [], False)
 
 
-async def test_fast_path_requests_are_handled_in_order_without_a_task() -> None:
+async def test_produces_and_fetches_are_handled_in_order_without_a_task() -> None:
     story, tasks = Story(), asyncio.all_tasks()
     story.send(ApiKey.FETCH, 1, b"u")
     story.send(ApiKey.PRODUCE, 2, b"U")
@@ -533,7 +535,7 @@ async def test_fast_path_requests_are_handled_in_order_without_a_task() -> None:
     assert (story.server.inflight, story.connection.busy, asyncio.all_tasks()) == (0, False, tasks)
 
 
-async def test_no_fast_path_request_overtakes_another_request() -> None:
+async def test_no_taskless_request_overtakes_another_request() -> None:
     story = Story()
     for key, number in ((ApiKey.PRODUCE, 1), (ApiKey.FETCH, 2), (ApiKey.PRODUCE, 3)):
         story.send(key, number, b"u")
@@ -542,25 +544,25 @@ async def test_no_fast_path_request_overtakes_another_request() -> None:
     story.server.on_done[1]()
     assert story.server.begun == [1], "nothing is appended while a replica reports a commit"
     await settle()
-    await story.handle(2)
-    await story.handle(3)
+    story.server.on_done[3]()
     assert story.answered == [1, 2, 3]
 
 
-async def test_fast_path_produces_in_flight_are_limited() -> None:
+async def test_taskless_produces_in_flight_are_limited() -> None:
     story = Story()
     story.receive(b"".join(on_the_wire(struct.pack(">hhih", ApiKey.PRODUCE, 8, n, 0) + b"u") for n in range(5)))
     assert (story.server.begun, story.transport.reading) == ([0, 1, 2, 3], False)
     for number in range(4):
         story.server.on_done[number]()
     assert story.transport.reading
+    assert story.server.begun == [0, 1, 2, 3], "nothing is begun inside a callback"
     await settle()
-    await story.handle(4)
+    story.server.on_done[4]()
     assert story.answered == [0, 1, 2, 3, 4]
 
 
 @pytest.mark.parametrize(("key", "tail"), [(ApiKey.FETCH, b"u"), (ApiKey.PRODUCE, b"U")])
-async def test_a_client_that_does_not_read_gets_no_next_fast_path_response(key: ApiKey, tail: bytes) -> None:
+async def test_a_client_that_does_not_read_gets_no_next_taskless_response(key: ApiKey, tail: bytes) -> None:
     story = Story()
     story.connection.pause_writing()
     story.send(key, 1, tail)
@@ -570,12 +572,10 @@ async def test_a_client_that_does_not_read_gets_no_next_fast_path_response(key: 
     assert (story.answered, story.server.unsent_bytes) == ([1], 4)
     story.connection.resume_writing()
     await settle()
-    if key is ApiKey.FETCH:
-        await story.handle(2)
     assert (story.answered, story.server.unsent_bytes, story.connection.busy) == ([1, 2], 0, False)
 
 
-async def test_a_lost_connection_forgets_its_fast_path_produces() -> None:
+async def test_a_lost_connection_forgets_its_taskless_produces() -> None:
     story = Story()
     story.send(ApiKey.PRODUCE, 1, b"u")
     story.send(ApiKey.PRODUCE, 2, b"u")
@@ -583,7 +583,7 @@ async def test_a_lost_connection_forgets_its_fast_path_produces() -> None:
     assert (story.server.forgotten, story.server.inflight) == ([1, 2], 0)
 
 
-async def test_a_draining_connection_ends_once_after_its_last_fast_path_response() -> None:
+async def test_a_draining_connection_ends_once_after_its_last_taskless_response() -> None:
     story = Story()
     story.send(ApiKey.PRODUCE, 1, b"u")
     story.connection.finish()
@@ -594,7 +594,7 @@ async def test_a_draining_connection_ends_once_after_its_last_fast_path_response
     story.connection.resume_writing()
     await settle()
     assert story.transport.ended
-    story.connection._advance()  # the transport refuses a second end
+    story.connection._resume()  # the transport refuses a second end
 
 
 async def test_a_failed_write_ends_the_connection_and_spares_the_replica(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -605,11 +605,39 @@ async def test_a_failed_write_ends_the_connection_and_spares_the_replica(monkeyp
     assert story.transport.aborted
 
 
+async def test_all_kinds_of_produce_share_the_pipeline() -> None:
+    story, tasks = Story(), asyncio.all_tasks()
+    for number, tail in enumerate((b"u", b"!", b"U", b"u")):
+        story.send(ApiKey.PRODUCE, number, tail)
+    assert (story.server.begun, story.answered) == ([0, 1, 2, 3], [])
+    for number in (3, 0):
+        story.server.on_done[number]()
+    assert (story.answered, story.server.inflight, asyncio.all_tasks()) == ([0, 2, 3], 0, tasks)
+
+
+async def test_only_requests_with_acks_0_are_begun_after_a_disconnect() -> None:
+    story = Story()
+    story.send(ApiKey.HEARTBEAT, 0)
+    for number, (acks, tail) in enumerate([(0, b"!"), (1, b"U"), (0, b"x"), (0, b"!")], 1):
+        story.send(ApiKey.PRODUCE, number, struct.pack(">hhi", -1, acks, 0) + tail)
+    story.connection.connection_lost(None)
+    await settle()
+    assert (story.server.begun, story.answered, story.server.inflight) == ([1, 4], [], 0)
+
+
+async def test_a_fetch_is_read_while_the_disk_is_behind() -> None:
+    story = Story()
+    story.server.has_room = asyncio.Event()
+    story.send(ApiKey.FETCH, 1, b"u")
+    assert (story.answered, story.transport.reading) == ([1], True)
+
+
 async def random_story(rng: random.Random) -> tuple[Story, list[int]]:
     """Send requests of all kinds, and answer them in any order. Returns the numbers of those that want a response."""
     story, wanted = Story(), []
     server, connection = story.server, story.connection
-    kinds = [(ApiKey.PRODUCE, tail) for tail in (b"u", b"u", b"u", b"U", b"", b"!")] + [(ApiKey.FETCH, b"u")]
+    kinds = [(ApiKey.PRODUCE, tail) for tail in (b"u", b"u", b"u", b"U", b"", b"!", b"?")]
+    kinds += [(ApiKey.FETCH, b"u"), (ApiKey.HEARTBEAT, b"")]
 
     def answer_one() -> None:
         if waiting := [*server.on_done, *server.responses]:
@@ -642,3 +670,64 @@ async def test_each_request_gets_its_response_even_if_an_append_commits_an_earli
         assert (story.answered, story.transport.aborted, story.server.inflight) == (wanted, False, 0), seed
         assert story.server.begun == sorted(story.server.begun), seed
         story.connection.connection_lost(None)
+
+
+async def test_a_produce_is_appended_although_an_invalid_request_arrives_with_it() -> None:
+    story = Story()
+    story.receive(b"".join(on_the_wire(struct.pack(">hhih", key, 8, 1, 0) + b"!") for key in (ApiKey.PRODUCE, 4711)))
+    assert (story.server.begun, story.transport.aborted) == ([1], True)
+
+
+async def test_the_client_does_not_keep_its_last_produce() -> None:
+    """A DelayedProduce refers to its client and its replicas, so that would be a reference cycle."""
+    story, alive = Story(), weakref.WeakSet()
+
+    class Subject: ...
+
+    def name_subject() -> None:
+        story.connection.caller.subject = subject = Subject()
+        alive.add(subject)
+
+    story.server.on_append = name_subject
+    story.send(ApiKey.PRODUCE, 1, b"U")
+    assert (story.answered, len(alive)) == ([1], 0)
+
+
+async def test_tasks_that_a_handler_has_started_do_not_keep_its_request() -> None:
+    """They inherit its timing in their context, and may live long after the memory was given back."""
+    story, inherited = Story(), []
+
+    async def handle(*_: Any) -> ResponseBuffers:
+        inherited.append(current_timing())
+        return (struct.pack(">i", 1),)
+
+    story.server.handle = handle
+    story.send(ApiKey.HEARTBEAT, 1, bytes(1000))
+    await settle()
+    assert (story.answered, len(inherited[0].frame)) == ([1], 0)
+
+
+async def test_a_handler_whose_wait_is_cancelled_does_not_stall_the_connection() -> None:
+    story = Story()
+    story.send(ApiKey.HEARTBEAT, 1)
+    await settle()
+    story.server.responses[1].cancel()
+    await settle()
+    assert (story.transport.aborted, story.server.inflight) == (True, 0)
+
+
+async def test_a_forgotten_request_does_not_keep_its_subject() -> None:
+    """A fetch session refers to the request that waits, so that would be a reference cycle."""
+    story, alive = Story(), weakref.WeakSet()
+
+    class Session: ...
+
+    def name_subject() -> None:
+        story.connection.caller.subject = session = Session()
+        alive.add(session)
+
+    story.server.on_append = name_subject
+    story.send(ApiKey.PRODUCE, 1, b"u")  # the server keeps its callback, and with it the request
+    assert len(alive) == 1
+    story.connection.connection_lost(None)
+    assert (story.server.forgotten, len(alive)) == ([1], 0)

@@ -11,8 +11,8 @@ from uuid import UUID
 import pytest
 from msgspec.structs import replace
 
-from ottla.broker.kafka import server
-from ottla.broker.kafka.apis.offset_commit import begin_fast_commit
+from ottla.broker.kafka import data_path
+from ottla.broker.kafka.apis.small_commit import begin_commit
 from ottla.broker.kafka.connection import ResponseWriter
 from ottla.broker.kafka.versions import SUPPORTED_VERSIONS, ApiKey
 from ottla.broker.replication.replica import Replica
@@ -24,7 +24,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ..small_quorum import a_batch
 from .kio_bytes import frame_of, inner, on_the_wire, read_response, request_class, split_header
 from .node import Raw
-from .test_fast_path import create, produce
+from .test_data_path import create, produce
 from .test_fuzz import spoilt
 from .test_permissions import connected
 
@@ -37,11 +37,11 @@ class FastPath:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.is_on, self.handled = True, 0
-        monkeypatch.setattr(server, "fast_commit_handler", lambda: self._begin)
+        monkeypatch.setattr(data_path, "begin_commit", self._begin)
 
     def _begin(self, view: Any, *arguments: Any) -> Any:
         self.api, self._loop = view.api, asyncio.get_running_loop()
-        pending = begin_fast_commit(view, *arguments) if self.is_on else None
+        pending = begin_commit(view, *arguments) if self.is_on else None
         self.handled += pending is not None
         return pending
 
@@ -177,6 +177,7 @@ def test_errors_are_counted_on_both_paths(raw: Raw, topics: list[Topic], path: F
     assert path.handled == 1
 
 
+@pytest.mark.interpreted
 def test_a_commit_takes_few_calls(raw: Raw, topics: list[Topic], path: FastPath) -> None:
     frame, calls = frame_of(commit(9, [(topics[0], [{}])])), Counter[str]()
 
@@ -203,6 +204,7 @@ def noting(events: list[str], name: str, method: Any) -> Any:
     return noted
 
 
+@pytest.mark.interpreted
 def test_a_request_after_a_commit_waits_for_its_response(
     raw: Raw, topics: list[Topic], path: FastPath, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -259,4 +261,4 @@ def test_the_fast_path_obeys_logins_permissions_and_quotas(tmp_path: Any, monkey
             assert anonymous.receive() is None
         with sync.connect(servers, user="admin", password="secret") as client:
             client.admin.set_quota({"request_percentage": 100}, user="both")
-        assert outcome("both") == (0, 0, audited)
+        assert outcome("both") == (0, 1, audited)

@@ -7,14 +7,16 @@ from types import SimpleNamespace
 from uuid import UUID
 
 import pytest
+from msgspec.structs import replace
 
 from ottla.broker.api import fetch as fetch_module, fetch_session
 from ottla.broker.api.fetch import LongPolls, fetch as sdk_fetch
 from ottla.broker.errors import ApiError
-from ottla.broker.kafka.apis.fetch import KafkaFetch, begin_fetch, decode_fetch
+from ottla.broker.kafka.apis import fetch as kafka_fetch
 from ottla.broker.kafka.codec.frames import read_header
 from ottla.broker.kafka.request_context import BrokerView, KafkaClient
 from ottla.broker.kafka.versions import ApiKey
+from ottla.broker.metrics.request_timing import RequestTiming
 from ottla.broker.security.quotas import QuotaManager
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.records import batches_in
@@ -23,6 +25,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchRequest
 from ottla.protocol.primitives import topic_id_bytes, topic_id_of
 from ottla.raft.metadata.commands import DeleteTopic
+from ottla.raft.metadata.image import Security
 
 from ...calls import counted_calls
 from ..small_quorum import OTHER, A, OneBroker, SmallQuorum, a_batch, consumer_reads
@@ -75,17 +78,23 @@ class Consumer:
         self.node, self.version, self.caller = node, version, KafkaClient("", "")
 
     def begin(self, frame):
-        return begin_fetch(self.node.view, self.caller, read_header(frame), frame, self.node.polls)
+        """Return a future of the response, or of the error in its place."""
+        node, outcome = self.node, asyncio.get_running_loop().create_future()
+        timing = RequestTiming(node.reads.metrics.by_request.of("kafka", "fetch"), None, 0.0)
+        header, respond = read_header(frame), outcome.set_result
+        self.poll = kafka_fetch.begin_fetch(node.view, self.caller, header, frame, node.polls, respond, timing)
+        return outcome
 
     def decode(self, parts, version=None):
         version, data = version or self.version, b"".join(map(content_bytes, parts))
         return read_response(ApiKey.FETCH, version, split_header(ApiKey.FETCH, version, data)[1])
 
     async def ask(self, positions, version=None, **more):
-        begun = self.begin(request(positions, version or self.version, **more))
-        if begun.poll is not None:
-            await begun.poll.wait()
-        return self.decode(begun.response(), version)
+        try:
+            return self.decode(await self.begin(request(positions, version or self.version, **more)), version)
+        except asyncio.CancelledError:
+            self.poll.forget()  # as a lost connection does
+            raise
 
     def close(self):
         self.node.reads.sessions.remove(self.caller.fetch_session)
@@ -202,15 +211,17 @@ async def test_the_errors_and_the_end_of_a_session_are_those_of_kafka():
     assert not node.broker.replica(TOPIC)._next_change
 
 
-async def test_a_throttled_request_continues_a_session_and_loses_nothing():
+async def test_a_throttled_request_continues_a_session_and_loses_nothing(monkeypatch):
     node = await Node().start(2)
     consumer = Consumer(node)
 
     def throttled(frame):
-        header = read_header(frame)
-        fetch = KafkaFetch(node.view, consumer.caller, header, decode_fetch(frame, header.body_at, 16), node.polls)
-        list(fetch.prepare())
-        return consumer.decode(fetch.throttled(100))
+        with monkeypatch.context() as patch:
+            patch.setattr(node.view.api.meter, "is_set", True)
+            patch.setattr(kafka_fetch, "charge", lambda *_: 100)
+            response = consumer.decode(consumer.begin(frame).result())
+        assert (response.throttle_time, response.responses) == (timedelta(milliseconds=100), ())
+        return response
 
     assert throttled(request({0: 0}, session_epoch=0)).session_id == 0
     session = (await consumer.ask({0: 0}, session_epoch=0)).session_id
@@ -285,43 +296,43 @@ async def calls_of_a_delivery(partitions, *, has_session):
         with counted_calls() as calls:
             begun = consumer.begin(frame)
             node.append(0)
-            await begun.poll.wait()
-            parts = begun.response()
+            parts = await begun
         advance(node, positions, by_partition(consumer.decode(parts)))
     assert positions[0] == 2
     return calls
 
 
 @pytest.mark.parametrize("has_session", [True, False])
+@pytest.mark.interpreted
 async def test_unchanged_partitions_cost_no_calls(has_session):
     few, many = [await calls_of_a_delivery(partitions, has_session=has_session) for partitions in (6, 120)]
     assert many.total() <= few.total() + 5, many - few
-    assert many["read"] == 2  # the new position, and the new record
+    assert many["read"] == (1 if has_session else 2)  # the new record, and the new position of a full request
 
 
+@pytest.mark.interpreted
 async def test_consumers_that_wait_at_one_offset_share_a_read_and_its_encoding():
     node = await Node().start(1)
-    consumers, responses = [Consumer(node) for _ in range(10)], []
-    for consumer in consumers:
-        begun = consumer.begin(request({0: 0}, max_wait=WAIT))
-        begun.poll.on_done = lambda begun=begun: responses.append(begun.response())
+    consumers = [Consumer(node) for _ in range(10)]
+    begun = [consumer.begin(request({0: 0}, max_wait=WAIT)) for consumer in consumers]
     node.append(0)
     with counted_calls() as calls:
         await asyncio.sleep(0)
+    responses = [each.result() for each in begun]
     assert (calls["read"], calls["_before_records"], len(responses)) == (1, 1, 10)
     assert all(by_partition(consumers[0].decode(each))[0].records for each in responses)
     assert node.broker.replica(TOPIC).traffic.bytes_out == 10 * len(a_batch())
 
 
+@pytest.mark.interpreted
 async def test_an_error_in_one_fetch_does_not_stop_the_others(monkeypatch):
     node = await Node().start(1)
-    first, second = [Consumer(node).begin(request({0: 0}, max_wait=WAIT)) for _ in range(2)]
-    first.poll._reader = SimpleNamespace(now_s=lambda: 0, sessions=node.reads.sessions)
+    broken, other = Consumer(node), Consumer(node)
+    first, second = [consumer.begin(request({0: 0}, max_wait=WAIT)) for consumer in (broken, other)]
+    broken.poll._reader = SimpleNamespace(now_s=lambda: 0, sessions=node.reads.sessions)
     node.append(0)
-    await second.poll.wait()
-    assert second.response()
-    with pytest.raises(AttributeError):
-        first.response()
+    assert by_partition(other.decode(await second))[0].records
+    assert isinstance(await first, AttributeError)
 
 
 async def test_a_session_of_the_sdk():
@@ -341,7 +352,25 @@ async def test_a_session_of_the_sdk():
     node.append(1)
     assert await waiting == (session, [(1, True)])
     assert await ask((1, 1), session_id=session, session_epoch=2) == (session, [(1, False)])
+    node.broker.manager.apply_image(replace(node.quorum.image, security=Security(mode="on")))
     refused = {TOPIC: ApiError(error := ErrorCode.TOPIC_AUTHORIZATION_FAILED, "")}
     assert await ask(session_id=session, session_epoch=3) == (session, [(0, error), (1, error)])
     assert await ask(session_id=session, session_epoch=3) == (0, [])
     assert (sessions, node.cached()) == ({}, [0, 0, 0])
+
+
+@pytest.mark.parametrize("epoch", [-(2**63), 2**64 - 1])
+async def test_the_largest_numbers_of_msgpack_get_results(epoch):
+    """Compiled, a number that does not fit its C type would raise OverflowError."""
+    node, most = await Node().start(1), 2**31 - 1
+    node.append(0)
+
+    async def result(*position):
+        asked = FetchRequest(most, 0, most, (FetchPartition(TOPIC, 0, *position, max_bytes=most),))
+        return (await sdk_fetch(node.reads, asked, node.polls))[0].partitions[0]
+
+    assert (await result(2**63 - 1)).error == ErrorCode.OFFSET_OUT_OF_RANGE
+    error = ErrorCode.FENCED_LEADER_EPOCH if epoch < 0 else ErrorCode.UNKNOWN_LEADER_EPOCH
+    assert (await result(0, epoch)).error == error
+    diverged = await result(1, None, epoch)
+    assert diverged.error or diverged.diverging

@@ -121,8 +121,8 @@ def shortening() -> RequestFrameReader:
 def test_an_oversized_produce_request_is_read_without_its_large_batches(version: int, pieces: list[int]) -> None:
     reader = shortening()
     frame, after = feed(reader, on_the_wire(oversized(version)) + on_the_wire(b"the next one"), pieces)
-    asked = decode_produce(memoryview(frame), read_header(memoryview(frame)).body_at, version)
-    found = [each.records and (omitted_size(each.records) or each.records) for each in asked.partitions]
+    *_, topics = decode_produce(memoryview(frame), read_header(memoryview(frame)).body_at, version)
+    found = [records and (omitted_size(records) or records) for _, named in topics for _, records in named]
     assert (found, after) == ([b"small", 900, None, b""] * 2, b"the next one")
     assert (reader.between_requests, reader.held_bytes) == (True, 0)
 

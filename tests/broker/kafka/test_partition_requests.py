@@ -2,12 +2,13 @@
 
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
-from ottla.broker.kafka.apis.produce import begin_produce, encode_produce
+from ottla.broker.kafka.apis.produce import KafkaProduce, encode_produce
 from ottla.broker.kafka.codec.errors import node_endpoints
-from ottla.broker.kafka.codec.frames import read_header
+from ottla.broker.kafka.codec.frames import RequestHeader, read_header
 from ottla.broker.kafka.listener import open_kafka
 from ottla.broker.kafka.request_context import AdvertisedAddress, BrokerView, KafkaClient
 from ottla.broker.kafka.versions import ApiKey
@@ -18,7 +19,7 @@ from ottla.protocol.replicas import EpochEnd, OffsetForLeaderEpochResponse
 from ottla.raft.metadata.image import KAFKA
 
 from .fake_view import TOPIC_ID, FakeView, code_of, handled, milliseconds
-from .kio_bytes import frame_of, inner, read_response, request_class
+from .kio_bytes import frame_of, inner, read_response, request_class, split_header
 
 # --- partitions -------------------------------------------------------------------------------------------------------
 
@@ -77,13 +78,12 @@ async def test_records_are_deleted_to_an_offset_or_to_the_high_watermark(offset:
 
 
 @pytest.mark.parametrize(("acks", "timeout_ms", "meant_ms"), [(-1, 500, 500), (1, 0, 0), (1, -5, 0)])
-async def test_a_produce_honours_acks_and_timeout(acks: int, timeout_ms: int, meant_ms: int) -> None:
-    seen: list[Any] = []
-
-    def begin(request: Any, batches: Any, source, **options: Any) -> Any:
-        seen.append((request, [bytes(each) for each in batches], options))
-        return SimpleNamespace(has_refused=False)
-
+@pytest.mark.interpreted
+async def test_a_produce_honours_acks_and_timeout(
+    acks: int, timeout_ms: int, meant_ms: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    begin = Mock(return_value=Mock(refusals=0))
+    monkeypatch.setattr("ottla.broker.kafka.apis.produce.DelayedProduce", begin)
     schema = request_class(ApiKey.PRODUCE, 9)
     partition = inner(schema, "topic_data", "partition_data")(index=-1, records=b"batch")
     topics = (inner(schema, "topic_data")(name="t", partition_data=(partition,)),)
@@ -91,18 +91,11 @@ async def test_a_produce_honours_acks_and_timeout(acks: int, timeout_ms: int, me
         frame_of(schema(transactional_id=None, acks=acks, timeout=milliseconds(timeout_ms), topic_data=topics))
     )
     view: Any = FakeView()
-    view.api.begin_produce = begin
-    response = begin_produce(view, KafkaClient("", ""), read_header(frame), frame)
-    assert response is not None
-    response.close()  # type: ignore[attr-defined]
-    [(request, batches, options)] = seen
-    assert (request.acks, request.timeout_ms, batches, options) == (
-        acks,
-        meant_ms,
-        [b"batch"],
-        {"may_be_forgotten": True},
-    )
-    assert (request.partitions[0].topic_id, request.partitions[0].partition) == (TOPIC_ID, -1)
+    view.api.produces, begin.return_value.context.manager.image = None, view.image
+    KafkaProduce(view, KafkaClient("", ""), read_header(frame), frame, Mock())
+    _, request, _, may_be_forgotten = begin.call_args.args
+    assert (request.acks, request.timeout_ms, may_be_forgotten) == (acks, meant_ms, True)
+    begin.return_value.append.assert_called_once_with(TOPIC_ID, -1, b"batch")
 
 
 # --- where clients are sent -------------------------------------------------------------------------------------------
@@ -128,7 +121,8 @@ def test_the_new_leader_is_named_with_its_address_where_the_client_can_reach_it(
     view: Any = FakeView(addresses={1: AdvertisedAddress("one", 1), 2: AdvertisedAddress("two", 2)})
     for leaders, reported in (([1], []), ([2, 1, 2, 3], [(2, "two", 2)]), ([3], [])):
         tags = node_endpoints(view, KafkaClient("", ""), map(BrokerId, leaders))
-        found = read_response(ApiKey.PRODUCE, 10, encode_produce([], 10, tags)).node_endpoints
+        encoded = encode_produce(RequestHeader(ApiKey.PRODUCE, 10, 1, "", 0), [], (), tags, 0)
+        found = read_response(ApiKey.PRODUCE, 10, split_header(ApiKey.PRODUCE, 10, encoded)[1]).node_endpoints
         assert [(node.node_id, node.host, node.port) for node in found] == reported
 
 

@@ -19,6 +19,7 @@ from ottla.broker.security.quotas import QuotaManager
 from tests.budgets import budgets
 
 from .kio_bytes import frame_of, request_class
+from .test_connection import FakeServer, Story
 
 MAX = 1 << 20
 
@@ -45,7 +46,7 @@ def server_of(tmp_path: Path, inflight: int = MAX, **served: Any) -> KafkaServer
     server = KafkaServer(settings, Metrics(), budgets(inflight))
     view: Any = SimpleNamespace(api=SimpleNamespace(meter=QuotaManager()))
     server._components = KafkaComponents(view, served.get("has_room", lambda: True), nothing)
-    server._metadata = view
+    server._metadata, server.disk_has_capacity = view, server._components.has_capacity
     return server
 
 
@@ -93,7 +94,11 @@ async def test_a_pending_connection_is_not_accepted_when_the_server_drains(tmp_p
 async def test_the_next_request_waits_for_capacity_in_the_node(
     tmp_path: Path, inflight: int, disk: bool, room: bool
 ) -> None:
-    assert server_of(tmp_path, inflight, has_room=lambda: disk).request_received(5) == room
+    server, fake = server_of(tmp_path, inflight, has_room=lambda: disk), FakeServer()
+    fake.memory, fake.disk_has_capacity, fake.has_room = server.memory, server.disk_has_capacity, asyncio.Event()
+    story = Story(server=fake)
+    story.send(ApiKey.PRODUCE, 1)
+    assert story.transport.reading == room
 
 
 @pytest.mark.parametrize("version", [0, 3])

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from ottla.broker.config import load_settings
+from ottla.broker.kafka.request_context import KafkaClient
 from ottla.broker.kafka.server import KafkaServer
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.metrics.node_metrics import Metrics
@@ -141,6 +142,7 @@ def all_answered(monkeypatch: pytest.MonkeyPatch) -> asyncio.Event:
     return event
 
 
+@pytest.mark.interpreted
 async def test_pending_requests_complete_and_every_connection_ends_without_a_reset(
     stopping: Stopping, polled: asyncio.Event, all_answered: asyncio.Event
 ) -> None:
@@ -189,6 +191,7 @@ class Slow:
 
     def __init__(self) -> None:
         self.reported: list[str] = []
+        self.caller = KafkaClient("", "")
 
     def finish(self) -> None:
         self.reported.append("finish")

@@ -15,9 +15,10 @@ from ottla.broker.metrics import clients
 from ottla.broker.metrics.clients import ClientTelemetry, DataPoint, Reporter
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
-from ottla.protocol.primitives import Malformed, uvarint
+from ottla.protocol.primitives import Malformed
 from tests.broker.http.rest.test_api import ask
 from tests.connect.workers.running import until
+from tests.fuzz.messages import uvarint
 
 from .kio_bytes import request_class
 from .node import Raw

@@ -19,7 +19,8 @@ from kio.schema.errors import ErrorCode as KafkaError
 from prometheus_client.parser import text_string_to_metric_families
 
 from ottla.broker.kafka.versions import OF_LOGINS, SUPPORTED_VERSIONS, ApiKey
-from ottla.broker.metrics.request_metrics import error_name, errors_in
+from ottla.broker.metrics.request_metrics import errors_in
+from ottla.broker.metrics.request_timing import error_name
 from ottla.client import sync
 from ottla.client.client import connect
 from ottla.client.testing import cluster
@@ -35,7 +36,7 @@ from tests.released.typed_messages import Channel, examples
 from ..kafka.examples import TOPIC, example
 from ..kafka.kio_bytes import frame_of, inner, read_response, request_class, split_header
 from ..kafka.node import Raw
-from ..kafka.test_fast_path import create, fetch, produce
+from ..kafka.test_data_path import create, fetch, produce
 from ..kafka.test_permissions import connected
 from ..security.test_permissions_of_the_sdk import sample
 

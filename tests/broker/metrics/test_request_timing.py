@@ -14,16 +14,15 @@ from structlog.testing import capture_logs
 from ottla.broker import node as node_module
 from ottla.broker.http.permissions import ROUTES
 from ottla.broker.kafka.versions import SUPPORTED_VERSIONS, ApiKey
-from ottla.broker.metrics import request_metrics
+from ottla.broker.metrics import request_metrics, request_timing
 from ottla.broker.metrics.kafka_names import WINDOW_S, MetricsPage, RequestLines
 from ottla.broker.metrics.node_metrics import Metrics
-from ottla.broker.metrics.request_metrics import (
+from ottla.broker.metrics.request_metrics import SLOW_LINES_BURST, named_in
+from ottla.broker.metrics.request_timing import (
     BUCKETS_S,
     PENDING_MAX,
-    SLOW_LINES_BURST,
     LatencyHistogram,
     RequestTiming,
-    named_in,
     quantile_s,
     waiting_as,
 )
@@ -41,7 +40,7 @@ from tests.log.builders import batch
 from tests.released.typed_messages import Channel, examples
 
 from ..http import test_streams as sdk
-from ..kafka import test_fast_path as kafka
+from ..kafka import test_data_path as kafka
 from ..kafka.examples import example
 from ..kafka.kio_bytes import request_class
 from ..kafka.node import Raw
@@ -68,9 +67,9 @@ class Node:
 
     def request(self, api, queue=0.0, local=0.0, remote=0.0, send=0.0, protocol="kafka", **more):
         ready_s = self.now_s + queue + local + remote
-        timing = RequestTiming(
-            self.requests.of(protocol, api), CLIENT, self.now_s, "id-1", queue, local, ready_s, **more
-        )
+        timing = RequestTiming(self.requests.of(protocol, api), CLIENT, self.now_s, "id-1")
+        for name, value in {"queue_s": queue, "local_s": local, "ready_s": ready_s, **more}.items():
+            setattr(timing, name, value)
         timing.finish(ready_s + send)
 
 
@@ -122,16 +121,15 @@ async def test_a_cancellation_reaches_the_handler():
     assert waited.cancelled()
 
 
-@pytest.mark.parametrize("tail", [b"u", b""], ids=["fast path", "general path"])
-async def test_a_kafka_produce_appends_waits_for_replicas_and_is_read_late(tail):
+async def test_a_kafka_produce_appends_waits_for_replicas_and_is_read_late():
     story = Story()
     server = story.server
     server.on_append = lambda: setattr(server, "now_s", server.now_s + 2)
-    story.send(ApiKey.PRODUCE, 1, tail)
+    story.send(ApiKey.PRODUCE, 1, b"u")
     await settle()
     server.now_s += 4
     story.connection.pause_writing()
-    server.on_done[1]() if tail else await story.handle(1)
+    server.on_done[1]()
     server.now_s += 8
     assert spent(server.request_metrics, "kafka", "produce") == {}
     story.connection.resume_writing()
@@ -160,15 +158,15 @@ async def test_a_kafka_request_behind_another_one_is_in_the_queue():
     assert spent(story.server.request_metrics, "kafka", "heartbeat") == {"queue": 2, "remote": 4, "total": 6}
 
 
-async def test_the_fast_path_of_a_kafka_fetch_is_local():
+async def test_a_kafka_fetch_without_a_wait_is_local():
     story = Story()
-    response = story.server.begin_fast_fetch
+    response = story.server.begin
 
     def slowly(*arguments):
         story.server.now_s += 2
         return response(*arguments)
 
-    story.server.begin_fast_fetch = slowly
+    story.server.begin = slowly
     story.send(ApiKey.FETCH, 1, b"u")
     assert spent(story.server.request_metrics, "kafka", "fetch") == {"local": 2, "total": 2}
 
@@ -177,9 +175,9 @@ async def test_requests_of_the_sdk():
     server = sdk.StreamServer()
     api, begin = server.api, server.api.begin_produce
 
-    def slowly(*arguments):
+    def slowly(*arguments, **options):
         api.now_s += 2
-        return begin(*arguments)
+        return begin(*arguments, **options)
 
     api.begin_produce = slowly
     fetch = FetchRequest(0, 0, 100, (FetchPartition(sdk.TOPIC, 0, 0),))
@@ -300,7 +298,7 @@ def test_what_is_slow(slow_ms, api, times, is_slow):
 def test_long_polls_are_requests_that_exist():
 
     known = {key.name.lower() for key in ApiKey} | {kind.__struct_config__.tag for kind in get_args(Request)}
-    assert known | {":".join(route) for route in ROUTES} >= request_metrics.LONG_POLLS
+    assert known | {":".join(route) for route in ROUTES} >= request_timing.LONG_POLLS
 
 
 def test_the_log_is_rate_limited_and_counts_what_it_leaves_out():

@@ -2,12 +2,15 @@
 
 import asyncio
 
+import pytest
+
 from ottla.broker.replication.alter_partition_manager import CHECK_INTERVAL_S, CHECKS_IN_LAG, AlterPartitionManager
 from tests.simulation.loop import SimulatedLoop
 
 from ..small_quorum import TOPIC, A, B, C, OneBroker, SmallQuorum
 
 
+@pytest.mark.interpreted
 def test_checks_are_rare_while_all_are_in_sync_and_frequent_while_one_can_join() -> None:
     async def run() -> None:
         quorum = SmallQuorum(A, B, C)

@@ -6,18 +6,19 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from ottla.broker.api.batch_validator import BatchSource, BatchValidator
-from ottla.broker.api.produce import PendingProduce
+from ottla.broker.api.batch_validator import BatchSource
+from ottla.broker.api.produce import DelayedProduce
 from ottla.broker.replication.replica_fetcher import ReplicaFetcher
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.model import LeaderEpoch
 from ottla.log.partition.durability import PROMISE_FILE
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResult, ReplicaFetchRequest
-from ottla.protocol.produce import ProducePartition, ProduceRequest
+from ottla.protocol.produce import ProduceRequest
 from ottla.raft.metadata.commands import AlterConfigs, ConfigChange, UnfenceBroker
 
 from ...simulation.crashing_storage import CrashingStorage
+from ..producing import context_of, response_to
 from ..small_quorum import TOPIC, A, B, OneBroker, SmallQuorum, a_batch
 from .test_replica_fetcher import FakeLink, leaders_batch, named
 
@@ -48,13 +49,9 @@ async def idle() -> None:
 
 
 def produce(broker: OneBroker, acks: int = -1) -> asyncio.Task:
-    data = a_batch()
-    request = ProduceRequest(acks, 60_000, (ProducePartition(TOPIC, 0, len(data)),))
-    pending = PendingProduce(
-        broker.manager, BatchValidator(broker.manager.run_blocking, None, broker.manager.clock), request, BatchSource()
-    )
-    pending.append([memoryview(data)])
-    return asyncio.create_task(pending.response())
+    pending = DelayedProduce(context_of(broker), ProduceRequest(acks, 60_000, ()), BatchSource())
+    pending.append(TOPIC, 0, a_batch())
+    return asyncio.create_task(response_to(pending))
 
 
 @pytest.mark.parametrize("config", [{"flush": "ack"}, {"flush_messages": "1"}])
@@ -81,6 +78,7 @@ async def test_by_default_nobody_waits(acks: int) -> None:
     assert (result.error, broker.replica().log.recovery_point) == (ErrorCode.NONE, 0)
 
 
+@pytest.mark.interpreted
 async def test_what_comes_during_a_sync_shares_the_next() -> None:
     broker = await a_broker(flush="ack")
     broker.executor.free.clear()
@@ -126,7 +124,9 @@ async def test_a_follower_acknowledges_once_durable() -> None:
 
     await broker.start()
     set_config(broker, flush="ack")
-    fetcher = ReplicaFetcher(B, connect, wait_s_max=60, partition_bytes_max=1 << 20, on_bug=broker.manager.on_bug)  # type: ignore[arg-type]
+    fetcher = ReplicaFetcher(
+        B, connect, clock=broker.clock, wait_s_max=60, partition_bytes_max=1 << 20, on_bug=broker.manager.on_bug
+    )  # type: ignore[arg-type]
     fetcher.follow(broker.replica())
     assert named(await link.next()) == {"T": 0}
     await idle()

@@ -27,7 +27,7 @@ def test_nothing_acknowledged_is_lost(block: int, short: bool):
     for kind in ("acked", "truncated", "power", "kill", "fenced", "isr changed", "isr refused", "lost", "consumed"):
         assert counts[kind] >= 3, f"{kind} happened {counts[kind]} times: {counts}"
     assert (counts["short question"] > 20) == (counts["short answer"] > 100) == short, counts
-    assert (counts["last batch"] > 10) == short, counts
+    assert counts["recent batches"] > 10, counts
 
 
 def test_one_seed_is_one_history():

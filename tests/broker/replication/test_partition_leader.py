@@ -2,6 +2,7 @@
 
 from unittest.mock import patch
 
+import pytest
 from hypothesis import settings, strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
@@ -46,7 +47,7 @@ def test_the_high_watermark_waits_for_every_member_of_the_isr():
 
 def test_the_high_watermark_stands_still_below_min_insync_whatever_is_acknowledged():
     leader = make_leader(isr=(A,))
-    assert not leader.enough_replicas
+    assert not leader.enough_replicas()
     assert not leader.appended(Offset(10))
     assert not leader.fetched(B, Offset(10), stream())
     assert leader.high_watermark == 0
@@ -212,5 +213,5 @@ class LeaderHistory(RuleBasedStateMachine):
         self.last = self.leader.high_watermark
 
 
-TestLeaderHistory = LeaderHistory.TestCase
+TestLeaderHistory = pytest.mark.interpreted(LeaderHistory.TestCase)
 TestLeaderHistory.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)

@@ -56,7 +56,7 @@ class FakeLink:
         self.sent_short += 1
         asked = []
         for number, offset in decode_compact_request(encode_compact_request(positions)):
-            before = self.known[self.numbers.key_of(number)]
+            before = next(fetch for key, fetch in self.known.items() if self.numbers.get(key) == number)
             asked.append(msgspec.structs.replace(before, fetch_offset=offset))
         self.sent.put_nowait(ReplicaFetchRequest(0, 0, tuple(asked)))
 
@@ -103,7 +103,14 @@ class World:
             self.links.put_nowait(link)
             return link
 
-        return ReplicaFetcher(leader, connect, wait_s_max=60, partition_bytes_max=1 << 20, on_bug=self.bugs.put_nowait)
+        return ReplicaFetcher(
+            leader,
+            connect,
+            clock=self.broker.clock,
+            wait_s_max=60,
+            partition_bytes_max=1 << 20,
+            on_bug=self.bugs.put_nowait,
+        )
 
     async def link(self) -> FakeLink:
         return await asyncio.wait_for(self.links.get(), 10)
@@ -176,6 +183,24 @@ async def test_a_partition_that_the_leader_dropped_is_named_in_full(world, bad):
     while "T" not in named(asked := await link.next()):
         pass
     assert asked.max_bytes > 0, "the long form"
+
+
+@pytest.mark.parametrize("bad", [{"error": ErrorCode.UNKNOWN_TOPIC_ID}, {"diverging": DivergingEpoch(0, 1)}], ids=str)
+async def test_data_that_follows_a_stale_refusal_is_appended(world, bad):
+    """The leader sends nothing more until this data is acknowledged, so to drop it would stall the partition."""
+    link = await world.link()
+    await link.next()
+    first, second = leaders_batch(0), leaders_batch(1)
+    link.handle(result(size=len(first), high_watermark=Offset(0)), body=first)
+    await link.next()
+    world.fetchers._fetchers[B].follow(world.broker.replica())
+    assert named(await link.next()) == {"T": 1}
+    link.handle(result(epoch=-1, **bad))
+    link.handle(result(size=len(second), high_watermark=Offset(1)), body=second)
+    assert world.broker.replica().log.log_end_offset == 2
+    asked = await link.next()
+    assert named(asked) == {"T": 2}
+    assert asked.max_bytes > 0, "the long form, since the leader may have dropped the partition"
 
 
 async def test_divergence_truncates_and_asks_again(world):
@@ -321,7 +346,7 @@ async def test_a_deletion_is_reported_once_it_is_on_disk(world):
     link.handle(result(high_watermark=Offset(3), log_start_offset=Offset(2)))
     assert named(await link.next()) == {}
     log = world.broker.replica().log
-    assert (log.log_start_offset, log.durable_log_start) == (2, 0)
+    assert (log.log_start_offset, log.durable_log_start()) == (2, 0)
     batch = leaders_batch(3)
     link.handle(result(size=len(batch), high_watermark=Offset(3), log_start_offset=Offset(2)), body=batch)
     (asked,) = (await link.next()).changed
@@ -404,6 +429,7 @@ async def test_a_stream_that_cannot_be_closed_ends_the_node_instead_of_replicati
 
 
 @pytest.mark.parametrize("step", ["_request", "_continue_fetching"])
+@pytest.mark.interpreted
 async def test_a_request_that_cannot_be_made_ends_the_stream(world, monkeypatch, step):
     link = await world.link()
     await link.next()

@@ -1,6 +1,6 @@
 """A follower's session at its leader reports each change once, to one leader epoch. All tests use both forms."""
 
-from weakref import WeakKeyDictionary
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -10,7 +10,7 @@ from ottla.log.batch.records import batches_in
 from ottla.log.model import LeaderEpoch, Offset
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
-from ottla.protocol.frames import decode_compact_response
+from ottla.protocol.frames import decode_compact_response, encode_compact_response
 from ottla.raft.metadata.commands import DeleteTopic, FenceBroker, UnfenceBroker
 
 from ..small_quorum import TOPIC, A, B, C, OneBroker, SmallQuorum, a_batch
@@ -23,7 +23,7 @@ class Asker:
 
     def __init__(self, *, short: bool) -> None:
         self.short = short
-        self.known: WeakKeyDictionary[ReplicaSession, dict[int, FetchPartition]] = WeakKeyDictionary()
+        self.known: dict[ReplicaSession, dict[int, FetchPartition]] = {}
         self.short_answers = 0
 
     def question(self, session: ReplicaSession, request: ReplicaFetchRequest) -> None:
@@ -40,9 +40,9 @@ class Asker:
             known.update({asked.partition: replace(asked) for asked in request.changed})
 
     def handle(self, session: ReplicaSession, budget: int) -> tuple[FetchResponse, list[bytes]]:
-        fast = session.collect_last_batch(budget) if self.short else None
-        parts = [fast] if fast else session.collect_short(budget) if self.short else None
-        if parts is None:
+        is_short = self.short and not session.errors
+        compact, parts = session.collect_short(budget) if is_short else ([], [])
+        if not is_short or (session.errors and not compact):  # an error of a read goes with the next response
             response, parts = session.collect(budget)
             for result in response.partitions:
                 if result.error or result.diverging:
@@ -51,14 +51,21 @@ class Asker:
             return response, parts
         self.short_answers += 1
         numbers = list(self.known.get(session, {}))
-        found = decode_compact_response(b"".join(parts))
+        found = decode_compact_response(b"".join([encode_compact_response(compact), *parts]))
         results = [
             FetchResult(
-                TOPIC, numbers[number], ErrorCode.NONE, high, start, size, leader=session_leader, leader_epoch=epoch
+                TOPIC,
+                numbers[number],
+                ErrorCode.NONE,
+                high,
+                start,
+                len(data),
+                leader=session_leader,
+                leader_epoch=epoch,
             )
-            for number, epoch, size, high, start in found.results
+            for number, epoch, data, high, start in found
         ]
-        return FetchResponse(tuple(results)), [bytes(each) for each in found.batches]
+        return FetchResponse(tuple(results)), [bytes(data) for _, _, data, _, _ in found if data]
 
 
 session_leader = A
@@ -295,9 +302,26 @@ async def test_forgotten_partitions_and_deleted_topics_leave_nothing_behind(brok
 async def test_an_unreadable_disk_is_reported_and_does_not_end_the_stream(broker):
     session = open_session(broker)
     append(broker)
-    append(broker)  # the last one is still in memory
+    broker.replica().log.recent.clear()
     broker.storage.fail("read", name_contains="t-0")
     response, _ = ask(session, name())
     assert [result.error for result in response.partitions] == [ErrorCode.KAFKA_STORAGE_ERROR]
     response, parts = ask(session, name())
     assert parts[0]
+
+
+async def test_a_new_image_ends_the_confirmation_of_a_leader(broker, monkeypatch):
+    """Roles change in turns, so a deposed leader may get an acknowledgement before it loses its role."""
+    replica, sessions, waiter = broker.replica(), [open_session(broker, each) for each in (B, C)], Mock()
+    for offset in (1, 2):
+        append(broker)
+        replica.when_committed(Offset(offset), waiter)
+    for session in sessions:
+        ask(session, name(offset=1))
+    assert (waiter.committed.call_count, replica.confirmed) == (1, {replica.leader})
+    monkeypatch.setattr(broker.manager, "_apply_state", lambda *_: None)
+    broker.quorum.decide(FenceBroker(A, broker.quorum.epochs[A]))
+    await broker.see()
+    for session in sessions:
+        ask(session, name(offset=2))
+    assert (replica.leader.high_watermark, waiter.committed.call_count) == (2, 1)

@@ -1,5 +1,6 @@
 """Waiting produce requests are acknowledged once, in the order of their offsets."""
 
+import pytest
 from hypothesis import given, strategies as st
 
 from ottla.broker.replication.replica import ProducePurgatory
@@ -9,8 +10,9 @@ from ottla.log.model import Offset
 @given(
     st.lists(st.tuples(st.integers(0, 50), st.booleans()), max_size=60),
 )
+@pytest.mark.interpreted
 def test_release_is_exactly_what_a_scan_would_find(steps):
-    queue: ProducePurgatory[tuple[int, int]] = ProducePurgatory()
+    queue = ProducePurgatory()
     model: list[tuple[int, int]] = []
     for number, (offset, add) in enumerate(steps):
         if add:
@@ -25,8 +27,9 @@ def test_release_is_exactly_what_a_scan_would_find(steps):
     assert not len(queue)
 
 
+@pytest.mark.interpreted
 def test_one_that_gave_up_is_forgotten():
-    queue: ProducePurgatory[str] = ProducePurgatory()
+    queue = ProducePurgatory()
     queue.add(Offset(1), "a")
     queue.add(Offset(2), "b")
     queue.discard("a")

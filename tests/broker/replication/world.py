@@ -22,7 +22,12 @@ from ottla.log.model import BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicId,
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResult, ReplicaFetchRequest
-from ottla.protocol.frames import decode_compact_request, decode_compact_response, encode_compact_request
+from ottla.protocol.frames import (
+    decode_compact_request,
+    decode_compact_response,
+    encode_compact_request,
+    encode_compact_response,
+)
 from ottla.raft.metadata.commands import (
     AlterPartition,
     Body,
@@ -279,22 +284,32 @@ class World:
         if stream.response is not None:
             return
         self.ask(stream, replica)
-        fast = stream.session.collect_last_batch(1 << 20) if self.short else None
-        self.counts["last batch"] += fast is not None
-        parts = [fast] if fast else stream.session.collect_short(1 << 20) if self.short else None
-        if parts is not None:
-            news, batches = decode_compact_response(b"".join(parts))
+        self.counts["recent batches"] += bool(stream.session.ready) and self._is_recent(leader, replica)
+        if self.short and not stream.session.errors:
+            results, parts = stream.session.collect_short(1 << 20)
+            news = decode_compact_response(b"".join([encode_compact_response(results), *parts]))
             self.counts["short answer"] += len(news)
             if news:
-                [(_, epoch, size, high_watermark, log_start)], [data] = news, batches
+                [(_, epoch, data, high_watermark, log_start)] = news
                 result = FetchResult(
-                    TOPIC_ID, 0, ErrorCode.NONE, Offset(high_watermark), Offset(log_start), size, leader_epoch=epoch
+                    TOPIC_ID,
+                    0,
+                    ErrorCode.NONE,
+                    Offset(high_watermark),
+                    Offset(log_start),
+                    len(data),
+                    leader_epoch=epoch,
                 )
                 stream.response = result, bytes(data)
             return
         response, parts = stream.session.collect(1 << 20)
         if response.partitions:
             stream.response = response.partitions[0], b"".join(parts)
+
+    @staticmethod
+    def _is_recent(leader: Node, follower: Replica) -> bool:
+        log = leader.replica and leader.replica.log
+        return log is not None and bool(log.recent.read(follower.log.log_end_offset, 1 << 20, log.log_end_offset))
 
     def ask(self, stream: Stream, replica: Replica) -> None:
         follower, log = replica.follower, replica.log

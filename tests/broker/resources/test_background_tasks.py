@@ -60,6 +60,7 @@ async def opens_a_log(broker: OneBroker, monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 @pytest.mark.parametrize("act", [syncs, asks_for_an_isr, opens_a_log])
+@pytest.mark.interpreted
 async def test_a_bug_behind_the_scenes_ends_the_node(
     act: Callable[[OneBroker, pytest.MonkeyPatch], Awaitable[None]], monkeypatch: pytest.MonkeyPatch
 ) -> None:

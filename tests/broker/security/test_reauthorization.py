@@ -20,15 +20,16 @@ import pytest
 import ottla.client as ottla
 from ottla.broker.api import dispatch
 from ottla.broker.api.backups import BackupApi
-from ottla.broker.api.batch_validator import TransactionVerifier
-from ottla.broker.api.fetch import LongPolls
+from ottla.broker.api.fetch import LongPoll
 from ottla.broker.api.groups import GroupsApi
 from ottla.broker.api.new_partitions import NewPartitionWaiter
 from ottla.broker.api.produce import DelayedProduce
+from ottla.broker.api.transaction_verifier import TransactionVerifier
 from ottla.broker.http.events import EventStream
 from ottla.broker.http.rest.search import _Search
 from ottla.broker.kafka.codec.messages import uuid_of
 from ottla.broker.kafka.versions import ApiKey
+from ottla.broker.replication.replica import Replica
 from ottla.broker.security.reauthorization import Reauthorization
 from ottla.broker.share.share_partition_manager import SharePartitionManager
 from ottla.client import TransactionAborted, sync
@@ -89,6 +90,30 @@ class Scene:
             return original(this, *arguments, **more)
 
         self.patch.setattr(owner, method, noted)
+
+    def waits_in_long_poll(self) -> None:
+        begin = LongPoll.begin
+
+        def noted(poll: LongPoll, *arguments: object) -> None:
+            begin(poll, *arguments)
+            if not poll.is_done:
+                self.waits.set()
+
+        self.patch.setattr(LongPoll, "begin", noted)
+
+    def hold_acknowledgements(self) -> None:
+        """Let an appended batch wait until the permission is revoked."""
+        original = DelayedProduce.committed
+
+        def held(pending: DelayedProduce, replica: Replica) -> None:
+            if replica.name.topic != self.name:
+                original(pending, replica)
+                return
+            self.waits.set()
+            released = asyncio.get_running_loop().run_in_executor(None, self.released.wait)
+            released.add_done_callback(lambda _: original(pending, replica))
+
+        self.patch.setattr(DelayedProduce, "committed", held)
 
     def hold(self, owner: Any, method: str) -> None:
         """Let the node wait before this method until the permission is revoked."""
@@ -202,7 +227,7 @@ def sdk_error(scene: Scene, request: Any) -> Start:
 
 
 async def sdk_fetch(scene: Scene) -> Start:
-    scene.waits_in(LongPolls, "add")
+    scene.waits_in_long_poll()
     partition = FetchPartition(scene.topic_id, 0, fetch_offset=0, max_bytes=1 << 20)
     return sdk_error(scene, FetchRequest(max_wait_ms=60_000, min_bytes=1, max_bytes=1 << 20, partitions=(partition,)))
 
@@ -263,7 +288,7 @@ def kafka(scene: Scene, request: Any, error: Callable[[Any], int] = lambda respo
 
 
 async def kafka_fetch(scene: Scene) -> Start:
-    scene.waits_in(LongPolls, "add")
+    scene.waits_in_long_poll()
     schema = request_class(ApiKey.FETCH, 11)
     partition = inner(schema, "topics", "partitions")(partition=0, fetch_offset=0, partition_max_bytes=1 << 20)
     topics = (inner(schema, "topics")(topic=scene.name, partitions=(partition,)),)
@@ -389,7 +414,7 @@ def events(scene: Scene) -> Start:
 
 
 async def http_events(scene: Scene) -> Start:
-    scene.waits_in(LongPolls, "add")
+    scene.waits_in_long_poll()
     return events(scene)
 
 
@@ -533,6 +558,7 @@ async def outcome_after(scene: Scene, start: Start, change: Callable[[], Awaitab
 
 
 @pytest.mark.parametrize("kind", KINDS.values(), ids=KINDS)
+@pytest.mark.interpreted
 async def test_a_request_is_refused_when_it_loses_its_permission(
     servers: LocalCluster, monkeypatch: pytest.MonkeyPatch, kind: Kind
 ) -> None:
@@ -545,6 +571,7 @@ async def test_a_request_is_refused_when_it_loses_its_permission(
 
 
 @pytest.mark.parametrize("prepare", [http_lease, http_events])
+@pytest.mark.interpreted
 async def test_a_new_entry_for_the_callers_address_counts(
     servers: LocalCluster, monkeypatch: pytest.MonkeyPatch, prepare: Any
 ) -> None:
@@ -568,12 +595,13 @@ async def test_a_change_of_other_permissions_ends_no_request(
         assert "confidential" in await outcome_after(scene, await http_lease(scene), change)
 
 
+@pytest.mark.interpreted
 async def test_a_batch_that_is_appended_gets_its_real_result(
     servers: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It waits for its replicas. An authorization error would claim that it is not stored."""
     async with scene_of(servers, monkeypatch) as scene:
-        scene.hold(DelayedProduce, "response")
+        scene.hold_acknowledgements()
         revoke = lambda: scene.admin.admin.revoke("a", "write", f"topic:{scene.name}")  # noqa: E731
         assert await outcome_after(scene, produce(scene, 0), revoke) == "NONE"
         assert await produce(scene, 0)() == TOPIC

@@ -65,6 +65,7 @@ def waiting_fetch(servers: LocalCluster, polled: asyncio.Event) -> Raw:
     return raw
 
 
+@pytest.mark.interpreted
 def test_a_waiting_fetch_of_a_kafka_client_ends(
     servers: LocalCluster, admin: sync.Client, polled: asyncio.Event
 ) -> None:

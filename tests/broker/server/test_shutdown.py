@@ -41,6 +41,7 @@ async def errors_of(connection: Connection, request: FetchRequest) -> list[Error
     return [result.error for result in response.partitions]
 
 
+@pytest.mark.interpreted
 async def test_a_long_poll_completes_and_gets_a_close_frame(node: Node, polled: asyncio.Event) -> None:
     async with aiohttp.ClientSession() as session, asyncio.timeout(HANGS_S):
         connection = await Connection.open(session, "127.0.0.1", node.port, SystemRandomSource())

@@ -101,7 +101,8 @@ async def test_records_are_deleted_only_after_their_replacement_is_committed(
     assert await context.load(here.broker.manager.run_blocking)
 
     def write(operation: StateOperation) -> asyncio.Future:
-        future = context.submit((operation,), lambda waiter: context.state.decide((operation,), waiter, clock.now_ms()))
+        future = asyncio.get_running_loop().create_future()
+        context.submit((operation,), lambda waiter: context.state.decide((operation,), waiter, clock.now_ms()), future)
         context.flush()
         return future
 

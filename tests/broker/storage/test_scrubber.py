@@ -155,6 +155,7 @@ async def test_any_offset_may_be_suspected(world, offset):
 
 async def test_an_impossible_length_is_checked_by_itself(world):
     world.rot(8)  # the highest byte of the first batch's length
+    world.replica.log.recent.clear()
     result, data = read(world.replica, asked(0, damaged=False), 1 << 20)
     assert (result.error, data) == (ErrorCode.NONE, b""), "nothing is committed, so nothing is read"
     leader = world.replica.require_leader()

@@ -14,7 +14,8 @@ from typing import Literal
 
 import msgspec
 
-from ottla.log.environment.storage import SystemFile, SystemStorage
+from ottla.log.environment.storage import SystemStorage
+from ottla.log.environment.system_file import SystemFile
 
 VITAL = frozenset({".log", ".wal"})
 """Suffixes of partition logs and of the quorum's log."""

@@ -14,6 +14,7 @@ from ottla.broker.api.batch_validator import BatchValidator
 from ottla.broker.kafka.versions import ApiKey
 from ottla.client import CorruptBatchError, sync
 from ottla.client.testing import cluster
+from ottla.log.batch.records import RecordBatch
 
 from ...compatibility.differential.batches import GZIP, Batch, Record
 from ...compatibility.differential.pair import Broker, creation, errors_in
@@ -33,7 +34,9 @@ def node():
     with cluster(kafka=True) as running, closing(Broker(running.kafka_servers[0])) as broker:
         broker.ask(ApiKey.CREATE_TOPICS, 7, creation("t", {}))
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(BatchValidator, "admit", lambda gate, replica, batch, source: batch)
+            patch.setattr(
+                BatchValidator, "admit", lambda gate, replica, batch, source, now_ms: RecordBatch.parse(batch)
+            )
             for batch in batches:
                 assert not any(errors_in(broker.ask(ApiKey.PRODUCE, 9, produce_request("t", batch.encode()))))
         yield running

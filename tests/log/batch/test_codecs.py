@@ -83,6 +83,13 @@ def test_what_other_clients_write_is_read() -> None:
     assert decompress(Compression.ZSTD, sizeless, len(content)) == content
 
 
+def test_lz4_data_of_the_highest_ratio_is_restored() -> None:
+    content = bytes(8 << 20)
+    packed = lz4.frame.compress(content, block_size=lz4.frame.BLOCKSIZE_MAX4MB, block_linked=False)
+    assert len(content) > 254 * len(packed)
+    assert decompress(Compression.LZ4, packed, len(content)) == content
+
+
 @pytest.mark.parametrize("codec", REAL_CODECS)
 def test_the_bound_is_exact(codec: Compression) -> None:
     packed = compress(codec, bytes(100_000))

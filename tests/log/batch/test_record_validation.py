@@ -8,7 +8,7 @@ from hypothesis import given, strategies as st
 from ottla.log.batch.batch_format import MAX_DECOMPRESSED_BYTES
 from ottla.log.batch.compression import Compression, compress, decompressed_size_bound
 from ottla.log.batch.records import RecordBatch
-from ottla.log.batch.validation import RECORD_ERRORS_MAX, InvalidRecords, needs_validation, validate_records
+from ottla.log.batch.validation import RECORD_ERRORS_MAX, InvalidRecords, needs_validation, rules_of, validate_records
 from ottla.log.config import LogConfig
 from ottla.log.errors import DecompressionLimitExceeded, InvalidBatch
 
@@ -24,7 +24,7 @@ def three(codec, **fields):
 
 
 def stored(batch, config=LogConfig(), **limit):  # noqa: B008
-    return RecordBatch.parse(validate_records(RecordBatch.parse(batch.encode()), config, NOW_MS, **limit))
+    return RecordBatch.parse(validate_records(RecordBatch.parse(batch.encode()), rules_of(config), NOW_MS, **limit))
 
 
 @pytest.mark.parametrize("codec", CODECS)
@@ -131,7 +131,7 @@ def test_the_framing_bounds_the_size(codec, size):
 @pytest.mark.parametrize("codec", CODECS)
 def test_a_suspicious_batch_is_never_left_out(codec):
     def is_needed(batch):
-        return needs_validation(RecordBatch.parse(batch.encode()), LogConfig(), NOW_MS)
+        return needs_validation(RecordBatch.parse(batch.encode()), rules_of(LogConfig()), NOW_MS)
 
     assert not is_needed(three(codec))
     for name in ("largest timestamp unset", "largest timestamp far ahead", "the bit of log append time"):

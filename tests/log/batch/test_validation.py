@@ -8,7 +8,7 @@ from hypothesis import given, strategies as st
 from ottla.log.batch.checksum import crc32c
 from ottla.log.batch.compression import Compression
 from ottla.log.batch.records import RecordBatch
-from ottla.log.batch.validation import validated
+from ottla.log.batch.validation import rules_of, validated
 from ottla.log.config import LogConfig
 from ottla.log.errors import LogError
 from ottla.log.model import LeaderEpoch, Offset
@@ -30,7 +30,7 @@ def with_field(data: bytes, position: int, layout: str, value: int, *, true_crc:
 
 def code_of(data: bytes, **config: object) -> str | None:
     try:
-        validated(data, LogConfig(**config), NOW_MS)  # type: ignore[arg-type]
+        validated(data, rules_of(LogConfig(**config)), NOW_MS)  # type: ignore[arg-type]
     except LogError as error:
         return error.code
     return None

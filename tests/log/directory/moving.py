@@ -154,7 +154,7 @@ class Moving:
         if later and later[0] < self.synced_to:
             self.log.advance_log_start(later[0])
             self.logs.checkpoint_log_starts()
-            self.deleted_to = self.log.durable_log_start
+            self.deleted_to = self.log.durable_log_start()
 
     def _cut(self) -> None:
         offset = self.stored[-min(len(self.stored), self._random.choice((1, 2, 7)))].base_offset

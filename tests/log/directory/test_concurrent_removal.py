@@ -81,6 +81,7 @@ def interrupt_sync(path, removal, step):
 
 
 @pytest.mark.parametrize("removal", [delete, recreate, quarantine])
+@pytest.mark.interpreted
 def test_the_sync_neither_fails_nor_writes_into_the_new_log(tmp_path, removal):
     steps = next(step for step in itertools.count() if not interrupt_sync(tmp_path / str(step), removal, step))
     assert steps >= 8

@@ -11,7 +11,7 @@ from ottla.log.directory.directories import PROBATION_MS, DirectoryOwner, Foreig
 from ottla.log.directory.manager import restore_ballast
 from ottla.log.errors import StorageFailed
 from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset, TopicId, TopicPartition
-from ottla.log.partition.durability import DataDirectory
+from ottla.log.partition.data_directory import DataDirectory
 
 from ...simulation.crashing_storage import CrashingStorage, SeededRandomSource
 from ..builders import TOPIC_ID, HandClock, batch
@@ -217,7 +217,7 @@ def test_an_append_to_a_failed_directory_triggers_a_check() -> None:
     directory.on_flush_wanted = lambda: looked.append(True)
     directory.fail(StorageFailed("no"))
     with pytest.raises(StorageFailed):
-        directory.admit(1)
+        directory.admit(1, 0)
     assert looked == [True]
 
 
@@ -292,3 +292,13 @@ def test_a_trim_is_stored_on_a_disk_without_a_free_byte() -> None:
     storage.capacity = storage.used_bytes()
     directories.checkpoint_log_starts()
     assert opened(storage).get_or_create(name(0), TOPIC_ID).log_start_offset == 1
+
+
+def test_all_directories_share_one_budget_for_recent_batches() -> None:
+    directories = opened(CrashingStorage())
+    first, second = (directories.get_or_create(name(number), TOPIC_ID) for number in range(2))
+    assert first.directory.parent != second.directory.parent
+    first.append_as_leader(batch(1), E0)
+    first._shared.recent_budget.free_bytes = 0
+    second.append_as_leader(batch(1), E0)
+    assert [log.recent.read(0, 1 << 20, 1) is not None for log in (first, second)] == [False, True]

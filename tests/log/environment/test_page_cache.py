@@ -7,9 +7,10 @@ from contextlib import closing
 
 import pytest
 
-from ottla.log.environment import page_cache, storage
+from ottla.log.environment import page_cache, system_file
 from ottla.log.environment.page_cache import CHUNK_BYTES, PageLoader, ReadPending
-from ottla.log.environment.storage import SystemFile, SystemStorage
+from ottla.log.environment.storage import SystemStorage
+from ottla.log.environment.system_file import SystemFile
 
 from ...calls import counted_calls
 from ...eviction import evict
@@ -54,6 +55,7 @@ async def test_a_hole_in_the_cache_is_loaded_in_a_thread(file, loader, way):
     assert file.is_cached(0, len(DATA))  # the rest was read ahead
 
 
+@pytest.mark.interpreted
 async def test_a_sequential_reader_that_is_slower_than_the_disk_misses_once(file, loader, monkeypatch):
     monkeypatch.setattr(SystemFile, "load", lambda _, start, size: not loaded.update(range(start, start + size, 4096)))
     monkeypatch.setattr(SystemFile, "is_cached", lambda _, start, size: loaded >= {*range(start, start + size, 4096)})
@@ -76,7 +78,7 @@ async def test_a_load_keeps_a_closed_file_open(file, loader):
 
 async def test_a_file_system_that_reports_nothing_as_cached(file, loader, monkeypatch):
     monkeypatch.setattr(page_cache, "_NOWAIT", None)
-    monkeypatch.setattr(storage, "is_resident", lambda *_: False)
+    monkeypatch.setattr(system_file, "is_resident", lambda *_: False)
     file.append(b"recent")
     assert loader.attempt(file.read, len(DATA), 6) == b"recent"
     assert await loader.read(file.read, 5, 10) == DATA[5:15]
@@ -84,6 +86,7 @@ async def test_a_file_system_that_reports_nothing_as_cached(file, loader, monkey
     assert loader.misses == 1
 
 
+@pytest.mark.interpreted
 async def test_a_bad_sector_fails_only_its_readers(file, loader, monkeypatch):
     def load(_, position, size):
         if position <= 50_000 < position + size:

@@ -26,8 +26,7 @@ from ottla.log.errors import (
     UnknownProducerId,
 )
 from ottla.log.model import LeaderEpoch, Offset
-from ottla.log.partition.partition_log import PartitionLog
-from ottla.log.segment.segment import TAIL_BYTES_MAX
+from ottla.log.partition.partition_log import AppendResult, PartitionLog
 from tests.log.builders import (
     DIRECTORY,
     NOW_MS,
@@ -62,10 +61,14 @@ def forged(*patches: tuple[str, int, int], **of: object) -> bytes:
     return sealed(data)
 
 
+def fields_of(result: AppendResult) -> tuple[object, ...]:
+    return result.base_offset, result.last_offset, result.log_append_time_ms, result.is_duplicate
+
+
 def test_the_leader_stamps_and_nothing_else_changes(storage: CrashingStorage) -> None:
     log = open_log(storage)
     data = batch(3, base_offset=77, epoch=99)
-    assert log.append_as_leader(data, E1) == (0, 2, None, 0, False)
+    assert fields_of(log.append_as_leader(data, E1)) == (0, 2, None, False)
     result = log.append_as_leader(bytearray(data), E2)
     assert (result.base_offset, result.last_offset) == (3, 5)
     stored = list(batches_in(whole(log)))
@@ -128,7 +131,7 @@ def test_a_duplicate_is_acknowledged_and_not_stored_again(storage: CrashingStora
     first = log.append_as_leader(batch(2, producer=(9, 0, 0)), E0)
     log.append_as_leader(batch(1, producer=(9, 0, 2)), E0)
     again = log.append_as_leader(batch(2, producer=(9, 0, 0)), E1)
-    assert again == first._replace(is_duplicate=True)
+    assert (fields_of(first), fields_of(again)) == ((0, 1, None, False), (0, 1, None, True))
     assert (log.log_end_offset, log.latest_epoch) == (3, 0)
     with pytest.raises(OutOfOrderSequence):
         log.append_as_leader(batch(1, producer=(9, 0, 4)), E1)
@@ -346,6 +349,7 @@ def test_a_truncation_during_a_sync_wins(storage: CrashingStorage, monkeypatch: 
     assert log.sync() == log.log_end_offset == 2
 
 
+@pytest.mark.interpreted
 def test_a_sync_that_begins_within_a_truncation_does_not_speak_for_it(
     storage: CrashingStorage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -372,45 +376,6 @@ def test_known_starts_do_not_outlive_a_truncation(storage: CrashingStorage) -> N
     log.append_as_follower(batch(2, base_offset=1, epoch=1) + batch(3, base_offset=3, epoch=1))
     for offset, base in ((1, 1), (2, 1), (3, 3), (4, 3), (5, 3)):
         assert RecordBatch.parse(log.read(Offset(offset), 1, log.log_end_offset)).base_offset == base
-
-
-def test_a_small_last_batch_is_read_without_the_disk(storage: CrashingStorage) -> None:
-    log = open_log(storage)
-    log.append_as_leader(batch(1), E0)
-    last = log.append_as_leader(batch(3), E0).base_offset
-    assert log.read(last, 1 << 20, Offset(last + 1)) == b"", "all of it is below the bound, or none"
-    storage.fail("read", name_contains=".log")
-    data = log.read(last, 1 << 20, log.log_end_offset)
-    assert RecordBatch.parse(data).base_offset == last
-    with pytest.raises(OSError):
-        log.read(Offset(0), 1 << 20, log.log_end_offset)
-    large = log.append_as_leader(batch(1, value=bytes(TAIL_BYTES_MAX)), E0).base_offset
-    storage.fail("read", name_contains=".log")
-    with pytest.raises(OSError):
-        log.read(large, 1 << 20, log.log_end_offset)
-
-
-def test_the_last_batch_does_not_outlive_a_truncation(storage: CrashingStorage) -> None:
-    log = open_log(storage)
-    for _ in range(3):
-        log.append_as_leader(batch(1), E0)
-    log.truncate_to(Offset(2))
-    assert log.segments[-1].tail is None
-    assert log.read(Offset(1), 1 << 20, log.log_end_offset)
-    log.append_as_follower(batch(1, base_offset=2, epoch=0) + batch(1, value=b"other", base_offset=3, epoch=0))
-    assert log.segments[-1].tail is None, "one batch of many is not kept, nor are all"
-    assert [found.base_offset for found in batches_in(log.read(Offset(2), 1 << 20, log.log_end_offset))] == [2, 3]
-    log.truncate_to(Offset(2))
-    log.append_as_leader(batch(1, value=b"new"), E1)
-    assert b"new" in log.read(Offset(2), 1 << 20, log.log_end_offset)
-
-
-def test_only_the_segment_that_is_written_keeps_its_last_batch(storage: CrashingStorage) -> None:
-    log = open_log(storage, segment_bytes=200)
-    for _ in range(10):
-        log.append_as_leader(batch(1), E0)
-    assert log.segment_count > 3
-    assert [segment.tail is not None for segment in log.segments] == [False] * (log.segment_count - 1) + [True]
 
 
 WEEK_MS = 7 * 24 * 3600 * 1000

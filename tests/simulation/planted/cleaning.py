@@ -47,6 +47,7 @@ def _undo_swaps(storage: Any, directory: Any, *, index_interval_bytes: int) -> N
 
 def _cut_and_swapped_all_the_same(log: PartitionLog) -> None:
     """Do not tell a running cleaning of the truncation."""
+    log.recent.clear()
 
 
 async def _never_due(scrubber: Scrubber) -> AsyncIterator[list[Any]]:
@@ -65,7 +66,7 @@ def _since_the_start(segment: Segment, timestamp_ms: int, now_ms: int) -> int:
 
 CLEANING = {
     "deletion_told_before_written": Bug(
-        put(PartitionLog, "durable_log_start", property(lambda log: log.log_start_offset)),
+        put(PartitionLog, "durable_log_start", lambda log: log.log_start_offset),
         "A follower reports deleted records once their deletion is on disk",
         "Kafka DeleteRecords",
     ),
@@ -116,7 +117,7 @@ CLEANING = {
         "Kafka LogCleaner",
     ),
     "cut_and_swapped_back": Bug(
-        put(PartitionLog, "_forget_swap", _cut_and_swapped_all_the_same),
+        put(PartitionLog, "_begin_cut", _cut_and_swapped_all_the_same),
         "A segment being cleaned does not bring truncated records back",
         "Kafka LogCleanerManager",
     ),

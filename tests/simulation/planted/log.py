@@ -18,15 +18,15 @@ def _forgets_producers(log: Any, *arguments: Any, init: Any = PartitionLog.__ini
     log._producers.clear()
 
 
-def _follower_learns_nothing(log: Any, data: Any, *, append: Any = PartitionLog.append_as_follower) -> Any:
+def _follower_learns_nothing(log: Any, *arguments: Any, append: Any = PartitionLog.append_as_follower) -> Any:
     producers, log._producers = log._producers, ProducerStateManager()
     try:
-        return append(log, data)
+        return append(log, *arguments)
     finally:
         log._producers = producers
 
 
-def _newest_is_new(batch: Any, producer: Any, *, find: Any = producer_state._find_or_check_next) -> Any:
+def _newest_is_new(batch: Any, producer: Any, *, find: Any = producer_state._first_copy) -> Any:
     newest = producer.batches[-1]
     if (newest.base_sequence, newest.last_sequence) == (batch.base_sequence, batch.last_sequence):
         return None
@@ -76,7 +76,7 @@ LOG = {
         "KIP-98",
     ),
     "dedup_off_by_one": Bug(
-        put_at("ottla.log.partition.producer_state._find_or_check_next", _newest_is_new),
+        put_at("ottla.log.partition.producer_state._first_copy", _newest_is_new),
         "The newest batch is one of the five remembered ones",
         "KIP-98, Redpanda #3039",
     ),

@@ -40,10 +40,11 @@ def _to_high_watermark(replica: Replica, state: Any, *, follow: Any = Replica.fo
         replica.log.truncate_to(replica.high_watermark)
 
 
-def _fetch_counts_after_append(
-    session: ReplicaSession, entry: Any, offset: Any, log_start: Any, *, acknowledge: Any = ReplicaSession._acknowledge
-) -> None:
-    acknowledge(session, entry, offset, log_start)
+_acknowledge: Any = getattr(ReplicaSession, "_acknowledge", None)  # compiled nodes import this too, and lack C methods
+
+
+def _fetch_counts_after_append(session: ReplicaSession, entry: Any, offset: Any, log_start: Any) -> None:
+    _acknowledge(session, entry, offset, log_start)
     entry.replica.follower_fetched(session.follower, entry.leader.log_end, session.clock)
 
 
@@ -74,10 +75,11 @@ def _leads_on(
         apply(manager, replica, topic, state, config)
 
 
-def _unbounded_high_watermark(replica: Replica, step: Any, batches: Any, *, apply: Any = Replica.apply) -> None:
-    before = replica._high_watermark
-    apply(replica, step, batches)
-    replica._high_watermark = before if step.high_watermark is None else step.high_watermark
+def _unbounded_high_watermark(
+    replica: Replica, batches: Any, committed: Any, *more: Any, replicate: Any = Replica.replicate
+) -> None:
+    replicate(replica, batches, committed, *more)
+    replica._high_watermark = committed
 
 
 REPLICATION = {
@@ -95,7 +97,7 @@ REPLICATION = {
     "below_min_insync": Bug(
         together(
             put(PartitionLeader, "_advance", _below_min_insync),
-            put(PartitionLeader, "enough_replicas", property(_any_acks)),
+            put(PartitionLeader, "enough_replicas", _any_acks),
         ),
         "Nothing is committed, nor an acks=all write taken, below min.insync.replicas",
         "KIP-966",
@@ -164,7 +166,7 @@ REPLICATION = {
         "etcd #20418",
     ),
     "high_watermark_unbounded": Bug(
-        put(Replica, "apply", _unbounded_high_watermark),
+        put(Replica, "replicate", _unbounded_high_watermark),
         "The high watermark never passes the end of the log, not even after a truncation",
         "Kafka design, replication",
     ),

@@ -275,6 +275,33 @@ async def test_tls_sends_parts_and_pieces_in_order_at_the_pace_of_the_reader(
         assert await reader.readexactly(len(wanted)) == wanted
 
 
+async def test_tls_keeps_small_messages_that_the_socket_does_not_accept(loaded: LoadedCertificate) -> None:
+    async with Served(loaded) as served:
+        served.accept_tls()
+        reader, writer = await served.connect(tls=True)
+        assert await echoes(reader, writer)
+        transport, sent = served.made[0].transport, bytearray()
+        while transport.get_write_buffer_size() < 50_000 and len(sent) < 1 << 26:
+            transport.write(message := os.urandom(3_000))
+            sent += message
+        transport.close()
+        async with asyncio.timeout(TIME_S):
+            assert hashlib.sha256(await reader.read()).digest() == hashlib.sha256(sent).digest()
+
+
+async def test_tls_delivers_a_record_that_is_larger_than_the_buffer(loaded: LoadedCertificate) -> None:
+    async with Served(loaded) as served:
+        served.accept_tls()
+        reader, writer = await served.connect(tls=True)
+        assert await echoes(reader, writer)
+        reads = Reads()
+        reads.buffer = bytearray(100)
+        served.made[0].transport.set_protocol(reads)
+        writer.write(bytes(250))
+        await until(lambda: sum(reads.sizes) == 250)
+        assert reads.sizes == [100, 100, 50]
+
+
 async def test_tls_loads_an_evicted_piece_before_it_is_sent(loaded: LoadedCertificate, tmp_path: Path) -> None:
     async with Served(loaded) as served, asyncio.timeout(TIME_S):
         served.accept_tls()

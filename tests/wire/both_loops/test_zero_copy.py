@@ -15,7 +15,8 @@ import pytest
 from ottla.broker.tls.contexts import load
 from ottla.log.environment.file_region import FileRegion
 from ottla.log.environment.page_cache import PageLoader
-from ottla.log.environment.storage import SystemFile, SystemStorage
+from ottla.log.environment.storage import SystemStorage
+from ottla.log.environment.system_file import SystemFile
 from ottla.wire.zero_copy import PROBE_BYTES, MessagePart, PartWriter
 from tests.certificates import node_files
 from tests.eviction import evict

@@ -11,11 +11,13 @@ from ottla.log.partition.partition_log import PartitionLog
 from ..base import Bug, put
 
 
-def _keeps_no_abort(batch: Any, rules: Any, keep_empty: bool, *, cleaned: Any = compaction._cleaned_control) -> Any:
+def _keeps_no_abort(
+    batch: Any, rules: Any, stats: Any, keep_empty: bool, *, cleaned: Any = compaction._cleaned_control
+) -> Any:
     marker = read_marker(batch)
     if marker is None or marker.commits:
-        return cleaned(batch, rules, keep_empty)
-    return compaction._rebuilt(batch, b"", (), None) if keep_empty else b""
+        return cleaned(batch, rules, stats, keep_empty)
+    return compaction.rebuilt(batch, b"", (), None) if keep_empty else b""
 
 
 def _counts_aborted_keys(batch: Any, keys: Any, transactions: Any, *, note: Any = cleaner.note_keys) -> bool:

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from ottla.broker.api import batch_validator
-from ottla.broker.api.batch_validator import TransactionVerifier
+from ottla.broker.api import transaction_verifier
+from ottla.broker.api.transaction_verifier import TransactionVerifier
 from ottla.broker.coordinator.runtime import CoordinatorContext, DeferredResponses
 from ottla.broker.coordinator.transaction import add_partitions, coordinator as coordinator_module, shard as table
 from ottla.broker.coordinator.transaction.coordinator import TransactionCoordinator, TransactionCoordinatorContext
@@ -159,7 +159,7 @@ TXN_COORDINATOR: dict[str, Bug] = {
     "marker_tears_all_tickets": Bug(
         together(
             put(add_partitions, "join_transaction", _asks_only_once),
-            put(batch_validator, "join_transaction", _asks_only_once),
+            put(transaction_verifier, "join_transaction", _asks_only_once),
         ),
         "A transaction's first batch may wait for the end of the one before",
         "KIP-890",

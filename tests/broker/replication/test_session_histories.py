@@ -1,4 +1,4 @@
-"""The fast path for a follower that keeps up: it responds exactly as the general code does, or leaves it to that."""
+"""A follower's session gives the same responses from recent batches as from files."""
 
 import random
 from collections import Counter
@@ -9,7 +9,7 @@ from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.batch.records import batches_in
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, ReplicaFetchRequest
-from ottla.protocol.frames import decode_compact_response, encode_frame
+from ottla.protocol.frames import encode_compact_response, encode_frame
 from ottla.raft.metadata.commands import FenceBroker
 
 from ..small_quorum import TOPIC, A, B, C, OneBroker, SmallQuorum, a_batch
@@ -22,8 +22,8 @@ STEPS = {"append": 30, "answer": 40, "other": 15, "trim": 3, "throttle": 2, "dep
 class Leader:
     """A leader with a session of follower B, which acknowledges what it gets."""
 
-    def __init__(self, *, takes_short_path: bool) -> None:
-        self.takes_short_path = takes_short_path
+    def __init__(self, *, keeps_recent: bool) -> None:
+        self.keeps_recent = keeps_recent
         self.counts: Counter[str] = Counter()
         self.output: list[object] = []
         self.sent = 0
@@ -62,19 +62,24 @@ class Leader:
             await self.broker.see()
 
     def handle(self, budget: int) -> None:
-        message = self.session.collect_last_batch(budget) if self.takes_short_path else None
-        self.counts["short path" if message else "general"] += 1
-        if message is None and (parts := self.session.collect_short(budget)) is not None:
-            message = b"".join(parts)
-        if message is None:
+        for replica in self.replicas:
+            if not self.keeps_recent:
+                replica.log.recent.clear()
+        for entry in self.session.ready:
+            log = entry.replica.log
+            self.counts[
+                "memory" if log.recent.read(entry.fetch.fetch_offset, budget, log.log_end_offset) else "file"
+            ] += 1
+        if self.session.errors:
             response, batches = self.session.collect(budget)
             numbers = [result.partition for result in response.partitions]
             message = encode_frame(1, response, batches)
         else:
-            news, batches = decode_compact_response(message)
+            news, batches = self.session.collect_short(budget)
+            message = b"".join([encode_compact_response(news), *batches])
             numbers = [each[0] for each in news]
         traffic = self.replicas[0].traffic
-        self.output.append((message, list(self.session.ready), traffic.reads, traffic.bytes_out))
+        self.output.append((message, [entry.number for entry in self.session.ready], traffic.reads, traffic.bytes_out))
         self.sent += sum(len(data) for data in batches)
         assert traffic.bytes_out == self.sent, "batches that were read but left out do not count"
         got = [(number, list(batches_in(data))) for number, data in zip(numbers, batches, strict=False) if data]
@@ -82,35 +87,36 @@ class Leader:
 
 
 @pytest.mark.parametrize("block", range(2))
-async def test_the_fast_path_responds_like_the_general_path(block: int) -> None:
+async def test_recent_batches_change_no_response(block: int) -> None:
     counts: Counter[str] = Counter()
     for seed in range(block * 40, block * 40 + 40):
-        short, general = Leader(takes_short_path=True), Leader(takes_short_path=False)
-        for leader in (short, general):
+        warm, cold = Leader(keeps_recent=True), Leader(keeps_recent=False)
+        for leader in (warm, cold):
             await leader.start()
             rng = random.Random(seed)
             for _ in range(120):
                 await leader.step(rng)
-        assert short.output == general.output, seed
-        counts += short.counts
-    assert min(counts["short path"], counts["general"]) > 100, counts
+        assert warm.output == cold.output, seed
+        counts += warm.counts
+    assert min(counts["memory"], counts["file"]) > 100, counts
 
 
 async def test_a_deposed_leader_sends_no_batch() -> None:
-    leader = Leader(takes_short_path=True)
+    leader = Leader(keeps_recent=True)
     await leader.start()
     leader.session.receive(ReplicaFetchRequest(0, 1, (), ((TOPIC, 1),)))
     leader.handle(1 << 20)
     leader.replicas[0].append(memoryview(a_batch()), need_all=False)
     leader.replicas[0].leave()
-    assert leader.session.collect_last_batch(1 << 20) is None
+    assert leader.session.collect_short(1 << 20) == ([], [])
     assert [each.error for each in leader.session.collect(1 << 20)[0].partitions] == [ErrorCode.NOT_LEADER_OR_FOLLOWER]
 
 
 async def test_a_short_question_beyond_the_log_acknowledges_nothing() -> None:
-    leader = Leader(takes_short_path=True)
+    leader = Leader(keeps_recent=True)
     await leader.start()
     leader.replicas[0].append(memoryview(a_batch()), need_all=False)
     leader.session.receive_short([(0, 2)])
     assert leader.replicas[0].leader.followers[B].log_end == 0
-    assert leader.session.collect(1 << 20)[0].partitions[0].diverging.end_offset == 1
+    [result] = [each for each in leader.session.collect(1 << 20)[0].partitions if each.partition == 0]
+    assert result.diverging.end_offset == 1

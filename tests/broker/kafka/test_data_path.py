@@ -1,4 +1,4 @@
-"""The fast paths of Produce and Fetch respond exactly as the general code does, or leave the request to that."""
+"""Produce and Fetch need no task, and respond with the bytes that kio writes. A metric counts the exceptions."""
 
 import asyncio
 import random
@@ -8,25 +8,28 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import timedelta
+from operator import attrgetter
 from typing import Any
 from uuid import UUID
 
 import pytest
 
-from ottla.broker.kafka import fast_path, server
+from ottla.broker.kafka import data_path
 from ottla.broker.kafka.apis.produce import decode_produce
-from ottla.broker.kafka.codec import frames as header_module
 from ottla.broker.kafka.codec.frames import read_header
-from ottla.broker.kafka.versions import SUPPORTED_VERSIONS, ApiKey
+from ottla.broker.kafka.codec.messages import decode
+from ottla.broker.kafka.versions import SUPPORTED_VERSIONS, ApiKey, advertised
 from ottla.broker.metrics.topic_traffic import TopicStats
 from ottla.broker.security.audit import Audit
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.batch.batch_builder import BatchBuilder
-from ottla.protocol.primitives import Malformed, topic_id_bytes
+from ottla.log.compiled import IS_COMPILED
+from ottla.protocol.primitives import Cursor, Malformed, topic_id_bytes
+from tests.log.builders import batch as built_batch
 
 from ..small_quorum import a_batch
-from .kio_bytes import frame_of, inner, on_the_wire, read_response, request_class, split_header
+from .kio_bytes import body_of, frame_of, inner, on_the_wire, read_response, request_class, split_header
 from .node import Raw
 from .test_fuzz import spoilt
 from .test_permissions import connected
@@ -35,32 +38,29 @@ PARTITIONS = 3
 SIZES = (10, 10, 300, 40_000, 10, 70_000, 300)
 """Of the batches in the first two partitions of the topic "filled". Large ones are sent from their file."""
 FETCH_VERSIONS = range(13, SUPPORTED_VERSIONS[ApiKey.FETCH].newest + 1)
-PRODUCE_VERSIONS = range(9, SUPPORTED_VERSIONS[ApiKey.PRODUCE].newest + 1)
+PRODUCE_VERSIONS = range(3, SUPPORTED_VERSIONS[ApiKey.PRODUCE].newest + 1)
 
 
 class Paths:
-    """Switches the fast paths of the nodes in this process, and counts the requests that they handle."""
+    """Counts the Produce and Fetch requests that the nodes in this process begin without a task."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.is_on = True
         self.handled = 0
         self.view: Any = None
-        for name in ("begin_fetch", "begin_fast_produce"):
-            monkeypatch.setattr(server, name, self._switched(getattr(server, name)))
+        for name in ("begin_fetch", "KafkaProduce"):  # compiled, only the second can be patched
+            monkeypatch.setattr(data_path, name, self._counting(getattr(data_path, name, None)), not IS_COMPILED)
 
-    def _switched(self, short: Any) -> Any:
-        def switched(view: Any, *arguments: Any) -> Any:
-            self.view, self._loop = view, asyncio.get_running_loop()
-            self.handled += 1  # first, because the response may be sent during the call
-            result = short(view, *arguments) if self.is_on else None
-            self.handled -= result is None
-            return result
+    def _counting(self, begin: Any) -> Any:
+        def counting(view: Any, *arguments: Any) -> Any:
+            self.view, self.loop = view, asyncio.get_running_loop()
+            self.handled += 1
+            return begin(view, *arguments)
 
-        return switched
+        return counting
 
     def counted(self, topic: str) -> Counter[str]:
         """Return the node's counters of traffic. They are read on its loop, since it counts after it has responded."""
-        return asyncio.run_coroutine_threadsafe(self._counted(topic), self._loop).result()
+        return asyncio.run_coroutine_threadsafe(self._counted(topic), self.loop).result()
 
     async def _counted(self, topic: str) -> Counter[str]:
         api = self.view.api
@@ -70,9 +70,9 @@ class Paths:
         found.update(received=api._metrics.bytes_in, sent=api._metrics.bytes_to_consumers)
         return found
 
-    def exchange(self, raw: Raw, frame: bytes, topic: str, *, is_on: bool) -> tuple[bytes | None, Counter[str]]:
+    def exchange(self, raw: Raw, frame: bytes, topic: str) -> tuple[bytes | None, Counter[str]]:
         """Return the response to a request, and the change of the counters."""
-        self.is_on, before = is_on, self.counted(topic)
+        before = self.counted(topic)
         raw.send(frame)
         return raw.receive(), self.counted(topic) - before
 
@@ -128,7 +128,7 @@ def raw(servers: LocalCluster) -> Iterator[Raw]:
 @pytest.fixture
 def paths(monkeypatch: pytest.MonkeyPatch, raw: Raw) -> Paths:
     paths = Paths(monkeypatch)
-    raw.ask(fetch(UUID(int=1), {}))  # shows the node's view
+    raw.ask(produce("none", b""))  # shows the node's view
     paths.handled = 0
     return paths
 
@@ -160,24 +160,25 @@ def any_fetch(topic_id: UUID, rng: random.Random) -> Any:
     )
 
 
+@pytest.mark.interpreted
 def test_fetches_get_the_same_bytes_with_and_without_a_cache_and_a_task(
     servers: LocalCluster, filled: UUID, raw: Raw, paths: Paths
 ) -> None:
     rng = random.Random(1)
     for _ in range(300):
         frame = frame_of(any_fetch(filled, rng))
-        cached, counted = paths.exchange(raw, frame, "filled", is_on=True)
-        with Raw(servers.kafka_servers[0]) as fresh:
-            general, expected = paths.exchange(fresh, frame, "filled", is_on=False)
+        cached, counted = paths.exchange(raw, frame, "filled")
+        with Raw(servers.kafka_servers[0]) as fresh, pytest.MonkeyPatch.context() as patch:
+            patch.setattr(data_path.DataPath, "begin", lambda *_: None)
+            general, expected = paths.exchange(fresh, frame, "filled")
         assert cached == general, frame
         assert counted.pop("reads", 0) <= expected.pop("reads", 0)
         assert counted == expected, frame
 
 
 @pytest.mark.parametrize("version", FETCH_VERSIONS)
-def test_the_fetch_of_an_ordinary_consumer_takes_the_fast_path(
-    filled: UUID, raw: Raw, paths: Paths, version: int
-) -> None:
+@pytest.mark.interpreted
+def test_the_fetch_of_an_ordinary_consumer_needs_no_task(filled: UUID, raw: Raw, paths: Paths, version: int) -> None:
     asked = fetch(filled, {}, {"partition": 2}, version=version, max_wait=timedelta(seconds=30), isolation_level=1)
     first, second = raw.ask(asked).responses[0].partitions
     assert (first.high_watermark, len(first.records) > 2 * sum(SIZES), second.records) == (2 * len(SIZES), True, b"")
@@ -191,6 +192,7 @@ def test_tags_of_a_partition_are_not_taken_for_other_fields(filled: UUID, raw: R
     assert raw.receive() is None
 
 
+@pytest.mark.interpreted
 def test_unread_responses_leave_capacity_for_one_batch(
     filled: UUID, raw: Raw, paths: Paths, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -199,6 +201,7 @@ def test_unread_responses_leave_capacity_for_one_batch(
     assert (len(records), paths.handled) == (len(a_batch(b"x" * SIZES[0], 2)), 1)
 
 
+@pytest.mark.interpreted
 def test_a_reader_of_committed_records_learns_of_transactions(servers: LocalCluster, raw: Raw, paths: Paths) -> None:
     topic_id = create(servers, "ledger")
 
@@ -221,10 +224,9 @@ def test_a_reader_of_committed_records_learns_of_transactions(servers: LocalClus
     assert [each.first_offset for each in read(1).aborted_transactions] == [1]
 
 
-def test_produces_get_the_same_bytes_on_both_paths(servers: LocalCluster, raw: Raw, paths: Paths) -> None:
-    for name in ("twin-a", "twin-b"):
-        create(servers, name, config={"max.message.bytes": "50000"})
-    rng, sequence, errors = random.Random(2), 0, set()
+def test_produces_get_the_bytes_that_kio_writes(servers: LocalCluster, raw: Raw, paths: Paths) -> None:
+    create(servers, "varied", config={"max.message.bytes": "50000"})
+    rng, sequence, errors, ends = random.Random(2), 0, set(), Counter()
     for _ in range(300):
         sequence = max(0, sequence + rng.choice([1, 1, 1, 0, -1, 2]))
         batch = a_batch(b"x" * rng.choice([0, 60, 200, 20_000, 60_000]), 1, rng.choice([None, (7, 0, sequence)]))
@@ -233,16 +235,20 @@ def test_produces_get_the_same_bytes_on_both_paths(servers: LocalCluster, raw: R
         more = {"acks": rng.choice([-1] * 9 + [1, 2])}
         if partition not in range(PARTITIONS):
             more["acks"] = 2  # or the node would wait for the partition to appear
-        short, general = (
-            paths.exchange(raw, frame_of(produce(name, batch, version, partition, **more)), name, is_on=is_on)
-            for name, is_on in (("twin-a", True), ("twin-b", False))
-        )
-        assert short[0] is not None
-        assert (short[0].replace(b"twin-a", b"twin-b"), short[1]) == general
-        response = read_response(ApiKey.PRODUCE, version, split_header(ApiKey.PRODUCE, version, short[0])[1])
-        errors.add(int(response.responses[0].partition_responses[0].error_code))
+        frame, counted = paths.exchange(raw, frame_of(produce("varied", batch, version, partition, **more)), "varied")
+        _, body = split_header(ApiKey.PRODUCE, version, frame)
+        response = read_response(ApiKey.PRODUCE, version, body)
+        [topic] = response.responses
+        [result] = topic.partition_responses
+        assert (body_of(response), topic.name, result.index, counted["produce"]) == (body, "varied", partition, 1)
+        if counted["messages_in"]:
+            assert (result.error_code, result.base_offset, counted["bytes_in"]) == (0, ends[partition], len(batch))
+            ends[partition] += 1
+        else:
+            assert result.base_offset in ([-1] if result.error_code else range(ends[partition]))
+        errors.add(int(result.error_code))
     assert errors >= {0, 2, 10, 45, 87}
-    assert paths.handled > 100
+    assert paths.handled == 300
 
 
 def test_the_time_of_the_append_is_reported(servers: LocalCluster, raw: Raw, paths: Paths) -> None:
@@ -254,14 +260,15 @@ def test_the_time_of_the_append_is_reported(servers: LocalCluster, raw: Raw, pat
     assert stored[35:43] in response  # the batch's largest timestamp
 
 
-def test_responses_of_both_paths_keep_their_order(servers: LocalCluster, raw: Raw, paths: Paths) -> None:
+@pytest.mark.interpreted
+def test_responses_of_mixed_requests_keep_their_order(servers: LocalCluster, raw: Raw, paths: Paths) -> None:
     topic_id, rng = create(servers, "mixed"), random.Random(3)
     kinds = [produce("mixed", a_batch()), produce("mixed", a_batch(), acks=1), fetch(topic_id, {})]
     for _ in range(50):
         asked = rng.choices(kinds, k=4)
         raw.write(b"".join(on_the_wire(frame_of(each, correlation_id=n)) for n, each in enumerate(asked)))
         assert [struct.unpack_from(">i", raw.receive())[0] for _ in asked] == [0, 1, 2, 3]
-    assert 50 < paths.handled < 150
+    assert paths.handled == 200
 
 
 @pytest.mark.parametrize("versions", [(11,), (11, 8)])
@@ -274,38 +281,95 @@ def test_produces_that_wait_for_syncs_all_get_responses(servers: LocalCluster, r
             assert struct.unpack_from(">i", raw.receive()) == (number - 5,)
 
 
-def test_the_short_decoder_of_produce_accepts_only_what_the_general_one_reads_alike() -> None:
+def test_produce_requests_are_decoded_as_their_schema_says() -> None:
     rng, accepted = random.Random(4), 0
-    for _ in range(5_000):
+    for _ in range(2_000):
         asked = produce("t" * rng.choice([1, 126, 127]), a_batch(b"x" * rng.choice([0, 60, 17_000])))
-        frame = memoryview(frame_of(asked)[:7] + b"\0\0\4test\0" + spoilt(frame_of(asked)[7:], rng)[8:])
-        if (short := fast_path._decode_produce(frame, 15)) is not None:
-            accepted += 1
-            timeout_ms, _, name, partition, batch = short
-            assert decode_produce(frame, 15, 11) == (None, -1, timeout_ms, [(name, partition, batch)])
+        body = spoilt(body_of(asked), rng)
+        try:
+            read = decode(ApiKey.PRODUCE, 11, memoryview(body))
+        except Malformed:
+            continue
+        accepted += 1
+        named = [topic for topic in read.topic_data if topic.partition_data]
+        topics = [(topic.name, [(each.index, each.records) for each in topic.partition_data]) for topic in named]
+        timeout_ms = read.timeout // timedelta(milliseconds=1)
+        assert decode_produce(body, 0, 11) == (read.transactional_id, read.acks, timeout_ms, topics)
     assert accepted > 100
 
 
-def test_the_short_decoder_of_headers_reads_as_the_general_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    def outcome(frame: bytes) -> object:
+def test_headers_are_decoded_as_a_cursor_reads_them() -> None:
+    def by_cursor(frame: bytes) -> object:
+        cursor = Cursor(frame)
+        key, version, correlation_id = cursor.int16(), cursor.int16(), cursor.int32()
+        if key < 0 or not advertised(ApiKey(key))[0] <= version <= SUPPORTED_VERSIONS[key].newest:
+            return None
+        client_id = cursor.string(False) or ""
+        cursor.tags(version >= SUPPORTED_VERSIONS[key].flexible)
+        return key, version, correlation_id, client_id[:255], cursor.position, True
+
+    def outcome(read: Any, frame: bytes) -> object:
         try:
-            return read_header(memoryview(frame))
-        except Malformed as error:
-            return str(error)
+            return read(frame)
+        except Malformed:
+            return None
 
     rng, frames = random.Random(5), []
+    fields = attrgetter("key", "version", "correlation_id", "client_id", "body_at", "is_supported")
     for _ in range(5_000):
         name = rng.choice([b"", b"id", "größe".encode(), b"x" * 255, b"x" * 256, b"\xff"])
         length = rng.choice([len(name)] * 9 + [-1, len(name) + 1, len(name) + 3])
         frame = struct.pack(">hhih", rng.randrange(-1, 3), rng.randrange(-1, 19), 7, length) + name
         frames.append((frame + rng.choice([b"", b"\0", b"\0ab", b"\1\0\1x"]))[: rng.choice([9] + [999] * 9)])
-    assert sum(header_module._read_fast(memoryview(frame)) is not None for frame in frames) > 300
-    found = list(map(outcome, frames))
-    monkeypatch.setattr(header_module, "_read_fast", lambda frame: None)
-    assert found == list(map(outcome, frames))
+    found = [outcome(lambda data: fields(read_header(data)), frame) for frame in frames]
+    assert sum(header is not None for header in found) > 300
+    assert found == [outcome(by_cursor, frame) for frame in frames]
 
 
-def test_the_short_paths_obey_logins_permissions_and_quotas(tmp_path: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def fallbacks(paths: Paths) -> Counter[str]:
+    """Return the exported counters by reason."""
+    families = paths.view.api._metrics.collect()
+    samples = next(family for family in families if family.name == "ottla_data_path_fallbacks").samples
+    assert {sample.name for sample in samples} == {"ottla_data_path_fallbacks_total"}
+    return Counter({sample.labels["reason"]: sample.value for sample in samples})
+
+
+def test_ordinary_requests_are_no_fallbacks(servers: LocalCluster, raw: Raw, paths: Paths) -> None:
+    for name in ("one", "two"):
+        create(servers, name)
+    before = fallbacks(paths)
+    for version in PRODUCE_VERSIONS:
+        both = tuple(produce(name, a_batch(), version).topic_data[0] for name in ("one", "two"))
+        raw.send(frame_of(produce("one", a_batch(), version, acks=0)))
+        for acks in (1, -1):
+            response = raw.ask(produce("", b"", version, acks=acks, topic_data=both))
+            assert [topic.partition_responses[0].error_code for topic in response.responses] == [0, 0]
+    schema = request_class(ApiKey.FETCH, 4)
+    partition = inner(schema, "topics", "partitions")(partition=0, fetch_offset=0, partition_max_bytes=1)
+    topics = tuple(inner(schema, "topics")(topic=name, partitions=(partition,)) for name in ("one", "two"))
+    assert raw.ask(schema(max_wait=timedelta(0), min_bytes=1, topics=topics)).responses[0].partitions[0].records
+    assert fallbacks(paths) == before
+
+
+def test_fallbacks_are_counted_by_reason(servers: LocalCluster, raw: Raw, paths: Paths) -> None:
+    topic_id = create(servers, "recompressed", config={"compression.type": "gzip"})
+    transactional = built_batch(producer=(7, 0, 0), transactional=True)
+    requests = {
+        "validation": produce("recompressed", a_batch(bytes(100_000))),
+        "transaction": produce("recompressed", transactional, transactional_id="unknown"),
+        "new_partition": produce("recompressed", a_batch(), partition=PARTITIONS),
+        "large_fetch": fetch(topic_id, *[{}] * 2_100),
+        "general_commit": request_class(ApiKey.OFFSET_COMMIT, 2)(group_id="g", member_id="", topics=()),
+    }
+    assert set(requests) == set(fallbacks(paths))
+    for reason, request in requests.items():
+        before = fallbacks(paths)
+        raw.ask(request)
+        assert fallbacks(paths) - before == {reason: 1}
+
+
+@pytest.mark.interpreted
+def test_logins_permissions_and_quotas_apply_without_a_fallback(tmp_path: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     paths, used, secret = Paths(monkeypatch), [], tmp_path / "cluster.key"
     monkeypatch.setattr(Audit, "used", lambda self, asking, lack: used.append((asking.principal, *lack)))
     secret.write_text("0123456789abcdef0123456789abcdef\n")
@@ -325,7 +389,7 @@ def test_the_short_paths_obey_logins_permissions_and_quotas(tmp_path: Any, monke
 
         assert (errors("a"), paths.handled) == ((0, 0), 2)
         assert [each for each in used if each[-1] == "t"] == [("User:a", op, "topic", "t") for op in ("write", "read")]
-        assert (errors("nobody"), paths.handled) == ((29, 29), 3)
+        assert (errors("nobody"), paths.handled) == ((29, 29), 4)
         for each in asked:
             with Raw(servers.kafka_servers[0]) as stranger:
                 stranger.send(frame_of(each))
@@ -336,4 +400,5 @@ def test_the_short_paths_obey_logins_permissions_and_quotas(tmp_path: Any, monke
                 assert raw.receive() is None
         with sync.connect(servers, user="admin", password="secret") as client:
             client.admin.set_quota({"producer_byte_rate": 1 << 20}, user="a")
-        assert (errors("a"), paths.handled) == ((0, 0), 3)
+        assert (errors("a"), paths.handled) == ((0, 0), 6)
+        assert fallbacks(paths).total() == 0

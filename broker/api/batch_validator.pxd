@@ -1,0 +1,44 @@
+cimport cython
+
+from ottla.broker.replication.replica cimport Replica
+from ottla.log.batch.records cimport RecordBatch
+from ottla.log.batch.validation cimport BatchRules, needs_validation, validate_records, validated_header
+from ottla.log.primitives cimport i64
+
+
+@cython.final
+cdef class RecordSampler:
+    cdef double _budget_ns, _refilled_s
+    cdef bint _validates_all
+    cdef public dict _faulty
+    cdef object _now_s
+
+    @cython.locals(number=i64, now_s=double)
+    cpdef bint selects(self, source, RecordBatch batch)
+
+
+@cython.final
+@cython.freelist(2)
+cdef class _Prepared:
+    cdef public object outcome, schemas
+    cdef public bint is_faulty
+
+
+@cython.final
+cdef class BatchValidator:
+    cdef public dict counts
+    cdef public set _tasks
+    cdef public RecordSampler _sampler
+    cdef i64 _batch_bytes_max
+    cdef public object _memory, _run_blocking, _schemas, _clock, _waiting
+
+    cpdef admit(self, Replica replica, data, source, i64 now_ms)
+    cdef bint _is_selected(self, Replica replica, RecordBatch batch, BatchRules rules, source, i64 now_ms)
+    cdef _count(self, _Prepared prepared, Replica replica, source)
+    cdef _Prepared _prepare_on_loop(self, data, RecordBatch batch, BatchRules rules, i64 now_ms)
+
+    @cython.locals(batch=RecordBatch, ready=RecordBatch)
+    cdef _Prepared _prepare(self, data, BatchRules rules, i64 now_ms, i64 max_bytes)
+
+
+cdef RecordBatch _parsed(data)

@@ -1,0 +1,94 @@
+"""Begins the requests of the data path without a task: Produce, Fetch and OffsetCommit.
+
+Every request of a connection comes here first, when its turn has come. So this is the one place that checks its login,
+and it charges its own CPU time to the client's quota. Handlers check ACLs and the quotas of bytes.
+
+docs/internals/data-path.md follows a batch from here to its consumer.
+"""
+
+import time
+from typing import Protocol
+
+from ottla.log.model import Buffer
+from ottla.protocol.primitives import TooLarge
+from ottla.raft.metadata.image import REQUESTS
+
+from ..api.fetch import LongPolls
+from ..metrics.node_metrics import Metrics
+from ..metrics.request_timing import RequestTiming
+from .apis.fetch import TASKLESS_BYTES_MAX, begin_fetch
+from .apis.produce import KafkaProduce
+from .apis.small_commit import begin_commit
+from .authentication import SaslAuthenticator
+from .codec.frames import RequestHeader
+from .request_context import BrokerView, KafkaClient, Respond
+from .throttling import charge
+from .versions import OF_LOGINS, ApiKey
+
+_PRODUCE, _FETCH, _OFFSET_COMMIT = ApiKey.PRODUCE, ApiKey.FETCH, ApiKey.OFFSET_COMMIT
+
+
+class Handler(Protocol):
+    """A request that was begun without a task."""
+
+    def forget(self) -> None:
+        """Do not respond any more, because the client has disconnected."""
+
+
+class DataPath:
+    """Serves all Kafka connections of a node. ``request_bytes_max`` is the setting ``kafka.request.bytes.max``."""
+
+    def __init__(
+        self,
+        view: BrokerView,
+        logins: SaslAuthenticator | None,
+        polls: LongPolls,
+        metrics: Metrics,
+        request_bytes_max: int,
+    ) -> None:
+        self._view = view
+        self._meter = view.api.meter
+        self._logins = logins
+        self._polls = polls
+        self._fallbacks = metrics.fallbacks
+        self._fetch_bytes_max = min(TASKLESS_BYTES_MAX, request_bytes_max)
+        self.is_open = True  # the security mode is "open", by the newest metadata
+
+    def begin(
+        self, caller: KafkaClient, header: RequestHeader, frame: Buffer, respond: Respond, timing: RequestTiming
+    ) -> Handler | None:
+        """Begin a request. If the result is None and ``respond`` was not called, the request needs a task.
+
+        A Produce always gets a KafkaProduce. Raises Malformed and CloseConnection.
+        """
+        key = header.key
+        caller.client_id = header.client_id or caller.client_id
+        if (not self.is_open or caller.sasl is not None) and self._logins is not None and key not in OF_LOGINS:
+            self._logins.check(caller, key)
+        started_s = time.thread_time() if self._meter.counts_time else None
+        try:
+            if key is _PRODUCE:
+                return KafkaProduce(self._view, caller, header, frame, respond)
+            if key is _OFFSET_COMMIT:
+                return self._begin_commit(caller, header, frame, respond)
+            if key is _FETCH:
+                try:
+                    if len(frame) <= self._fetch_bytes_max:
+                        return begin_fetch(self._view, caller, header, frame, self._polls, respond, timing)
+                except TooLarge:
+                    pass  # the task responds with an error
+                self._fallbacks["large_fetch"] += 1
+            return None
+        finally:
+            if started_s is not None:
+                charge(self._view, caller, REQUESTS, 100 * (time.thread_time() - started_s))
+
+    def _begin_commit(
+        self, caller: KafkaClient, header: RequestHeader, frame: Buffer, respond: Respond
+    ) -> Handler | None:
+        if self._meter.counts_time:
+            charge(self._view, caller, REQUESTS, 0)  # for the throttle time in the response
+        begun = begin_commit(self._view, caller, header, frame, respond)
+        if begun is None:
+            self._fallbacks["general_commit"] += 1
+        return begun

@@ -1,0 +1,36 @@
+cimport cython
+
+from ottla.broker.replication.replica cimport Replica
+from ottla.broker.replication.replica_roles cimport PartitionFollower
+from ottla.log.primitives cimport i64
+from ottla.protocol.frames cimport decode_compact_response, encode_compact_request
+
+
+@cython.final
+cdef class _Named:
+    cdef Replica replica
+    cdef PartitionFollower follower
+    cdef object key, number, last_epoch
+    cdef public bint is_dropped
+
+    cdef bint is_continued(self)
+
+
+@cython.final
+cdef class ReplicaFetcher:
+    cdef public dict _replicas, _to_fetch, _forget, _named
+    cdef public set _damaged, _preparing, _retries
+    cdef public i64 _outstanding
+    cdef bint _got_response, _send_scheduled
+    cdef public object leader, _link, _lost, _watchdog, _clock, _numbers, _absent, _guard, _follower_throttle, _connect
+    cdef public object _wait_ms_max, _partition_bytes_max, _tasks
+
+    # callbacks: _on_response, and take and send_short of the link
+    cdef _send(self, link)
+
+    @cython.locals(named=_Named)
+    cdef list _continued(self)
+
+    @cython.locals(named=_Named)
+    cdef _apply_short(self, list response)
+    cdef _replicate(self, _Named named, batches, i64 high_watermark, log_start, now_ms)

@@ -1,0 +1,55 @@
+cimport cython
+
+from ottla.broker.replication.replica cimport Replica, is_in_newest_epoch, read_data
+from ottla.broker.replication.replica_roles cimport PartitionLeader, SessionClock
+from ottla.log.primitives cimport i64
+from ottla.protocol.frames cimport decode_compact_request, encode_compact_response
+
+cdef double _NEVER
+
+cdef class ReplicaSession
+
+
+@cython.final
+cdef class CachedPartition:
+    cdef public ReplicaSession session
+    cdef public Replica replica
+    cdef public PartitionLeader leader
+    cdef public object fetch, number
+    cdef public i64 sent_high_watermark, sent_log_start
+    cdef public bint sent
+
+    cdef tuple result(self, i64 size)
+    cpdef readable(self, replica)
+    cpdef advanced(self, replica)
+
+
+@cython.final
+cdef class ReplicaSession:
+    cdef public SessionClock clock
+    cdef public dict ready, advanced, errors, _entries, _held_back
+    cdef public object follower, on_ready
+    cdef object _find, _time, _absent, _leader_throttle, _let_go, _numbers
+
+    @cython.locals(entry=CachedPartition)
+    cpdef receive_short(self, list positions)
+    cdef _acknowledge(self, CachedPartition entry, i64 offset, log_start)
+
+    @cython.locals(entry=CachedPartition, size=i64)
+    cpdef tuple collect_short(self, i64 budget)
+    cdef _read(self, CachedPartition entry, i64 budget, bint is_first)
+
+
+@cython.final
+cdef class FollowerStream:
+    cdef public ReplicaSession _session
+    cdef double _due_s, _wait_s, _timer_due_s
+    cdef i64 _bytes_max, _responses_sent
+    cdef bint _is_short, _poll_scheduled, _is_over
+    cdef object _stream, _metrics, _loop, _timer, _over, _close_code, _reason
+
+    # callbacks: _take, _poll, _poll_soon
+    cdef _await_response(self)
+
+    @cython.locals(size=i64, parts=list, head=object)
+    cdef _respond(self)

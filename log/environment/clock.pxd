@@ -1,0 +1,2 @@
+cdef class SystemClock:
+    pass  # callbacks: now_ms, monotonic

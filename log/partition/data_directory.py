@@ -1,0 +1,189 @@
+"""What an append must check and count: the state of its data directory, and the unsynced bytes of its log."""
+
+import errno
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from ..environment.clock import Clock
+from ..environment.storage import Storage
+from ..errors import CorruptLog, LogError, StorageFailed, StorageFull
+from ..model import Offset
+from .producer_state import EXPIRATION_MS
+from .recent_batches import RecentBudget
+
+# --- data directory ---------------------------------------------------------------------------------------------------
+# State shared by all logs of a data directory: disk failure, free-space reserve, and unsynced bytes.
+
+NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
+NO_FILES = (errno.EMFILE, errno.ENFILE)
+ADVICE = "repair the disk, then restart the node"
+RECHECK_BYTES = 4 << 20
+RECHECK_MS = 1000
+FLUSH_LOG_BYTES = 16 << 20
+"""A log with this many unsynced bytes is flushed at once, not at the next second."""
+UNSYNCED_BYTES_MAX = 256 << 20
+"""Produce requests wait while a directory has more unsynced bytes. This limits the loss after a power failure."""
+
+
+class DataDirectory:
+    """Decides whether a data directory accepts an append.
+
+    ``failed`` is the error after which nothing may be appended until the node restarts; None while the disk is healthy.
+    ``unsynced_bytes`` counts the bytes of all logs that were appended but are not yet known to be durable.
+    """
+
+    def __init__(
+        self,
+        storage: Storage,
+        path: Path,
+        clock: Clock,
+        reserve_bytes: int = 0,
+        producer_expiration_ms: int = EXPIRATION_MS,
+        recent_budget: RecentBudget | None = None,
+    ) -> None:
+        self.path = path
+        self.recent_budget = recent_budget or RecentBudget()  # the directories of a node share one
+        self.producer_expiration_ms = producer_expiration_ms
+        self.failed: LogError | None = None
+        self.unsynced_bytes = 0
+        self.unsynced_bytes_max = UNSYNCED_BYTES_MAX
+        self.reserve_bytes = reserve_bytes
+        self.on_flush_wanted: Callable[[], None] = _nothing
+        self.before_recovery_point_falls: Callable[[], None] = _nothing
+        self.on_synced: Callable[[float], None] | None = None  # gets the seconds of each sync of a log, in its thread
+        self._storage = storage
+        self._clock = clock
+        self._unchecked_bytes = 0  # bytes that may be appended before free space is checked again
+        self._checked_at_ms = 0
+
+    def has_capacity(self) -> bool:
+        """Return whether the disk keeps up, so that more requests may be read."""
+        return self.unsynced_bytes < self.unsynced_bytes_max and self.failed is None
+
+    def admit(self, size_bytes: int, now_ms: int) -> None:
+        """Raise StorageFailed after a failure, and StorageFull if ``size_bytes`` do not fit above the reserve."""
+        if self.failed is not None:
+            self.on_flush_wanted()  # wakes the flusher, which notices the failure now and not only after a second
+            raise StorageFailed(self._with_advice(self.failed))
+        if size_bytes > self._unchecked_bytes or not 0 <= now_ms - self._checked_at_ms < RECHECK_MS:
+            self._checked_at_ms = now_ms
+            self._check_free_space(size_bytes)
+        self._unchecked_bytes -= size_bytes
+
+    def note_appended(self, size_bytes: int, point: "SyncPoint") -> None:
+        """Count ``size_bytes`` appended to the log with this sync point. Called by the event loop."""
+        self.unsynced_bytes += size_bytes
+        point.appended_total += size_bytes
+        if point.appended_total - point.synced_total >= FLUSH_LOG_BYTES:
+            self.on_flush_wanted()
+
+    @contextmanager
+    def timing_sync(self) -> Iterator[None]:
+        """Report the duration of the block to ``on_synced``, also if the sync fails."""
+        began_s = self._clock.monotonic()
+        try:
+            yield
+        finally:
+            if self.on_synced is not None:
+                self.on_synced(self._clock.monotonic() - began_s)
+
+    def fail(self, error: LogError) -> None:
+        """Mark the directory as failed, after the disk refused a write or an fsync.
+
+        The page cache may have lost data that later syncs do not report, so nothing more is appended. Only the first
+        failure is recorded.
+        """
+        if self.failed is None:
+            self.failed = error
+
+    @contextmanager
+    def guarded(self, fatal: bool = False) -> Iterator[None]:
+        """Translate errors of the storage into LogErrors.
+
+        A full disk or the limit of open files is StorageFull, and the log accepts appends again once there is space.
+        Any other error marks the directory as failed. ``fatal`` does so for these too, because a step is half done.
+        """
+        try:
+            yield
+        except (OSError, CorruptLog) as error:
+            raise self.translate_error(error, fatal=fatal) from error
+
+    def translate_error(self, error: OSError | CorruptLog, *, fatal: bool = False) -> StorageFull | StorageFailed:
+        """Return the error that ``guarded`` would raise, for hot paths where a context manager costs too much."""
+        if isinstance(error, OSError) and error.errno in NO_SPACE and not fatal:
+            self._unchecked_bytes = 0
+            return StorageFull(f"{self.path}: the disk is full ({error}); {StorageFull.ADVICE}")
+        if isinstance(error, OSError) and error.errno in NO_FILES and not fatal:
+            return StorageFull(f"{self.path}: {error.strerror}")
+        return self._failure(error)
+
+    def _failure(self, cause: Exception) -> StorageFailed:
+        failure = StorageFailed(self._with_advice(cause))
+        self.fail(failure)
+        return failure
+
+    def _with_advice(self, cause: Exception) -> str:
+        text = str(cause)
+        return text if text.endswith(ADVICE) else f"{self.path}: {text}; {ADVICE}"
+
+    def _check_free_space(self, size_bytes: int) -> None:
+        free = self._storage.free_bytes(self.path) - self.reserve_bytes
+        self._unchecked_bytes = min(free, max(RECHECK_BYTES, size_bytes))
+        if free < size_bytes:
+            raise StorageFull(
+                f"{self.path}: {max(0, free)} bytes are free above the reserve of {self.reserve_bytes}, "
+                f"{size_bytes} are needed; {StorageFull.ADVICE}"
+            )
+
+
+def _nothing() -> None:
+    """Default callback: do nothing."""
+
+
+# --- sync point -------------------------------------------------------------------------------------------------------
+# The recovery point of a log, shared by the event loop, which appends, and the executor, which syncs.
+#
+# The result of a sync counts only if the loop has not truncated the log since the sync began, because after a
+# truncation the same offsets may mean newer bytes. Each field is written by one thread, in one assignment.
+
+
+class SyncPoint:
+    """The recovery point, and the number of bytes that are not yet durable."""
+
+    def __init__(self, recovery_point: Offset, unsynced_bytes: int) -> None:
+        self._generation = 0
+        self._floor = recovery_point
+        self.appended_total = unsynced_bytes
+        self._synced: tuple[int, Offset] = (-1, recovery_point)  # generation, end
+        self.synced_total = 0
+
+    @property
+    def recovery_point(self) -> Offset:
+        """Offset below which every record is durable."""
+        generation, end = self._synced
+        return end if generation == self._generation else self._floor
+
+    @property
+    def unsynced_bytes(self) -> int:
+        """Bytes appended but not yet known to be durable."""
+        return self.appended_total - self.synced_total
+
+    def set(self, recovery_point: Offset) -> None:
+        """Set the recovery point and ignore the result of a sync in progress. Called by the event loop.
+
+        Call it before a cut and again after it, since a sync may begin in between.
+        """
+        self._floor = recovery_point
+        self._generation += 1
+
+    def begin(self) -> tuple[int, int]:
+        """Return a token for ``reached``, at the start of a sync. Call it before reading the log end offset."""
+        return self._generation, self.appended_total
+
+    def reached(self, began: tuple[int, int], end: Offset) -> None:
+        """Note that the sync which returned ``began`` has made everything below ``end`` durable."""
+        generation, appended = began
+        self._synced = (generation, end)
+        if generation == self._generation:
+            self.synced_total = max(self.synced_total, appended)
