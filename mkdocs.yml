@@ -56,6 +56,7 @@ nav:
       - reference/not-yet.md
   - Internals:
       - internals/architecture.md
+      - internals/data-path.md
       - internals/glossary.md
       - internals/raft.md
       - internals/simulation.md
