@@ -45,7 +45,8 @@ def sanitized_build() -> Iterator[dict[str, str]]:
             left_out = shutil.ignore_patterns("_extensions", "__pycache__")
             shutil.copytree(marker.parent, copy / marker.parent.name, ignore=left_out)
         script = shutil.copy(ROOT / "compile_data_path.py", copy)
-        flags = f"{os.environ.get('CFLAGS', '')} -fsanitize=address -fno-omit-frame-pointer -g1"
+        # Without optimization it builds several times faster, and no access is optimized away.
+        flags = f"{os.environ.get('CFLAGS', '')} -O0 -fsanitize=address -fno-omit-frame-pointer -g1"
         if subprocess.run([sys.executable, script], env=os.environ | {"CFLAGS": flags}, check=False).returncode:
             raise RunFailed("The build with AddressSanitizer has failed.")
         yield {

@@ -1,8 +1,6 @@
 """On valid and damaged input, the compiled data path gives the results and errors of the interpreted one."""
 
 import importlib.util
-import subprocess
-import sys
 
 import pytest
 
@@ -10,10 +8,8 @@ from .runner import asan_library, compare, sanitized_build
 from .targets import TARGETS
 
 
+@pytest.mark.usefixtures("_compiled_form")
 def test_both_forms_have_the_same_outcomes() -> None:
-    question = "from ottla.log.compiled import WHY_INTERPRETED; print(WHY_INTERPRETED or '', end='')"
-    if reason := subprocess.check_output([sys.executable, "-c", question], text=True):  # pytest itself is interpreted
-        pytest.skip(f"the data path is not compiled: {reason}")
     for name, kinds in compare(list(TARGETS), range(200), {}).items():
         assert kinds["returned"] >= 20, f"{name} refuses nearly all of its inputs: {kinds}"
 
