@@ -189,7 +189,12 @@ SEARCHES: dict[str, SeedSearch] = {
     "cleaner_drops_newest": SeedSearch("kill", workload="compact", seed=0, found_by="lost-key, views-differ"),
     "cleans_above_high_watermark": SeedSearch("kill,partition,comeback,pause", workload="compact", rate=60.0),
     "tombstone_goes_at_once": SeedSearch("kill", workload="compact", rate=40.0, seed=2, found_by="lost-key"),
-    "swap_undone_half": SeedSearch("power,failpoint", workload="compact", rate=40.0, seed=3, found_by="lost-key"),
+    "swap_undone_half": SeedSearch(
+        "power,failpoint",
+        workload="compact",
+        rate=40.0,
+        test="tests/log/cleaning/test_cleaning_crashes.py::test_a_cleaning_interrupted_anywhere",
+    ),
     "cut_and_swapped_back": SeedSearch("kill,partition,comeback,pause", workload="compact", rate=60.0),
     "retention_above_high_watermark": SeedSearch(
         "kill,partition,pause,delay", workload="compact", rate=120.0, seed=0, found_by="offsets in order"

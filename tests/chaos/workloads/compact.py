@@ -209,9 +209,10 @@ async def _make_topics(client: Client) -> None:
 
 
 def _reader(client: Client, topic: str, partition: int) -> Consumer:
-    return client.consumer(
-        topic, partitions=[partition], auto_offset_reset="earliest", request_timeout_s=SEND_TIMEOUT_S
-    )
+    # A scan that retention overtakes fails. The log start offset at its end would not always explain the gap, because
+    # a new leader may have deleted less than the old one.
+    reset = "error" if topic == KEPT else "earliest"
+    return client.consumer(topic, partitions=[partition], auto_offset_reset=reset, request_timeout_s=SEND_TIMEOUT_S)
 
 
 async def _records(consumer: Consumer) -> list[list[int | None]]:
