@@ -61,6 +61,7 @@ class Log:
         except LogError as error:
             return error
         batch.base_offset = Offset(len(self.values))
+        batch.last_offset = Offset(batch.base_offset + batch.last_offset_delta)
         self.values += [int(record.value or b"") for record in batch.records()]
         self.producers.update(batch, 0)
         return None
