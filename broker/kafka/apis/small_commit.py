@@ -68,7 +68,7 @@ def begin_commit(
 def decode_commit(
     image: MetadataImage, frame: Buffer, position: int, version: int
 ) -> tuple[OffsetCommitRequest, CommittedTopics]:
-    """Decode a request's body. Raises Malformed also if it is valid, but names no partitions, or unknown ones."""
+    """Decode a request's body. Raises Malformed also if it is valid, but names no, unknown or repeated partitions."""
     flexible, cursor = version >= _FLEXIBLE_SINCE, Cursor(frame, position)
     group_id = cursor.string(flexible)
     generation = cursor.int32()
@@ -99,6 +99,8 @@ def decode_commit(
     cursor.tags(flexible)
     if group_id is None or member_id is None or not topics:
         raise Malformed("a field is null, or there is no topic")
+    if len(partitions) > 1 and len({(each.topic, each.partition) for each in partitions}) < len(partitions):
+        raise Malformed("a partition is named twice")  # all its entries get the outcome of the last
     member_epoch = None if generation < 0 else generation
     return OffsetCommitRequest(group_id, member_epoch, member_id, tuple(partitions), instance_id), topics
 

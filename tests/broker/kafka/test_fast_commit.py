@@ -155,7 +155,7 @@ def test_commits_get_the_same_bytes_and_state_on_both_paths(
     servers: LocalCluster, topics: list[Topic], path: FastPath
 ) -> None:
     rng, stored = random.Random(1), 0
-    for number in range(600):
+    for number in range(900):
         frame = frame_of(any_commit(topics, rng))
         if number % 3 == 2:
             frame = frame[:14] + spoilt(frame[6:], rng)[8:]  # with a valid header
