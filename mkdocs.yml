@@ -5,6 +5,11 @@ use_directory_urls: false # so that the site can be opened from the disk
 theme:
   name: readthedocs
   highlightjs: false # it would be loaded from another site
+hooks:
+  - docs/hooks.py
+exclude_docs: |
+  hooks.py
+  __pycache__/
 markdown_extensions:
   - toc:
       permalink: true
