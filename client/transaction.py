@@ -56,8 +56,9 @@ class Transaction(SendsColumns[K, V]):
     Leaving the block normally commits it, and an exception or a cancellation aborts it. All tasks of one event loop may
     share it. After a failed ``send`` it can only be aborted, even if the program ignores the error.
 
-    Entering raises Fenced if another producer has taken over the id, and OTTLA-TXN-BUSY if the client has another open
-    transaction with this id. Leaving raises TransactionAborted, Fenced or CommitUnknown.
+    Entering waits while another task or thread has an open transaction with this id. It raises OTTLA-TXN-BUSY after
+    ``timeout_s`` and in a nested block, and Fenced if another producer has taken over the id. Leaving raises
+    TransactionAborted, Fenced or CommitUnknown.
     """
 
     def __init__(
@@ -98,14 +99,11 @@ class Transaction(SendsColumns[K, V]):
     # --- lifecycle ----------------------------------------------------------------------------------------------------
 
     async def __aenter__(self) -> Self:
+        return await self._enter(asyncio.current_task())
+
+    async def _enter(self, owner: object) -> Self:
         self._loop = self._cluster.check_loop()
-        if self._id.is_busy:
-            raise OttlaError(
-                f"this client has an open transaction {self._id.name}.",
-                code="OTTLA-TXN-BUSY",
-                hint="Leave its block first, or use another id.",
-            )
-        self._id.is_busy = True
+        await self._id.acquire(owner, self._timeout_ms / 1000)
         try:
             identity = await self._id.begin(self._timeout_ms, timeout_s=self._options.delivery_timeout_s)
             self._stopping, self._is_empty = None, True
@@ -115,7 +113,7 @@ class Transaction(SendsColumns[K, V]):
             self._consumed = None if self._consumer is None else self._consumer.take_part(self._open.fail)
         except BaseException:
             self._open = self._producer = None
-            self._id.is_busy = False
+            self._id.release()
             raise
         return self
 
@@ -138,7 +136,7 @@ class Transaction(SendsColumns[K, V]):
             await self._commit(began_s)
         finally:
             self._open = self._producer = None
-            self._id.is_busy = False
+            self._id.release()
 
     async def _commit(self, began_s: float) -> None:
         consumed = self._consumed

@@ -1,12 +1,13 @@
 """The producer and the transaction of the blocking SDK (sync.py)."""
 
+import threading
 from collections.abc import Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
 from operator import length_hint
-from typing import Any, Generic
+from typing import Any, Generic, Self
 
 from .. import producer as _producer, transaction as _transaction
 from ..errors import BufferFull
@@ -198,6 +199,10 @@ class Transaction(BlockingSender[K, V]):
     commit_offsets = blocking(_transaction.Transaction.commit_offsets)
     consumed_up_to = forwarded(_transaction.Transaction.consumed_up_to)
     flush = blocking(_transaction.Transaction.flush)
+
+    def __enter__(self) -> Self:
+        self._background.run(partial(self._inner._enter, threading.get_ident()))
+        return self
 
     def send_table(
         self, topic: str, frame: Any, *, key: str | Sequence[str] | None = None, timestamp: str | None = None

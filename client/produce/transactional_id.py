@@ -51,8 +51,10 @@ class TransactionalId:
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.name = name
-        self.is_busy = False
         self.groups: dict[str, GroupCoordinatorClient] = {}  # of the offsets that its transactions commit
+        self._lock = asyncio.Lock()
+        self._owner: object = None  # the task or thread whose transaction is open
+        self._users = 0  # the owner and those that wait for the lock
         self._cluster = cluster
         self._coordinator = TransactionCoordinatorClient(cluster, name)
         self._identity: ProducerIdAndEpoch | None = None
@@ -65,7 +67,31 @@ class TransactionalId:
     @property
     def is_idle(self) -> bool:
         """True if the client may forget this id. It must remember a fenced id, or it would fence the new owner."""
-        return not self.is_busy and self._unfinished is None and not self._is_fenced
+        return not self._users and self._unfinished is None and not self._is_fenced
+
+    async def acquire(self, owner: object, timeout_s: float) -> None:
+        """Wait until the open transactions of other tasks or threads have ended. Raises OTTLA-TXN-BUSY."""
+        if self._lock.locked() and owner == self._owner:
+            raise self._busy("Leave its block first, or use another id.")  # it would wait for itself
+        self._users += 1
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._lock.acquire()
+        except BaseException as error:
+            self._users -= 1
+            if isinstance(error, TimeoutError):
+                raise self._busy(f"The id was not free within {timeout_s:g} s. Use several ids.") from None
+            raise
+        self._owner = owner
+
+    def release(self) -> None:
+        """Let the next transaction begin."""
+        self._users -= 1
+        self._owner = None
+        self._lock.release()
+
+    def _busy(self, hint: str) -> OttlaError:
+        return OttlaError(f"this client has an open transaction {self.name}.", code="OTTLA-TXN-BUSY", hint=hint)
 
     async def begin(self, timeout_ms: int, *, timeout_s: float) -> ProducerIdAndEpoch:
         """Return the identity for a new transaction. The first call fences whoever else uses the id.

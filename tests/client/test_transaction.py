@@ -6,6 +6,7 @@ import gc
 import logging
 import urllib.request
 from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -328,6 +329,39 @@ async def test_one_block_per_id_at_a_time(client: ottla.Client) -> None:
         pass
     await until_over(client, "busy")
     assert await stored(client, "busy") == [b"a", b"b", b"later"]
+
+
+@limited
+async def test_concurrent_blocks_of_one_id_wait_for_each_other(client: ottla.Client) -> None:
+    async def handle(number):
+        async with client.transaction("web") as tx:
+            return [(await tx.send("turns", b"%d" % number, partition=0)).offset for _ in range(2)]
+
+    assert await asyncio.gather(*map(handle, range(4))) == [[0, 1], [3, 4], [6, 7], [9, 10]]
+
+
+@limited
+async def test_a_block_that_stops_waiting_leaves_the_id_usable(client: ottla.Client) -> None:
+    async with client.transaction("waited"):
+        cancelled = asyncio.create_task(client.transaction("waited").__aenter__())
+        with pytest.raises(ottla.OttlaError, match="has an open transaction"):
+            await asyncio.create_task(client.transaction("waited", timeout_s=0.01).__aenter__())
+        cancelled.cancel()
+        await asyncio.wait([cancelled])
+    assert client._transactional_ids.get("waited").is_idle
+    async with client.transaction("waited") as tx:
+        await tx.send("busy", b"a")
+
+
+def test_threads_wait_for_each_other_but_not_for_themselves(servers: LocalCluster) -> None:
+    def handle(_):
+        with client.transaction("threads") as tx:
+            with pytest.raises(ottla.OttlaError, match="Leave its block"):
+                client.transaction("threads").__enter__()
+            return [tx.send("threads", b"x", partition=0).offset for _ in range(2)]
+
+    with sync.connect(servers) as client, ThreadPoolExecutor(3) as pool:
+        assert sorted(pool.map(handle, range(3))) == [[0, 1], [3, 4], [6, 7]]
 
 
 @pytest.mark.parametrize(
