@@ -1,9 +1,9 @@
 """The producer and the transaction of the blocking SDK (sync.py)."""
 
-import threading
 from collections.abc import Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
+from contextvars import ContextVar
 from datetime import datetime, timedelta
 from functools import partial
 from operator import length_hint
@@ -22,6 +22,8 @@ from .wrapper import BlockingWrapper
 
 UNRESOLVED_MAX = 100_000
 """The number of unacknowledged records at which ``send_nowait`` raises BufferFull."""
+_ENTERED: ContextVar[tuple[_transaction.Transaction[Any, Any], ...]] = ContextVar("ottla_transactions", default=())
+"""The transactions that the caller has entered. Its thread does not identify it: a pool serves many open blocks."""
 
 
 class BlockingSender(BlockingWrapper, Generic[K, V]):
@@ -201,7 +203,10 @@ class Transaction(BlockingSender[K, V]):
     flush = blocking(_transaction.Transaction.flush)
 
     def __enter__(self) -> Self:
-        self._background.run(partial(self._inner._enter, threading.get_ident()))
+        enclosing = [entered for entered in _ENTERED.get() if entered._producer is not None]
+        owner = next((entered for entered in enclosing if entered._id is self._inner._id), self._inner)
+        self._background.run(partial(self._inner._enter, owner))
+        _ENTERED.set((*enclosing, self._inner))
         return self
 
     def send_table(

@@ -53,7 +53,7 @@ class TransactionalId:
         self.name = name
         self.groups: dict[str, GroupCoordinatorClient] = {}  # of the offsets that its transactions commit
         self._lock = asyncio.Lock()
-        self._owner: object = None  # the task or thread whose transaction is open
+        self._owner: object = None  # identifies the caller whose transaction is open
         self._users = 0  # the owner and those that wait for the lock
         self._cluster = cluster
         self._coordinator = TransactionCoordinatorClient(cluster, name)

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 import gc
 import logging
 import urllib.request
@@ -362,6 +363,14 @@ def test_threads_wait_for_each_other_but_not_for_themselves(servers: LocalCluste
 
     with sync.connect(servers) as client, ThreadPoolExecutor(3) as pool:
         assert sorted(pool.map(handle, range(3))) == [[0, 1], [3, 4], [6, 7]]
+
+
+def test_two_requests_in_one_thread_of_a_pool_are_not_nested(servers: LocalCluster) -> None:
+    with sync.connect(servers) as client:
+        first = contextvars.copy_context().run(client.transaction("pool").__enter__)
+        with pytest.raises(ottla.OttlaError, match="was not free"):
+            contextvars.copy_context().run(client.transaction("pool", timeout_s=0.01).__enter__)
+        first.__exit__(None, None, None)
 
 
 @pytest.mark.parametrize(
