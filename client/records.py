@@ -91,7 +91,9 @@ def timestamp_error(timestamp_ms: object) -> str | None:
 
     A topic deletes old records, so one whose timestamp is in seconds would be acknowledged and lost.
     """
-    if type(timestamp_ms) is not int or not 0 <= timestamp_ms < 1 << 63:
+    if type(timestamp_ms) is not int:
+        return f"of type {type(timestamp_ms).__name__}; milliseconds since 1970 are needed as an int"
+    if not 0 <= timestamp_ms < 1 << 63:
         return "not milliseconds since 1970 in 63 bits"
     return (
         "which is in seconds; milliseconds are needed, so multiply it by 1000" if timestamp_ms in TEN_DIGITS else None
