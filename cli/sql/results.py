@@ -7,6 +7,7 @@ streamed, and after a failure they end with INCOMPLETE, which their parsers refu
 import json
 import re
 import sys
+from collections import Counter
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import closing, suppress
 from itertools import chain, islice
@@ -53,6 +54,7 @@ class ResultWriter:
     def __init__(self, options: ResultOptions, directory: Path) -> None:
         self._options, self._directory = options, directory
         self._output, self._is_terminal = sys.stdout.buffer, sys.stdout.isatty()
+        self._escaped_cells: Counter[str] = Counter()  # by column
 
     def write(self, result: duckdb.DuckDBPyRelation, check: Callable[[], None], end_bar: Callable[[], None]) -> None:
         """Run the query and write its rows. ``check`` raises the error of a scan, if there was one."""
@@ -61,6 +63,16 @@ class ResultWriter:
             return
         with closing(_batches(for_text(result), check)) as batches:
             self._write_text(result, batches, end_bar)
+
+    def warning(self) -> str | None:
+        """Return the warning about the cells that were changed, if there are any."""
+        if not self._escaped_cells:
+            return None
+        columns = ", ".join(f"{name!r:.60} in {count}" for name, count in self._escaped_cells.most_common())
+        return (
+            f"Cells that got a leading ', since a spreadsheet would run them as formulas: "
+            f"{self._escaped_cells.total()} ({columns}). --raw-csv writes them unchanged."
+        )
 
     def _write_text(
         self, result: duckdb.DuckDBPyRelation, batches: Iterator[Rows], end_bar: Callable[[], None]
@@ -97,16 +109,21 @@ class ResultWriter:
                 self._put(data)
 
     def _csv(self, result: duckdb.DuckDBPyRelation, batches: Iterator[Rows]) -> Iterator[str]:
-        cells = [text_of(kind) if is_number(kind) else self._csv_cell(text_of(kind)) for kind in result.types]
-        yield ",".join(map(self._csv_cell(str), unique_names(result.columns))) + "\n"
+        names = unique_names(result.columns)
+        cells = [
+            text_of(kind) if is_number(kind) else self._csv_cell(name, text_of(kind))
+            for name, kind in zip(names, result.types, strict=True)
+        ]
+        yield ",".join(self._csv_cell(name, str)(name) for name in names) + "\n"
         for rows in batches:
             yield "".join(",".join(_texts(cells, row, "")) + "\n" for row in rows)
 
-    def _csv_cell(self, render: Render) -> Render:
+    def _csv_cell(self, column: str, render: Render) -> Render:
         def cell(value: Any) -> str:
             text = render(value)
             if not self._options.raw_csv and _FORMULA.match(text) and not _NUMBER.fullmatch(text):
                 text = f"'{text}"
+                self._escaped_cells[column] += 1
             if self._is_terminal:
                 text = visible(text)
             return '"' + text.replace('"', '""') + '"' if _NEEDS_QUOTES.search(text) else text

@@ -16,6 +16,7 @@ import duckdb
 from ottla.client import sync
 from ottla.client.errors import NotAuthorized, OttlaError
 
+from ..output import talk
 from ..problems import NotFound, UsageProblem
 from ..progress import Bar, progress
 from ..sdk import advised
@@ -47,6 +48,8 @@ def run_query(servers: str, query: str, flags: TableFlags, options: ResultOption
             run = _QueryRun(query, flags, skips, topics, bar)
             with ThreadPoolExecutor(1) as thread:  # Python handles signals only in a main thread that is not in DuckDB
                 thread.submit(run.run, servers, directory, writer).result()
+        if warning := writer.warning():
+            talk(f"Warning: {warning}")
 
 
 @contextmanager

@@ -28,6 +28,7 @@ from .given_types import given_types
 from .latest import NewestRecords
 from .layout import KeyKind, LayoutInference, TableLayout, ValueKind
 from .scan import TableBound, TableEnds, TopicRanges, find_ranges, parse_bound, read_range
+from .time_order import TimeOrderCheck
 
 if TYPE_CHECKING:
     import pandas
@@ -75,6 +76,7 @@ class Table:
         self._on_progress = on_progress or (lambda done, total: None)
         now_ms = cluster.clock.now_ms()
         self._bounds = parse_bound("since", since, now_ms), parse_bound("until", until, now_ms)
+        self._time_order = TimeOrderCheck(topic, *self._bounds)
         self._partitions = chosen_partitions(partitions)
         self._selected = _selected(columns)
         self._given = given_types(schema)
@@ -96,6 +98,7 @@ class Table:
         async with self._opening:
             if self._opened is None:
                 ranges = await find_ranges(self._cluster, self.topic, self._partitions, *self._bounds)
+                await self._time_order.check_later_records(self._cluster, ranges)
                 self._opened = ranges, self._checked(await self._infer(ranges))
         return self
 
@@ -179,6 +182,7 @@ class Table:
 
     def rows_of(self, chunk: Chunk, converter: RowConverter) -> pa.RecordBatch:
         """Convert a chunk, and report its errors."""
+        self._time_order.check_rows(chunk.timestamps_ms)
         return self._report.rows_of(chunk, converter)
 
     def log_warnings(self) -> None:

@@ -276,6 +276,12 @@ def test_csv_has_no_formulas_and_tells_null_from_empty_text(sql: Sql) -> None:
     assert [row[0] for row in csv.reader(io.StringIO(raw))] == ['=a"b', *(text or "" for text in TEXTS)]
 
 
+def test_csv_reports_the_cells_that_it_has_changed(sql: Sql) -> None:
+    query = "select '+1 (555) 010' as phone, '-5' as n from range(3)"
+    assert ": 3 ('phone' in 3). --raw-csv" in sql(query, "-o", "csv").err
+    assert sql(query, "-o", "csv", "--raw-csv").err == sql("select 'a'", "-o", "csv").err == ""
+
+
 def test_a_table_is_aligned_and_says_if_it_is_cut_short(sql: Sql) -> None:
     assert (
         sql("select city, qty from orders", "--max-rows", "3").out == "city   qty\nOslo     2\nRome     3\nOslo  NULL\n"
