@@ -42,6 +42,7 @@ T = TypeVar("T")
 class SendsColumns(ABC, Generic[K, V]):
     """The part of producers and transactions that sends many records at once."""
 
+    _cluster: Cluster
     _encoding: RecordEncoding | None
 
     async def send_columns(
@@ -96,7 +97,8 @@ class SendsColumns(ABC, Generic[K, V]):
             require_arrow()
             from .tables.sending import send_frame, table_codecs
 
-            return await send_frame(self, await table_codecs(self._encoding, topic), topic, frame, key, timestamp)
+            codecs = await table_codecs(self._encoding, topic)
+            return await send_frame(self, self._cluster, codecs, topic, frame, key, timestamp)
 
         return await self._as_whole(send())
 

@@ -132,6 +132,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         """
         require_arrow()
         from ..tables.frames import open_frame
+        from ..tables.retention import warn_of_retention
         from ..tables.sending import TableSending, table_codecs
         from .table import Table
 
@@ -147,6 +148,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
                 for chunk in sending.chunks(batch):  # in this thread
                     self._background.run(partial(inner.send_encoded_columns, sending.encoded(inner, chunk)))
                     sending.acknowledge()
+            self._background.run(partial(warn_of_retention, inner._cluster, topic, sending.oldest_ms))
         return sending.rows_sent
 
     def _refused(self, topic: str, count: int, error: Exception) -> "Future[Any]":

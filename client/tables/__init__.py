@@ -7,6 +7,7 @@ The modules of this package import pyarrow, which nodes must not load. So import
 ``field_types``    the types of fields: inference, merging, and their Arrow types
 ``cells``          parses text by a type, and fits values into the cells of a column
 ``formats``        decodes a record by its format: JSON, JSON Schema, Avro, Protobuf, or a row of a database
+``number_header``  writes and reads the header that declares decimals and floats in JSON
 ``layout``         the columns of a table, and their inference from records
 ``conversion``     turns the records of a partition into an Arrow record batch
 ``scan``           offset ranges of a topic, and reading them
@@ -15,6 +16,7 @@ The modules of this package import pyarrow, which nodes must not load. So import
 ``table``          ``Table``, which puts these together
 ``frames``         reads data frames as values, for the other direction
 ``row_codecs``     turns rows into what a producer's codec takes, and checks that it changes nothing
+``retention``      warns if retention is about to delete the rows of a frame
 ``sending``        sends a frame in chunks, with its keys and timestamps
 =================  =====================================================================================================
 """

@@ -1,8 +1,8 @@
 """Parses text by a type, and fits values into the cells of a column.
 
 Fitting never changes a value: it neither rounds, nor takes "007" for a number, nor assumes a time zone. Only a JSON
-fraction becomes the nearest float, as in any JSON library. Parsing comes before it, and only for fields whose type a
-schema or the user declares.
+fraction becomes the nearest float, as in any JSON library, and "NaN" and the infinities are floats in a column of
+floats. Parsing comes before it, and only for fields whose type a schema or the user declares.
 """
 
 import math
@@ -18,7 +18,9 @@ from typing import Any
 from uuid import UUID
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
+from ..number_types import NOT_FINITE
 from .field_types import DIGITS_MAX, FLOAT_INTEGER_MAX, FLOATS, INTEGER_RANGES, TIMESTAMPS, FieldType, arrow_type
 from .values import (
     DAY_NANOS,
@@ -49,7 +51,6 @@ _DURATION = re.compile(
     r"(-?)P(?=.)(?:([0-9]+)D)?(?:T(?=.)(?:([0-9]+)H)?(?:([0-9]+)M)?(?:([0-9]+)(?:\.([0-9]{1,9})0*)?S)?)?"
 )
 _BOOLEANS = {"true": True, "false": False, "t": True, "f": False}
-_NOT_FINITE = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
 _FLOAT32 = struct.Struct("<f")  # unlike the native format, it refuses an overflow
 
 
@@ -89,8 +90,8 @@ def _decimal(value: Any) -> Decimal:
 
 def _float(rounded: Callable[[float], float], value: Any) -> float:
     """Return the nearest float to a fraction. An integer stays one, so that fitting does not round it."""
-    if type(value) is str and value in _NOT_FINITE:
-        return _NOT_FINITE[value]
+    if type(value) is str and value in NOT_FINITE:
+        return NOT_FINITE[value]
     if (exact := _decimal(value)).as_tuple().exponent == 0:
         return int(exact)
     if math.isinf(number := rounded(float(exact))) or (exact and not number):
@@ -203,11 +204,40 @@ def column_of(values: Sequence[Any], kind: FieldType, form: str) -> tuple[pa.Arr
     wanted = arrow_type(kind, form)
     if kind.kind in _AS_THEY_ARE and set(map(type, values)) <= {_AS_THEY_ARE[kind.kind], type(None)}:
         with suppress(ValueError, OverflowError):
-            return pa.array(values, wanted), []
+            array = pa.array(values, wanted)
+            if not (kind.must_fit_float and has_large_number(array)):
+                return array, []
     cells, unfit = _fitted(values, _fitter(kind, form))
     storage = arrow_type(kind, "storage" if form == "extension" else form)
     array = pa.array(cells, storage)
     return array if storage == wanted else array.view(wanted), unfit
+
+
+def variants_of(values: Sequence[Any], kinds: Sequence[FieldType], form: str) -> tuple[list[pa.Array], list[int]]:
+    """Return an array for each column of a field, and the indexes of the values that fit none."""
+    if len(kinds) == 1:
+        array, unfit = column_of(values, kinds[0], form)
+        return [array], unfit
+    rows, unfit = _fitted(values, partial(_fit_variants, [_fitter(kind, form) for kind in kinds]))
+    return [pa.array([row and row[n] for row in rows], arrow_type(kind, form)) for n, kind in enumerate(kinds)], unfit
+
+
+def _fit_variants(fitters: Sequence[Convert], value: Any) -> list[Any]:
+    """Return a cell for each column of a field. They have parts of the value only if none has all of it."""
+    cells, unfit = _fitted(fitters, lambda fit: fit(value))
+    if len(unfit) == len(cells):
+        raise Unfit(cells)
+    return [None if index in unfit else cell for index, cell in enumerate(cells)]
+
+
+def all_fit(values: Sequence[Any], kind: FieldType) -> bool:
+    """Return whether a column of this type holds all values."""
+    return not _fitted(values, _fitter(kind, "text"))[1]
+
+
+def has_large_number(array: pa.Array) -> bool:
+    """Return whether a number has at least the magnitude FLOAT_INTEGER_MAX."""
+    return any(abs(bound or 0) >= FLOAT_INTEGER_MAX for bound in pc.min_max(array).as_py().values())
 
 
 def _fitted(values: Sequence[Any], fit: Convert) -> tuple[list[Any], list[int]]:
@@ -246,6 +276,7 @@ def _fitters(kind: FieldType, form: str) -> dict[type, Convert]:
         exact = _as_float32 if kind.kind == "float32" else float
         return {
             int: lambda number: _if(abs(number) <= FLOAT_INTEGER_MAX, _equal(exact(number), number)),
+            str: NOT_FINITE.__getitem__,
             JsonFraction: lambda text: _finite(_equal(exact(float(text)), float(text))),
         } | {float: lambda number: number if math.isnan(number) else _equal(exact(number), number)}
     if kind.kind in _TIME_CLASSES:
@@ -262,7 +293,7 @@ def _fitters(kind: FieldType, form: str) -> dict[type, Convert]:
         case "date":
             return {EpochDays: lambda days: _if(-1 << 31 <= days < 1 << 31, int(days))}
         case "decimal":
-            return dict.fromkeys((int, Decimal), _decimal_fitter(max(kind.digits + kind.scale, 1), kind.scale))
+            return _decimal_fitters(kind)
         case "struct":
             return {dict: _struct_fitter(kind, form)}
         case "list":
@@ -302,8 +333,16 @@ def _decimal_fitter(precision: int, scale: int) -> Convert:
     return lambda number: Decimal(number).quantize(unit, context=context)
 
 
+def _decimal_fitters(kind: FieldType) -> dict[type, Convert]:
+    fit = _decimal_fitter(max(kind.digits + kind.scale, 1), kind.scale)
+    fitters: dict[type, Convert] = {int: fit, Decimal: fit}
+    return fitters | {str: lambda text: fit(_decimal(text))} if kind.takes_text else fitters
+
+
 def _integer_fitters(kind: FieldType) -> dict[type, Convert]:
     bounds, whole = INTEGER_RANGES[kind.kind], _decimal_fitter(DIGITS_MAX, 0)
+    if kind.must_fit_float:
+        bounds = range(-FLOAT_INTEGER_MAX, FLOAT_INTEGER_MAX + 1)
 
     def fit(number: int) -> Any:
         return _if(number in bounds, number)
@@ -323,8 +362,23 @@ def _time_fitter(kind: FieldType) -> Convert:
 
 
 def _struct_fitter(kind: FieldType, form: str) -> Convert:
-    fields = {name: _fitter(each, form) for name, each in kind.fields if each.kind != "null"}
+    if all(inner.field is None for _, inner in kind.fields):
+        return _fields_fitter({name: _fitter(inner, form) for name, inner in kind.fields if inner.kind != "null"})
+    variants: dict[str, dict[str, Convert]] = {}
+    for name, inner in kind.fields:
+        variants.setdefault(name if inner.field is None else inner.field, {})[name] = _fitter(inner, form)
+    fit_fields = _fields_fitter({field: partial(_fit_variants, [*own.values()]) for field, own in variants.items()})
 
+    def fit(value: dict[str, Any]) -> Any:
+        [fields], unfit = _fitted([value], fit_fields)
+        return _whole(
+            {name: cell for field in fields for name, cell in zip(variants[field], fields[field], strict=True)}, unfit
+        )
+
+    return fit
+
+
+def _fields_fitter(fields: dict[str, Convert]) -> Convert:
     def fit(value: dict[str, Any]) -> Any:
         cell, is_unfit = {}, False
         for name, each in value.items():

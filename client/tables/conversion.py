@@ -17,15 +17,14 @@ from typing import Any, NamedTuple
 
 import msgspec
 import pyarrow as pa
-import pyarrow.compute as pc
 import pyarrow.json
 
 from ..records import RecordColumns
 from ..serializers import UndecodableRecord
-from .cells import column_of, parser, with_parsed
-from .field_types import FLOAT_INTEGER_MAX, FieldType, arrow_type
+from .cells import column_of, has_large_number, parser, variants_of, with_parsed
+from .field_types import FieldType, arrow_type
 from .formats import DESCRIBING_HEADERS, VALUE, FormatDecoder, Row, SchemaById
-from .layout import RECORD_COLUMNS, TableLayout, text_fields
+from .layout import RECORD_COLUMNS, TableColumn, TableLayout, text_fields
 from .value_format import NOTES
 from .values import json_text
 
@@ -70,14 +69,20 @@ class RowConverter:
         self._has_rest = "_rest" in self._wanted
         self._columns = [each for each in layout.columns if self._has_rest or each.name in self._wanted]
         self._fields = frozenset(each.field for each in layout.columns if each.type.kind != "null")
+        self._types = [column.type for column in self._columns]
+        self._by_field: dict[str, list[TableColumn]] = {}  # in a folder, a field has several after a change of type
+        for column in self._columns:
+            self._by_field.setdefault(column.field, []).append(column)
         given = {each.field: each.type for each in layout.columns if each.is_given}
-        self._decoder = FormatDecoder(schema_by_id, text_fields(given))
+        self._decoder = FormatDecoder(schema_by_id, text_fields(given), reads_types=layout.reads_types)
         self._parsers = {name: parse for name, kind in given.items() if (parse := parser(kind, coerces=True))}
         self._json_options = self._reader_options()
 
     def _reader_options(self) -> pyarrow.json.ParseOptions | None:
         """Return the options of the fast path, or None if the layout has a type that it cannot read."""
         if self._layout.values != "fields" or not all(_is_read_by_arrow(each.type) for each in self._columns):
+            return None
+        if len(self._by_field) < len(self._columns):
             return None
         is_flat = not any(each.type.fields for each in self._columns)
         return pyarrow.json.ParseOptions(
@@ -123,7 +128,7 @@ class RowConverter:
                 array.validate(full=True)
         except (msgspec.MsgspecError, pa.ArrowException, ValueError, RecursionError):
             return None
-        if table.num_rows != len(values) or any(map(_has_large_float, arrays)):
+        if table.num_rows != len(values) or any(map(_may_be_rounded, arrays, self._types)):
             return None
         return {
             column.name: array.cast(arrow_type(column.type))  # without the nested fields that had only nulls
@@ -150,13 +155,14 @@ class RowConverter:
         return rows
 
     def _field_arrays(self, rows: list[Row], rest: Rest) -> dict[str, pa.Array]:
-        arrays = {}
-        for column in self._columns:
-            if column.type.kind != "null":
-                values = list(map(dict.get, rows, repeat(column.field)))
-                arrays[column.name], unfit = column_of(values, column.type, self._form)
+        arrays: dict[str, pa.Array] = {}
+        for field, columns in self._by_field.items():
+            if field in self._fields:
+                values = list(map(dict.get, rows, repeat(field)))
+                variants, unfit = variants_of(values, [column.type for column in columns], self._form)
+                arrays.update(zip((column.name for column in columns), variants, strict=True))
                 for index in unfit:
-                    rest[index][column.name] = values[index]
+                    rest[index][columns[0].name] = values[index]
         known = self._fields
         for index, row in enumerate(rows):
             if not known.issuperset(row):
@@ -247,6 +253,8 @@ class RowConverter:
 
 
 def _is_read_by_arrow(kind: FieldType) -> bool:
+    if kind.field is not None or (kind.kind == "list" and kind.item.kind == "null"):
+        return False
     return kind.kind in _READ_BY_ARROW and all(_is_read_by_arrow(each) for _, each in kind.fields)
 
 
@@ -254,12 +262,12 @@ def _joined(column: pa.ChunkedArray) -> pa.Array:
     return column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()
 
 
-def _has_large_float(array: pa.Array) -> bool:
-    if pa.types.is_struct(array.type):
-        return any(_has_large_float(array.field(index)) for index in range(array.type.num_fields))
-    if pa.types.is_list(array.type):
-        return _has_large_float(array.values)
-    return pa.types.is_floating(array.type) and (pc.max(pc.abs(array)).as_py() or 0) >= FLOAT_INTEGER_MAX
+def _may_be_rounded(array: pa.Array, kind: FieldType) -> bool:
+    if kind.kind == "struct":
+        return any(_may_be_rounded(array.field(index), inner) for index, (_, inner) in enumerate(kind.fields))
+    if kind.kind == "list":
+        return _may_be_rounded(array.values, kind.item)
+    return (kind.kind == "float64" or kind.must_fit_float) and has_large_number(array)
 
 
 def _text_or_bytes(data: bytes) -> str | bytes:

@@ -5,11 +5,10 @@ A ``FieldType`` knows more than an Arrow type, such as whether an integer would 
 1. ``observed`` gives the type of some values, beginning with what their schema declares.
 2. ``merged`` gives the type that holds the values of two types. It is JSON text if there is no other.
 3. ``settled`` decides what is still open, once the type must not change any more.
-4. ``grown`` changes a settled type only so that files with the old and the new type can be read together.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from decimal import Decimal
+from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
 from functools import lru_cache, reduce
 from itertools import chain
 from typing import Any
@@ -18,12 +17,15 @@ import msgspec
 import pyarrow as pa
 from msgspec.structs import replace
 
+from ..number_types import NOT_FINITE
 from .values import DayNanos, JsonFraction, LocalNanos, UtcNanos, is_unicode
 
 DIGITS_MAX = 38
 """The precision of decimals in DuckDB and Polars."""
 OPEN_SCALE = 12
 """The least scale of a decimal whose schema has none, unless all its values have been seen."""
+OPEN_DIGITS = 8
+"""The least digits before the point of such a decimal in a folder. They leave room for a scale of 30."""
 FLOAT_INTEGER_MAX = 1 << 53
 """Up to here, each integer is a float64, and is printed with its digits."""
 DEPTH_MAX = 32
@@ -40,6 +42,7 @@ INTEGER_RANGES = {
 }
 """The kinds of integers, narrowest first. Arrow has the last two as decimals."""
 FLOATS = ("float32", "float64")
+NUMBERS = frozenset((*INTEGER_RANGES, *FLOATS, "decimal"))
 TIMESTAMPS = ("timestamp", "local_timestamp")
 UNITS = {0: "s", 3: "ms", 6: "us", 9: "ns"}
 
@@ -58,11 +61,29 @@ class FieldType(msgspec.Struct, frozen=True, omit_defaults=True, cache_hash=True
     is_open: bool = False
     """Whether values decide: the scale of a decimal, whether a timestamp is local, or the fields of a struct."""
     is_large: bool = False
-    """Whether an integer beyond FLOAT_INTEGER_MAX was seen."""
+    """Whether an integer beyond FLOAT_INTEGER_MAX was seen. See also WIDE_DECIMAL and NUMBERS_AS_TEXT."""
     takes_integers: bool = False
     """Whether the user has named the unit of a time, so that an integer is a time in it."""
     fields: tuple[tuple[str, "FieldType"], ...] = ()
     """Those of a struct, the ``item`` of a list, or the ``key`` and ``value`` of a map."""
+    takes_text: bool = False
+    """Whether the header ``ottla.types`` declares it. Such a decimal also takes the text of records without the header,
+    and such a struct has only some of the fields.
+    """
+    can_widen: bool = False
+    """Whether a number of a folder may gain a fraction. Folders of 0.2.0 lack this, and ``is_large``."""
+    field: str | None = None
+    """In a struct of a folder, the field of the records, if that has another name."""
+
+    @property
+    def must_fit_float(self) -> bool:
+        """Whether this is an integer that refuses values beyond FLOAT_INTEGER_MAX, since it may become a float."""
+        return self.kind == "int64" and self.can_widen and not self.is_large
+
+    @property
+    def has_numbers_as_text(self) -> bool:
+        """Whether this is JSON text in which some values are numbers."""
+        return self.kind == "json" and self.is_large
 
     @property
     def item(self) -> "FieldType":
@@ -80,6 +101,15 @@ NULL, BOOL, STRING, BINARY, JSON, UUID_TYPE, DATE, INT32, INT64, INT128, FLOAT32
 )
 TIMESTAMP, LOCAL_TIMESTAMP, TIME = (FieldType(kind, scale=6) for kind in (*TIMESTAMPS, "time"))
 OPEN_DECIMAL = FieldType("decimal", is_open=True)
+WIDE_DECIMAL = FieldType("decimal", is_open=True, is_large=True)
+"""Declared with more than DIGITS_MAX digits. Its values decide, without the zeros that pad them to its scale."""
+NOT_FINITE_TEXT = FieldType("string", is_open=True)
+"""Only "NaN" and the infinities so far, which are floats if the field also has numbers."""
+NUMBERS_AS_TEXT = FieldType("json", is_large=True)
+NUMBERS_AS_TEXT_WARNING = (
+    "has numbers, but no numeric type holds all its values exactly. It is JSON text, which is exact but sorts as text. "
+    "For numeric order, convert it to floats, as with try_cast(COLUMN as double) in SQL."
+)
 
 
 def struct_of(fields: Mapping[str, FieldType], *, is_open: bool = False) -> FieldType:
@@ -98,13 +128,14 @@ def map_of(key: FieldType, value: FieldType) -> FieldType:
 
 
 def decimal_of(precision: int, scale: int) -> FieldType:
-    """Return the type of decimals, or JSON text if they have too many digits. The scale may be negative."""
-    return _checked(FieldType("decimal", max(precision - scale, 0), max(scale, 0)))
+    """Return the type of decimals. The scale may be negative."""
+    kind = FieldType("decimal", max(precision - scale, 0), max(scale, 0))
+    return kind if kind.digits + kind.scale <= DIGITS_MAX else WIDE_DECIMAL
 
 
 def _checked(kind: FieldType) -> FieldType:
     if kind.kind == "decimal" and kind.digits + kind.scale > DIGITS_MAX:
-        return JSON
+        return NUMBERS_AS_TEXT
     return JSON if kind.kind == "struct" and kind.is_open and len(kind.fields) > NESTED_FIELDS_MAX else kind
 
 
@@ -118,6 +149,8 @@ def observed(values: Sequence[Any], declared: FieldType = NULL, depth: int = 0) 
     """Return the type of values. Those that contradict a declared type are ignored, and will not fit their column."""
     if declared.kind == "null":
         kinds = {_INFERRED.get(each, JSON) for each in set(map(type, values)) - {type(None)}}
+        if STRING in kinds and all(value in NOT_FINITE for value in values if type(value) is str):
+            kinds = kinds - {STRING} | {NOT_FINITE_TEXT}
         return reduce(merged, (observed(values, each, depth) for each in kinds), NULL)
     if declared.kind not in ("struct", "list", "map"):
         return _observed_scalar(values, declared)
@@ -133,16 +166,23 @@ def observed(values: Sequence[Any], declared: FieldType = NULL, depth: int = 0) 
 
 
 def observed_fields(objects: Iterable[Mapping[Any, Any]], declared: FieldType, depth: int = 0) -> dict[str, FieldType]:
-    """Return the type of each field: first the declared ones, then the others in the order of their appearance."""
+    """Return the type of each field."""
     known = dict(declared.fields)
-    columns: dict[str, list[Any]] = {name: [] for name in known}
+    return {
+        name: observed(values, known.get(name, NULL), depth) for name, values in field_values(objects, declared).items()
+    }
+
+
+def field_values(objects: Iterable[Mapping[Any, Any]], declared: FieldType) -> dict[str, list[Any]]:
+    """Return the values of each field: first those of a schema, then the others in the order of their appearance."""
+    columns: dict[str, list[Any]] = {} if declared.takes_text else {name: [] for name, _ in declared.fields}
     for each in objects:
         for name, value in each.items():
             if name in columns:
                 columns[name].append(value)
             elif type(name) is str:
                 columns[name] = [value]
-    return {name: observed(values, known.get(name, NULL), depth) for name, values in columns.items()}
+    return columns
 
 
 def _only(kind: type, values: Iterable[Any]) -> list[Any]:
@@ -160,10 +200,8 @@ def _observed_scalar(values: Sequence[Any], declared: FieldType) -> FieldType:
         ):
             return replace(declared, is_large=found.is_large)
         return merged(declared, found)
-    if declared.kind == "decimal" and declared.is_open and (decimals := _only(Decimal, values)):
-        digits = max(each.adjusted() + 1 for each in decimals)
-        scale = max(-each.as_tuple().exponent for each in decimals)
-        return _checked(replace(declared, digits=max(digits, 0), scale=max(scale, 0)))
+    if declared.kind == "decimal" and declared.is_open:
+        return _observed_decimal(_only(Decimal, values), declared)
     if declared.kind in (*TIMESTAMPS, "time"):
         times = [each for each in values if type(each) in (UtcNanos, LocalNanos, DayNanos)]
         if declared.is_open:
@@ -174,11 +212,19 @@ def _observed_scalar(values: Sequence[Any], declared: FieldType) -> FieldType:
     return declared
 
 
+def _observed_decimal(decimals: Sequence[Any], declared: FieldType) -> FieldType:
+    if declared.is_large:
+        decimals = list(map(Context(prec=MAX_PREC, Emin=MIN_EMIN, Emax=MAX_EMAX).normalize, decimals))
+    digits = max((number.adjusted() + 1 for number in decimals), default=0)
+    scale = max((-number.as_tuple().exponent for number in decimals), default=0)
+    return _checked(replace(declared, digits=max(digits, 0), scale=max(scale, 0), is_large=False))
+
+
 def _integer(low: int, high: int, *, is_large: bool) -> FieldType:
     """Return the narrowest type for a range. Inference never gives uint64, which would change with the first -1."""
     kinds = (kind for kind, bounds in INTEGER_RANGES.items() if kind != "uint64" and low in bounds and high in bounds)
     kind = next(kinds, None)
-    return JSON if kind is None else FieldType(kind, is_large=is_large)
+    return NUMBERS_AS_TEXT if kind is None else FieldType(kind, is_large=is_large)
 
 
 # --- merging ----------------------------------------------------------------------------------------------------------
@@ -191,22 +237,42 @@ def merged(first: FieldType, second: FieldType) -> FieldType:
     if second.kind == "null":
         return first
     kinds = {first.kind, second.kind}
-    is_large, is_open = first.is_large or second.is_large, first.is_open or second.is_open
-    if kinds <= INTEGER_RANGES.keys():
-        ranges = [INTEGER_RANGES[kind] for kind in kinds]
-        return _integer(min(each[0] for each in ranges), max(each[-1] for each in ranges), is_large=is_large)
-    if kinds <= {*INTEGER_RANGES, *FLOATS}:
-        return JSON if is_large else FLOAT64
-    if kinds <= {*INTEGER_RANGES, "decimal"}:
-        digits = max(each.digits or len(str(INTEGER_RANGES.get(each.kind, [""])[-1])) for each in (first, second))
-        return _checked(FieldType("decimal", digits, max(first.scale, second.scale), is_open))
-    if kinds == {"string", "uuid"}:
+    if kinds & NUMBERS or NUMBERS_AS_TEXT in (first, second):
+        return _merged_numbers(*(FLOAT64 if kind == NOT_FINITE_TEXT else kind for kind in (first, second)))
+    if kinds <= {"string", "uuid"}:
         return STRING
     if len(kinds) > 1:
         return JSON
     fields = merged_fields(dict(first.fields), dict(second.fields))
-    scale = max(first.scale, second.scale)
+    scale, is_open = max(first.scale, second.scale), first.is_open or second.is_open
     return _checked(FieldType(first.kind, scale=scale, is_open=is_open, fields=tuple(fields.items())))
+
+
+def _merged_numbers(first: FieldType, second: FieldType) -> FieldType:
+    kinds, is_large = {first.kind, second.kind}, first.is_large or second.is_large
+    if kinds <= INTEGER_RANGES.keys():
+        if len(kinds) == 1:
+            return FieldType(first.kind, is_large=is_large)
+        ranges = [INTEGER_RANGES[kind] for kind in kinds]
+        return _integer(min(each[0] for each in ranges), max(each[-1] for each in ranges), is_large=is_large)
+    if kinds <= {*INTEGER_RANGES, *FLOATS}:
+        return NUMBERS_AS_TEXT if is_large else FLOAT32 if kinds == {"float32"} else FLOAT64
+    return _merged_decimals(first, second)
+
+
+def _merged_decimals(first: FieldType, second: FieldType) -> FieldType:
+    kinds, takes_text = {first.kind, second.kind}, first.takes_text or second.takes_text
+    digits = max(each.digits or len(str(INTEGER_RANGES.get(each.kind, [""])[-1])) for each in (first, second))
+    scale, is_open = max(first.scale, second.scale), first.is_open or second.is_open
+    if takes_text and kinds == {"decimal", "string"}:  # the size of the numbers in the text is unknown
+        scale, is_open = _open_scale(digits, scale), True
+    elif not kinds <= {*INTEGER_RANGES, "decimal"}:
+        return NUMBERS_AS_TEXT
+    return _checked(FieldType("decimal", digits, scale, is_open, takes_text=takes_text))
+
+
+def _open_scale(digits: int, scale: int) -> int:
+    return max(scale, min(OPEN_SCALE, DIGITS_MAX - digits))
 
 
 def merged_fields(first: Mapping[str, FieldType], second: Mapping[str, FieldType]) -> dict[str, FieldType]:
@@ -227,38 +293,20 @@ def _has_plain_names(kind: FieldType) -> bool:
 def settled(kind: FieldType, *, is_complete: bool = False, can_grow: bool = False) -> FieldType:
     """Decide what is still open. ``is_complete`` means that all values were seen.
 
-    With ``can_grow``, a field that had only empty lists gets its type later.
+    With ``can_grow``, the type is for a folder: empty lists get the type of their items later, and numbers may widen.
     """
     kind = kind.with_fields(lambda each: settled(each, is_complete=is_complete, can_grow=can_grow))
     if kind.kind == "struct" and not (_has_plain_names(kind) and any(each.kind != "null" for _, each in kind.fields)):
         return JSON
     if kind.kind in ("list", "map") and kind.item.kind == "null":
-        return NULL if can_grow else kind.with_fields(lambda each: STRING if each.kind == "null" else each)
+        return kind if can_grow else kind.with_fields(lambda each: STRING if each.kind == "null" else each)
     if kind.kind == "decimal" and kind.is_open:
-        scale = kind.scale if is_complete else max(kind.scale, min(OPEN_SCALE, DIGITS_MAX - kind.digits))
-        return FieldType("decimal", DIGITS_MAX - scale, scale)
-    return replace(kind, is_open=False, is_large=False)
-
-
-def grown(present: FieldType, wanted: FieldType) -> FieldType:
-    """Return a settled type with what another one adds: new fields, wider numbers, and more digits before the point."""
-    kinds = {present.kind, wanted.kind}
-    if present.kind == "null":
-        return wanted
-    if kinds <= set(FLOATS) or kinds <= INTEGER_RANGES.keys() - {"uint64", "int128"}:
-        return merged(present, wanted)
-    if len(kinds) > 1:
-        return present
-    if present.kind == "decimal":
-        return replace(present, digits=min(max(present.digits, wanted.digits), DIGITS_MAX - present.scale))
-    if present.kind == "map" and present.fields[0] != wanted.fields[0]:
-        return present
-    before, new = dict(present.fields), dict(wanted.fields)
-    fields = tuple((name, grown(before.get(name, NULL), new.get(name, NULL))) for name in before | new)
-    found = replace(present, fields=fields)
-    return (
-        found if _has_plain_names(found) and len(fields) <= max(len(before), len(new), NESTED_FIELDS_MAX) else present
-    )
+        scale = kind.scale if is_complete else _open_scale(kind.digits, kind.scale)
+        digits = max(kind.digits, OPEN_DIGITS) if can_grow else DIGITS_MAX
+        kind = replace(kind, digits=min(digits, DIGITS_MAX - scale), scale=scale)
+    if can_grow:
+        return replace(kind, is_open=False, can_widen=kind.kind in NUMBERS)
+    return replace(kind, is_open=False, is_large=kind.has_numbers_as_text)
 
 
 # --- Arrow ------------------------------------------------------------------------------------------------------------
@@ -289,7 +337,7 @@ def arrow_type(kind: FieldType, form: str = "extension", *, keeps_nulls: bool = 
     fields = [
         pa.field(name, arrow_type(each, form, keeps_nulls=keeps_nulls))
         for name, each in kind.fields
-        if keeps_nulls or each.kind != "null"
+        if keeps_nulls or each.kind != "null" or kind.kind != "struct"
     ]
     match kind.kind:
         case "struct":

@@ -10,17 +10,21 @@ from ottla.log.batch.batch_format import Header
 from ottla.log.batch.varints import decode_varint
 from ottla.protocol.schemas import MAGIC, PREFIX_SIZE, id_in
 
+from ..number_types import TYPES, parse_types
+from ..records import RecordColumns
 from ..schemas.codec import KnownSchema
 from ..table_headers import BLOBS, NULLS, TABLE, header, parse_names, parse_table
 from . import field_types as types
+from .cells import parser
 from .database_format import database_format, is_change_event
 from .field_types import FieldType
+from .number_header import declared_type
 from .value_format import ValueFormat
 from .values import parse_json
 
 SchemaById = Callable[[int], KnownSchema | None]
 Row = dict[Any, Any]
-DESCRIBING_HEADERS = frozenset((TABLE, NULLS, BLOBS))
+DESCRIBING_HEADERS = frozenset((TABLE, NULLS, BLOBS, TYPES))
 VALUE = "value"
 """The field of a value that has no fields."""
 
@@ -29,6 +33,17 @@ def schema_ids(contents: Iterable[bytes | None]) -> set[int]:
     """Return the ids of the schemas that keys or values may have. Other binary data can begin in the same way."""
     found = {data[1:PREFIX_SIZE] for data in contents if data and data[0] == MAGIC and len(data) >= PREFIX_SIZE}
     return {number for each in found if 0 < (number := int.from_bytes(each)) < 1 << 31}
+
+
+def one_of_each_schema(records: RecordColumns[bytes, bytes]) -> set[int]:
+    """Return the offset of one record for each schema or header that declares the types of values."""
+    described = {headers: (header(headers, TABLE), header(headers, TYPES)) for headers in set(records.headers)}
+    offsets = {
+        data[:PREFIX_SIZE] if data[0] == MAGIC else described[headers]: offset
+        for offset, data, headers in zip(records.offsets, records.values, records.headers, strict=True)
+        if data and (headers or data[0] == MAGIC)
+    }
+    return set(offsets.values())
 
 
 @lru_cache(maxsize=1024)
@@ -55,9 +70,13 @@ def row_type(declared: FieldType) -> FieldType:
 
 
 class FormatDecoder:
-    """Decodes keys and values whose schemas ``schema`` knows. The fields ``as_text`` of database rows stay text."""
+    """Decodes keys and values whose schemas ``schema`` knows.
 
-    def __init__(self, schema: SchemaById, as_text: Collection[str] = ()) -> None:
+    The fields ``as_text`` stay text whatever a header declares. ``reads_types`` is that of ``TableLayout``.
+    """
+
+    def __init__(self, schema: SchemaById, as_text: Collection[str] = (), *, reads_types: bool = True) -> None:
+        self._describing = DESCRIBING_HEADERS if reads_types else DESCRIBING_HEADERS - {TYPES}
         self._schema = schema
         self._as_text = frozenset(as_text)
         self._formats: dict[bytes, ValueFormat] = {}  # by prefix, for the schemas that have one format
@@ -72,7 +91,7 @@ class FormatDecoder:
         if not data:
             raise ValueError("it is empty")
         form = (
-            _described(tuple(each for each in headers if each[0] in DESCRIBING_HEADERS), self._as_text)
+            _described(tuple(each for each in headers if each[0] in self._describing), self._as_text)
             if headers
             else None
         )
@@ -126,6 +145,8 @@ def _described(headers: tuple[Header, ...], as_text: frozenset[str]) -> Callable
     if not headers:
         return None
     try:
+        if all(name == TYPES for name, _ in headers):
+            return _with_numbers(header(headers, TYPES) or b"{}", as_text)
         table = None if (described := header(headers, TABLE)) is None else parse_table(described)
         nulls, blobs = (parse_names(header(headers, name) or b"[]") for name in (NULLS, BLOBS))
     except (ValueError, msgspec.MsgspecError) as error:
@@ -137,3 +158,9 @@ def _described(headers: tuple[Header, ...], as_text: frozenset[str]) -> Callable
         return (row, types.NULL) if type(row) is not dict or is_change_event(row, table) else (form(row), declared)
 
     return decode
+
+
+def _with_numbers(described: bytes, as_text: frozenset[str]) -> Callable[[bytes], tuple[Any, FieldType]]:
+    declared = declared_type({name: kind for name, kind in parse_types(described).items() if name not in as_text})
+    parse = parser(declared, coerces=False) or (lambda row: row)
+    return lambda data: (parse(parse_json(data)), declared)

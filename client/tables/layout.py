@@ -1,7 +1,7 @@
 """The columns of a table, and their inference from records."""
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Literal
 
@@ -44,6 +44,8 @@ class TableLayout(msgspec.Struct, frozen=True):
     keys: KeyKind = "text"
     key_type: FieldType = types.STRING
     header_type: FieldType = types.STRING
+    reads_types: bool = False
+    """Whether the header ``ottla.types`` applies. In folders of 0.2.0 it does not, so their strings stay strings."""
 
     def schema(self, form: str = "extension") -> pa.Schema:
         """Return the Arrow schema. ``form`` is that of ``arrow_type``."""
@@ -70,25 +72,25 @@ class TableLayout(msgspec.Struct, frozen=True):
         for field, kind in fields.items():
             if field in known or not types.is_name(field) or len(columns) >= COLUMNS_MAX:
                 continue
-            name = field
-            while name.lower() in taken or (name != field and name in fields):
-                name += "_"
+            name = free_name(field, field, taken, fields)
             taken.add(name.lower())
             columns.append(TableColumn(name, field, kind, field in given))
         return replace(self, columns=tuple(columns))
 
-    def grown(self, other: "TableLayout") -> "TableLayout":
-        """Return the layout with the new fields and the wider numbers of another. No column is dropped or renamed."""
-        if self.values != "fields" or other.values != "fields":
-            return self
-        wanted = {each.field: each.type for each in other.columns}
-        columns = tuple(
-            each if each.is_given else replace(each, type=types.grown(each.type, wanted.get(each.field, types.NULL)))
-            for each in self.columns
-        )
-        key_type = types.grown(self.key_type, other.key_type) if self.keys == other.keys else self.key_type
-        given = {each.field for each in other.columns if each.is_given}
-        return replace(self, columns=columns, key_type=key_type).with_fields(wanted, given)
+
+def free_name(name: str, field: str, taken: Collection[str], fields: Collection[str]) -> str:
+    """Add underscores to a name for a field until it is neither ``taken`` in lower case, nor that of another field."""
+    while name.lower() in taken or (name != field and name in fields):
+        name += "_"
+    return name
+
+
+def numbers_as_text(fields: Iterable[tuple[str, FieldType]]) -> Iterator[str]:
+    """Yield the paths of the fields that have numbers as JSON text."""
+    for name, kind in fields:
+        if kind.has_numbers_as_text:
+            yield name
+        yield from (f"{name}.{inner}" for inner in numbers_as_text(kind.fields))
 
 
 def text_fields(given: Mapping[str, FieldType]) -> list[str]:
@@ -181,11 +183,11 @@ class LayoutInference:
         for declared, values in found.items():
             self._key_type = types.merged(self._key_type or types.NULL, types.observed(values, declared))
 
-    def layout(self, *, has_seen_all: bool = False, can_grow: bool = False) -> TableLayout:
-        """Return the layout for what was observed. ``can_grow`` is for a sink, which adds columns later."""
+    def layout(self, *, has_seen_all: bool = False) -> TableLayout:
+        """Return the layout for what was observed."""
 
         def settled(kind: FieldType) -> FieldType:
-            return types.settled(kind, is_complete=has_seen_all, can_grow=can_grow)
+            return types.settled(kind, is_complete=has_seen_all)
 
         values = self._values or ("fields" if self._with_fields >= self._without_fields else self._plain("values"))
         fields = {name: settled(kind) for name, kind in self._fields.items()} | self._given
@@ -194,7 +196,7 @@ class LayoutInference:
         key_type = settled(self._key_type or types.NULL)
         keys = self._keys or ("schema" if key_type.kind != "null" else self._plain("keys"))
         key_type = _PLAIN_TYPES.get(keys) or (types.JSON if key_type.kind == "null" else key_type)
-        layout = TableLayout((), values, keys, key_type, _PLAIN_TYPES[self._plain("headers")])
+        layout = TableLayout((), values, keys, key_type, _PLAIN_TYPES[self._plain("headers")], reads_types=True)
         return layout.with_fields(fields, self._given)
 
     def _plain(self, what: str) -> Literal["text", "bytes"]:

@@ -19,16 +19,20 @@ from typing import Any, NamedTuple, Protocol
 import msgspec
 import pyarrow as pa
 
+from ottla.log.batch.batch_format import Header
 from ottla.protocol.errors import end_sentence
 
+from ..cluster.metadata import Cluster
 from ..errors import ConfigError, RecordTooLarge
 from ..produce.encoding import EncodedColumns, OutgoingColumns, RecordEncoding
 from ..records import timestamp_error
-from ..serializers import UnencodableRecord, codec_for, encode_with
+from ..serializers import JsonCodec, UnencodableRecord, codec_for, encode_with
 from ..table_headers import TRUNCATE_KEY
 from .cells import Convert
 from .frames import Column, Float32, check_schema, from_array, from_object, is_plain, open_frame, shortest
 from .layout import FIELD_KEY, RECORD_COLUMNS
+from .number_header import types_headers
+from .retention import warn_of_retention
 from .row_codecs import RowCodec, as_json, row_codec, schema_text
 from .table import Table
 from .values import DayNanos, JsonText, LocalNanos, UtcNanos
@@ -65,7 +69,7 @@ async def table_codecs(encoding: RecordEncoding | None, topic: str) -> TableCode
 
 
 async def send_frame(
-    sender: ColumnSender, codecs: TableCodecs, topic: str, frame: Any, key: Any, timestamp: Any
+    sender: ColumnSender, cluster: Cluster, codecs: TableCodecs, topic: str, frame: Any, key: Any, timestamp: Any
 ) -> int:
     """Send a frame and return the number of its rows. Other threads read and convert it, since that may block."""
     if isinstance(frame, Table):
@@ -80,6 +84,7 @@ async def send_frame(
                 async for chunk in _in_thread(sending.chunks(batch)):
                     await sender.send_encoded_columns(sending.encoded(sender, chunk))
                     sending.acknowledge()
+        await warn_of_retention(cluster, topic, sending.oldest_ms)
     return sending.rows_sent
 
 
@@ -122,6 +127,7 @@ class TableSending:
         self._chunk_rows = FIRST_CHUNK_ROWS
         self._sizes: Sequence[int] = ()  # of the records that are not acknowledged yet
         self.rows_sent = 0
+        self.oldest_ms: int | None = None  # of the column of timestamps
 
     def _chosen(self, what: str, given: Any) -> list[str]:
         names = [] if given is None else list(given) if isinstance(given, list | tuple) else [given]
@@ -142,8 +148,18 @@ class TableSending:
             columns = {name: column[rows] for name, column in zip(self._names, batch, strict=True)}
             count, name = min(rows.stop, len(batch[0])) - start, self._timestamp
             times = None if name is None else _cells(name, columns[name], _timestamp_ms)
-            yield OutgoingColumns(self._topic, self._values(columns, count), self._key_list(columns), None, None, times)
+            values, keys = self._values(columns, count), self._key_list(columns)
+            if times:
+                self.oldest_ms = min(times) if self.oldest_ms is None else min(self.oldest_ms, *times)
+            yield OutgoingColumns(self._topic, values, keys, self._headers(columns, count), None, times)
             start = rows.stop
+
+    def _headers(self, columns: dict[str, Column], count: int) -> list[tuple[Header, ...]] | None:
+        codec = self._codecs.encoding.value
+        if not (codec is None or codec is codec_for(str) or isinstance(codec, JsonCodec)):
+            return None
+        headers = types_headers({field: columns[name] for name, field in self._fields.items()})
+        return [headers] * count if headers else None
 
     def _values(self, columns: dict[str, Column], count: int) -> list[Any]:
         codec = self._codecs.value

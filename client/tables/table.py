@@ -23,10 +23,11 @@ from ..errors import ConfigError, NotAuthorized, OttlaError
 from ..records import RecordColumns
 from ..schemas.codec import SchemaCache
 from .conversion import RowConverter
+from .field_types import NUMBERS_AS_TEXT_WARNING
 from .formats import schema_format, schema_ids
 from .given_types import given_types
 from .latest import NewestRecords
-from .layout import KeyKind, LayoutInference, TableLayout, ValueKind
+from .layout import KeyKind, LayoutInference, TableLayout, ValueKind, numbers_as_text
 from .scan import TableBound, TableEnds, TopicRanges, find_ranges, parse_bound, read_range
 from .time_order import TimeOrderCheck
 
@@ -273,6 +274,9 @@ class Table:
                     f"{self.topic} has no column {name}, but {', '.join(names):.1000}.",
                     hint="If the sample has no value of this field, give its type in `schema`, or sample=None.",
                 )
+        selected = ((column.name, column.type) for column in layout.columns if column.name in (self._selected or names))
+        for path in numbers_as_text(selected):
+            log.warning("The column %s %s", f"{path!r:.200} of {self.topic}", NUMBERS_AS_TEXT_WARNING)
         return layout
 
 

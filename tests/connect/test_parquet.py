@@ -3,6 +3,7 @@
 import asyncio
 import io
 import json
+import re
 import subprocess
 import sys
 from datetime import UTC, datetime
@@ -29,6 +30,8 @@ from tests.connect.test_accounting import client, dead, drain, name, recreate, r
 # ruff: noqa: F811
 duckdb, pl, pa, fastavro = map(pytest.importorskip, ("duckdb", "polars", "pyarrow", "fastavro"))
 ds, pq = map(pytest.importorskip, ("pyarrow.dataset", "pyarrow.parquet"))
+GUIDE = (Path(__file__).parents[2] / "docs/guides/tables.md").read_text()
+CREATE_LOG, NEWEST_ROWS = re.findall(r"```sql\n(.*?)```", GUIDE.partition("### Reading a folder")[2], re.DOTALL)[:2]
 
 
 def sink(name, directory, /, *transforms, topic=None, **settings):
@@ -50,7 +53,7 @@ def files(directory):
 def query(directory, text):
     """Run a query in which ``log`` is the folder, as the documentation reads it."""
     with duckdb.connect(config={"autoinstall_known_extensions": False, "threads": 1}) as database:
-        database.execute(f"create view log as from read_parquet('{directory}/**/*.parquet', union_by_name = true)")
+        database.execute(CREATE_LOG.replace("lake/sales", str(directory)))
         return database.execute(text).fetchall()
 
 
@@ -164,21 +167,6 @@ async def test_alternating_versions_and_bad_records_end_no_file(client, name, tm
     assert len(await dead(client, name)) == 20
 
 
-NEWEST_ROWS = """
-with changes as (
-  select *, (list_filter(_headers, lambda h: h.key = 'ottla.table')[1].value ->> 'generation')::bigint as generation,
-    coalesce(_rest ->> '$._unchanged[*]', []) as unchanged
-  from log
-)
-select arg_max(id, _offset), arg_max_null(body, _offset) filter ('body' not in unchanged)
-from changes
-where generation is not distinct from (select max(generation) from changes)
-group by coalesce(_key::varchar, _rest ->> '_key', _partition || ' ' || _offset), _key is null
-having not arg_max(_deleted, _offset)
-order by all
-"""
-
-
 @limited
 async def test_a_reader_tells_unchanged_from_null_and_sees_a_truncate(client, name, tmp_path):
     def headers(generation):
@@ -192,7 +180,8 @@ async def test_a_reader_tells_unchanged_from_null_and_sees_a_truncate(client, na
     await send(client, name, *({"id": n, "body": None, "fee": None} for n in (4, 5)), headers=headers(1))
     async with running(client, sink(name, tmp_path)) as (task, until):
         await until(lambda: task.is_idle)
-    assert query(tmp_path, NEWEST_ROWS) == [(1, "long"), (2, None), (4, None), (5, None)]
+    current = query(tmp_path, f"select id, body from ({NEWEST_ROWS}) order by id")
+    assert current == [(1, "long"), (2, None), (4, None), (5, None)]
     assert query(tmp_path, "select max(fee), count(*) from log") == [(Decimal("1.50"), 10)]
     assert (task.unfit, task.dead_letters) == (0, 0)
 
@@ -288,7 +277,7 @@ async def test_settings_choose_the_kinds_and_cannot_change_them(client, name, tm
 @limited
 async def test_what_does_not_fit_is_kept_counted_and_logged(client, name, tmp_path, caplog):
     await send(client, name, {"n": 1}, {"n": "many"})
-    run = _Run(client, sink(name, tmp_path, records=1))
+    run = _Run(client, sink(name, tmp_path, records=1, columns={"n": "int64"}))
     work = asyncio.create_task(run.run())
     while run.sample()[0] < 2:
         await asyncio.sleep(0.01)
@@ -297,6 +286,14 @@ async def test_what_does_not_fit_is_kept_counted_and_logged(client, name, tmp_pa
     assert query(tmp_path, "select n, _rest from log order by _offset") == [(1, None), (None, '{"n":"many"}')]
     assert run.sample()[7] == 1
     assert "do not fit their columns: 1 ('n' in 1)" in caplog.text
+
+
+@limited
+async def test_a_new_column_for_another_type_is_logged_once(client, name, tmp_path, caplog):
+    await send(client, name, {"n": 1}, {"n": "many"}, {"n": "more"})
+    await drain(client, sink(name, tmp_path, records=1))
+    assert query(tmp_path, "select count(n), count(n__string), count(_rest) from log") == [(1, 2, 0)]
+    assert caplog.text.count("'n' has values of another type, which are in the column 'n__string'") == 1
 
 
 @limited

@@ -18,7 +18,7 @@ from ottla.connect.configuration import check_connector
 from ottla.connect.dead_letters import waiting_dead_letters
 from tests.connect.test_accounting import running
 from tests.tables.histories import FORMATS, Sent, send_history
-from tests.tables.judge import Row, differences, fields_of, parse, rows_of, sql
+from tests.tables.judge import OF_RECORDS, Row, differences, fields_of, parse, rows_of, sql
 
 History = dict[tuple[int, int], Sent]
 SAMPLE = 2
@@ -78,14 +78,27 @@ def with_json(cell: Any, kind: Row) -> Any:
         return parse(cell) if cell is not None and kind["kind"] == "json" else cell
     if kind["kind"] == "list":
         return [with_json(each, fields["item"]) for each in cell]
-    return {name: with_json(each, fields["value" if kind["kind"] == "map" else name]) for name, each in cell.items()}
+    if kind["kind"] == "map":
+        return {name: with_json(each, fields["value"]) for name, each in cell.items()}
+    return by_field(cell, fields)
+
+
+def by_field(cells: Row, kinds: Row) -> Row:
+    """Return the first value that is not null among the columns of each field."""
+    row: Row = {}
+    for name, kind in kinds.items():
+        if row.get(field := kind.get("field", name)) is None:
+            row[field] = with_json(cells.get(name), kind)
+    return row
 
 
 def parquet_rows(directory: Path) -> list[Row]:
     columns = parse(max(directory.rglob("*.json")).read_bytes())["columns"]
-    kinds = {each["name"]: each["type"] for each in columns} | {"_rest": {"kind": "json"}}
+    first_names = {column["field"]: column["name"] for column in reversed(columns)}
+    kinds = {column["name"]: column["type"] | {"field": first_names[column["field"]]} for column in columns}
+    kinds |= {name: {"kind": "json" if name == "_rest" else "other"} for name in OF_RECORDS}
     rows = [row for file in directory.rglob("*.parquet") for row in rows_of(pq.ParquetFile(file).read())]
-    rows = [row | {name: with_json(row.get(name), kind) for name, kind in kinds.items()} for row in rows]
+    rows = [by_field(row, kinds) for row in rows]
     return sorted(rows, key=lambda row: (row["_partition"], row["_offset"]))
 
 

@@ -7,7 +7,8 @@ What can never change is not inferred from a few records. The kinds of values an
 stays open, and the files have no column ``_key``, until a record has a key.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import msgspec
@@ -19,12 +20,13 @@ from ottla.client.schemas.codec import SchemaCache
 from ottla.client.tables import field_types as types
 from ottla.client.tables.conversion import ConvertedBatch, RowConverter
 from ottla.client.tables.field_types import FieldType, arrow_type
-from ottla.client.tables.formats import VALUE, schema_ids
+from ottla.client.tables.formats import VALUE, FormatDecoder, one_of_each_schema, schema_ids
 from ottla.client.tables.given_types import given_types
-from ottla.client.tables.layout import KeyKind, LayoutInference, TableColumn, TableLayout
+from ottla.client.tables.layout import KeyKind, TableLayout, text_fields
 
 from ...model import Columns, DestinationError
 from ...tasks.calls import call
+from .evolution import can_become, with_keys, with_rows
 from .folder import Folder
 from .options import FileNames, ParquetOptions
 
@@ -34,6 +36,8 @@ FORM = "text"
 """JSON text and UUIDs are strings. With Parquet's own types, Polars has UUIDs as bytes, and can neither apply string
 functions to JSON nor write it as CSV.
 """
+GROWTH_ROUNDS_MAX = 3
+"""A wider type may refuse what the narrower one took: 1.0 fits an integer, but no decimal."""
 OTHER_FOLDER = "Restore the setting, or give the sink another folder."
 _PLAIN = {"text": types.STRING, "bytes": types.BINARY, "int": types.INT64}
 
@@ -94,13 +98,18 @@ class TopicConverter:
         return found
 
     def _convert(self, layout: TableLayout, partitions: Sequence[Columns], is_new: bool) -> ConvertedTopic:
-        """Inference is slow, so after the first batch it sees only the records that do not fit."""
+        """Inference is slow, so after the first batch it sees only misfits, and one record of each schema."""
         if is_new:
             layout = self._grown(layout, partitions)
         converted = self._rows(layout, partitions)
-        unfit = [_at(records, misfits(each)) for records, each in zip(partitions, converted, strict=True)]
-        if (grown := self._grown(layout, unfit)) != layout:
-            return ConvertedTopic(grown, self._rows(grown, partitions))
+        for _ in range(GROWTH_ROUNDS_MAX):
+            samples = [
+                _at(records, misfits(rows).keys() | one_of_each_schema(records))
+                for records, rows in zip(partitions, converted, strict=True)
+            ]
+            if (grown := self._grown(layout, samples)) == layout:
+                break
+            layout, converted = grown, self._rows(grown, partitions)
         return ConvertedTopic(layout, converted)
 
     def _rows(self, layout: TableLayout, partitions: Sequence[Columns]) -> list[ConvertedBatch]:
@@ -110,13 +119,16 @@ class TopicConverter:
         return list(converted)
 
     def _grown(self, layout: TableLayout, partitions: Sequence[Columns]) -> TableLayout:
-        inference = LayoutInference(self._registry.schema, self._given, values=layout.values, keys=layout.keys)
-        for records in partitions:
-            inference.observe(records)
-        observed = inference.layout(can_grow=True)
-        if not any(self._has_schema(records.keys) for records in partitions):
-            observed = replace(observed, key_type=layout.key_type)
-        return layout.grown(observed)
+        decoder = FormatDecoder(self._registry.schema, text_fields(self._given), reads_types=layout.reads_types)
+        if layout.values == "fields":
+            values = (pair for records in partitions for pair in zip(records.values, records.headers, strict=True))
+            for declared, rows in _by_declared_type(decoder.row, values).items():
+                layout = with_rows(layout, rows, declared)
+        if layout.keys == "schema":
+            distinct = dict.fromkeys((key,) for records in partitions for key in records.keys)
+            for declared, keys in _by_declared_type(decoder.framed, distinct).items():
+                layout = with_keys(layout, keys, declared)
+        return layout
 
     def _has_schema(self, keys: Sequence[bytes | None]) -> bool:
         return any(map(self._registry.schema, schema_ids(keys)))
@@ -133,7 +145,9 @@ class TopicConverter:
 
     def _with_settings(self, topic: str, stored: TableLayout | None) -> TableLayout:
         options = self._options
-        layout = stored or TableLayout(keys="schema", key_type=types.NULL, header_type=_PLAIN[options.headers])
+        layout = stored or TableLayout(
+            keys="schema", key_type=types.NULL, header_type=_PLAIN[options.headers], reads_types=True
+        )
         if not layout.columns:
             layout = replace(layout, values=options.values)
         if layout.key_type.kind == "null" and options.keys != "auto":
@@ -143,20 +157,33 @@ class TopicConverter:
             if (wanted := getattr(options, setting)) not in (present, "auto"):
                 text = f"{setting} is {wanted}, but the files of {topic} were written with {present}."
                 raise ConfigError(text, hint=OTHER_FOLDER)
-        layout = replace(layout, columns=tuple(_with_type(topic, each, self._given) for each in layout.columns))
+        for field, given in self._given.items():
+            layout = _with_type(topic, layout, field, given)
         plain = {} if options.values == "fields" else {VALUE: _PLAIN[options.values]}
         return layout.with_fields(plain | self._given, self._given)
 
 
-def _with_type(topic: str, column: TableColumn, given: dict[str, FieldType]) -> TableColumn:
-    """Return a stored column with the type that the user has given, which may only be wider."""
-    if (wanted := given.get(column.field)) is None:
-        return column
-    if types.grown(column.type, wanted) != wanted:
-        present = arrow_type(column.type)
-        text = f"columns has {arrow_type(wanted)} for {column.field}, but the files of {topic} have {present}."
+def _with_type(topic: str, layout: TableLayout, field: str, given: FieldType) -> TableLayout:
+    """Give a stored column of a field the type that the user has given, which may only be wider."""
+    if not (own := [column for column in layout.columns if column.field == field]):
+        return layout
+    if (chosen := next((column for column in own if can_become(column.type, given)), None)) is None:
+        text = f"columns has {arrow_type(given)} for {field}, but the files of {topic} have {arrow_type(own[0].type)}."
         raise ConfigError(text, hint=OTHER_FOLDER)
-    return replace(column, type=wanted, is_given=True)
+    columns = (replace(column, type=given, is_given=True) if column is chosen else column for column in layout.columns)
+    return replace(layout, columns=tuple(columns))
+
+
+def _by_declared_type(
+    decode: Callable[..., tuple[Any, FieldType]], arguments: Iterable[tuple[Any, ...]]
+) -> dict[FieldType, list[Any]]:
+    decoded: dict[FieldType, list[Any]] = {}
+    for data, *others in arguments:
+        if data is not None:
+            with suppress(ValueError):  # the conversion reports it
+                value, declared = decode(data, *others)
+                decoded.setdefault(declared, []).append(value)
+    return decoded
 
 
 def misfits(converted: ConvertedBatch) -> dict[int, list[str]]:
@@ -164,7 +191,7 @@ def misfits(converted: ConvertedBatch) -> dict[int, list[str]]:
     return {offset: names for offset, names in converted.unfit.items() if names != [UNCHANGED_FIELDS]}
 
 
-def _at(records: Columns, offsets: dict[int, list[str]]) -> Columns:
+def _at(records: Columns, offsets: set[int]) -> Columns:
     kept = [index for index, offset in enumerate(records.offsets) if offset in offsets] if offsets else []
     lists: list[Any] = [[column[index] for index in kept] for column in records[2:]]
     return Columns(records.topic, records.partition, *lists)

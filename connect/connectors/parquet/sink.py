@@ -28,6 +28,7 @@ from ...model import Bad, Batch, Columns
 from ...tasks.calls import call
 from ...typed_sink import BadRecords, TypedSink
 from ..days import TIMES_MS, end_of_day
+from .evolution import warnings_about
 from .folder import Folder
 from .footer import CoveredRange, encode_file, read_range
 from .layouts import ConvertedTopic, SchemaObjects, StoredLayout, TopicConverter, misfits
@@ -55,6 +56,7 @@ class ParquetSink(TypedSink):
         self.batch_bytes = options.megabytes * 1_000_000
         self._ends: dict[TopicPartitionKey, int] = {}  # of the chains, as far as this task knows
         self._warned_s: dict[str, float] = {}
+        self._column_warnings: set[tuple[str, str]] = set()  # those that were logged, with their topics
 
     def attach(self, client: Client) -> None:
         super().attach(client)
@@ -87,6 +89,7 @@ class ParquetSink(TypedSink):
             while converted.layout != stored.layout and not await self._schemas.append(topic, stored, converted.layout):
                 stored = await self._schemas.newest(topic)
                 converted = await self._converter.convert(stored.layout, partitions)
+            self._warn_of_columns(topic, converted)
             for records, each in zip(partitions, converted.partitions, strict=True):
                 await self._append(records, each, origins[records.topic, records.partition])
         # Transforms may spread a partition over several chains, and the end of one implies nothing about the others.
@@ -192,6 +195,12 @@ class ParquetSink(TypedSink):
                 hint="Move the files of the topic away, or give the sink another folder.",
             )
         return found.end
+
+    def _warn_of_columns(self, topic: str, converted: ConvertedTopic) -> None:
+        for warning in warnings_about(converted.layout.columns):
+            if (topic, warning) not in self._column_warnings:
+                self._column_warnings.add((topic, warning))
+                log.warning("%s: in the files of %s, %s", self.connector_name, topic, warning)
 
     def _report(self, name: str, topic: str, unfit: Sequence[list[str]]) -> None:
         """Count the rows of a new file that have values in ``_rest``, and warn at intervals."""

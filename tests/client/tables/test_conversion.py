@@ -21,7 +21,7 @@ from ottla.client.table_headers import KEY, TABLE, TRUNCATE, TableHeader
 from ottla.client.tables.conversion import RowConverter
 from ottla.client.tables.given_types import given_types
 from ottla.client.tables.latest import NewestRecords
-from ottla.client.tables.layout import RECORD_COLUMNS, LayoutInference, TableLayout
+from ottla.client.tables.layout import RECORD_COLUMNS, LayoutInference
 from ottla.client.tables.table import pandas_converter, polars_converter
 from ottla.protocol.schemas import prefix_of
 from ottla.schemas.model import SchemaText
@@ -38,11 +38,11 @@ def chunk(values, keys=None, headers=None, partition=0, times=None):
     return RecordColumns("t", partition, list(range(count)), times or [1] * count, keys, values, headers)
 
 
-def layout_of(records, schemas=NO_SCHEMAS, types=None, can_grow=False, **kinds):
+def layout_of(records, schemas=NO_SCHEMAS, types=None, **kinds):
     fields, is_complete = given_types(types)
     inference = LayoutInference(schemas, fields, is_complete=is_complete, **kinds)
     inference.observe(records)
-    return inference.layout(has_seen_all=not can_grow, can_grow=can_grow)
+    return inference.layout(has_seen_all=True)
 
 
 def convert(records, sample=None, schemas=NO_SCHEMAS, selected=None, **options):
@@ -273,20 +273,6 @@ def test_each_record_is_one_unchanged_row_or_one_error(values, sampled):
         assert is_same(without_nulls(found), without_nulls(values[row["_offset"]] or {}))
 
 
-def test_a_layout_only_grows():
-    first = layout_of(chunk([{"a": 1, "o": {"x": 1}, "later": None, "l": []}]), can_grow=True)
-    second = layout_of(chunk([{"new": 1, "a": "text", "o": {"y": 0.5}, "later": True, "l": [1]}]), can_grow=True)
-    grown = msgspec.json.decode(msgspec.json.encode(first.grown(second)), type=TableLayout)
-    assert first.schema().names[:3] == ["a", "o", "_partition"]
-    assert dict(zip(grown.schema().names[:5], grown.schema().types[:5], strict=True)) == {
-        "a": pa.int64(),
-        "o": pa.struct([("x", pa.int64()), ("y", pa.float64())]),
-        "later": pa.bool_(),
-        "l": pa.list_(pa.int64()),
-        "new": pa.int64(),
-    }
-
-
 # --- schemas ----------------------------------------------------------------------------------------------------------
 
 
@@ -322,7 +308,7 @@ def logical(base, name, **more):
         (logical("int", "date"), -1, pa.array([date(1969, 12, 31)])),
         (logical("string", "uuid"), str(uuid.UUID(int=1)), pa.array([(1).to_bytes(16)], pa.uuid())),
         (logical("bytes", "decimal", precision=4, scale=2), b"\xff", pa.array([Decimal("-.01")], pa.decimal128(4, 2))),
-        (logical("bytes", "decimal", precision=50, scale=1), b"\x0f", pa.array(["1.5"], pa.json_())),
+        (logical("bytes", "decimal", precision=50, scale=1), b"\x0f", pa.array([Decimal("1.5")], pa.decimal128(38, 1))),
         (logical("long", "unknown"), 1, pa.array([1])),
     ],
 )
@@ -341,8 +327,6 @@ def test_an_avro_decimal_beyond_its_precision_is_not_rounded():
 def test_versions_of_a_schema_share_the_wider_type():
     schemas, values = avro(("int", 1), ("long", 2**40), ("int", 3))
     assert convert(values, schemas=schemas).rows.column("x").equals(pa.array([1, 2**40, 3]))
-    narrow, wide = (layout_of(chunk([each]), schemas, can_grow=True) for each in values[:2])
-    assert (narrow.grown(wide), wide.grown(narrow)) == (wide, wide)
 
 
 def test_bytes_that_do_not_fit_their_schema_are_an_error():

@@ -1,0 +1,188 @@
+"""Schema evolution: changes the layout of a folder so that it holds further records.
+
+Files are never rewritten, so a type changes only if DuckDB, Polars and pyarrow read the old and the new files together
+without changing a value:
+
+- A struct gains fields, and a list that was always empty gets the type of its items.
+- A number gets wider. An integer becomes a float only if none beyond 2**53 was written. Such a value does not fit until
+  its type ``is_large``, so the layout records it before a file has it. A decimal never loses digits before the point,
+  because DuckDB would round the fractions to keep them.
+
+For any other change the field gets a *variant*: a further column, or field of its struct, such as ``zip__string``. A
+value is written to each column of its field that holds it. Types that the user has given never change.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Sequence
+from itertools import chain
+from typing import Any
+
+from msgspec.structs import replace
+
+from ottla.client.number_types import NOT_FINITE
+from ottla.client.tables import field_types as types
+from ottla.client.tables.cells import all_fit
+from ottla.client.tables.field_types import FieldType
+from ottla.client.tables.formats import Row
+from ottla.client.tables.layout import COLUMNS_MAX, RECORD_COLUMNS, TableColumn, TableLayout, free_name
+from ottla.client.tables.values import JsonFraction
+
+_CONTAINERS = {"struct": dict, "map": dict, "list": list}
+_STORED_AS_DECIMALS = {"uint64", "int128"}
+
+
+def with_rows(layout: TableLayout, rows: Sequence[Row], declared: FieldType) -> TableLayout:
+    """Return the layout that also holds these rows, whose schema declares a struct or NULL."""
+    columns = _evolved_columns(layout.columns, rows, declared, 0, COLUMNS_MAX, RECORD_COLUMNS)
+    return replace(layout, columns=tuple(columns))
+
+
+def with_keys(layout: TableLayout, keys: Sequence[Any], declared: FieldType) -> TableLayout:
+    """Return the layout that also holds these keys of a schema, if there is one. ``_key`` itself has no variants."""
+    return replace(layout, key_type=_evolved(layout.key_type, keys, declared, 0) or layout.key_type)
+
+
+def _evolved_columns(
+    present: Sequence[TableColumn],
+    rows: Sequence[Row],
+    declared: FieldType,
+    depth: int,
+    count_max: int,
+    reserved: Collection[str] = (),
+) -> list[TableColumn]:
+    columns = {column.name: column for column in present}
+    names: defaultdict[str, list[str]] = defaultdict(list)  # by field
+    for column in present:
+        names[column.field].append(column.name)
+    taken = {"", *reserved, *map(str.lower, columns)}
+    declared_fields, fields = dict(declared.fields), types.field_values(rows, declared)
+    for field, values in fields.items():
+        own, kind = names[field], declared_fields.get(field, types.NULL)
+        if not types.is_name(field) or any(columns[name].is_given for name in own):
+            continue
+        for group in _groups(values, kind, [columns[name].type for name in own]):
+            if holder := _holder([columns[name] for name in own], group, kind, depth):
+                columns[holder.name] = holder
+            elif len(columns) < count_max:
+                added = _new_type(group, kind, depth)
+                name = free_name(f"{field}__{added.kind}" if own else field, field, taken, fields)
+                columns[name] = TableColumn(name, field, added)
+                taken.add(name.lower())
+                own.append(name)
+    return list(columns.values())
+
+
+def _groups(values: Sequence[Any], declared: FieldType, present: Sequence[FieldType]) -> list[list[Any]]:
+    """Divide the values of a field into those that should share a column. Numbers are first, and so get its name."""
+    values = [value for value in values if value is not None]
+    if declared.kind != "null" or not values:
+        return [values]
+    groups: defaultdict[type, list[Any]] = defaultdict(list, {int: [], float: []})
+    for value in values:
+        groups[float if type(value) is JsonFraction else type(value)].append(value)
+    if groups[int] or groups[float] or any(kind.kind in types.NUMBERS for kind in present):
+        groups[float] += [NOT_FINITE[text] for text in groups[str] if text in NOT_FINITE]
+        groups[str] = [text for text in groups[str] if text not in NOT_FINITE]
+    return list(filter(None, groups.values()))
+
+
+def _holder(
+    columns: Sequence[TableColumn], values: Sequence[Any], declared: FieldType, depth: int
+) -> TableColumn | None:
+    """Return the first of a field's columns that can hold values, with the type that it needs for them."""
+    for column in columns:
+        if kind := _evolved(column.type, values, declared, depth):
+            return replace(column, type=kind)
+    return None
+
+
+def _new_type(values: Sequence[Any], declared: FieldType, depth: int) -> FieldType:
+    return types.settled(types.observed(values, declared, depth), can_grow=True)
+
+
+def _evolved(present: FieldType, values: Sequence[Any], declared: FieldType, depth: int) -> FieldType | None:
+    """Return the type that holds values and can be read together with the present one, or None."""
+    if present.kind == "null":
+        return _new_type(values, declared, depth)
+    if present.kind == "json":  # it holds any value, but a declared type gets a column of that type
+        return (
+            present if declared.kind == "null" or _new_type(values, declared, depth).kind in ("json", "null") else None
+        )
+    if present.kind in _CONTAINERS:
+        return _evolved_container(present, values, declared, depth + 1)
+    if declared.kind == "null" and all_fit(values, present):
+        return present
+    return widened(present, types.observed(values, declared, depth))
+
+
+def _evolved_container(present: FieldType, values: Sequence[Any], declared: FieldType, depth: int) -> FieldType | None:
+    containers: list[Any] = [value for value in values if type(value) is _CONTAINERS[present.kind]]
+    is_inferred = declared.kind == "null"
+    if len(containers) + values.count(None) < len(values) if is_inferred else declared.kind != present.kind:
+        return None
+    if present.kind == "struct":
+        count_max = max(types.NESTED_FIELDS_MAX, 2 * len(declared.fields))
+        return _struct_of(_evolved_columns(_columns_of(present), containers, declared, depth, count_max))
+    if present.kind == "map" and present.fields[0][1].kind != ("string" if is_inferred else declared.fields[0][1].kind):
+        return None
+    items = list(chain.from_iterable(map(dict.values, containers) if present.kind == "map" else containers))
+    item = _evolved(present.item, items, declared if is_inferred else declared.item, depth)
+    return item and replace(present, fields=(*present.fields[:-1], (present.fields[-1][0], item)))
+
+
+def _columns_of(parent: FieldType) -> list[TableColumn]:
+    return [TableColumn(name, name if kind.field is None else kind.field, kind) for name, kind in parent.fields]
+
+
+def _struct_of(columns: Sequence[TableColumn]) -> FieldType:
+    return types.struct_of(
+        {
+            column.name: replace(column.type, field=None if column.name == column.field else column.field)
+            for column in columns
+        }
+    )
+
+
+def widened(present: FieldType, wanted: FieldType) -> FieldType | None:
+    """Return the scalar type that holds both types and can be read together with the present one, or None."""
+    if wanted.kind == "null":
+        return present
+    if present.kind in types.NUMBERS:
+        return _widened_number(present, types.FLOAT64 if wanted == types.NOT_FINITE_TEXT else wanted)
+    if {present.kind, wanted.kind} == {"string", "uuid"}:  # both are strings in the files
+        return types.STRING
+    return present if present.kind == wanted.kind and present.scale >= wanted.scale else None
+
+
+def _widened_number(present: FieldType, wanted: FieldType) -> FieldType | None:
+    wider = types.merged(replace(present, takes_text=False), replace(wanted, takes_text=False))
+    kinds = {present.kind, wider.kind}
+    if wider.kind not in types.NUMBERS or (present.kind in _STORED_AS_DECIMALS and not kinds <= _STORED_AS_DECIMALS):
+        return None
+    families = {present.kind}, set(types.FLOATS), types.INTEGER_RANGES.keys() - _STORED_AS_DECIMALS
+    if not present.can_widen and (wider.scale != present.scale or not any(kinds <= family for family in families)):
+        return None
+    return replace(present, kind=wider.kind, digits=wider.digits, scale=wider.scale, is_large=wider.is_large)
+
+
+def can_become(present: FieldType, given: FieldType) -> bool:
+    """Return whether a column can get a type that the user has given."""
+    if present.kind == given.kind == "list":
+        return can_become(present.item, given.item)
+    wider = given if present.kind == "null" else widened(present, given)
+    return wider is not None and (wider.kind, wider.digits, wider.scale) == (given.kind, given.digits, given.scale)
+
+
+def warnings_about(columns: Sequence[TableColumn], path: str = "") -> Iterator[str]:
+    """Yield a warning for each variant, and for each column that has numbers as JSON text."""
+    first_names: dict[str, str] = {}
+    for column in columns:
+        name = path + column.name
+        if (first := first_names.setdefault(column.field, name)) != name:
+            yield (
+                f"{first!r:.200} has values of another type, which are in the column {name!r:.200}. "
+                "Each of them is null where it cannot hold the value, so query both."
+            )
+        if column.type.has_numbers_as_text:
+            yield f"{name!r:.200} {types.NUMBERS_AS_TEXT_WARNING}"
+        yield from warnings_about(_columns_of(column.type), f"{name}.")
