@@ -140,8 +140,8 @@ async def test_two_tasks_give_a_column_the_same_type(archive, monkeypatch):
             resume.set()
         await until(lambda: task.records >= 1)
     await archive.download()
-    rows = query(archive.directory, "select n, _rest from log order by _partition")
-    assert rows == [(None, '{"n":"text"}'), (1, None)]
+    rows = query(archive.directory, "select n, n__string from log order by _partition")
+    assert rows == [(None, "text"), (1, None)]
 
 
 @pytest.mark.slow

@@ -238,7 +238,9 @@ NAMES = ["v", *(f"v_{n}" for n in range(1, len(VALUES)))]
 
 def test_json_and_csv_have_exact_values(sql: Sql) -> None:
     line = ",".join(f'"{name}":{text}' for name, (_, text) in zip(NAMES, VALUES, strict=True))
-    assert sql(EXACT, "-o", "jsonl")[1:] == (f"{{{line}}}\n".encode(), "")
+    _, data, warnings = sql(EXACT, "-o", "jsonl")
+    assert (data, warnings.count("\n")) == (f"{{{line}}}\n".encode(), 1)
+    assert warnings.startswith("Warning: The column 'mixed.item' of exact has numbers")
     cells = ["" if text == "null" else text.strip('"') for _, text in VALUES]
     assert list(csv.reader(io.StringIO(sql(EXACT, "-o", "csv").out))) == [NAMES, cells]
     assert sql(EXACT).out.splitlines()[1].split() == [cell or "NULL" for cell in cells]
