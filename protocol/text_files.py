@@ -4,6 +4,7 @@ Everything that reads text written by people uses this module, so that one file 
 """
 
 import codecs
+import re
 
 MARKS = (
     (codecs.BOM_UTF32_LE, "utf-32-le"),  # before UTF-16, whose mark it begins with
@@ -14,6 +15,38 @@ MARKS = (
 )
 """Byte-order marks, each with its encoding."""
 _NAMES = {"utf-32-le": "UTF-32", "utf-32-be": "UTF-32", "utf-16-le": "UTF-16", "utf-16-be": "UTF-16"}
+MAGIC_BYTES = 16
+"""This many bytes at the beginning of a file identify its format."""
+TABLE_FORMATS = {
+    "Parquet": rb"PAR1[\x00-\x08\x15-\x19]|PARE(?s:..)\x00\x00",
+    "Avro": rb"Obj\x01",
+    "Arrow": rb"ARROW1\x00\x00|\xff\xff\xff\xff(?s:...)\x00",
+    "Feather": rb"FEA1\x00",
+    "SQLite": rb"SQLite format 3\x00",
+}
+_MAGIC_NUMBERS = TABLE_FORMATS | {
+    "gzip": rb"\x1f\x8b",
+    "bzip2": rb"BZh[1-9](?:1AY&SY|\x17rE8P\x90)",
+    "xz": rb"\xfd7zXZ\x00",
+    "zstd": rb"\x28\xb5\x2f\xfd",
+    "LZ4": rb"\x04\x22\x4d\x18",
+    "Snappy": rb"\xff\x06\x00\x00sNaPpY|\x82SNAPPY\x00",
+    "ZIP or XLSX": rb"PK\x03\x04",
+    "XLS": rb"\xd0\xcf\x11\xe0",
+}
+
+
+def binary_format(head: bytes) -> str | None:
+    """Return the name of the format of a file that begins with these bytes, if it is known to have no lines."""
+    return next((name for name, magic in _MAGIC_NUMBERS.items() if re.match(magic, head)), None)
+
+
+def binary_refusal(name: str) -> str:
+    """Return why a file in this binary format is not read as lines, and what to do."""
+    remedy = "Send its rows with send_table, or export them as JSON lines"
+    return (
+        f"it is in the format {name}, not text. {remedy if name in TABLE_FORMATS else 'Unpack it, or save it as text'}"
+    )
 
 
 class NotText(ValueError):

@@ -20,7 +20,7 @@ from ottla.protocol.json_text import (
     on_one_line,
     partition_number,
 )
-from ottla.protocol.text_files import MarkedText, NotText
+from ottla.protocol.text_files import MAGIC_BYTES, MarkedText, NotText, binary_format, binary_refusal
 
 from ..problems import NotFound
 from .record_text import BadInputRecord, Headers, TextRecord
@@ -178,9 +178,14 @@ class LineSplitter:
         self._text = MarkedText()
         self._rest: list[bytes] = []
         self._has_lines = False
+        self._head = b""
 
     def receive(self, chunk: bytes) -> list[bytes]:
         """Return the lines that ``chunk`` completes. Raises NotText."""
+        if len(self._head) < MAGIC_BYTES:
+            self._head += chunk[:MAGIC_BYTES]
+            if name := binary_format(self._head):
+                raise NotText(f"{binary_refusal(name)}. --file sends a whole file as one record")
         return self._split(self._text.receive(chunk))
 
     def _split(self, text: bytes) -> list[bytes]:
@@ -234,6 +239,24 @@ class LineReader:
     def location(self, line: int) -> str:
         """Return the file's name and the line."""
         return f"{self._name}line {line}"
+
+
+class TextReader(LineReader):
+    """Reads each line as a record. After values that are all JSON objects, a blank line is none, as in JSON Lines."""
+
+    _has_objects = _has_text = False
+
+    def _parsed(self, lines: list[bytes]) -> list[InputRecord]:
+        records = super()._parsed(lines)
+        return records if self._has_text else [parsed for parsed in records if self._is_record(parsed.record)]
+
+    def _is_record(self, record: TextRecord) -> bool:
+        value = (record.value or b"").strip()
+        if value[:1] == b"{" and value[-1:] == b"}":
+            self._has_objects = True
+        elif value:
+            self._has_text = True
+        return bool(value) or record.key is not None or self._has_text or not self._has_objects
 
 
 class FilledLineReader(LineReader):

@@ -25,8 +25,8 @@ from .input_records import (
     FilledLineReader,
     InputRecord,
     JsonReader,
-    LineReader,
     RecordParser,
+    TextReader,
     check_file,
     is_utf16,
     name_of,
@@ -365,7 +365,7 @@ def _reader_for(options: ProduceOptions, name: str, writer: "JsonWriter | None")
     elif options.as_json:
         make = partial(JsonReader, name)
     else:
-        make = partial(LineReader if writer is None else FilledLineReader, line_parser(options.separator), name)
+        make = partial(TextReader if writer is None else FilledLineReader, line_parser(options.separator), name)
     return make if writer is None else lambda: SchemaReader(make(), writer)
 
 

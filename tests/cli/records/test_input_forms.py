@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from ottla.cli.records.input_records import TextReader
+from ottla.cli.records.record_text import TextRecord
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 
@@ -128,3 +130,14 @@ def test_a_long_pipe_reports_what_was_sent(servers: LocalCluster) -> None:
     assert b"line 20001: 'no' is not JSON" in done.stderr
     assert b"Those before it were sent." in done.stderr
     assert stored(servers, "forms") == [(None, b"%d" % number) for number in range(20_000)]
+
+
+def test_a_binary_table_is_not_cut_into_lines(servers: LocalCluster) -> None:
+    done = ottla(servers, "produce", "forms", given=b"PAR1\x15\x04\n\x00PAR1")
+    assert (done.returncode, stored(servers, "forms")) == (1, [])
+    assert b"in the format Parquet" in done.stderr
+
+
+@pytest.mark.parametrize(("text", "lines"), [(b"{}\n\n{}\r\n \r\n", [1, 3]), (b"a\n{}\n\n", [1, 2, 3]), (b"\n", [1])])
+def test_blank_lines_are_records_except_in_json_lines(text: bytes, lines: list[int]) -> None:
+    assert [record.line for record in TextReader(TextRecord).receive(text)] == lines
