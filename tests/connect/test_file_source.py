@@ -28,9 +28,9 @@ from ottla.connect.testing import MemoryOffsetStore, check_source, read_source
 
 TABLE = 'id,name,amount\n1,Ann,3.5\n2,"Bob, Jr.\nof York",-7\n3,Zoë,0.25\n'
 ROWS = [
-    {"id": "1", "name": "Ann", "amount": "3.5"},
-    {"id": "2", "name": "Bob, Jr.\nof York", "amount": "-7"},
-    {"id": "3", "name": "Zoë", "amount": "0.25"},
+    {"id": 1, "name": "Ann", "amount": 3.5},
+    {"id": 2, "name": "Bob, Jr.\nof York", "amount": -7},
+    {"id": 3, "name": "Zoë", "amount": 0.25},
 ]
 
 
@@ -108,16 +108,16 @@ async def test_a_row_with_too_many_cells_is_a_dead_letter(tmp_path: Path) -> Non
     (tmp_path / "a.csv").write_text("a,b\n1,2\n3,4,5\n6\n")
     found = await read_source(source(tmp_path))
     assert [value for _, _, value in found] == [
-        b'{"a":"1","b":"2"}',
+        b'{"a":1,"b":2}',
         b"a.csv: the row has 3 cells, but there are 2 columns",
-        b'{"a":"6","b":""}',
+        b'{"a":6,"b":null}',
     ]
 
 
 async def test_no_quote_hides_the_rows_behind_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "a.csv").write_text('a,b\n1,"5" screen\n2,"open\n3,x\n')
     found = [value for _, _, value in await read_source(source(tmp_path))]
-    rest = [b'{"a":"1","b":"5 screen"}', b'{"a":"3","b":"x"}']
+    rest = [b'{"a":1,"b":"5 screen"}', b'{"a":3,"b":"x"}']
     assert found == [rest[0], b"a.csv: the row cannot be read: a quote has no end", rest[1]]
     monkeypatch.setattr(text_module, "SETTLED_S", 1_000.0)  # the rest of the quote may still come
     assert [value for _, _, value in await read_source(source(tmp_path))] == rest[:1]
@@ -126,7 +126,7 @@ async def test_no_quote_hides_the_rows_behind_it(tmp_path: Path, monkeypatch: py
 async def test_long_cells_are_read_and_endless_ones_are_dead_letters(tmp_path: Path) -> None:
     (tmp_path / "a.csv").write_text(f"a,b\n1,{'x' * 200_000}\n2,{'x' * 2_000_000}\n3,y\n")
     found = [value for _, _, value in await read_source(source(tmp_path))]
-    assert [len(value or b"") for value in found[::2]] == [200_016, 17]
+    assert [len(value or b"") for value in found[::2]] == [200_014, 15]
     assert found[1:2] == [b"a.csv: the row cannot be read: field larger than field limit (1048576)"]
 
 
@@ -213,7 +213,7 @@ def age(path, seconds):
 )
 async def test_cells_keep_their_text_and_columns(text, settings, expected, tmp_path):
     (tmp_path / "a.csv").write_text(text)
-    assert await rows(tmp_path, **settings) == expected
+    assert await rows(tmp_path, infer_types=False, **settings) == expected
 
 
 @pytest.mark.parametrize(
@@ -223,7 +223,7 @@ async def test_cells_keep_their_text_and_columns(text, settings, expected, tmp_p
         (b"note\na;b\nc;d\n", "later rows contain ';'"),
         (b"a,b;c\n1,2;3\n", "may be ',' or ';'"),
         (b"People,\nname,town\nAnna,Rome\n", "may be a title"),
-        (b'id, name\n1, "Bob, Jr."\n', "fewer cells than most rows"),
+        (b"id,name\n1,Bob,Jr.\n", "fewer cells than most rows"),
         (b"id,caf\xe9\n1,2\n", "header is not utf-8"),
         (gzip.compress(b"a,b\n1,2\n", mtime=0)[:-5], "incomplete or damaged"),
     ],
@@ -361,6 +361,8 @@ async def test_positions_of_the_first_release_continue(tmp_path):
     new.offset_store.stored[unit_key("", f"{path.stat().st_dev}-{path.stat().st_ino}")] = position_value(old)
     assert await new() == ['{"a":"3","b":"4"}']
     assert await new() == []
+    (tmp_path / "b.csv").write_text("a;b\n5;\n")
+    assert await new() == ['{"a":"5","b":""}'], "its columns keep their type"
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
@@ -407,7 +409,7 @@ def random_table(rng, writer, separator):
 async def test_random_tables_in_pieces_equal_what_csv_reads(seed, writer, tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(text_module, "SETTLED_S", 1_000.0)
     rng, path = random.Random(f"{writer}{seed}"), tmp_path / "t.csv"
-    new, expected, found = Restarts(tmp_path, rng.choice(["*.csv", "t.csv*"])), [], []
+    new, expected, found = Restarts(tmp_path, rng.choice(["*.csv", "t.csv*"]), infer_types=False), [], []
     for generation in range(3):
         if generation:
             rotate(path, rng.choice(ROTATIONS))
@@ -509,3 +511,75 @@ async def test_generations_that_keep_the_extension_are_read(suffix, pack, tmp_pa
     path.write_text("4\n")
     assert sorted(await new()) == ["2", "3", "4"]
     assert await new() == []
+
+
+@pytest.mark.parametrize(("suffix", "pack"), [("1", bytes), ("gz", gzip.compress), ("old", bytes)])
+@pytest.mark.parametrize("content", [b"id\n7\n", b"id\n1\n7\n"])
+async def test_a_second_download_is_no_rotation(suffix, pack, content, tmp_path):
+    path, new = tmp_path / "prices.csv", Restarts(tmp_path, "prices.csv")
+    path.write_text("id\n1\n")
+    (tmp_path / f"prices.csv.{suffix}").write_bytes(pack(content))
+    assert await new() + await new() == ['{"id":1}']
+    append(path, b"2\n")
+    assert await new() == ['{"id":2}']
+    path.write_text("id\n3\n")
+    assert await new() + await new() == ['{"id":3}']
+
+
+@pytest.mark.parametrize("pack", [bytes, gzip.compress])
+async def test_binary_tables_are_not_cut_into_lines(pack, tmp_path, caplog):
+    arrow, avro = pytest.importorskip("pyarrow"), pytest.importorskip("fastavro")
+    table, files = arrow.table({"id": range(20)}), [io.BytesIO() for _ in range(4)]
+    pytest.importorskip("pyarrow.parquet").write_table(table, files[0])
+    avro.writer(files[1], "int", range(20))
+    for file, new_writer in zip(files[2:], (arrow.ipc.new_file, arrow.ipc.new_stream), strict=True):
+        with new_writer(file, table.schema) as writer:
+            writer.write(table)
+    for name, file in zip("abcd", files, strict=True):
+        (tmp_path / name).write_bytes(pack(file.getvalue()))
+    (tmp_path / "text").write_bytes(pack(b"PAR1\n"))
+    assert await Restarts(tmp_path)() == ["PAR1"]
+    assert [caplog.text.count(f"in the format {name}") for name in ("Parquet", "Avro", "Arrow")] == [1, 1, 2]
+
+
+@pytest.mark.parametrize(
+    ("cells", "settings", "expected", "warns"),
+    [
+        ("9|| 10 |9223372036854775807", {}, "9|null|10|9223372036854775807", False),
+        ("0|19.90|.5|1e3|-inf", {}, '0.0|19.90|0.5|1E+3|"-Infinity"', False),
+        ("10115|00123", {}, '"10115"|"00123"', True),
+        ("1|9223372036854775808", {}, '"1"|"9223372036854775808"', True),
+        ("+4930123", {}, '"+4930123"', True),
+        ("31.01.2026", {}, '"31.01.2026"', True),
+        ("2026-01-31|", {}, '"2026-01-31"|null', False),
+        ("NA|NA|NA|7", {}, '"NA"|"NA"|"NA"|"7"', True),
+        ("NA|7,5", {"null_values": "NA", "decimal_comma": "v"}, "null|7.5", False),
+        ("NA|7|", {"null_values": "NA", "text_columns": "v"}, '"NA"|"7"|""', False),
+        ("NA|7|", {"null_values": "NA", "infer_types": False}, 'null|"7"|""', False),
+    ],
+)
+async def test_a_column_has_numbers_if_all_its_values_are(cells, settings, expected, warns, tmp_path, caplog):
+    (tmp_path / "a.csv").write_text("k;v\n" + "".join(f"x;{cell}\n" for cell in cells.split("|")))
+    assert await Restarts(tmp_path, **settings)() == [f'{{"k":"x","v":{value}}}' for value in expected.split("|")]
+    assert ("the column v " in caplog.text) == warns
+
+
+async def test_types_continue_after_restarts_and_in_later_files(tmp_path, caplog):
+    path, new = tmp_path / "a.csv", Restarts(tmp_path)
+    path.write_text("zip,n,late\n00123,1,\n")
+    assert await new() == ['{"zip":"00123","n":1,"late":null}']
+    append(path, b"10115,007,5\n")
+    assert await new() == ['{"zip":"10115","n":"007","late":5}']
+    assert "the column n has numbers, and now '007'" in caplog.text
+    (tmp_path / "b.csv").write_text("zip,n\n10117,2\n")
+    assert await new() == ['{"zip":"10117","n":2}']
+
+
+@pytest.mark.parametrize("header", ["id, name, town", "id,name,town"])
+async def test_a_space_may_precede_a_quoted_cell(header, tmp_path, caplog):
+    (tmp_path / "a.csv").write_text(f'{header}\n1, "Berg, Anna", Lund\n')
+    assert await rows(tmp_path) == [{"id": 1, "name": "Berg, Anna", "town": "Lund"}]
+    assert await rows(tmp_path, infer_types=False) == []
+    assert "A quote after a space" in caplog.text
+    (dead_letter,) = await Restarts(tmp_path, infer_types=False, header_line=1)()
+    assert "Set trim = true" in dead_letter

@@ -13,9 +13,13 @@ import threading
 import zlib
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from functools import cache
 from glob import glob
+from itertools import chain
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
+
+from ottla.client.text_files import MAGIC_BYTES, binary_format, binary_refusal
 
 from .text import CHUNK_BYTES, Unreadable
 
@@ -24,15 +28,8 @@ VERIFIED_BYTES = 8 << 20
 """Up to this position, the checksum of all bytes is compared after each change. Beyond it, only head and tail are."""
 FORMER_MAX = 4
 """A position keeps this many positions of earlier contents of its inode, from which their copies continue."""
-COMPRESSIONS: dict[str, tuple[re.Pattern[bytes], Callable[[BinaryIO], Any]]] = {
-    "gzip": (re.compile(rb"\x1f\x8b"), gzip.open),
-    "bzip2": (re.compile(rb"BZh[1-9](?:1AY&SY|\x17rE8P\x90)"), bz2.open),
-    "xz": (re.compile(rb"\xfd7zXZ\x00"), lzma.open),
-}
-"""The formats that are decompressed, with their magic numbers."""
+COMPRESSIONS: dict[str, Callable[[BinaryIO], Any]] = {"gzip": gzip.open, "bzip2": bz2.open, "xz": lzma.open}
 COMPRESSED = re.compile(r"\.(?:gz|bz2|xz)$")
-OTHER_ARCHIVES = (b"PK\x03\x04", b"\x28\xb5\x2f\xfd", b"\xd0\xcf\x11\xe0")
-"""The magic numbers of ZIP and new workbooks, zstd and old workbooks."""
 NUMBER = r"[._-]\d[\d._T:-]*"
 ROTATED = re.compile(rf"(.+?)(?:{NUMBER})?(?:\.old)?(?:{COMPRESSED.pattern})?", re.DOTALL)
 NUMBERED = re.compile(rf"(.+?){NUMBER}(\.[A-Za-z]\w*)", re.DOTALL)
@@ -100,22 +97,23 @@ def identity_of(stat: os.stat_result) -> str:
 @contextmanager
 def content_of(file: BinaryIO) -> Iterator[BinaryIO]:
     """Yield a file, or a temporary one with its content if it is compressed. Raises Unreadable."""
-    magic = os.pread(file.fileno(), 10, 0)
-    if magic.startswith(OTHER_ARCHIVES):
-        raise Unreadable("it is a workbook, or compressed with another format than gzip, bzip2 or xz. Save it as text")
-    name = next((name for name, (start, _) in COMPRESSIONS.items() if start.match(magic)), None)
+    name = binary_format(os.pread(file.fileno(), MAGIC_BYTES, 0))
     if name is None:
         yield file
         return
+    if name not in COMPRESSIONS:
+        raise Unreadable(binary_refusal(name))
     with tempfile.TemporaryFile() as plain:
         try:
-            with COMPRESSIONS[name][1](file) as packed:
+            with COMPRESSIONS[name](file) as packed:
                 shutil.copyfileobj(packed, plain)
         except (EOFError, zlib.error, lzma.LZMAError, OSError) as error:
             if getattr(error, "errno", None):  # a fault of the disk, not of the data
                 raise
             raise Unreadable(f"its {name} data is incomplete or damaged: {error}") from error
         plain.flush()
+        if inner := binary_format(os.pread(plain.fileno(), MAGIC_BYTES, 0)):
+            raise Unreadable(binary_refusal(inner))
         yield plain
 
 
@@ -138,9 +136,9 @@ def _origins(path: str) -> set[str]:
     return {os.path.join(directory, each) for each in names if each} - {path}
 
 
-def _has(path: str, file_offset: FileOffset) -> bool:
+def _has(path: str, file_offset: FileOffset, verified_bytes: int = VERIFIED_BYTES) -> bool:
     with suppress(OSError, Unreadable), open(path, "rb", buffering=0) as file, content_of(file) as content:
-        return file_offset.fits(content)
+        return file_offset.fits(content, verified_bytes)
     return False
 
 
@@ -152,6 +150,38 @@ def _listed(directory: str) -> dict[str, os.stat_result]:
                 if entry.is_file():
                     found[entry.path] = entry.stat()
     return found
+
+
+def _is_log(position: StoredPosition) -> bool:
+    return bool(
+        position["path"].endswith(".log") or (position["byte"] > position["size"] and "elements" not in position)
+    )
+
+
+def _is_export(position: StoredPosition) -> bool:
+    """Return whether a file has a format that is usually replaced, and not rotated."""
+    return "columns" in position or "elements" in position
+
+
+def _is_in_place(position: StoredPosition) -> bool:
+    """Return whether the content that was read still has its name, and so has not been rotated."""
+    try:
+        stat = os.stat(position["path"])
+    except OSError:
+        return False
+    if not position["byte"] or identity_of(stat) != position["file"]:
+        return False
+    is_unchanged = stat.st_mtime_ns == position["modified"] and COMPRESSED.search(position["path"]) is not None
+    return is_unchanged or _has(position["path"], FileOffset.of(position), 0)
+
+
+def _has_copy(position: StoredPosition) -> bool:
+    """Return whether a file with the name of a rotation has the content that was read."""
+    files = _listed(os.path.dirname(position["path"]))
+    copies = sorted(
+        (name for name in files if position["path"] in _origins(name)), key=lambda name: -files[name].st_mtime_ns
+    )
+    return any(_has(name, FileOffset.of(position)) for name in copies)
 
 
 class PendingFile(Exception):
@@ -172,7 +202,7 @@ class FileFinder:
         self._positions: dict[str, StoredPosition] = {}
         self._old: list[StoredPosition] = []  # those of version 0.1, which do not name their file
         self._reading: set[str] = set()  # the units whose last position the task may not have yet
-        self._compared: dict[str, tuple[int, int]] = {}  # unrelated files, with their size and time
+        self._compared: dict[str, object] = {}  # unrelated files: their size and time, and what they were compared with
         self._generations: dict[str, str] = {}  # the original names of rotations such as app.1.log
         self._checked: dict[str, int] = {}  # by name, the time of the position that ``lost`` has checked
         self._lock = threading.Lock()
@@ -214,13 +244,15 @@ class FileFinder:
             by_name.setdefault(position["path"], []).append(position)
         series: dict[str, str] = {}  # by name pattern, such as app.1.log: the log whose content such a file has had
         generations = {}
+        displaced = cache(lambda name: [position for position in by_name[name] if not _is_in_place(position)])
         for directory in {os.path.dirname(name) for name in by_name}:
             for path, stat in sorted(_listed(directory).items(), key=lambda item: item[1].st_mtime_ns):
                 if path in self._matched:
                     continue
                 form = os.path.join(directory, re.sub(r"\d+", "0", COMPRESSED.sub("", os.path.basename(path))))
                 origins = _origins(path) & by_name.keys()
-                if self._is_rotation(path, stat, by_name):
+                related = [position for name in origins for position in by_name[name]]
+                if self._is_rotation(path, stat, related, list(chain.from_iterable(map(displaced, origins)))):
                     if len(origins) == 1 and unrotated(path) not in origins:
                         series[form] = generations[path] = origins.pop()
                     yield identity_of(stat), path
@@ -229,21 +261,38 @@ class FileFinder:
                     yield identity_of(stat), path
         self._generations = generations
 
-    def _is_rotation(self, path: str, stat: os.stat_result, by_name: dict[str, list[StoredPosition]]) -> bool:
-        unit, version = identity_of(stat), (stat.st_size, stat.st_mtime_ns)
-        related = [each for name in _origins(path) for each in by_name.get(name, ())]
-        if any(each["path"] == unrotated(path) and each["modified"] <= stat.st_mtime_ns for each in related):
-            return True  # also a generation that was written and rotated while the source was stopped
-        if unit in self._positions:
-            if self._paths.get(unit) == path:
-                return True
-            related.append(self._positions[unit])
-        if not related or self._compared.get(path) == version:
+    def _is_rotation(
+        self, path: str, stat: os.stat_result, related: list[StoredPosition], displaced: list[StoredPosition]
+    ) -> bool:
+        """Return whether a file outside the patterns is read. Its name alone is no evidence: wget also writes NAME.1.
+
+        ``related`` are the positions of the files of which it may be a rotation. Those ``displaced`` are not in place.
+        """
+        unit = identity_of(stat)
+        own = [self._positions[unit]] if unit in self._positions else []
+        if own and self._paths.get(unit) == path:
+            return True
+        version = stat.st_size, stat.st_mtime_ns, [(position["file"], position["modified"]) for position in displaced]
+        if not (own or related) or self._compared.get(path) == version:
             return False
-        if any(each["byte"] and _has(path, FileOffset.of(each)) for each in related):
+        if any(self._is_later_generation(path, stat, position) for position in displaced):
+            return True
+        # A log that was copied and truncated may begin with the same lines again, and so seem to be in place.
+        originals = own + [position for position in related if position in displaced or _is_log(position)]
+        if any(position["byte"] and _has(path, FileOffset.of(position)) for position in originals):
             return True
         self._compared[path] = version
         return False
+
+    def _is_later_generation(self, path: str, stat: os.stat_result, displaced: StoredPosition) -> bool:
+        """Return whether a file was written and rotated after a position, as happens while the source is stopped."""
+        if displaced["path"] != unrotated(path) or displaced["modified"] > stat.st_mtime_ns:
+            return False
+        if displaced["byte"]:
+            return not _is_export(displaced) or _has_copy(displaced)
+        # An empty file does not show a truncation. Its copies are older than the content that it got afterwards.
+        current = self._positions[displaced["file"]]
+        return not current["byte"] or stat.st_mtime_ns <= current["modified"]
 
     def path(self, unit: str) -> Path | None:
         """Return the name that a file had at the last ``scan``."""
@@ -256,57 +305,63 @@ class FileFinder:
 
     def inherited(self, unit: str, path: str, file: BinaryIO, *, is_packed: bool) -> StoredPosition | None:
         """Return the position of the file that this one replaces or copies. Raises PendingFile and DuplicateFile."""
-        origins, known = _origins(path), self._known()
-        whole = FileOffset.at(file, size_of(file))
-        others = {self._paths.get(each["file"]) for each in known if each["path"] in origins} if origins else set()
-        if origins:
-            for other in sorted((origins & self._matched) | {each for each in others if each and each != path}):
-                if (other in origins or not COMPRESSED.search(other)) and _has(other, whole):
-                    raise DuplicateFile(other)
-        known = self._known()  # the original may have been truncated meanwhile
-        candidates = [each for each in known if each["path"] in origins]
-        if same := [each for each in known if each["path"] == path and each["byte"]]:
-            candidates.append(max(same, key=lambda each: each["time"]))
+        origins = _origins(path)
+        self._check_duplicate(path, file, origins)
+        candidates = self._predecessors(path, origins)  # only now, since the original may just have been truncated
         with self._lock:
-            reading, positions = self._reading - {unit}, dict(self._positions)
-        if any(self._paths.get(other) in origins and not positions.get(other, {}).get("byte") for other in reading):
+            reading = {other: self._positions.get(other, {}) for other in self._reading - {unit}}
+        if any(self._paths.get(other) in origins and not position.get("byte") for other, position in reading.items()):
             raise PendingFile
-        for each in sorted(candidates, key=lambda each: -each["byte"]):
-            file_offset = FileOffset.of(each)
-            if file_offset.byte and file_offset.fits(file, file_offset.byte) and not self._is_elsewhere(each, path):
-                if each["file"] in reading and positions[each["file"]] is each:
+        for position in candidates:
+            if FileOffset.of(position).fits(file, position["byte"]) and not self._is_elsewhere(position, path):
+                if reading.get(position["file"]) is position:
                     raise PendingFile
-                return each
-        if is_packed:  # version 0.1 has read the file before it was compressed
-            old = [each for each in self._old if "columns" not in each or each["byte"] == whole.byte]
-            return max(
-                (each for each in old if FileOffset.of(each).fits(file)), key=lambda each: each["byte"], default=None
-            )
-        return None
+                return position
+        return self._unnamed_position(file) if is_packed else None
+
+    def _check_duplicate(self, path: str, file: BinaryIO, origins: set[str]) -> None:
+        """Raise DuplicateFile if an original, or an uncompressed rotation of one, begins with all of this file."""
+        whole = FileOffset.at(file, size_of(file))
+        names = {self._paths.get(position["file"], path) for position in self._known() if position["path"] in origins}
+        for other in sorted((origins & self._matched) | (names - {path})):
+            if (other in origins or not COMPRESSED.search(other)) and _has(other, whole):
+                raise DuplicateFile(other)
+
+    def _predecessors(self, path: str, origins: set[str]) -> list[StoredPosition]:
+        """Return the positions that a file may continue, the furthest first."""
+        positions = [position for position in self._known() if position["path"] in origins and position["byte"]]
+        if last := self._last_position(path):
+            positions.append(last)
+        return sorted(positions, key=lambda position: -position["byte"])
+
+    def _last_position(self, path: str) -> StoredPosition | None:
+        positions = (position for position in self._known() if position["path"] == path and position["byte"])
+        return max(positions, key=lambda position: position["time"], default=None)
+
+    def _unnamed_position(self, file: BinaryIO) -> StoredPosition | None:
+        """Return the position up to which version 0.1 has read a file before it was compressed."""
+        usable = (position for position in self._old if "columns" not in position or position["byte"] == size_of(file))
+        fitting = (position for position in usable if FileOffset.of(position).fits(file))
+        return max(fitting, key=lambda position: position["byte"], default=None)
 
     def _is_elsewhere(self, position: StoredPosition, path: str) -> bool:
         """Return whether another file continues a position, so that this one only begins with the same bytes."""
         if position["path"] == path:
-            others = [name for name in _listed(os.path.dirname(path)) if path in _origins(name)]
-        else:
-            others = [position["path"]] if self._paths.get(position["file"]) == position["path"] else []
-        return any(_has(other, FileOffset.of(position)) for other in others)
+            return _has_copy(position)
+        return self._paths.get(position["file"]) == position["path"] and _has(position["path"], FileOffset.of(position))
 
     def lost(self, path: str) -> StoredPosition | None:
         """Return the last position of a log that had this name, if no file continues it. Each is checked once."""
-        same = [each for each in self._known() if each["path"] == path and each["byte"]]
-        last = max(same, key=lambda each: each["time"], default=None)
+        last = self._last_position(path)
         if last is None or self._checked.get(path) == last["time"]:
             return None
         self._checked[path] = last["time"]
-        is_log = path.endswith(".log") or (last["byte"] > last["size"] and "elements" not in last)
-        if not is_log or self._paths.get(last["file"], path) != path:
+        if not _is_log(last) or self._paths.get(last["file"], path) != path:
             return None
         files = _listed(os.path.dirname(path))
         if any(identity_of(stat) == last["file"] for name, stat in files.items() if name != path):
             return None
-        copies = sorted((name for name in files if path in _origins(name)), key=lambda name: -files[name].st_mtime_ns)
-        return None if any(_has(name, FileOffset.of(last)) for name in copies) else last
+        return None if _has_copy(last) else last
 
     def is_rewritten(self, path: str, file: BinaryIO) -> bool:
         """Return whether a file may become a longer copy of the one that had its name."""

@@ -7,17 +7,22 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from decimal import Decimal
+from functools import partial
+from itertools import islice, takewhile
 from typing import Any, BinaryIO
 
 import msgspec
 
 from ...model import Bad, Headers, Record, Records
+from .cell_types import CellTypes
 from .finder import size_of
 from .layout import CsvLayout, Dialect, OpenQuote, csv_rows, find_layout, with_decimal_point
 from .text import LINE_BYTES_MAX, UNDECODED, FileEncoding, TextLines, Unreadable, chunks, lines
 
 RECORDS_AT_ONCE = 500
 DOCUMENT_BYTES_MAX = 256 << 20
+INFERRED_BYTES = 32 << 20
+"""The types of a table's columns are inferred from this much of it."""
 
 ParsedRecords = tuple[Records | list[Record | Bad], int]
 """Records, and the byte after them."""
@@ -45,6 +50,7 @@ class FileParser:
     topic: str
     key: str
     headers: Headers
+    cell_types: CellTypes
     state: dict[str, Any] = field(default_factory=dict)
     guess: str = ""
 
@@ -178,54 +184,71 @@ class FileParser:
 
     def table(self, begin: int, dialect: Dialect, decimal_comma: list[str]) -> Iterator[ParsedRecords]:
         """Yield a record for each row."""
-        end = begin if "columns" in self.state else self._layout(dialect)
+        is_begun = "columns" in self.state
+        end = begin if is_begun else self._layout(dialect)
         if end is None:
             return
-        layout = CsvLayout(self.state["separator"], self.state["columns"])
+        layout = CsvLayout(self.state["separator"], self.state["columns"], self.state.get("is_spaced", False))
+        self._check_columns(layout, decimal_comma)
+        read_rows = partial(self._rows, end, layout, dialect.trim, decimal_comma)
+        if dialect.infers_types and not is_begun:
+            sample = takewhile(lambda parsed: parsed[1] <= INFERRED_BYTES, read_rows())
+            self.state["types"] = self.cell_types.infer(self.name, (row for row, _ in sample if isinstance(row, dict)))
+        rows = read_rows()
+        while batch := list(islice(rows, RECORDS_AT_ONCE)):
+            if "types" in self.state:  # earlier positions keep theirs
+                self.state["types"] = dict(self.state["types"])
+            begin = end = batch[-1][1]
+            yield [self._row_record(row) for row, _ in batch if row is not None], end
+        if end != begin:
+            yield [], end
+
+    def _check_columns(self, layout: CsvLayout, decimal_comma: list[str]) -> None:
         for setting, name in (("key", self.key), *(("decimal_comma", name) for name in decimal_comma)):
             if name and name not in layout.columns:
                 columns = ", ".join(layout.columns)[:500]
                 raise NoColumn(f"it has no column {name}, which is the setting {setting}. Its columns are {columns}")
+
+    def _rows(
+        self, end: int, layout: CsvLayout, trim: bool, decimal_comma: list[str]
+    ) -> Iterator[tuple[dict[str, str] | Bad | None, int]]:
+        """Yield each row after the byte ``end``, or None for an empty line, with the byte after it."""
         text = self._text(end)
-        rows = csv_rows(text, layout.separator, dialect.trim)
-        records: list[Record | Bad] = []
         while True:
             try:
-                cells = next(rows, None)
+                for parsed in csv_rows(text, layout.separator, trim or layout.is_spaced):
+                    cells, end = [cell.strip() for cell in parsed] if trim else parsed, text.end
+                    is_row = any(cells) if trim else bool(cells)
+                    yield self._row(layout, cells, decimal_comma) if is_row else None, end
+                return
             except csv.Error as error:
                 if isinstance(error, OpenQuote) and not self.is_complete():  # the closing quote may still come
-                    break
+                    return
                 text = self._text(end)
-                line = next(text, None)
-                if line is None:
-                    break
-                records.append(self._bad(self.encoding.encode(line.rstrip()), f"the row cannot be read: {error}"))
-                rows, end = csv_rows(text, layout.separator, dialect.trim), text.end
-                continue
-            if cells is None:
-                break
-            end = text.end
-            if dialect.trim:
-                cells = [cell.strip() for cell in cells]
-            if any(cells) if dialect.trim else cells:
-                records.append(self._row(layout, cells, decimal_comma))
-            if len(records) >= RECORDS_AT_ONCE:
-                yield records, end
-                records = []
-        if records or end != begin:
-            yield records, end
+                if (line := next(text, None)) is None:
+                    return
+                end = text.end
+                yield self._bad(self.encoding.encode(line.rstrip()), f"the row cannot be read: {error}"), end
 
-    def _row(self, layout: CsvLayout, cells: list[str], decimal_comma: list[str]) -> Record | Bad:
+    def _row(self, layout: CsvLayout, cells: list[str], decimal_comma: list[str]) -> dict[str, str] | Bad:
         joined = layout.separator.join(cells)
         if not joined.isascii() and UNDECODED.search(joined):
             return self._bad(self.encoding.encode(joined), f"the row {self.encoding.refusal}")
         try:
             row = layout.row(cells)
             for name in decimal_comma:
-                row[name] = with_decimal_point(row[name])
+                if row[name].strip() not in self.cell_types.null_values:
+                    row[name] = with_decimal_point(row[name])
         except ValueError as error:
             return self._bad(cells, str(error))
-        return self._record(row, row[self.key] if self.key else None)
+        return row
+
+    def _row_record(self, row: dict[str, str] | Bad) -> Record | Bad:
+        if isinstance(row, Bad):
+            return row
+        key = row[self.key] if self.key else None  # its text, so that the partition does not depend on types
+        headers = self.cell_types.convert(self.name, row, self.state.get("types"))
+        return Record(self.topic, row, key, (*self.headers, *headers))
 
 
 def _decoded(line: bytes, key: str) -> Any:

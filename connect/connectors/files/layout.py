@@ -16,6 +16,8 @@ NUMBER = re.compile(r"\s*[+-]?\d[\d.,:/T -]*\s*")
 """A number, a date or a time."""
 SEP_LINE = re.compile(r"sep=(.)\s*", re.IGNORECASE)
 """The first line of some files for Excel."""
+SPACED_QUOTE = re.compile(r' +"')
+SPACED_QUOTE_HINT = "A quote after a space does not begin a quoted cell. Set trim = true"
 
 END = "\x1e\x1e\x1e"
 """A sentinel after the last line. If it becomes part of a cell, a quote is not closed."""
@@ -27,12 +29,14 @@ class CsvLayout(NamedTuple):
 
     separator: str
     columns: list[str]
+    is_spaced: bool = False  # whether spaces after a separator belong to it
 
     def row(self, cells: list[str]) -> dict[str, str]:
         """Return a row by column. Raises ValueError if it has more cells than there are columns."""
         if len(cells) > len(self.columns):
             if any(cells[len(self.columns) :]):
-                raise ValueError(f"the row has {len(cells)} cells, but there are {len(self.columns)} columns")
+                hint = f". {SPACED_QUOTE_HINT}" if any(map(SPACED_QUOTE.match, cells)) else ""
+                raise ValueError(f"the row has {len(cells)} cells, but there are {len(self.columns)} columns{hint}")
             cells = cells[: len(self.columns)]
         cells += [""] * (len(self.columns) - len(cells))
         return dict(zip(self.columns, cells, strict=True))
@@ -53,6 +57,7 @@ class Dialect(NamedTuple):
     header_line: int | None
     columns: list[str]
     trim: bool
+    infers_types: bool
 
 
 class SampleRow(NamedTuple):
@@ -77,7 +82,23 @@ def find_layout(sample: Iterable[str], dialect: Dialect) -> tuple[CsvLayout, int
     separators = dialect.separator or SEPARATORS
     if lines and not skipped and (declared := SEP_LINE.fullmatch(lines[0])):
         separators, lines, skipped = dialect.separator or declared[1], lines[1:], 1
-    tables = {each: _rows(lines, each, dialect.trim) for each in separators}
+    spaced = {separator for separator in separators if dialect.infers_types and _is_spaced(lines, separator)}
+    tables = {separator: _rows(lines, separator, dialect.trim or separator in spaced) for separator in separators}
+    return _choose_layout(tables, dialect, skipped, spaced)
+
+
+def _is_spaced(lines: list[str], separator: str) -> bool:
+    """Return whether a space follows each separator of the first line, or precedes the opening quote of a cell."""
+    unquoted = re.sub(r'"[^"]*"', '"', "".join(lines))
+    names = unquoted.lstrip().partition("\n")[0].split(separator)[1:]
+    has_spaced_names = bool(names) and all(name.startswith(" ") for name in names)
+    return separator != " " and (has_spaced_names or re.search(re.escape(separator) + ' +"', unquoted) is not None)
+
+
+def _choose_layout(
+    tables: dict[str, list[SampleRow]], dialect: Dialect, skipped: int, spaced: set[str]
+) -> tuple[CsvLayout, int] | None:
+    """See find_layout. ``tables`` has the sample as each separator splits it."""
     has_header = bool(dialect.header_line) or (dialect.header_line is None and not dialect.columns)
     if not has_header:
         tables = {each: [SampleRow(0, dialect.columns), *rows] for each, rows in tables.items()}
@@ -91,7 +112,7 @@ def find_layout(sample: Iterable[str], dialect: Dialect) -> tuple[CsvLayout, int
     header, *rows = tables[separator]
     if is_guess:
         _check_header(header, rows, skipped)
-    return CsvLayout(separator, dialect.columns or _names(header.cells)), skipped + header.end
+    return CsvLayout(separator, dialect.columns or _names(header.cells), separator in spaced), skipped + header.end
 
 
 def _title_rows(rows: list[SampleRow]) -> int:
@@ -136,6 +157,8 @@ def _check_header(header: SampleRow, rows: list[SampleRow], skipped: int) -> Non
     elif header.filled == 1 and header.cells[0] and any(row.filled > 1 for row in rows):
         doubt = "has only one name, so it may be a title"
     elif 2 * sum(any(row.cells[width:]) for row in rows) > len(rows):
+        if any(cell.startswith('"') for row in rows for cell in row.cells):
+            raise Unreadable(f"line {skipped + header.end} has fewer cells than most rows. {SPACED_QUOTE_HINT}")
         doubt = "has fewer cells than most rows, so it may be a title"
     else:
         return

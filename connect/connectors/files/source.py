@@ -14,6 +14,7 @@ from ottla.client import ConfigError
 from ...connector import Source
 from ...model import Position, Waiting
 from . import text
+from .cell_types import CellTypes
 from .finder import (
     FORMER_MAX,
     DuplicateFile,
@@ -33,7 +34,7 @@ from .text import Unreadable, encoding_of, has_writer
 log = logging.getLogger("ottla.connect")
 
 SUFFIXES = {".csv": "csv", ".tsv": "csv", ".jsonl": "json", ".ndjson": "json", ".json": "json"}
-STATE = ("separator", "columns", "elements")
+STATE = ("separator", "columns", "is_spaced", "types", "elements")
 """The fields of a position that belong to the format."""
 TIMESTAMP_S = 2.0
 """The coarsest resolution of modification times. Until then a file may change and keep its time."""
@@ -46,8 +47,7 @@ incomplete.
 class FileSource(Source):
     """Reads the lines of files, and follows appends and new files.
 
-    A file is identified by its content, so it may be rotated or replaced. In tables each row becomes a JSON object with
-    text values.
+    A file is identified by its content, so it may be rotated or replaced. In tables each row becomes a JSON object.
     """
 
     files: list[str]
@@ -70,6 +70,12 @@ class FileSource(Source):
     """Whether spaces around cells are removed, and rows of empty cells are skipped."""
     decimal_comma: list[str] = []  # noqa: RUF012
     """The columns in which ``1.250,50`` becomes ``1250.50``."""
+    infer_types: bool | None = None
+    """Whether numeric columns become numbers, and empty cells null. By default true for new connectors."""
+    null_values: list[str] = []  # noqa: RUF012
+    """Further cells that become null, such as ``NA``."""
+    text_columns: list[str] = []  # noqa: RUF012
+    """The columns whose cells never become numbers or null."""
     record_start: str = ""
     """A regular expression for the beginning of a record's first line. Other lines belong to the record above."""
     name_header: str = ""
@@ -80,6 +86,8 @@ class FileSource(Source):
     def open(self) -> None:  # type: ignore[override]
         self._check_settings()
         self._finder = FileFinder(self.files)
+        self._cell_types = CellTypes(frozenset(self.null_values), frozenset(self.text_columns), self._warn)
+        self._infers_types = False
         self._count: int | None = None  # of the units
         self._warned: dict[str, str] = {}
         self._finished: dict[str, tuple[int, ...]] = {}  # the files that are fully read until they change
@@ -109,9 +117,20 @@ class FileSource(Source):
         except re.error as error:
             raise ConfigError(f"record_start is not a regular expression: {error}.") from None
 
+    def _restore(self) -> None:
+        """Load the stored positions. A connector that has begun without types continues so, also in new files."""
+        self._finder.restore(self.stored_positions)
+        positions = [
+            position for position in self.stored_positions if isinstance(position, dict) and "head" in position
+        ]
+        by_default = not self.uses_schema and all(position.get("infers_types") for position in positions)
+        self._infers_types = by_default if self.infer_types is None else self.infer_types
+        for position in positions:
+            self._cell_types.remember(position.get("types", {}))
+
     def units(self) -> list[str]:  # type: ignore[override]
         if self._count is None:
-            self._finder.restore(self.stored_positions)
+            self._restore()
         found = self._finder.scan()
         if not found and self._count is None:
             log.warning("No file matches %s yet.", ", ".join(self.files))
@@ -193,7 +212,13 @@ class FileSource(Source):
         return default_s if self.last_line_s is None else self.last_line_s
 
     def _new(self, unit: str, path: str, stat: os.stat_result, file: BinaryIO) -> StoredPosition:
-        return {"path": self._finder.origin(path), "size": size_of(file), "modified": stat.st_mtime_ns, "file": unit}
+        return {
+            "path": self._finder.origin(path),
+            "size": size_of(file),
+            "modified": stat.st_mtime_ns,
+            "file": unit,
+            "infers_types": self._infers_types,
+        }
 
     def _resume(
         self, unit: str, path: str, stat: os.stat_result, file: BinaryIO, own: StoredPosition | None, is_packed: bool
@@ -215,6 +240,8 @@ class FileSource(Source):
                     path,
                     lost["byte"],
                 )
+            if new["path"] != path:
+                log.info("%s is read as a rotation of %s.", path, new["path"])
             found = FileOffset.at(file, 0)._asdict()
         former = []
         if own is not None and "file" in own:
@@ -241,7 +268,7 @@ class FileSource(Source):
         headers = ((self.name_header, os.fsencode(position["path"])),) if self.name_header else ()
         state = {name: position[name] for name in STATE if name in position}
         name, encoding = os.path.basename(path), encoding_of(file, self.encoding)
-        reader = FileParser(file, name, encoding, is_complete, self.topic, self.key, headers, state)
+        reader = FileParser(file, name, encoding, is_complete, self.topic, self.key, headers, self._cell_types, state)
         if file_offset.byte and position != own:  # store the position under this unit, and in the current format
             file_offset = file_offset.moved(file, file_offset.byte)
             yield Position({**position, **file_offset._asdict(), "time": time.time_ns()})
@@ -278,7 +305,7 @@ class FileSource(Source):
             yield rest
             begin = rest[1]
         if kind == "csv":
-            dialect = Dialect(self.separator, self.header_line, self.columns, self.trim)
+            dialect = Dialect(self.separator, self.header_line, self.columns, self.trim, self._infers_types)
             yield from reader.table(begin, dialect, self.decimal_comma)
         elif kind == "lines" and self.record_start:
             yield from reader.groups(begin, self._start, lambda: is_quiet)
