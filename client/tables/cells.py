@@ -156,6 +156,14 @@ def parser(kind: FieldType, *, coerces: bool) -> Convert | None:
     return by_type({dict: lambda items: {key: item(each) for key, each in items.items()}})
 
 
+def given_parser(kind: FieldType) -> Convert | None:
+    """Return the parser for a field whose type the user gives. An empty cell is null, unless it is text or bytes."""
+    parse = parser(kind, coerces=True)
+    if parse is None or kind.kind in ("string", "binary"):
+        return parse
+    return lambda value: None if type(value) is str and not value.strip() else parse(value)
+
+
 def _parsed_map(key: Convert, item: Convert, items: dict[Any, Any]) -> dict[Any, Any]:
     """Parse a map whose keys JSON has as text. Raises ValueError if two of them are the same key."""
     found = {key(name): item(each) for name, each in items.items()}

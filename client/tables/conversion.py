@@ -21,7 +21,7 @@ import pyarrow.json
 
 from ..records import RecordColumns
 from ..serializers import UndecodableRecord
-from .cells import column_of, has_large_number, parser, variants_of, with_parsed
+from .cells import column_of, given_parser, has_large_number, variants_of, with_parsed
 from .field_types import FieldType, arrow_type
 from .formats import DESCRIBING_HEADERS, VALUE, FormatDecoder, Row, SchemaById
 from .layout import RECORD_COLUMNS, TableColumn, TableLayout, text_fields
@@ -75,7 +75,7 @@ class RowConverter:
             self._by_field.setdefault(column.field, []).append(column)
         given = {each.field: each.type for each in layout.columns if each.is_given}
         self._decoder = FormatDecoder(schema_by_id, text_fields(given), reads_types=layout.reads_types)
-        self._parsers = {name: parse for name, kind in given.items() if (parse := parser(kind, coerces=True))}
+        self._parsers = {name: parse for name, kind in given.items() if (parse := given_parser(kind))}
         self._json_options = self._reader_options()
 
     def _reader_options(self) -> pyarrow.json.ParseOptions | None:

@@ -250,6 +250,11 @@ def flatten(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
     return part.changed(lambda fields, _: dict(pairs(fields, "")))
 
 
+def _is_blank(value: Any) -> bool:
+    """Whether a field is an empty cell, which becomes null. A whole value does not, since it would be a tombstone."""
+    return isinstance(value, str) and not value.strip()
+
+
 def cast(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
     """Convert fields, or the whole key or value, to other types."""
     spec = options.texts("spec")
@@ -262,8 +267,10 @@ def cast(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
 
     def converted(value: Any, kind: str, record: Record) -> Any:
         try:
-            return None if value is None else CASTS[kind](value)
-        except (ValueError, TypeError) as error:
+            return (
+                None if value is None or (kind != "string" and not whole and _is_blank(value)) else CASTS[kind](value)
+            )
+        except (ValueError, TypeError, OverflowError) as error:
             raise Bad(record, f"{value!r:.50} is no {kind}") from error
 
     def apply(record: Record) -> Record:
@@ -293,10 +300,14 @@ def timestamp_converter(part: KeyOrValue, options: TransformOptions) -> FieldTra
     format_, factor = TimeFormat(pattern), PRECISIONS[precision]
 
     def converted(value: Any, record: Record) -> Any:
-        if value is None:
+        if value is None or (field and _is_blank(value)):
             return None
         try:
-            time_ms = format_.read(value) if isinstance(value, str) else round(value * factor)
+            time_ms = (
+                format_.read(value)
+                if isinstance(value, str)
+                else round((float(value) if isinstance(value, Decimal) else value) * factor)
+            )
         except (ValueError, TypeError) as error:
             raise Bad(record, f"{value!r:.50} is no time: {error}") from error
         numbers = {"unix": round(time_ms / factor), "Date": time_ms - time_ms % DAY_MS, "Time": time_ms % DAY_MS}

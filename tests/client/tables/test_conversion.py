@@ -205,6 +205,12 @@ def test_a_given_type_parses_a_value_or_leaves_it_in_rest(kind, value, cell):
     assert (column(found, "x"), bool(found.unfit)) == ([cell], cell is None)
 
 
+@pytest.mark.parametrize("kind", ["int64", "float64", "decimal(5,2)", "date", "timestamp", "bool", "string"])
+def test_an_empty_cell_is_null_unless_its_given_type_is_text(kind):
+    found = convert([b'{"x":""}'], types={"x": kind})
+    assert (column(found, "x"), bool(found.unfit)) == (["" if kind == "string" else None], False)
+
+
 @pytest.mark.parametrize(
     "schema", [{"x": "decimal(39,2)"}, {"x": "text "}, {"x": pa.month_day_nano_interval()}, ["x"], {1: int}]
 )
