@@ -17,6 +17,7 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 
 from ottla.client import table_headers
+from ottla.client.number_types import TYPES
 from ottla.client.table_headers import ALL_PLACEHOLDERS, header, parse_names, parse_table
 
 from ..model import Bad, DestinationError, Record
@@ -29,8 +30,6 @@ DECIMALS = "ottla.decimals"
 """The header with the source's ``decimals``, unless that is ``precise``."""
 UNAVAILABLE = "ottla.unavailable"
 """The header with a JSON list of the columns that have a placeholder, which distinguishes them from equal values."""
-TYPES = "ottla.types"
-"""The header that ``row_record`` adds for an embedded schema: a JSON object with the PostgreSQL type of each field."""
 TRUNCATE_KEY = '{"__ottla.truncate":true}'
 """The key of the operation ``t``. Debezium's is null, which compacted topics refuse."""
 

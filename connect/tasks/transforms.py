@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from ottla.client.number_types import TYPES, parse_types
 from ottla.client.table_headers import BLOBS, KEY, NULLS, TABLE, UNSET, header, parse_names, parse_table
 
 from ..model import DestinationError, Record
@@ -19,6 +20,7 @@ log = logging.getLogger("ottla.connect")
 
 Transform = Callable[[Record], Iterable[Record]]
 RawFields = dict[str, msgspec.Raw]
+ROW_HEADERS = (KEY, TABLE, NULLS, BLOBS, UNSET, TYPES)
 ENCODED_TYPES = ("bytea", "json", "jsonb")
 """Without its type, a sink takes such a value for another one."""
 _FIELDS, _EXACT = msgspec.json.Decoder(RawFields), msgspec.json.Decoder(float_hook=Decimal)
@@ -44,7 +46,7 @@ def chain(functions: Sequence[Callable[[Any], Any]]) -> Transform:
     corrector = _HeaderCorrector(renames)
 
     def apply(record: Record) -> Iterable[Record]:
-        is_row = bool(record.headers) and any(name in (KEY, TABLE, NULLS, BLOBS, UNSET) for name, _ in record.headers)
+        is_row = bool(record.headers) and any(name in ROW_HEADERS for name, _ in record.headers)
         before = (encoded(record.key), encoded(record.value)) if is_row else None
         records = [copy(record)]  # the original is still needed, and may be retried
         for function in functions:
@@ -70,7 +72,7 @@ class _HeaderCorrector:
         new_value, has_key = encoded(transformed.value), encoded(transformed.key) == key
         if has_key and new_value == value and value is not None:
             return
-        given = {name: text for name in (KEY, TABLE, NULLS, BLOBS, UNSET) if (text := header(origin.headers, name))}
+        given = {name: text for name in ROW_HEADERS if (text := header(origin.headers, name))}
         new: dict[str, Any] = {}
         if new_value != value or value is None:
             new = self._described(transformed, origin.topic, given, _fields(value), _fields(new_value))
@@ -109,6 +111,7 @@ class _HeaderCorrector:
             KEY: [kept.get(name) or (name if name in new else self._renames.get(name, name)) for name in key],
             TABLE: table and msgspec.structs.replace(table, columns=columns),
             NULLS: [kept[name] for name in nulls if name in kept],
+            TYPES: {kept.get(name, name): kind for name, kind in parse_types(given.get(TYPES, b"{}")).items()},
             UNSET: [kept[name] for name in parse_names(given.get(UNSET, b"[]")) if name in kept],
             BLOBS: list(dict.fromkeys([*(kept[name] for name in blobs if name in kept), *binary])),
         }

@@ -82,7 +82,7 @@ async def test_avro_keeps_bytes_and_numbers_that_are_not_finite(copy):
     blob = "blob" if copy.is_sqlite else "bytea"
     await copy.sql(f"CREATE TABLE things (id int PRIMARY KEY, data {blob}, coded text, x float8)")
     await copy.write(await Schema("AVRO", json.dumps(schema)).read(b"1", out.getvalue()))
-    assert await copy.rows() == [(1, b"\xff", "/w==", "-Infinity" if copy.is_sqlite else -math.inf)]
+    assert await copy.rows() == [(1, b"\xff", "/w==", -math.inf)]
 
 
 @limited

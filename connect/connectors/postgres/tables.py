@@ -180,7 +180,7 @@ class PostgresTables:
     def key_type(self, column: Column) -> str:
         return column.type
 
-    def converter(self, column: Column, name: str, shape: RecordShape) -> Converter:
+    def converter(self, table: DestinationTable, column: Column, name: str, shape: RecordShape) -> Converter:
         declared, is_sqlite = shape.types.get(name, ""), shape.dialect == "sqlite"
         if shape.has_bytes(name, is_binary=column.type == "bytea"):
             return lambda value: b'"\\\\x%b"' % msgspec.json.decode(value, type=bytes).hex().encode()

@@ -5,15 +5,26 @@ import secrets
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
-from decimal import Decimal
+from functools import cache
 from itertools import product
 from pathlib import Path
 from typing import Any, TypeVar
 
-import msgspec
-
 from ...model import Batch
-from ..tables.column_types import FLOATS, JSONS, NUMBERS, TEXTS, TIMESTAMPTZ, affinity, parse_type, sqlite_type
+from ..tables.column_types import (
+    JSONS,
+    NUMBERS,
+    NUMERIC,
+    SQLITE_DECIMALS,
+    TEXTS,
+    TIMESTAMPTZ,
+    WIDE_DECIMAL,
+    affinity,
+    is_decimal,
+    parse_type,
+    sqlite_decimal_type,
+    sqlite_type,
+)
 from ..tables.destination import (
     Cell,
     Cells,
@@ -23,7 +34,6 @@ from ..tables.destination import (
     DestinationTable,
     KeyChange,
     RefusedError,
-    RoundedError,
     TableError,
     TableName,
     folded,
@@ -31,6 +41,7 @@ from ..tables.destination import (
 )
 from ..tables.records import RecordRun, RecordShape, key_value, text_of
 from ..tables.writer import DatabaseWriter, TableSink
+from .cells import CellConverter, DecimalStorage, is_integer
 from .database import open_database
 
 # --- table definitions ------------------------------------------------------------------------------------------------
@@ -137,13 +148,8 @@ def _unquoted(word: str) -> str:
 # table, and survives VACUUM and a dump.
 
 MARKER = re.compile(r"ottla_table_([0-9]{1,18})")
-NUMERIC = ("INTEGER", "REAL", "NUMERIC")
-"""These affinities turn a text that looks like a number into one."""
-LOOKS_NUMERIC = re.compile(r"\s*[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?\s*")
 BITS = ("bit", "bit varying")
 TIMESTAMP_KEY = re.compile(r"[0-9]{4,}-[0-9]{2}-[0-9]{2} [0-9]{2}:")
-QUOTE = ord('"')
-INFINITE = ("inf", "-inf")
 HINTS = {
     "SQLITE_BUSY": "Another program holds a lock on the file. End its transaction.",
     "SQLITE_READONLY": "Let the sink's user write the file and its directory.",
@@ -175,8 +181,10 @@ class SqliteTables:
 
     dialect = "sqlite"
 
-    def __init__(self, connection: sqlite3.Connection) -> None:
-        self._connection = connection
+    def __init__(
+        self, connection: sqlite3.Connection, decimal_storage: DecimalStorage, warn: Callable[[str], None]
+    ) -> None:
+        self._connection, self._decimal_storage, self._warn = connection, decimal_storage, warn
 
     def _run(self, statement: str, *arguments: Any, rows_of: DestinationTable | None = None) -> list[Any]:
         with explained(rows_of):
@@ -232,6 +240,7 @@ class SqliteTables:
                 default is not None or (has_rowid_key and bool(key_position)),
                 hidden > 1,
                 is_identity=has_rowid_key and bool(key_position),
+                is_unique=bool(key_position),
             )
             for column, kind, is_not_null, default, key_position, hidden in about
         }
@@ -263,7 +272,12 @@ class SqliteTables:
         self._run(f"CREATE INDEX ottla_table_{number} ON {quoted(table)} ((0 + 0)) WHERE 0")
         return number
 
+    def _is_numeric_decimal(self, declared: str, dialect: str) -> bool:
+        return dialect != "sqlite" and is_decimal(declared) and self._decimal_storage != "text"
+
     def column_type(self, declared: str, dialect: str) -> str | None:
+        if self._is_numeric_decimal(declared, dialect):
+            return sqlite_decimal_type(declared)
         return sqlite_type(declared, dialect)
 
     def inferred_type(self, value: bytes, *, is_key: bool) -> str:
@@ -271,6 +285,11 @@ class SqliteTables:
         return "" if not is_key else "INT" if value.lstrip(b"-").isdigit() else "TEXT"
 
     def changed_type(self, table: DestinationTable, column: Column, declared: str, dialect: str) -> str | None:
+        if self._is_numeric_decimal(declared, dialect):
+            return _changed_decimal_type(column, sqlite_decimal_type(declared))
+        return self._changed_affinity(column, declared, dialect)
+
+    def _changed_affinity(self, column: Column, declared: str, dialect: str) -> str | None:
         present, wanted, kind = affinity(column.type), sqlite_type(declared, dialect), parse_type(declared)
         if present not in NUMERIC or (present == wanted and not column.is_identity):
             return None
@@ -288,46 +307,16 @@ class SqliteTables:
                 return kind
         return "numeric" if affinity(declared) in NUMERIC[:2] else "text"
 
-    def converter(self, column: Column, name: str, shape: RecordShape) -> Converter:
-        declared, kind, is_sqlite = shape.types.get(name, ""), affinity(column.type), shape.dialect == "sqlite"
-        has_bytes = shape.has_bytes(name, is_binary=kind == "BLOB")
-        if name not in shape.blobs:
-            declared = declared or shape.schema_type(name)
-        is_json = declared in JSONS and not is_sqlite
-        is_bytea = declared == "bytea" and not is_sqlite and kind != "TEXT"
-        keeps_text = bool(declared) and sqlite_type(declared, shape.dialect) == "TEXT" and not is_sqlite
-        is_float = declared in FLOATS and not is_sqlite
-        takes_integers = kind in ("INTEGER", "NUMERIC") and not is_json
-        takes_texts = kind == "TEXT" and not is_json and not has_bytes
+    def converter(self, table: DestinationTable, column: Column, name: str, shape: RecordShape) -> Converter:
+        def warn(problem: str) -> None:
+            self._warn(f"{table.name}.{column.name} {problem}")
 
-        def convert(value: msgspec.Raw) -> Cell:
-            data = bytes(value)
-            if takes_integers and data.isdigit() and len(data) < 19:
-                return int(data)
-            if takes_texts and data[0] == QUOTE:
-                return text_of(data)
-            if data == b"null":
-                return "null" if name in shape.nulls else None
-            if is_json:
-                return _text(data.decode(), kind)
-            if data[0] in b"{[":
-                return msgspec.json.format(data, indent=-1).decode()
-            if data[0] in b"tf":
-                return int(data == b"true")
-            if data[0] != QUOTE:
-                return _number(data.decode(), kind, keeps_text, is_float)
-            if has_bytes:
-                return msgspec.json.decode(data, type=bytes)
-            text = text_of(data)
-            if is_bytea:
-                return bytes.fromhex(text.removeprefix("\\x"))
-            if is_sqlite and text in INFINITE and affinity(declared) == "REAL":
-                return float(text)
-            return _text(text, kind) if keeps_text else _numeric_text(text, kind)
-
-        return convert
+        cells = CellConverter(column, name, shape, self._decimal_storage, warn)
+        cells.check_order()
+        return cells.convert
 
     async def create(self, name: TableName, types: dict[str, str], key: Sequence[str]) -> None:
+        types = {column: _for_key(kind) if column in key else kind for column, kind in types.items()}
         columns = ", ".join(f"{quoted(column)} {kind}".strip() for column, kind in types.items())
         self._run(f"CREATE TABLE {quoted(name.table)} ({columns}, PRIMARY KEY ({', '.join(map(quoted, key))}))")
 
@@ -363,6 +352,9 @@ class SqliteTables:
     async def set_primary_key(self, table: DestinationTable, key: Sequence[str]) -> None:
         with self._rebuilt(table) as definition:
             definition.set_primary_key(key)
+            for column in filter(None, map(table.column, key)):
+                if (kind := _for_key(column.type)) != column.type:
+                    definition.set_type(column.name, kind)
 
     async def rename_column(self, table: DestinationTable, old: str, new: str) -> None:
         self._run(f"ALTER TABLE {quoted(table.name.table)} RENAME COLUMN {quoted(old)} TO {quoted(new)}")
@@ -441,6 +433,23 @@ class SqliteTables:
         return False
 
 
+def _for_key(kind: str) -> str:
+    """Return the type for a key column. Decimals are text, since 1.0 and 1.00 are different keys of records."""
+    return "TEXT" if kind in SQLITE_DECIMALS else kind
+
+
+def _changed_decimal_type(column: Column, wanted: str) -> str | None:
+    """Return the type that a column needs for decimals, or None if it keeps them, as numbers or as text."""
+    present = affinity(column.type)
+    if present not in NUMERIC:
+        return None
+    if wanted == "INT":
+        return wanted if present == "REAL" else None
+    if column.is_unique:
+        return _for_key(wanted)
+    return wanted if wanted == WIDE_DECIMAL else None
+
+
 def _match(table: DestinationTable, change: KeyChange, preceding: int = 0) -> str:
     """Return the condition for the row of a change. Its parameters follow ``preceding`` others."""
     conditions = []
@@ -458,47 +467,9 @@ def _forms(cell: Cell, kind: str) -> list[Cell]:
         return [cell]
     if kind != "TEXT" and cell in ("t", "f"):
         return [cell, int(cell == "t")]
-    if kind not in ("TEXT", *NUMERIC) and _is_integer(cell, kind):
+    if kind not in ("TEXT", *NUMERIC) and is_integer(cell, kind):
         return [cell, int(cell)]
     return [cell, text_of(key_value(cell, TIMESTAMPTZ))] if TIMESTAMP_KEY.match(cell) else [cell]
-
-
-def _is_integer(text: str, kind: str) -> bool:
-    """Whether a column of this affinity stores the text as an integer, and returns the same digits."""
-    is_canonical = len(text) <= 20 and re.fullmatch(r"0|-?[1-9][0-9]*", text) is not None
-    return is_canonical and kind != "REAL" and -(1 << 63) <= int(text) < 1 << 63
-
-
-def _text(text: str, kind: str) -> str:
-    """Return a text for a column of this affinity. Raises RoundedError if that would make another text of it."""
-    if kind in NUMERIC and LOOKS_NUMERIC.fullmatch(text) and not _is_integer(text, kind):
-        raise RoundedError(text)
-    return text
-
-
-def _numeric_text(text: str, kind: str) -> str:
-    """Return a text that may be stored as a number. Raises RoundedError if that would be another number."""
-    if kind in NUMERIC and LOOKS_NUMERIC.fullmatch(text):
-        try:
-            _number(re.sub(r"^\+?0*(?=[0-9])", "", text.strip()), kind, keeps_text=False, is_float=False)
-        except (RoundedError, ArithmeticError):
-            raise RoundedError(text) from None
-    return text
-
-
-def _number(text: str, kind: str, keeps_text: bool, is_float: bool) -> Cell:
-    """Return a JSON number for a column of this affinity. Raises RoundedError."""
-    if kind == "TEXT" or (keeps_text and kind not in NUMERIC):
-        return text
-    if "." not in text and _is_integer(text, kind):
-        return int(text)
-    number = float(text)
-    is_short = len(text) <= 15 and 1e-300 < abs(number) < 1e300  # a double keeps 15 digits
-    if is_float or is_short or Decimal(repr(number)) == Decimal(text):
-        return number
-    if kind in NUMERIC:
-        raise RoundedError(number)
-    return text
 
 
 # --- sink -------------------------------------------------------------------------------------------------------------
@@ -516,6 +487,9 @@ class SqliteSink(TableSink):
     """The database. It must exist, unless ``create`` is set."""
     table: str
     """Such as ``orders`` or ``{schema}_{table}``. ``{topic}``, ``{schema}`` and ``{table}`` are replaced."""
+    decimal_storage: DecimalStorage = "auto"
+    """``auto`` stores a decimal as a number if that is exact, and else as text. ``number`` rounds it instead. ``text``
+    creates ``TEXT`` columns."""
 
     def open(self) -> None:  # type: ignore[override]
         if not hasattr(self, "_writer"):
@@ -525,7 +499,7 @@ class SqliteSink(TableSink):
         with explained():
             self._database = open_database(self.file, writes=True)
         self._inode = Path(self.file).stat().st_ino
-        _finished(self._writer.open(SqliteTables(self._database)))
+        _finished(self._writer.open(SqliteTables(self._database, self.decimal_storage, cache(self._writer.warn))))
 
     def close(self) -> None:  # type: ignore[override]
         if hasattr(self, "_database"):

@@ -6,7 +6,7 @@ from typing import NamedTuple
 import msgspec
 
 from ...model import Columns
-from .column_types import FLOATS, INTEGER_DIGITS, JSONS, TEXTS, parse_type
+from .column_types import FLOATS, INTEGER_DIGITS, JSONS, TEXTS, is_empty_null, parse_type
 from .destination import (
     Cells,
     Column,
@@ -24,6 +24,7 @@ NEVER_OMITTED = frozenset((*INTEGER_DIGITS, *FLOATS, "boolean", "date", "uuid"))
 """Values of these types are never stored out of line. If a record lacks one, a transform has removed it."""
 HAVE_EMPTY_TEXT = frozenset((*TEXTS, *JSONS, "bytea", "citext", "name"))
 """For other types, such as ``uuid``, a string that Protobuf has not set is NULL."""
+EMPTY = msgspec.Raw(b'""')
 
 
 class Keying(NamedTuple):
@@ -74,8 +75,15 @@ class Decoder:
     def _field(self, name: str) -> tuple[Column, Converter] | None:
         if name not in self._fields:
             column = self._table.column(name)
-            self._fields[name] = column and (column, self._database.converter(column, name, self._shape))
+            self._fields[name] = column and (column, self._converter(column, name))
         return self._fields[name]
+
+    def _converter(self, column: Column, name: str) -> Converter:
+        """Return a field's converter. Empty cells become NULL, except in keys and in the rows of a database."""
+        convert = self._database.converter(self._table, column, name, self._shape)
+        if self._shape.table or column.name in self._key or not is_empty_null(column.type, self._database.dialect):
+            return convert
+        return lambda value: self._null if value == EMPTY else convert(value)
 
     def _cells(self, row: RawRow) -> Cells:
         cells: Cells = {}

@@ -5,6 +5,7 @@ Type names come from records. Only names that ``parse_type`` accepts, or constan
 
 import re
 import struct
+import sys
 from decimal import Decimal, InvalidOperation
 from functools import lru_cache
 from typing import NamedTuple
@@ -29,6 +30,11 @@ BUILT_IN = frozenset((*NUMBERS, *TEXTS, *JSONS, *TIMES)) | {
     *(f"reg{kind}" for kind in ("class", "collation", "config", "dictionary", "namespace", "oper", "operator")),
     *("regproc", "regprocedure", "regrole", "regtype"),
 }
+NUMERIC = ("INTEGER", "REAL", "NUMERIC")
+"""These affinities of SQLite turn a text that looks like a number into one."""
+NARROW_DECIMAL, WIDE_DECIMAL = SQLITE_DECIMALS = ("DECIMAL_REAL", "DECIMAL_BLOB")
+"""The affinity BLOB converts nothing, so a column can have numbers, and text for those that a double would round."""
+_WITH_EMPTY_VALUE = (*TEXTS, *JSONS, "bpchar", '"char"', "name", "bytea", "xml", "bit varying", "tsvector", "tsquery")
 _UNIT = "(?:year|month|day|hour|minute|second)"
 _INTERVAL = re.compile(rf"interval {_UNIT}(?: to {_UNIT})?")
 _TYPE = re.compile(r'([a-z0-9_ "]+)(?:\(([0-9]{1,8})(?:,(-?[0-9]{1,4}))?\))?( with(?:out)? time zone)?((?:\[\])*)')
@@ -175,6 +181,30 @@ def sqlite_type(declared: str, dialect: str) -> str:
     if declared in (*INTEGER_DIGITS, "boolean", "oid"):
         return "INTEGER"
     return "REAL" if declared in FLOATS else "BLOB" if declared == "bytea" else "TEXT"
+
+
+def is_decimal(declared: str) -> bool:
+    """Whether a type of PostgreSQL is ``numeric``, of any size."""
+    kind = parse_type(declared)
+    return kind is not None and kind.name == "numeric" and not kind.is_array
+
+
+def sqlite_decimal_type(declared: str) -> str:
+    """Return the type of a column of SQLite that compares the values of a ``numeric`` as numbers."""
+    kind = parse_type(declared)
+    if kind is None or kind.size is None:
+        return WIDE_DECIMAL
+    if kind.scale <= 0:
+        return "INT" if kind.size - kind.scale < INTEGER_DIGITS["bigint"] else WIDE_DECIMAL
+    return NARROW_DECIMAL if kind.size <= sys.float_info.dig else WIDE_DECIMAL
+
+
+def is_empty_null(column_type: str, dialect: str) -> bool:
+    """Whether the empty string is no value of a column's type, and so stands for NULL."""
+    if dialect == "sqlite":
+        return column_type == WIDE_DECIMAL or (affinity(column_type) in NUMERIC and column_type.upper() != "STRING")
+    kind = parse_type(column_type)
+    return kind is not None and (kind.is_array or kind.name not in _WITH_EMPTY_VALUE)
 
 
 def postgres_type(declared: str, dialect: str) -> str | None:

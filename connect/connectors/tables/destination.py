@@ -153,7 +153,7 @@ class Database(Protocol):
     def key_type(self, column: Column) -> str:
         """Return the type of PostgreSQL that a column corresponds to."""
 
-    def converter(self, column: Column, name: str, shape: RecordShape) -> Converter:
+    def converter(self, table: DestinationTable, column: Column, name: str, shape: RecordShape) -> Converter:
         """Return the function that converts the values of a field. It raises RoundedError and ValueError."""
 
     async def create(self, name: TableName, types: dict[str, str], key: Sequence[str]) -> None:

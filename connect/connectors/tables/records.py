@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from ottla.client.number_types import TYPES, number_type, parse_types
 from ottla.client.table_headers import (
     BLOBS,
     KEY,
@@ -23,7 +24,7 @@ from ottla.client.table_headers import (
 )
 
 from ...model import Bad, Batch, Columns, Headers
-from ..debezium import TYPES, UNAVAILABLE, Decimals, row_record
+from ..debezium import UNAVAILABLE, Decimals, row_record
 from .column_types import JSONS, NUMBERS, TIMESTAMP, TIMESTAMPTZ, parse_type
 
 RawRow = dict[str, msgspec.Raw]
@@ -43,7 +44,7 @@ class RecordShape(NamedTuple):
     has_named_key: bool = False  # whether keys are known to be JSON objects
     unset: tuple[str, ...] = ()
     unavailable: tuple[str, ...] = ()  # the columns for which Debezium has sent a placeholder
-    schema_types: tuple[tuple[str, str], ...] = ()  # types of PostgreSQL for the fields of an embedded schema
+    schema_types: tuple[tuple[str, str], ...] = ()  # types of PostgreSQL for the fields in ottla.types
     has_quoted_key: bool = False
 
     def schema_type(self, name: str) -> str:
@@ -120,7 +121,7 @@ def _shape(headers: Headers) -> RecordShape:
     if table is not None and "\0" in "".join((table.source, table.schema, table.table, *table.columns, *key)):
         raise ValueError("a name has the character NUL")
     unset, unavailable = (parse_names(found.get(name, b"[]")) for name in (UNSET, UNAVAILABLE))
-    types = tuple(msgspec.json.decode(found.get(TYPES, b"{}"), type=dict[str, str]).items())
+    types = tuple(_schema_types(found.get(TYPES, b"{}")))
     return RecordShape(
         key,
         table,
@@ -134,6 +135,15 @@ def _shape(headers: Headers) -> RecordShape:
         types,
         QUOTED in found,
     )
+
+
+def _schema_types(header: bytes) -> Iterator[tuple[str, str]]:
+    """Yield the types of PostgreSQL for ``ottla.types``. A decimal has no size, since later ones may be larger."""
+    for name, declared in parse_types(header).items():
+        if number := number_type(declared):
+            yield name, "numeric" if number.kind == "decimal" else "double precision"
+        elif isinstance(declared, str) and parse_type(declared):  # from the schema in an event of Debezium
+            yield name, declared
 
 
 def unwrapped(run: RecordRun, types: Mapping[str, str], dialect: str, decimals: Decimals | None) -> Iterator[RecordRun]:

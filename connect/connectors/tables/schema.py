@@ -1,6 +1,7 @@
 """Creates a destination table, and evolves its schema with that of the source. No column is ever dropped."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from itertools import takewhile
 
 from .destination import Database, DestinationTable, TableError, TableName
 from .records import RecordError, RecordRun, named_key, row_at
@@ -162,3 +163,16 @@ def definition(
     if not set(key) <= types.keys():
         raise RecordError(run.records, index, f"the value does not have {', '.join(key)}")
     return types, key
+
+
+def null_columns(database: Database, runs: Sequence[RecordRun], known: Collection[str]) -> dict[str, str | None]:
+    """Return the first row's fields in order, with the types that later rows show for those that are not ``known``."""
+    rows = ((run, row_at(run.records, n)) for run in runs for n, value in enumerate(run.records.values) if value)
+    first = next(rows, None)
+    types: dict[str, str | None] = dict.fromkeys(first[1] if first and not first[0].shape.types else ())
+    unknown = types.keys() - known
+    for run, row in takewhile(lambda _: unknown, rows):
+        for field in [field for field in unknown if bytes(row.get(field, b"null")) != b"null"]:
+            types[field] = _inferred_type(database, run, field, bytes(row[field]), is_key=False)
+            unknown.remove(field)
+    return types

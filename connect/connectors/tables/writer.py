@@ -44,7 +44,7 @@ from .records import (
     runs_of,
     unwrapped,
 )
-from .schema import ADD_COLUMNS, TableDefinition, definition
+from .schema import ADD_COLUMNS, TableDefinition, definition, null_columns
 from .state import (
     OFFSETS,
     OFFSETS_COLUMNS,
@@ -364,11 +364,25 @@ class _TableWrite:
             found = definition(self._database, self.name, runs, self._sink.key_columns)
             if found is not None:
                 self._exclusively(f"creates the table {self.name}")
-                await self._database.create(self.name, *found)
+                types, key = found
+                await self._database.create(self.name, self._with_null_columns(types, runs), key)
                 table = await self._database.describe(self.name)
         if table is not None and table.name != self.name and PLACEHOLDER.search(self._sink.table):
             raise TableError(f"SQLite takes {self.name} for the table {table.name}.", hint="Use a sink for each.")
         return table
+
+    def _with_null_columns(self, types: dict[str, str], runs: Sequence[RecordRun]) -> dict[str, str]:
+        """Add the fields that are null in the first row, if they cannot get their columns later."""
+        later = {} if self._sink.add_columns else null_columns(self._database, runs, types)
+        if later.keys() <= types.keys():
+            return types
+        for_text = self._database.inferred_type(b'""', is_key=False)
+        if for_text and (unknown := [name for name, kind in later.items() if kind is None and name not in types]):
+            self._writer.warn(
+                f"the first rows of {self.name} have only nulls in {', '.join(unknown)}, so the type is {for_text}, "
+                "and numbers will sort as text. Change the type, or drop the column and set add_columns = true"
+            )
+        return {name: for_text if kind is None else kind for name, kind in later.items()} | types
 
     async def _current(self, runs: list[RecordRun]) -> list[RecordRun]:
         """Begin new generations, and return the records that are still to be written."""

@@ -207,17 +207,17 @@ class Run:
                     f"attisdropped {generated} AND attrelid = {literal(str(table))}::regclass ORDER BY attnum",
                 )
             )
-            expected = await self._texts(columns, str(table))
             for copy, rows in (
                 ("postgres", await self._of_postgres(table, columns)),
                 ("sqlite", self._of_sqlite(table, columns)),
             ):
+                expected = await self._texts(columns, str(table), copy)
                 values = ", ".join(
                     f"({', '.join('NULL' if it is None else literal(it) for it in row)})" for row in rows
                 )
                 try:
                     found = (
-                        await self._texts(columns, f"(VALUES {values}) v({', '.join(map(quoted, columns))})")
+                        await self._texts(columns, f"(VALUES {values}) v({', '.join(map(quoted, columns))})", copy)
                         if rows
                         else []
                     )
@@ -233,8 +233,11 @@ class Run:
                     )
         return ""
 
-    async def _texts(self, columns, relation):
-        cast = ", ".join(_text(f"{quoted(name)}::{kind}") for name, kind in columns.items())
+    async def _texts(self, columns, relation, copy):
+        forms = {"numeric": "trim_scale({})"} if copy == "sqlite" else {}  # its numbers have no trailing zeros
+        cast = ", ".join(
+            _text(forms.get(kind, "{}").format(f"{quoted(name)}::{kind}")) for name, kind in columns.items()
+        )
         return sorted(await self._rows("source", f"SELECT {cast} FROM {relation}"), key=repr)
 
     async def _of_postgres(self, table, columns):
