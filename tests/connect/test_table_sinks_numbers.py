@@ -1,6 +1,5 @@
 """Numbers and empty cells have their meaning in the sinks for databases."""
 
-
 import pytest
 
 from ottla.connect.testing import read_source
