@@ -19,6 +19,7 @@ from ottla.client.text_files import NotText, read_text
 from .connector import Connector, Sink, Source
 from .kafka_transforms import chosen_transforms
 from .settings import configured, normal_name, settings_of
+from .topic_selection import REGEX, TopicSelection
 
 BUILT_IN = {
     "files-source": "ottla.connect.connectors.files:FileSource",
@@ -80,6 +81,7 @@ class Configured(NamedTuple):
     topics: list[str]
     transforms: list[Callable[[Any], Any]]
     use_schema: bool = False
+    topics_regex: str = ""
 
 
 def read_file(path: Path) -> list[Configured]:
@@ -106,7 +108,7 @@ def read_tables(path: Path) -> dict[str, dict[str, Any]]:
     for name, given in tables.items():
         if not isinstance(given, dict):
             raise ConfigError(f"{path}: {name} is outside of a connector.", hint="Begin each connector with [NAME].")
-        for first in ("tasks", "memory", "errors"):  # TOML reads tasks.max as a table
+        for first in ("tasks", "memory", "errors", "topics"):  # TOML reads tasks.max as a table
             if isinstance(given.get(first), dict):
                 given |= {f"{first}.{last}": value for last, value in given.pop(first).items()}
     if not tables:
@@ -125,13 +127,11 @@ def check_connector(name: str, given: Mapping[str, Any]) -> Configured:
         for key, value in given.items()
         if normal_name(key) not in FRAMEWORK_SETTINGS and not key.startswith(TRANSFORM_PREFIXES)
     }
+    is_selector = issubclass(kind, Sink) and normal_name(REGEX) not in settings_of(kind)
+    regex = str(own.pop(REGEX, "")) if is_selector else ""
     configured(kind, own, resolves=False)
-    topics = given.get("topics", [])
-    topics = [part.strip() for part in topics.split(",")] if isinstance(topics, str) else topics
-    if issubclass(kind, Sink) and not topics:
-        raise ConfigError("a sink needs topics.", hint='Add topics = ["orders"].')
-    if issubclass(kind, Source) and topics:
-        raise ConfigError("topics is for sinks.", hint=f"{use} has these settings: {', '.join(settings_of(kind))}.")
+    topics = _topics(kind, given, regex)
+    TopicSelection(name, topics, regex)  # checks the patterns
     tolerance = next((value for key, value in given.items() if normal_name(key) == "errors_tolerance"), None)
     if tolerance not in (None, "all", "none"):
         raise ConfigError(f"errors.tolerance is {tolerance!r:.100}.", hint="Give all or none.")
@@ -147,7 +147,22 @@ def check_connector(name: str, given: Mapping[str, Any]) -> Configured:
             connector.errors_tolerance = tolerance
         return connector
 
-    return Configured(name, kind, make, topics, _transforms(given), use_schema)
+    return Configured(name, kind, make, topics, _transforms(given), use_schema, regex)
+
+
+def _topics(kind: type[Connector], given: Mapping[str, Any], regex: str) -> list[str]:
+    topics = given.get("topics") or []
+    topics = [part.strip() for part in topics.split(",")] if isinstance(topics, str) else topics
+    if not isinstance(topics, list | tuple) or not all(isinstance(topic, str) for topic in topics):
+        raise ConfigError(f"topics is {topics!r:.100}.", hint='Give names or patterns: ["orders", "public.*"].')
+    if topics and regex:
+        raise ConfigError(f"topics and {REGEX} exclude each other.", hint="Remove one of them.")
+    if issubclass(kind, Sink) and not topics and not regex:
+        raise ConfigError("a sink needs topics.", hint='Add topics = ["orders"].')
+    if issubclass(kind, Source) and topics:
+        hint = f"{given['use']} has these settings: {', '.join(settings_of(kind))}."
+        raise ConfigError("topics is for sinks.", hint=hint)
+    return list(topics)
 
 
 def _use_schema(kind: type[Connector], given: Mapping[str, Any]) -> bool:

@@ -8,7 +8,9 @@ from types import MappingProxyType
 from typing import Any, cast
 
 from ottla.client import Client
+from ottla.client.captured_tables import CapturedTable
 
+from .capture.topics import CaptureTopics
 from .model import Batch, Items, Record
 
 
@@ -58,6 +60,8 @@ class Source(Connector):
     """The id of the task's transactions, ``GROUP-NAME``. Of all tasks with one id, only the newest can commit."""
     commits_at_once = False
     """Whether a transaction is committed without waiting for more items, because ``read`` waits for ``confirm``."""
+    capture_topics = cast("CaptureTopics | None", None)
+    """Creates and claims the topics of a source of tables. None without a cluster, as in `ottla connect try`."""
     sample_notes = cast("Sequence[str]", ())
     """Lines that `ottla connect try` shows above the records, such as what ``sample`` has guessed."""
 
@@ -121,6 +125,13 @@ class Sink(Connector):
     """Whether no record ever replaces an earlier one in the destination."""
     merges_partitions = True
     """Whether transforms may route several partitions into one. Otherwise that stops the sink."""
+
+    def copies_empty_tables(self) -> bool:
+        """Whether ``copy_empty_table`` is to be called. It never is for a sink with transforms."""
+        return False
+
+    async def copy_empty_table(self, table: CapturedTable) -> None:
+        """Create the copy of a captured table whose topic is empty. Called at each start, and if the table changes."""
 
     def identity_fields(self, record: Record) -> Sequence[str] | None:
         """Return the fields of the value by which a record replaces earlier ones, or None if they are not known.

@@ -16,6 +16,7 @@ from .secrets import hide
 from .tasks.calls import call, iterate
 from .tasks.encoding import Form, SchemaForm, encoded
 from .tasks.transforms import Transform, chain
+from .topic_selection import TopicSelection
 from .typed_sink import TypedSink
 
 QUIET_S = 5.0
@@ -48,7 +49,7 @@ async def _previewed(connector: Configured, servers: str, count: int) -> list[st
                 )
                 return [*(f"# {note}" for note in instance.sample_notes), *found]
         assert isinstance(instance, Sink)
-        batch = await _first(connector.topics, servers, count)
+        batch = await _first(connector, servers, count)
         batch = Batch(each for record in batch for each in transform(record))
         return list(await call(instance.describe, batch)) or ["The topics have no records."]
     finally:
@@ -60,7 +61,7 @@ async def _of_typed_sink(sink: TypedSink, connector: Configured, servers: str, c
         sink.attach(client)
         try:
             await call(sink.open)
-            batch = await _first(connector.topics, servers, count)
+            batch = await _first(connector, servers, count)
             if connector.transforms:
                 await sink.learn_schemas(batch)
                 transform = sink.keeping_schemas(chain(connector.transforms))
@@ -129,11 +130,11 @@ def _text(given: object) -> str:
     return "-" if data is None else data.decode("utf-8", "backslashreplace")
 
 
-async def _first(topics: list[str], servers: str, count: int) -> Batch:
+async def _first(connector: Configured, servers: str, count: int) -> Batch:
     found: list[ConsumerRecord[bytes, bytes]] = []
     async with connect(servers) as client:
-        for topic in topics:
-            with suppress(TopicNotFound):  # another connector may still create it
+        for topic in await TopicSelection(connector.name, connector.topics, connector.topics_regex).existing(client):
+            with suppress(TopicNotFound):  # it was deleted meanwhile
                 async with client.consumer(topic) as consumer:
                     async for record in consumer.read_to_end():
                         found.append(record)

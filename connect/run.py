@@ -7,7 +7,9 @@ from contextlib import AsyncExitStack
 from functools import partial
 
 from ottla.client import Client, ConfigError, Fenced, connect
+from ottla.client.captured_tables import TABLES_TOPIC
 
+from .capture.topics import CaptureTopics
 from .configuration import Configured
 from .connector import Sink, Source
 from .tasks.dead_letters import dead_letter_topic, write_dead_letter_in_transaction, write_dead_letters
@@ -17,8 +19,10 @@ from .tasks.offset_store import ClusterOffsetStore
 from .tasks.progress import TaskProgress
 from .tasks.sink_task import SinkTask
 from .tasks.source_task import SourceTask
+from .tasks.subscription import SinkSubscription
 from .tasks.supervisor import ConnectorStatus, Supervisor, code_of, has_recovered
 from .tasks.transforms import chain
+from .topic_selection import TopicSelection
 
 log = logging.getLogger("ottla.connect")
 
@@ -119,13 +123,20 @@ def make_task(
     connector, transform = each.make(), chain(each.transforms)
     connector.attach(client)
     progress = progress or TaskProgress(each.name)
+    of_group = (f"{offset_store.group}-{kind}" for kind in ("configs", "status", "work"))
+    internal = {*of_group, *group_topics, offset_store.offsets, dead_letter_topic(each.name), TABLES_TOPIC}
     if isinstance(connector, Source):
-        of_group = (f"{offset_store.group}-{kind}" for kind in ("configs", "status", "work"))
-        connector.connect_topics |= {*of_group, *group_topics, offset_store.offsets, dead_letter_topic(each.name)}
+        connector.connect_topics |= internal
+        connector.capture_topics = CaptureTopics(
+            client, each.name, offset_store.offsets, has_transforms=bool(each.transforms)
+        )
         connector.transactional_id = offset_store.transactional_id
         form = SchemaForm(client).written if each.use_schema else None
         write_dead_letter = partial(write_dead_letter_in_transaction, each.name)
         return SourceTask(connector, offset_store, write_dead_letter, transform, form=form, progress=progress)
     assert isinstance(connector, Sink)
-    join = partial(group_inputs, client, each.name, each.topics, offsets=offset_store.offsets, progress=progress)
+    selection = TopicSelection(each.name, each.topics, each.topics_regex, internal)
+    copies_empty_tables = connector.copies_empty_tables() and not each.transforms
+    subscription = SinkSubscription(client, each.name, selection, copies_empty_tables=copies_empty_tables)
+    join = partial(group_inputs, client, each.name, subscription, offsets=offset_store.offsets, progress=progress)
     return SinkTask(connector, join, partial(write_dead_letters, client, each.name), transform, progress)

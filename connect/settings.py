@@ -53,7 +53,7 @@ def configured(kind: type[Connector], given: Mapping[str, Any], *, resolves: boo
     known = settings_of(kind)
     values = {normal_name(name): value for name, value in given.items()}
     every = {*known, "use", "transforms", "errors_tolerance"}
-    every |= {"topics"} if issubclass(kind, Sink) else {"use_schema"}
+    every |= {"topics", "topics.regex"} if issubclass(kind, Sink) else {"use_schema"}
     for name in values.keys() - known.keys():
         near = difflib.get_close_matches(name, every, 1)
         hint = f"Did you mean {near[0]}?" if near else f"It has {', '.join(sorted(every))}."

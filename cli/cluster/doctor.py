@@ -219,6 +219,7 @@ async def _collect_findings(client: "Client") -> list[DoctorFinding]:
         *_hanging(hanging.transactions),
         *queues,
         *await _connectors(client, topics),
+        *await _captured_tables(client, topics),
     ]
     responding = dict(responses_of(cluster))  # the others have a finding already
     for number, problem in sorted({**hanging.unanswered, **transactions.unanswered}.items()):
@@ -336,6 +337,13 @@ async def _connectors(client: "Client", topics: "tuple[TopicMetadata, ...]") -> 
     groups = sorted(name.removesuffix("-work") for name in names if name.endswith("-work"))
     found = (_of_workers(client, group) for group in groups if {f"{group}-configs", f"{group}-status"} <= names)
     return [finding for findings in await asyncio.gather(*found) for finding in findings]
+
+
+async def _captured_tables(client: "Client", topics: "tuple[TopicMetadata, ...]") -> list[DoctorFinding]:
+    from .expiring_tables import expiring_tables
+
+    problems = await expiring_tables(client, topics)
+    return [DoctorFinding(WARNING if loses else ADVICE, visible(what), then) for loses, what, then in problems]
 
 
 async def _of_workers(client: "Client", group: str) -> list[DoctorFinding]:

@@ -16,7 +16,7 @@ from ottla.protocol.addresses import Address
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import BrokerEndpoint, MetadataRequest, MetadataResponse, TopicMetadata
 from ottla.protocol.requests import ErrorResponse, Request, Response
-from ottla.protocol.topic_patterns import matching
+from ottla.protocol.topic_patterns import matching as matching
 
 from ..errors import AuthenticationFailed, ConnectFailed, OttlaError, RequestFailed, TopicNotFound, error_for
 from .backoff import backoff_s

@@ -60,6 +60,11 @@ class NewestRecords:
         self._generations: dict[tuple[str, str, str], int] = {}
         self._truncated: dict[tuple[str, str, str, int], int] = {}  # the first timestamp of such generations
 
+    @property
+    def origins(self) -> list[tuple[str, str, str]]:
+        """The source, schema and table of all rows of databases that were added."""
+        return sorted(self._generations)
+
     def add(self, records: RecordColumns[bytes, bytes]) -> None:
         """Add the next records of a partition."""
         newest = self._by_partition[records.partition]

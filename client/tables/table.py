@@ -15,7 +15,10 @@ from typing import TYPE_CHECKING, Any, Self
 
 import pyarrow as pa
 
+from ottla.protocol.offsets import EARLIEST
+
 from ..administration.schemas import SchemaNotFound
+from ..captured_tables import TABLES_TOPIC, current_topic_id, parse_captured
 from ..cluster.metadata import Cluster
 from ..consume.arguments import check_whole, chosen_partitions
 from ..consume.reader import Decoding, OnError
@@ -247,8 +250,32 @@ class Table:
                     newest.add(chunk)
         if newest is not None:
             self._newest = list(newest.chunks())
+            await self._warn_of_missing_rows(ranges, newest.origins)
             for chunk in self._newest:
                 yield chunk
+
+    async def _warn_of_missing_rows(self, ranges: TopicRanges, origins: list[tuple[str, str, str]]) -> None:
+        if len(origins) > 1:
+            names = ", ".join(f"{schema}.{table} of {source}" for source, schema, table in origins)
+            log.warning("%s has rows of %.500s. Those with equal keys replace each other.", self.topic, names)
+        is_trimmed = self._bounds[0] in (None, EARLIEST) and any(offsets.start for offsets in ranges.ranges.values())
+        if is_trimmed and (origins or not self._newest or await self._is_captured(ranges)):
+            log.warning(
+                "The first records of %s were deleted, so rows that were not written since are missing. If the first "
+                "copy of a captured table is gone, this shows the remedy: ottla doctor",
+                self.topic,
+            )
+
+    async def _is_captured(self, ranges: TopicRanges) -> bool:
+        """Whether a source has described a table for the topic. The records of Singer taps have no headers."""
+        with suppress(NotAuthorized):
+            if await current_topic_id(self._cluster, TABLES_TOPIC):
+                registry = await find_ranges(self._cluster, TABLES_TOPIC, [0], None, None)
+                async with aclosing(read_range(self._cluster, registry, 0, registry.ranges[0])) as chunks:
+                    async for chunk in chunks:
+                        if any(table.topic_id == ranges.topic_id for table in parse_captured(chunk.values)):
+                            return True
+        return False
 
     async def _sampled(self, ranges: TopicRanges) -> AsyncGenerator[Chunk, None]:
         """Iterate over the first records of each partition, and over those at its last offsets."""

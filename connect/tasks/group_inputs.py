@@ -25,13 +25,14 @@ from .offset_store import OFFSETS
 from .progress import TaskProgress
 from .sink_positions import SinkPositions, TopicIds
 from .sink_task import SinkInputs, TopicsChanged
+from .subscription import SinkSubscription
 
 log = logging.getLogger("ottla.connect")
 
 SESSION_S = 6.0
 """The session timeout: if a sink dies, its partitions are rebalanced after this time."""
 CHECK_INTERVAL_S = 1.0
-"""The interval at which missing topics are checked, and the positions of an idle sink are committed."""
+"""The interval at which new topics are looked for, and the positions of an idle sink are committed."""
 BLOCKED_S = 5.0
 """A sink reports an open transaction that has hidden records for this time."""
 READ_BYTES = 16 << 20
@@ -199,16 +200,16 @@ class SinkGroupInputs:
         if blocked:
             self._progress.behind_since(min(blocked.values()))
 
-    async def watch(self, missing: Sequence[str]) -> None:
-        """Commit the positions of an idle sink. Close the consumer between two batches if a missing topic appears."""
+    async def watch(self, subscription: SinkSubscription) -> None:
+        """Commit the positions of an idle sink. Close the consumer between two batches if its topics have changed."""
         while not (self._has_new_topic and self._reader.is_fetching) and not self.consumer.closed:
             await asyncio.sleep(CHECK_INTERVAL_S / 100 if self._has_new_topic else CHECK_INTERVAL_S)
             self._report_transactions()
             with suppress(OttlaError):  # it is tried again, and the sink's own commits report errors
                 if self._reader.is_fetching:
                     await self._positions.advance(self.consumer, self._begun & self.consumer.assignment)
-                if missing and not self._has_new_topic:
-                    self._has_new_topic = bool(await _existing(self._client, missing))
+                if not self._has_new_topic:
+                    self._has_new_topic = await subscription.is_outdated()
         await self.consumer.close()
 
 
@@ -216,27 +217,21 @@ class SinkGroupInputs:
 async def group_inputs(
     client: Client,
     name: str,
-    topics: Sequence[str],
+    subscription: SinkSubscription,
     sink: Sink,
     offsets: str = OFFSETS,
     progress: TaskProgress | None = None,
 ) -> AsyncIterator[SinkInputs]:
     """Join the sink's group for the topics that exist, or wait for the first."""
     progress = progress or TaskProgress(name)
-    while True:
-        present = await _existing(client, topics)
-        missing = [topic for topic in topics if topic not in present]
-        progress.wait_for("topics", f"the topic {', '.join(missing)} to be created" if missing else "")
-        if present:
-            break
-        await asyncio.sleep(CHECK_INTERVAL_S / 4)
+    present = await subscription.renew(sink, progress, CHECK_INTERVAL_S / 4)
     ids = TopicIds(client, name, sink, offsets)
     with progress.calling(f"open transactions in {offsets} to end"):
         await ids.load()
     positions = SinkPositions(client, name, sink, ids, partial(_write_dead_letters, client, name, progress))
     inputs = SinkGroupInputs(client, name, present, sink, positions, progress)
     async with inputs.consumer:
-        watching = asyncio.create_task(inputs.watch(missing))
+        watching = asyncio.create_task(inputs.watch(subscription))
         try:
             yield inputs
         finally:
@@ -244,17 +239,6 @@ async def group_inputs(
                 watching.cancel()
             await asyncio.wait([watching])
             progress.wait_for("transactions", "")
-
-
-async def _existing(client: Client, topics: Sequence[str]) -> list[str]:
-    """Return the topics that exist. Raises OttlaError, such as for an invalid name."""
-    await client.cluster.refresh(topics)
-    found = []
-    for topic in topics:
-        with suppress(TopicNotFound):
-            await client.cluster.topic(topic, timeout_s=0)
-            found.append(topic)
-    return found
 
 
 async def _write_dead_letters(client: Client, name: str, progress: TaskProgress, bad: list[Bad]) -> None:

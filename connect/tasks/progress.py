@@ -37,6 +37,7 @@ class TaskProgress:
         self._lines, self._lines_since_s = 0, now_s()
         self._unlogged = 0
         self.dead_letters = 0
+        self.topics: list[str] = []  # that a sink reads
 
     def complete(self, as_of_s: float) -> None:
         """Note that everything which the origin had at that time is stored."""

@@ -202,6 +202,7 @@ class SinkPositions:
         self._committed: dict[TopicPartitionKey, int] = {}  # by this member, since the partition was assigned to it
         self._written: dict[TopicPartitionKey, int] = {}
         self._partitions: dict[str, int] = {}
+        self._incomplete: set[str] = set()  # the topics that were reported
 
     async def begin(
         self, consumer: GroupConsumer[bytes, bytes], topic_partitions: Collection[TopicPartitionKey]
@@ -232,6 +233,7 @@ class SinkPositions:
             if committed is None and known.stored is None and known.start > 0:
                 known = await self._without_commit(consumer, topic_partition, known, counts[topic_partition[0]])
             offset = first_offset(self._name, topic_partition, known, refills=sink.refills_destination)
+            self._warn_if_incomplete(topic_partition[0], known, offset)
             until = known.note.suspects_end
             if until is not None and committed is not None and (known.stored or 0) > committed:
                 await self._dead_letter_passed_suspects(
@@ -244,6 +246,17 @@ class SinkPositions:
             if known.stored is not None:
                 self._written[topic_partition] = known.stored
         self._partitions.update(counts)
+
+    def _warn_if_incomplete(self, topic: str, known: PartitionOffsets, offset: int) -> None:
+        """Warn if a new destination begins after deleted records. No record may be left to show if they were rows."""
+        is_new = known.stored is None and (known.committed is None or known.note.written is not None)
+        if is_new and offset == known.start > 0 and topic not in self._incomplete:
+            self._incomplete.add(topic)
+            log.warning(
+                "%s begins to read %s, whose first records were deleted. If it has a captured table, the first copy is "
+                "gone, and rows that were not written since are missing. For the remedy, run: ottla doctor",
+                *(self._name, topic),
+            )
 
     async def _without_commit(
         self,

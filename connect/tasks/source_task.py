@@ -78,6 +78,7 @@ class SourceTask:
         self._write_dead_letter = write_dead_letter
         self._transform = transform
         self._form = form
+        self._routed_topics = None if transform is UNCHANGED else source.capture_topics
         self._poll_interval_s = poll_interval_s
         self._quiet_commit_s = 0.0 if source.commits_at_once else quiet_commit_s
         self._positions: dict[bytes, Any] = {}  # up to which each unit was read
@@ -360,7 +361,10 @@ class SourceTask:
             return
         for part in parts:
             serialized = None
+            if self._routed_topics is not None:
+                await self._routed_topics.route(record, part)
             try:
+                self._check_key(part)
                 serialized = part if self._form is None else await self._form(part)
                 outputs.send(serialized)
                 self._sent += 1
@@ -372,6 +376,11 @@ class SourceTask:
                 self._refuse(outputs, unit, bad, reached)
                 if self._refused is not None:
                     return
+
+    def _check_key(self, record: Record) -> None:
+        """Raise Bad for a record for which a compacted topic would refuse the whole transaction."""
+        if record.key is None and (topics := self._source.capture_topics) and topics.is_compacted(record.topic):
+            raise Bad(record, f"the record has no key, and {record.topic} is compacted")
 
     def _refuse(self, outputs: SourceOutputs, unit: Any, bad: Bad, reached: dict[bytes, tuple[Any, Any]]) -> None:
         """Write the dead letter of a record, or mark it as the record at which the task stops."""

@@ -12,6 +12,7 @@ from ottla.client.sizes import bytes_of
 from ..configuration import Configured, check_connector
 from ..secrets import REFERENCE, check_reference
 from ..settings import normal_name
+from ..topic_selection import REGEX
 
 Properties = Mapping[str, str]
 
@@ -50,7 +51,7 @@ def use_of(properties: Properties) -> str:
 
 def is_sink(properties: Properties) -> bool:
     """Whether these are the settings of a sink. Only sinks have topics."""
-    return "topics" in properties
+    return "topics" in properties or REGEX in properties
 
 
 def task_count(properties: Properties) -> int:

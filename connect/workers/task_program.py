@@ -29,6 +29,7 @@ from ..tasks.offset_store import ClusterOffsetStore, forget_positions, stored_po
 from ..tasks.sink_task import SinkTask
 from ..tasks.source_task import SourceTask
 from ..tasks.supervisor import code_of, is_invalid_topic, notes_of
+from ..topic_selection import is_pattern
 from .properties import Properties, checked
 
 SAMPLE_S, REPORT_S = 0.05, 1.0
@@ -166,7 +167,7 @@ class _Reports:
         self._channel = channel
         self._task = task
         self._offset_store = offset_store
-        self._topics = topics
+        self._topics = [topic for topic in topics if not is_pattern(topic)]
         self._internal = {offset_store.offsets, dead_letter_topic(name)}
         self._sent: Report | None = None
 
@@ -178,7 +179,7 @@ class _Reports:
     def send(self) -> None:
         """Send a report, unless nothing has changed, the task has not begun, or the worker does not read."""
         task, offset_store = self._task, self._offset_store
-        topics = sorted({*self._topics, *offset_store.topics} - self._internal)
+        topics = sorted({*self._topics, *task.progress.topics, *offset_store.topics} - self._internal)
         report = Report(
             task.records, task.dead_letters, task.is_idle, topics, dict(offset_store.limits), skipped=task.skipped
         )

@@ -23,6 +23,8 @@ from ottla.connect.tasks import group_inputs
 from ottla.connect.tasks.dead_letters import write_dead_letters
 from ottla.connect.tasks.offset_store import ClusterOffsetStore, forget_positions
 from ottla.connect.tasks.sink_task import SinkTask
+from ottla.connect.tasks.subscription import SinkSubscription
+from ottla.connect.topic_selection import TopicSelection
 from tests.client.time_limit import limited
 
 NUMBERS = itertools.count()
@@ -237,7 +239,8 @@ async def test_a_routed_partition_is_not_taken_for_a_new_destination(client, nam
     sink = Streams()
     await send(client, name, b"a")
     for _ in range(2):
-        task = SinkTask(sink, partial(group_inputs.group_inputs, client, name, [name]), None, route)
+        topics = SinkSubscription(client, name, TopicSelection(name, [name]))
+        task = SinkTask(sink, partial(group_inputs.group_inputs, client, name, topics), None, route)
         work = asyncio.create_task(task.run())
         while not (task.is_idle or work.done()):
             await asyncio.sleep(0.01)

@@ -11,6 +11,8 @@ import ottla.client as ottla
 from ottla.client.testing import cluster
 from ottla.connect import Sink
 from ottla.connect.tasks.group_inputs import group_inputs
+from ottla.connect.tasks.subscription import SinkSubscription
+from ottla.connect.topic_selection import TopicSelection
 from tests.client.time_limit import limited
 
 
@@ -38,7 +40,9 @@ async def test_a_sink_reads_avro_as_json():
             async with client.producer() as producer:
                 await producer.send("orders", b'{"number": 1}')
             found = []
-            async with group_inputs(client, "shop", ["orders"], Nowhere()) as inputs:
+            async with group_inputs(
+                client, "shop", SinkSubscription(client, "shop", TopicSelection("shop", ["orders"])), Nowhere()
+            ) as inputs:
                 while len(found) < 3:
                     found += [(record.key, record.value) for record in await inputs.read()]
     assert msgspec.json.decode(found[0][1], type=Order) == order

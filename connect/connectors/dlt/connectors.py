@@ -15,7 +15,7 @@ from ottla.client.extras import missing_extra
 from ...connector import Sink, Source
 from ...model import Bad, Batch, CaughtUp, Origin, Record
 from ...tasks.progress import SLOW_S
-from ..singer.protocol import by_topic, messages, note_tombstones, read_tap, run_target
+from ..singer.protocol import by_topic, messages, note_tombstones, read_tap, run_target, stream_declarer
 
 
 def _program(name: str) -> list[str]:
@@ -34,6 +34,8 @@ class DltSource(Source):
     """The function, as ``module:function``. It gets its arguments as dlt finds them, such as from ``secrets.toml``."""
     topic: str = "{stream}"
     """The topic. ``{stream}`` is replaced by the name of the resource."""
+    share_topics: bool = False
+    """Whether it may write to a topic that has another source's table. Rows with equal keys replace each other."""
     every_s: float = 300.0
     """The pause in seconds after a run."""
     silence_s: float = 600.0
@@ -49,7 +51,8 @@ class DltSource(Source):
             yield CaughtUp(max(0.0, self._due_s - loop.time()) + SLOW_S)
         await asyncio.sleep(self._due_s - loop.time())
         files = {"config": {"resource": self.resource, "path": sys.path}}  # it may be beside the configuration
-        async for item in read_tap(self._command, files, position, self.topic, self.silence_s):
+        declare = stream_declarer(self, [self.resource], self.topic, may_share=self.share_topics)
+        async for item in read_tap(self._command, files, position, self.topic, self.silence_s, declare):
             yield item
         self._due_s = loop.time() + self.every_s
 

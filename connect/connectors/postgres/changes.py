@@ -18,6 +18,7 @@ from typing import Literal, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from ottla.client.captured_tables import CapturedTable
 from ottla.client.table_headers import KEY, OBSOLETE, TABLE, TRUNCATE, TableHeader
 
 from ...model import Item, Record, Records
@@ -57,7 +58,7 @@ class OutputSettings(NamedTuple):
     keeps_names: bool  # whether the names of tables go into topics as they are, for a transform to replace
     envelope: Callable[[TableSchema], RecordFormat] | None
     has_types: bool
-    reads_unchanged: bool
+    reads_unchanged: Callable[[str], bool]  # by the topic
 
     def topic_of(self, schema: str, table: str) -> str:
         """Return the topic of a table. Characters that no topic can have become underscores."""
@@ -85,7 +86,7 @@ class TableWriter:
         self.rows = RowFormat(self.schema, state.key)
         self._format = self.rows if output.envelope is None else output.envelope(self.schema)
         types = {column: info.portable for column, info in columns.items()} if output.has_types else {}
-        about = TableHeader(output.source, state.schema, table, state.generation, state.truncated, types)
+        about = self._about = TableHeader(output.source, state.schema, table, state.generation, state.truncated, types)
         self._headers = (KEY, msgspec.json.encode(self._format.key_names)), (TABLE, msgspec.json.encode(about))
 
     @classmethod
@@ -93,6 +94,10 @@ class TableWriter:
         """Return the writer for a table as the catalog has it."""
         columns = {column.name: types[column.type, column.modifier] for column in table.columns}
         return cls(output, str(table), state, columns, tuple(column.name for column in table.key))
+
+    def captured(self, database: str, compaction_risk: str) -> CapturedTable:
+        """Return the description of the table."""
+        return CapturedTable(self.schema.topic, database, self._about, self._format.key_names, "", compaction_risk)
 
     def records(self, change: RowChange, *, is_obsolete: bool = False) -> list[Record]:
         """Return the records of one change."""
@@ -400,11 +405,11 @@ class ChangeDecoder:
             and state.partitions.get(message.relation) != RelationStorage()
         )
         has_row = is_copied and keys[0] == keys[-1] and row not in self._obsolete and ANY_ROW not in self._obsolete
-        if missing and has_row and not self._output.reads_unchanged:
+        if missing and has_row and not self._output.reads_unchanged(writer.schema.topic):
             missing = tuple(name for name in missing if name not in binding.indexes)
         if missing:
             self.produced.append(Incomplete(writer, change, missing, before))
-            if not has_row and not self._output.reads_unchanged:
+            if not has_row and not self._output.reads_unchanged(writer.schema.topic):
                 self._obsolete[row if len(self._obsolete) < OBSOLETE_MAX else ANY_ROW] = None
         else:
             self.produced += writer.records(change)

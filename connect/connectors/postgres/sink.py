@@ -9,6 +9,8 @@ from contextlib import contextmanager, suppress
 
 import psycopg
 
+from ottla.client.captured_tables import CapturedTable
+
 from ...model import Batch
 from ...secrets import Secret
 from ..tables.destination import TableName
@@ -86,6 +88,11 @@ class PostgresSink(TableSink):
         async with self._lock:
             with self._timeout():
                 return await self._writer.offsets(partitions)
+
+    async def copy_empty_table(self, table: CapturedTable) -> None:
+        async with self._lock:
+            with self._timeout():
+                await self._writer.copy_empty_table(table)
 
     async def write(self, batch: Batch) -> None:
         async with self._lock:

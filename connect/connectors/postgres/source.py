@@ -20,7 +20,7 @@ from ...tasks.encoding import unit_key
 from ...tasks.offset_store import OFFSETS
 from . import publication as server
 from .catalog import NamePattern, TypeCache, any_of, read_tables
-from .changes import ChangeDecoder, OutputSettings
+from .changes import ChangeDecoder, OutputSettings, TableWriter
 from .connection import OPTIONS, Blocked, SourceConnection, connected
 from .envelope import Envelope
 from .messages import position_of
@@ -38,7 +38,7 @@ from .replication import Replication
 from .row_changes import RowChange
 from .selection import SourceTable, TableSelection
 from .snapshot import read_status
-from .stream import REPORT_S, RETRY_S, CatalogSnapshot, ChangeStream, SourceContext, up_to
+from .stream import REPORT_S, RETRY_S, CatalogSnapshot, ChangeStream, SourceContext, check_exclusions, up_to
 
 log = logging.getLogger("ottla.connect")
 
@@ -60,6 +60,8 @@ class PostgresSource(Source):
     """Names or patterns, such as ``orders``, ``shop.orders`` or ``shop.*``. Each table needs a primary key."""
     topic: str = "{schema}.{table}"
     """The topic of each table."""
+    share_topics: bool = False
+    """Whether it may write to a topic that has another source's table. Rows with equal keys replace each other."""
     slot: str = "ottla"
     """The replication slot. If it is not set and ``ottla`` is taken, a new source has ``ottla_`` and its own name."""
     publication: str = ""
@@ -73,7 +75,7 @@ class PostgresSource(Source):
     decimals: Literal["precise", "string", "double"] = "precise"
     """How the envelope has ``numeric`` and ``money``, as with Debezium's ``decimal.handling.mode``."""
     unchanged_columns: Literal["auto", "read", "omit"] = "auto"
-    """Whether unchanged TOAST values are read from the table. With ``auto``, new sources of ``rows`` read them."""
+    """Whether unchanged TOAST values are read from the table. ``auto`` reads them for ``rows`` and compaction."""
     generated_columns: bool = False
     """Whether records have generated columns. Those in the primary key are always there."""
     column_types: bool = True
@@ -92,6 +94,8 @@ class PostgresSource(Source):
     _client: Client | None = None
     _session: SourceConnection | None = None
     _replication: Replication | None = None
+    _system = ""  # the system identifier, which a server shares with its standbys
+    _resumed: Collection[str] = ()  # the tables of the position at which the source has started
 
     def attach(self, client: Client) -> None:
         self._client = client
@@ -179,6 +183,7 @@ class PostgresSource(Source):
         else:
             slot = await server.free_slot(context.session, origin.slot)
             await server.check_position(replication, identity, origin, slot, start.lsn)
+        await self._prepare_topics(context, catalog_snapshot, identity.system, start)
         codec = PositionCodec(replace(origin, system=identity.system, timeline=identity.timeline))
         if start is None:
             is_reset = slot is not None or (
@@ -277,7 +282,7 @@ class PostgresSource(Source):
             origin.upgraded,
             None if is_rows else envelope,
             self.column_types,
-            reads,
+            lambda topic: reads or self._reads_for_compaction(topic),
         )
         selection = TableSelection(self.tables, self.exclude_tables, self.exclude_columns, self.generated_columns)
         labels = {NamePattern.parse(name): label for name, label in self.snapshots.items()}
@@ -290,7 +295,30 @@ class PostgresSource(Source):
             self._comment,
             SnapshotPolicy(partial(_label, labels), self.snapshots_replace, self.migrations == "copy"),
             partial(_topic_ids, self._client),
+            partial(self._declare, database, omits=self.unchanged_columns == "omit" and not reads),
         )
+
+    # --- topics ------------------------------------------------------------------------------------------------------
+
+    async def _prepare_topics(
+        self, context: SourceContext, catalog_snapshot: CatalogSnapshot, system: str, start: Checkpoint | None
+    ) -> None:
+        """Claim the topics before the slot is created, so that a refused source retains no WAL."""
+        states = {} if start is None else start.tables
+        self._system, self._resumed = system, set(states)
+        check_exclusions(states, catalog_snapshot)
+        await context.prepare_topics(catalog_snapshot)
+
+    async def _declare(self, database: str, writers: list[TableWriter], *, omits: bool) -> None:
+        if self.capture_topics is not None:
+            risk = 'updates lack large values with unchanged_columns = "omit"' if omits else ""
+            tables = [writer.captured(f"{self._system}/{database}", risk) for writer in writers]
+            await self.capture_topics.declare(tables, self._resumed, may_share=self.share_topics)
+
+    def _reads_for_compaction(self, topic: str) -> bool:
+        """Whether ``auto`` must read unchanged values, because compaction removes the records that have them."""
+        topics = self.capture_topics
+        return self.unchanged_columns == "auto" and topics is not None and topics.needs_whole_rows(topic)
 
     # --- checks ------------------------------------------------------------------------------------------------------
 

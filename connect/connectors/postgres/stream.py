@@ -39,6 +39,7 @@ from .position import (
     TableTopic,
     reconcile,
     renamed_exclusion,
+    state_of,
 )
 from .publication import publish, read_publication
 from .replication import Replication
@@ -89,6 +90,11 @@ class SourceContext(NamedTuple):
     comment: str  # of the source's own publication
     policy: SnapshotPolicy
     topic_ids: Callable[[Collection[str]], Awaitable[Mapping[str, str]]]
+    declare: Callable[[list[TableWriter]], Awaitable[None]]
+
+    async def prepare_topics(self, catalog_snapshot: CatalogSnapshot) -> None:
+        """Create and claim the topics of the usable tables. Raises ConfigError."""
+        await self.declare([self.writer(table, state_of(table)) for table in catalog_snapshot.usable.values()])
 
     async def read_catalog(self, publication: Publication | None = None) -> CatalogSnapshot:
         """Read the catalog."""
@@ -332,7 +338,10 @@ class ChangeStream:
             catalog_snapshot = await self._context.read_catalog()
             took_s = time.monotonic() - began_s
             catalog_snapshot = await self._published(catalog_snapshot)
+            has_changed = catalog_snapshot != self._catalog_snapshot
             self._update_definitions(catalog_snapshot)
+            if has_changed:
+                await self._context.prepare_topics(catalog_snapshot)
             is_settled = self._settled == (catalog_snapshot, changes.states)
             verdicts = {} if is_settled else self._context.reconciled(catalog_snapshot, changes.states, status.time_us)
             changes.migrating = {name for name, verdict in verdicts.items() if verdict.state.copies}
@@ -372,12 +381,7 @@ class ChangeStream:
     def _update_definitions(self, catalog_snapshot: CatalogSnapshot) -> None:
         """Record the latest table definitions. Raises ConfigError."""
         changes, known = self._changes, {} if self._catalog_snapshot is None else self._catalog_snapshot.problems
-        by_oid = {table.entry.oid: table for table in catalog_snapshot.tables.values()}
-        for name, state in changes.states.items():
-            table = by_oid.get(state.oid)
-            if table is not None and (column := renamed_exclusion(state, table, is_renamed=str(table) != name)):
-                reason = f"a column of {name} in exclude_columns was renamed to {table}.{column}."
-                raise ConfigError(reason, hint="Exclude the new name.")
+        check_exclusions(changes.states, catalog_snapshot)
         if (
             self._catalog_snapshot is not None
             and catalog_snapshot.publication.omitted != self._catalog_snapshot.publication.omitted
@@ -509,6 +513,16 @@ class ChangeStream:
         for entry in waiting:
             if entry.before is not None and (state := entry.before.tables.get(name)) is not None and state.oid:
                 entry.before = entry.before._replace(tables={**entry.before.tables, name: state.copied_again()})
+
+
+def check_exclusions(states: Mapping[str, TableState], catalog_snapshot: CatalogSnapshot) -> None:
+    """Raise ConfigError if an excluded column would be sent under a new name."""
+    by_oid = {table.entry.oid: table for table in catalog_snapshot.tables.values()}
+    for name, state in states.items():
+        table = by_oid.get(state.oid)
+        if table is not None and (column := renamed_exclusion(state, table, is_renamed=str(table) != name)):
+            reason = f"a column of {name} in exclude_columns was renamed to {table}.{column}."
+            raise ConfigError(reason, hint="Exclude the new name.")
 
 
 def up_to(records: list[Item], position: Any) -> Items:

@@ -8,7 +8,7 @@ from typing import Any, Literal
 from ...connector import Sink, Source
 from ...model import Batch, CaughtUp, Record
 from ...tasks.progress import SLOW_S
-from .protocol import file_of, messages, note_tombstones, read_tap, run_target, settings_of
+from .protocol import file_of, messages, note_tombstones, read_tap, run_target, settings_of, stream_declarer
 
 
 class SingerTap(Source):
@@ -25,6 +25,8 @@ class SingerTap(Source):
     """The name of a file that selects streams, for taps that need one."""
     topic: str = "{stream}"
     """The topic. ``{stream}`` is replaced."""
+    share_topics: bool = False
+    """Whether it may write to a topic that has another source's table. Rows with equal keys replace each other."""
     every_s: float = 300.0
     """The pause in seconds after a run."""
     silence_s: float = 600.0
@@ -43,7 +45,10 @@ class SingerTap(Source):
         if self._due_s:  # the last run has read everything
             yield CaughtUp(max(0.0, self._due_s - loop.time()) + SLOW_S)
         await asyncio.sleep(self._due_s - loop.time())
-        async for item in read_tap(shlex.split(self.command), self._files, position, self.topic, self.silence_s):
+        declare = stream_declarer(self, [self.command, self.config], self.topic, may_share=self.share_topics)
+        async for item in read_tap(
+            shlex.split(self.command), self._files, position, self.topic, self.silence_s, declare
+        ):
             yield item
         self._due_s = loop.time() + self.every_s
 

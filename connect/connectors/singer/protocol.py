@@ -2,6 +2,7 @@
 
 import asyncio
 import codecs
+import hashlib
 import json
 import logging
 import os
@@ -10,7 +11,7 @@ import signal
 import tempfile
 from asyncio.subprocess import PIPE, Process
 from collections import defaultdict
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
 from decimal import Decimal
 from pathlib import Path
@@ -19,8 +20,11 @@ from typing import Any
 import msgspec
 
 from ottla.client import ConfigError
+from ottla.client.captured_tables import CapturedTable
+from ottla.client.table_headers import TableHeader
 
-from ...connector import Sink
+from ...capture.retention import SHARED
+from ...connector import Sink, Source
 from ...model import Bad, Position, Record
 from ...tasks.encoding import exact_number
 from ..rows import key_of
@@ -137,8 +141,28 @@ EXACT_STATE = "ottla.state"
 """The only field of a position whose state has numbers that a float would change. It has the state as JSON text."""
 
 
+DeclareStream = Callable[[str, str, list[str]], Awaitable[None]]
+"""Prepares the topic of a stream. It gets the stream, the topic and the key properties."""
+
+
+def stream_declarer(source: Source, settings: Sequence[str], topic: str, *, may_share: bool) -> DeclareStream:
+    """Return the DeclareStream of a source. ``settings`` identify what it reads, and ``topic`` is its setting."""
+    database = hashlib.sha256(JSON.encode(settings)).hexdigest()[:8]  # they may have secrets
+    risk = "" if "{stream}" in topic else SHARED
+
+    async def declare(stream: str, named: str, keys: list[str]) -> None:
+        if source.capture_topics is not None and named and keys:
+            about = TableHeader(source.connector_name, "", stream, dialect="singer")
+            table = CapturedTable(named, database, about, tuple(keys), compaction_risk=risk)
+            await source.capture_topics.declare(
+                [table], [stream] if source.stored_positions else [], may_share=may_share
+            )
+
+    return declare
+
+
 async def read_tap(
-    command: Sequence[str], files: dict[str, Any], state: Any, topic: str, silence_s: float
+    command: Sequence[str], files: dict[str, Any], state: Any, topic: str, silence_s: float, declare: DeclareStream
 ) -> AsyncIterator[Record | Bad | Position]:
     """Run a tap from a state, and yield its records and new states. ``{stream}`` in the topic is replaced.
 
@@ -147,7 +171,7 @@ async def read_tap(
     """
     async with running(command, files if state is None else {**files, "state": _state_of(state)}) as program:
         try:
-            async with aclosing(_items(program, command[0], state, topic, silence_s)) as items:
+            async with aclosing(_items(program, command[0], state, topic, silence_s, declare)) as items:
                 async for item in items:
                     yield item
         finally:
@@ -155,7 +179,7 @@ async def read_tap(
 
 
 async def _items(
-    program: Running, name: str, state: Any, topic: str, silence_s: float
+    program: Running, name: str, state: Any, topic: str, silence_s: float, declare: DeclareStream
 ) -> AsyncGenerator[Record | Bad | Position, None]:
     keys: dict[str, list[str]] = {}
     unknown: set[str] = set()
@@ -172,6 +196,7 @@ async def _items(
         if kind == "SCHEMA":
             names = message.get("key_properties") or []
             keys[str(stream)] = [names] if isinstance(names, str) else names
+            await declare(str(stream), named, keys[str(stream)])
         elif kind == "STATE" and not reason and "value" in message:
             if (value := _position_of(message["value"])) != state:
                 state = value

@@ -10,6 +10,8 @@ from itertools import product
 from pathlib import Path
 from typing import Any, TypeVar
 
+from ottla.client.captured_tables import CapturedTable
+
 from ...model import Batch
 from ..tables.column_types import (
     JSONS,
@@ -507,6 +509,9 @@ class SqliteSink(TableSink):
 
     def offsets(self, partitions: Iterable[tuple[str, int]]) -> Mapping[tuple[str, int], int]:  # type: ignore[override]
         return _finished(self._writer.offsets(partitions))
+
+    def copy_empty_table(self, table: CapturedTable) -> None:  # type: ignore[override]
+        _finished(self._writer.copy_empty_table(table))
 
     def write(self, batch: Batch) -> None:  # type: ignore[override]
         if not Path(self.file).exists() or Path(self.file).stat().st_ino != self._inode:

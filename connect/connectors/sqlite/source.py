@@ -8,13 +8,16 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 import msgspec
 
 from ottla.client import ConfigError
+from ottla.client.captured_tables import CapturedTable
 from ottla.client.table_headers import BLOBS, KEY, TABLE, TableHeader
 
+from ...capture.retention import SHARED
 from ...connector import Source
 from ...model import Headers, Position, Record
 from ..rows import key_of
@@ -277,6 +280,8 @@ class SqliteSource(Source):
     """The names of tables or views."""
     topic: str = "{table}"
     """The topic. ``{table}`` is replaced."""
+    share_topics: bool = False
+    """Whether it may write to a topic that has another source's table. Rows with equal keys replace each other."""
     column: str = ""
     """A column that grows with each change, such as ``updated_at``. A view needs one."""
 
@@ -301,7 +306,7 @@ class SqliteSource(Source):
                 database.execute("BEGIN")
                 with database:
                     keys = primary_key(columns_of(database, unit))
-                    headers = self._headers(database, unit, keys)
+                    about = self._described(database, unit)
                     new = NewRows(database, unit, self._cursor_expression(database, unit), self._warn)
                     definition = _definition(database, unit) | {"column": self.column}
                     begin = position
@@ -313,10 +318,12 @@ class SqliteSource(Source):
                     self._check_keys(database, unit, keys, rows)
                 if counts and (took_s := time.monotonic() - began_s) > CHEAP_S:
                     self._count_at_s[unit] = began_s + took_s / COUNTING_SHARE
+                self._declare(topic, about, keys, resumes=position is not None)
                 if not rows:
                     if after != position:
                         yield Position(after)
                     return
+                headers = _headers(about, keys)
                 records = [Record(topic, row, _key(row, keys), headers + _blobs(row)) for row in rows]
                 records[-1].position = position = after
                 counts = False
@@ -345,11 +352,16 @@ class SqliteSource(Source):
             raise ConfigError(f"{table} has no rowid.", hint="Set column to one that grows.")
         return cursor_sql
 
-    def _headers(self, database: sqlite3.Connection, table: str, keys: list[str]) -> Headers:
+    def _described(self, database: sqlite3.Connection, table: str) -> TableHeader:
         select = "SELECT name, iif(upper(type) = 'ANY', '', type) FROM pragma_table_xinfo(?) WHERE hidden <> 1"
         types = dict(database.execute(select, (table,)).fetchall())
-        about = msgspec.json.encode(TableHeader(self.connector_name, "main", table, columns=types, dialect="sqlite"))
-        return ((KEY, msgspec.json.encode(keys)), (TABLE, about)) if keys else ((TABLE, about),)
+        return TableHeader(self.connector_name, "main", table, columns=types, dialect="sqlite")
+
+    def _declare(self, topic: str, about: TableHeader, keys: list[str], *, resumes: bool) -> None:
+        if self.capture_topics is not None:
+            risk = SHARED if topic == self.topic and len(self.tables) > 1 else ""
+            table = CapturedTable(topic, str(Path(self.file).resolve()), about, tuple(keys), compaction_risk=risk)
+            self.capture_topics.declare_from_thread(table, resumes=resumes, may_share=self.share_topics)
 
     def _warn(self, text: str) -> None:
         now_s = time.monotonic()
@@ -380,6 +392,11 @@ def _outdated(database: sqlite3.Connection, table: str, position: Any, definitio
     select = "SELECT name FROM pragma_table_xinfo(?) WHERE upper(dflt_value) <> 'NULL' OR hidden > 1"
     added = [name for (name,) in database.execute(select, (table,)) if name not in known["columns"]]
     return f"the column {added[0]} was added with values" if added else ""
+
+
+def _headers(about: TableHeader, keys: list[str]) -> Headers:
+    table = TABLE, msgspec.json.encode(about)
+    return ((KEY, msgspec.json.encode(keys)), table) if keys else (table,)
 
 
 def _blobs(row: SqliteRow) -> Headers:

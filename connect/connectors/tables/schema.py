@@ -40,7 +40,7 @@ class TableDefinition:
             await self._rename_key(run, before)
             is_rekeyed = False
         if self._may_alter:
-            await self._follow_types(run)
+            await self.follow_types(run)
         if is_rekeyed:
             self._altering(f"sets the primary key of {self.table.name} to {', '.join(shape.key)}")
             await self._database.set_primary_key(self.table, shape.key)
@@ -67,7 +67,8 @@ class TableDefinition:
             await self._database.rename_column(self.table, old, new)
         await self._reload()
 
-    async def _follow_types(self, run: RecordRun) -> None:
+    async def follow_types(self, run: RecordRun) -> None:
+        """Add and widen columns for the types that a run declares."""
         for name, declared in run.shape.types.items():
             column = self.table.column(name)
             if column is None:

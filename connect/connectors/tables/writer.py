@@ -22,11 +22,12 @@ from typing import Literal, cast
 import msgspec
 
 from ottla.client import ConfigError
+from ottla.client.captured_tables import CapturedTable
 from ottla.client.records import TopicPartitionKey
 from ottla.client.table_headers import KEY
 
 from ...connector import Sink
-from ...model import Bad, Batch, Record
+from ...model import Bad, Batch, Columns, Record
 from ..rows import described
 from .applying import Applier, ChangeError
 from .changes import Decoder, Keying, NeedsColumnsError, TableChanges, UnknownOrderError
@@ -44,7 +45,7 @@ from .records import (
     runs_of,
     unwrapped,
 )
-from .schema import ADD_COLUMNS, TableDefinition, definition, null_columns
+from .schema import ADD_COLUMNS, TableDefinition, declared_type, definition, null_columns
 from .state import (
     OFFSETS,
     OFFSETS_COLUMNS,
@@ -89,6 +90,9 @@ class TableSink(Sink):
     checks_topic_ids = refills_destination = applies_truncate = writes_rows = True
     known_keys = cast("Mapping[str, tuple[str, ...]]", {})
     """The columns by which the rows of each topic were last identified."""
+
+    def copies_empty_tables(self) -> bool:
+        return self.create
 
     def describe(self, batch: Batch) -> Iterable[str]:
         return described(batch, self.table)
@@ -198,6 +202,25 @@ class DatabaseWriter:
             raise Bad(record, str(error)) from error
         for (topic, partition), end in batch.ends.items():
             self.positions.seen[self.sink.topic_ids.get(topic, ""), topic, partition] = end
+
+    async def copy_empty_table(self, captured: CapturedTable) -> None:
+        """See Sink.copy_empty_table. Once a table has had records, only records change it."""
+        key = self.sink.key_columns or captured.key
+        if not key or not set(key) <= captured.header.columns.keys():
+            self.warn(f"the empty table {captured.name} gets no copy, because it lacks the columns of a key")
+            return
+        shape = RecordShape(captured.key, captured.header)
+        run = RecordRun(shape, Columns(captured.topic, 0, [0], [0], [None], [None], [()]))
+        write = _TableWrite(self, self._name(run), True, {})
+        try:
+            async with self.database.transaction():
+                await self.database.lock(write.name, is_exclusive=True)
+                await write.define(run, key)
+        except RecordError as error:
+            self.warn(f"the empty table {captured.name} gets no copy: {error}")
+            return
+        for line in write.lines:
+            log.info("%s %s", self.sink.connector_name, line)
 
     async def retry_pending(self) -> None:
         """Apply the pending changes whose conflicts other programs have resolved."""
@@ -320,6 +343,20 @@ class _TableWrite:
             self._exclusively()
         await pending.store(self.left)
         await self._store_facts()
+
+    async def define(self, run: RecordRun, key: Sequence[str]) -> None:
+        """Give a table that has had no records the columns that a run declares."""
+        facts, table = await self._writer.facts(self.name), await self._writer.describe(self.name)
+        if any(facts.all(Fact.TABLE_ID).values()):
+            return
+        if table is None:
+            self._exclusively(f"creates the table {self.name}")
+            types = {column: declared_type(self._database, run, column) for column in run.shape.types}
+            await self._database.create(self.name, types, key)
+            facts.put_key(run.records.topic, run.shape.key)
+            await facts.store(self._database)
+        elif self._sink.add_columns and facts.key(run.records.topic) == run.shape.key:
+            await TableDefinition(self._database, table, may_alter=True, altering=self._exclusively).follow_types(run)
 
     async def _store_facts(self) -> None:
         if self._facts.changed:

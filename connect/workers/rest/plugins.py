@@ -21,7 +21,7 @@ TEXTS = {
     "name": ("STRING", None, "The connector's name."),
     CLASS: ("STRING", None, "The name of a connector, or MODULE:CLASS."),
     "tasks.max": ("INT", "1", "The number of tasks that share the partitions of a sink."),
-    "topics": ("LIST", None, "The topics that a sink reads."),
+    "topics": ("LIST", None, "The topics that a sink reads: names, or patterns such as public.*."),
     "transforms": ("LIST", "", "Functions that change records, each as MODULE:NAME."),
     "use.schema": ("BOOLEAN", "false", "Write the values of a source by the newest schemas of their topics."),
 }

@@ -1,0 +1,34 @@
+"""The check of `ottla doctor` for topics that lose rows of captured tables."""
+
+import asyncio
+from collections.abc import Sequence
+
+from ottla.client import Client, OttlaError
+from ottla.connect.capture.registry import TableRegistry, sampled_tables
+from ottla.connect.capture.retention import retention_problem
+from ottla.connect.topic_selection import RESERVED
+from ottla.protocol.metadata import TopicMetadata
+
+TIMEOUT_S = 10.0
+
+
+async def expiring_tables(client: Client, topics: Sequence[TopicMetadata]) -> list[tuple[bool, str, str]]:
+    """Return for each problem whether it loses rows, what is wrong, and the remedy."""
+    if not any(topic.name.endswith(("-offsets", "-tables", "-work")) for topic in topics):
+        return []  # no source has run
+    registry, problems = TableRegistry(client), []
+    readable = [topic for topic in topics if all(partition.leader is not None for partition in topic.partitions)]
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            await registry.refresh()
+            described = {topic.name: registry.tables(topic.name, topic.topic_id or "") for topic in readable}
+            for name in sorted(described, key=lambda name: not described[name]):  # sampling the others takes longer
+                if tables := described[name] or ([] if RESERVED.search(name) else await sampled_tables(client, name)):
+                    config = {entry.name: entry.value for entry in await client.admin.topic_config(name)}
+                    if problem := retention_problem(tables, config):
+                        problems.append((True, *problem))
+    except (OttlaError, TimeoutError) as error:
+        reason = str(error.args[0]).rstrip(".") if error.args else "they were not read in time"
+        what = f"Not all topics were examined for captured tables that expire: {reason}."
+        problems.append((False, what, "Each source names such topics in its log when it starts."))
+    return problems

@@ -1,0 +1,59 @@
+"""The topic ``connect-tables``, in which sources describe the tables that they capture.
+
+The records of a table cannot describe it while it is empty, and do not name its database. So each source writes a
+``CapturedTable`` for each table and topic, before the first row and whenever the definition changes. The topic is
+compacted. Its single partition orders the sources that claim a topic at the same time.
+"""
+
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+
+import msgspec
+
+from .cluster.metadata import Cluster
+from .errors import TopicNotFound
+from .table_headers import TableHeader
+
+TABLES_TOPIC = "connect-tables"
+
+
+class CapturedTable(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A table that a source writes to a topic."""
+
+    topic: str
+    database: str
+    """The identity of the database. It is the same after a failover, and for a source with another name."""
+    header: TableHeader
+    """The header ``ottla.table`` without a generation. It has no columns if the source has transforms."""
+    key: tuple[str, ...]
+    """The header ``ottla.key``."""
+    topic_id: str = ""
+    """Empty if the source was refused the topic."""
+    compaction_risk: str = ""
+    """Why compaction would lose data of current rows, or nothing."""
+
+    @property
+    def origin(self) -> tuple[str, str, str]:
+        """The source, the schema and the table."""
+        return self.header.source, self.header.schema, self.header.table
+
+    @property
+    def name(self) -> str:
+        """The name of the table, with its schema if it has one."""
+        return ".".join(filter(None, self.origin[1:]))
+
+
+def parse_captured(values: Iterable[bytes | None]) -> Iterator[CapturedTable]:
+    """Decode values of ``connect-tables``. Those of other programs describe no table."""
+    for value in values:
+        with suppress(msgspec.MsgspecError, UnicodeError):
+            yield msgspec.json.decode(value or b"", type=CapturedTable)
+
+
+async def current_topic_id(cluster: Cluster, topic: str) -> str:
+    """Return the id of a topic, or nothing if it does not exist. Raises OttlaError."""
+    await cluster.refresh([topic])
+    try:
+        return (await cluster.topic(topic, timeout_s=0)).topic_id or ""
+    except TopicNotFound:
+        return ""

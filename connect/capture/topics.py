@@ -1,0 +1,201 @@
+"""Prepares the topics of a source's tables: it creates them, claims them, and reports those that lose rows.
+
+A source declares each table before it yields its rows. Without transforms, the topic is prepared at once, so an empty
+table has one. Transforms may change topics, keys and columns, so with them the first record for a topic prepares it.
+
+A topic belongs to the table that has claimed it first. Another source may write the same table to it, as after a
+rename. A source that wrote to it before there were claims continues, with a warning.
+"""
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from ottla.client import Client, ConfigError, NotAuthorized, TopicExists, TopicNotFound
+from ottla.client.captured_tables import TABLES_TOPIC, CapturedTable, current_topic_id
+
+from ..model import Record
+from .registry import TableRegistry, sampled_tables
+from .retention import SHARED, TopicConfig, is_compacted, keeping_config, retention_problem
+
+log = logging.getLogger("ottla.connect")
+
+
+class CaptureTopics:
+    """The topics of one source task. ``offsets`` is the topic of its positions."""
+
+    def __init__(self, client: Client, name: str, offsets: str, *, has_transforms: bool) -> None:
+        self._client, self._name, self._offsets, self._has_transforms = client, name, offsets, has_transforms
+        self._registry = TableRegistry(client, f"{name} cannot claim its topics, or describe empty tables for sinks")
+        self._lock = asyncio.Lock()
+        self._loop = asyncio.get_running_loop()
+        self._may_share = False
+        self._resumed: set[tuple[str, str, str]] = set()
+        self._declared: dict[str, dict[str, CapturedTable]] = {}  # by the topic before transforms, and by name
+        self._routes: dict[str, set[str]] = {}  # the topics after transforms, by the topic before them
+        self._prepared: dict[str, dict[str, CapturedTable]] = {}  # by the topic after transforms, and by name
+        self._configs: dict[str, TopicConfig] = {}
+
+    async def declare(self, tables: Sequence[CapturedTable], resumed: Collection[str], *, may_share: bool) -> None:
+        """Prepare the topics of new and changed tables. Raises ConfigError.
+
+        ``resumed`` names the tables for which the source has a stored position.
+        """
+        self._may_share = may_share
+        counts = Counter(table.topic for table in tables)
+        for table in sorted(tables, key=lambda table: table.topic):  # of two sources, one gets all common topics
+            if may_share or counts[table.topic] > 1:
+                table = replace(table, compaction_risk=SHARED)
+            declared = self._declared.setdefault(table.topic, {})
+            if table.name not in declared and table.name in resumed:
+                self._resumed.add(table.origin)
+            declared[table.name] = table
+            if not self._has_transforms:
+                self._routes[table.topic] = {table.topic}
+                await self._prepare(table)
+
+    def declare_from_thread(self, table: CapturedTable, *, resumes: bool, may_share: bool) -> None:
+        """Call ``declare`` from a synchronous ``read``."""
+        declaring = self.declare([table], [table.name] if resumes else [], may_share=may_share)
+        future = asyncio.run_coroutine_threadsafe(declaring, self._loop)
+        while not future.done() and self._loop.is_running():  # the thread must not outlive the loop
+            with suppress(TimeoutError):
+                future.exception(timeout=1)
+        future.result(timeout=0)
+
+    async def route(self, record: Record, transformed: Record) -> None:
+        """Prepare the topic to which transforms send a record of a declared table. Raises ConfigError."""
+        if record.topic not in self._declared or transformed.topic in self._routes.get(record.topic, ()):
+            return
+        for table in list(self._declared[record.topic].values()):
+            risk = table.compaction_risk if transformed.key == record.key else "a transform changes the keys"
+            header = replace(table.header, columns={})
+            await self._prepare(replace(table, topic=transformed.topic, header=header, compaction_risk=risk))
+        self._routes.setdefault(record.topic, set()).add(transformed.topic)
+
+    def is_compacted(self, topic: str) -> bool:
+        """Whether this is a compacted topic of a table."""
+        if topic not in self._configs:
+            return False
+        known = self._client.cluster.known_topic(topic)
+        return is_compacted(known.configs if known and "cleanup.policy" in known.configs else self._configs[topic])
+
+    def needs_whole_rows(self, topic: str) -> bool:
+        """Whether the records that the source yields for a topic may reach a compacted one."""
+        return topic not in self._routes or any(map(self.is_compacted, self._routes[topic]))
+
+    async def _prepare(self, table: CapturedTable) -> None:
+        prepared, known = self._prepared.setdefault(table.topic, {}), self._client.cluster.known_topic(table.topic)
+        if prepared.get(table.name) == replace(table, topic_id=(known.topic_id if known else None) or ""):
+            return
+        async with self._lock:
+            await self._registry.refresh(creates=True)
+            topic_id = ""
+            try:
+                topic_id = await current_topic_id(self._client.cluster, table.topic) or await self._create(table)
+            except NotAuthorized as error:  # an empty table must not stop the others; a row fails with the cause
+                log.warning("%s cannot create the topic of %s: %s", self._name, table.name, error)
+            table = replace(table, topic_id=topic_id)
+            if topic_id:
+                is_shared = bool(prepared.keys() - {table.name})
+                await self._check_config(
+                    await self._claim(replace(table, compaction_risk=SHARED) if is_shared else table)
+                )
+            prepared[table.name] = table
+
+    # --- configs ------------------------------------------------------------------------------------------------------
+
+    async def _create(self, table: CapturedTable) -> str:
+        config = keeping_config(table, await self._defaults()) if table.key and not table.compaction_risk else {}
+        with suppress(TopicExists):
+            await self._client.admin.create_topic(table.topic, config=config)
+            log.info("%s has created the %stopic %s.", self._name, "compacted " * is_compacted(config), table.topic)
+        return (await self._client.cluster.current_topic(table.topic)).topic_id or ""
+
+    async def _defaults(self) -> TopicConfig:
+        """Return the cluster's defaults as a topic of Connect inherits them. That needs no right on the cluster."""
+        for topic in (TABLES_TOPIC, self._offsets):
+            with suppress(NotAuthorized, TopicNotFound):
+                entries = await self._client.admin.topic_config(topic)
+                return {entry.name: entry.value for entry in entries if entry.source != "topic"}
+        log.warning("%s lacks describe-configs on %s, and assumes a retention of 7 days.", self._name, TABLES_TOPIC)
+        return {}
+
+    async def _check_config(self, table: CapturedTable) -> None:
+        try:
+            config = {entry.name: entry.value for entry in await self._client.admin.topic_config(table.topic)}
+        except NotAuthorized:
+            config = dict((await self._client.cluster.topic(table.topic)).configs)
+        self._configs[table.topic] = config
+        if is_compacted(config) and not table.key and not self._has_transforms:
+            raise ConfigError(
+                f"{table.name} has no primary key, and its topic {table.topic} is compacted.",
+                hint="Add a primary key, or give the table another topic.",
+            )
+        if problem := retention_problem([table], config):
+            log.warning("%s: %s %s", self._name, *problem)
+
+    # --- claims -------------------------------------------------------------------------------------------------------
+
+    async def _claim(self, table: CapturedTable) -> CapturedTable:
+        """Store the description of a table, and return it. Raises ConfigError if its topic has another table."""
+        registry = self._registry
+        claims = registry.tables(table.topic, table.topic_id)
+        before = next((claim for claim in claims if claim.origin == table.origin), None)
+        is_upgraded = table.origin in self._resumed and table.origin not in registry.origins
+        if before is None and not is_upgraded and not self._may_share:
+            await self._check_owner(table, claims or await sampled_tables(self._client, table.topic))
+            await registry.put(table)
+            await self._check_owner(table, registry.tables(table.topic, table.topic_id)[:1])
+            return table
+        if before is None:  # this also reads the claims of sources that start at the same time
+            await registry.put(table)
+        return await self._renew_claim(table)
+
+    async def _renew_claim(self, table: CapturedTable) -> CapturedTable:
+        registry = self._registry
+        claims = registry.tables(table.topic, table.topic_id)
+        before = next((claim for claim in claims if claim.origin == table.origin), None)
+        if not self._may_share and (other := next((claim for claim in claims if _differs(table, claim)), None)):
+            log.warning("%s: %s", self._name, _conflict(table, other))
+            table = replace(table, compaction_risk=SHARED)
+        if before is not None and before.key != table.key and table.header.dialect != "postgresql":
+            message = "%s: %s has another key, so %s has its earlier rows under their old keys too. Use a new topic."
+            log.warning(message, self._name, table.name, table.topic)
+        if before != table:
+            await registry.put(table)
+        return table
+
+    async def _check_owner(self, table: CapturedTable, claims: Sequence[CapturedTable]) -> None:
+        known = self._registry.tables(table.topic, table.topic_id)
+        if any(claim.origin != table.origin and _is_same(table, claim) for claim in known):
+            return  # the source was renamed
+        for other in claims:
+            if _differs(table, other):
+                await self._registry.put(replace(table, topic_id=""))
+                raise ConfigError(
+                    _conflict(table, other),
+                    hint="Give this source topics of its own with a prefix in topic, or set share_topics = true.",
+                )
+            if other.header.source != self._name:
+                log.warning("%s: unless it replaces that source, %s", self._name, _conflict(table, other))
+
+
+def _is_same(table: CapturedTable, other: CapturedTable) -> bool:
+    """Whether two descriptions name one table. A sampled record does not show its database."""
+    return other.name == table.name and other.database in ("", table.database)
+
+
+def _differs(table: CapturedTable, other: CapturedTable) -> bool:
+    return other.header.source != table.header.source and not _is_same(table, other)
+
+
+def _conflict(table: CapturedTable, other: CapturedTable) -> str:
+    return (
+        f"the topic {table.topic} has the table {other.name} of the source {other.header.source}, and rows of this "
+        f"source's {table.name} replace those with the same keys."
+    )

@@ -1,0 +1,66 @@
+"""Follows the topics of a sink, and the definitions of the captured tables that have no records in them."""
+
+import asyncio
+
+from ottla.client import Client, TopicNotFound
+from ottla.client.captured_tables import CapturedTable
+
+from ..capture.registry import TableRegistry
+from ..connector import Sink
+from ..topic_selection import TopicSelection
+from .calls import call
+from .progress import TaskProgress
+
+
+class SinkSubscription:
+    """The topics with which a sink joins its group. With ``copies_empty_tables`` it is told about empty tables."""
+
+    def __init__(
+        self, client: Client, name: str, selection: TopicSelection, *, copies_empty_tables: bool = False
+    ) -> None:
+        self._client, self._selection, self._copies_empty_tables = client, selection, copies_empty_tables
+        self._registry = TableRegistry(client, f"{name} creates the copy of a table only at its first row")
+        self._handled: dict[tuple[str, ...], CapturedTable] = {}
+        self._topics: list[str] = []
+
+    async def renew(self, sink: Sink, progress: TaskProgress, interval_s: float) -> list[str]:
+        """Return the topics that exist, or wait for the first. The sink must not be writing."""
+        while True:
+            self._topics = progress.topics = await self._selection.existing(self._client)
+            missing = self._selection.missing(self._topics)
+            progress.wait_for("topics", f"the topic {', '.join(missing)} to be created" if missing else "")
+            if self._topics:
+                break
+            await asyncio.sleep(interval_s)
+        for table in await self._empty_tables():
+            with progress.calling("the destination to create a table"):
+                await call(sink.copy_empty_table, table)
+            self._handled[table.topic, *table.origin] = table
+        return self._topics
+
+    async def is_outdated(self) -> bool:
+        """Whether there is a new topic, or a new definition of an empty table."""
+        return bool(await self._selection.existing(self._client, set(self._topics)) or await self._empty_tables())
+
+    async def _empty_tables(self) -> list[CapturedTable]:
+        """Return the new definitions in empty topics. Records may be older than a definition, and have their own."""
+        if not self._copies_empty_tables:
+            return []
+        await self._registry.refresh()
+        empty = []
+        for topic in filter(None, map(self._client.cluster.known_topic, self._topics)):
+            for table in self._registry.tables(topic.name, topic.topic_id or ""):
+                if self._handled.get((table.topic, *table.origin)) == table:
+                    continue
+                if table.header.columns and await self._is_empty(table.topic):
+                    empty.append(table)
+                else:
+                    self._handled[table.topic, *table.origin] = table
+        return empty
+
+    async def _is_empty(self, topic: str) -> bool:
+        try:
+            partitions = (await self._client.admin.describe_topic(topic)).partitions
+        except TopicNotFound:
+            return False
+        return all(partition.start_offset == partition.end_offset for partition in partitions)

@@ -1,0 +1,87 @@
+"""The topics that a sink reads: names, patterns such as ``public.*``, or Kafka Connect's ``topics.regex``."""
+
+import logging
+import re
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+
+from ottla.client import Client, ConfigError, TopicNotFound
+from ottla.client.captured_tables import TABLES_TOPIC
+from ottla.client.cluster.metadata import matching
+
+from .tasks.offset_store import OFFSETS, dead_letter_topic
+
+log = logging.getLogger("ottla.connect")
+
+REGEX = "topics.regex"
+RESERVED = re.compile(r"^dlq(?=\.)|^__|^_schemas$|-changelog$|-repartition$")
+"""A topic with such a part matches only a pattern that spells the part out."""
+
+
+def is_pattern(topic: str) -> bool:
+    """Whether an item of ``topics`` has a wildcard."""
+    return "*" in topic or "?" in topic
+
+
+class TopicSelection:
+    """The topics of the sink ``name``. No pattern matches those in ``internal``. Raises ConfigError."""
+
+    def __init__(self, name: str, topics: Sequence[str], regex: str = "", internal: Collection[str] = ()) -> None:
+        self._sink = name
+        self._names = [topic for topic in topics if not is_pattern(topic)]
+        self._patterns = {topic: _as_regex(topic) for topic in topics if is_pattern(topic)}
+        self._patterns |= {regex: regex} if regex else {}
+        self._internal = {*internal, OFFSETS, TABLES_TOPIC, dead_letter_topic(name)}
+        self._logged: set[str] = set()
+        try:
+            for pattern in self._patterns.values():
+                matching(pattern, ())
+        except ValueError as error:
+            raise ConfigError(f"{error}.") from None
+
+    def missing(self, present: Collection[str]) -> list[str]:
+        """Return the names and patterns for which there is no topic."""
+        unmatched = [text for text, pattern in self._patterns.items() if not matching(pattern, present)]
+        return [name for name in self._names if name not in present] + unmatched
+
+    async def existing(self, client: Client, known: Collection[str] = ()) -> list[str]:
+        """Return the topics that exist, except those ``known``. Raises OttlaError, such as for an invalid name."""
+        present = []
+        if names := [name for name in self._names if name not in known]:
+            await client.cluster.refresh(names)
+        for name in names:
+            with suppress(TopicNotFound):
+                await client.cluster.topic(name, timeout_s=0)
+                present.append(name)
+        if self._patterns:
+            matches = self.matches({topic.name for topic in await client.admin.list_topics()})
+            if new := sorted(matches.difference(known, present)):
+                await client.cluster.refresh(new)
+                present += new
+        return present
+
+    def matches(self, topics: Collection[str]) -> set[str]:
+        """Return those of all topics of a cluster that the patterns select."""
+        groups = (topic.removesuffix("-configs") for topic in topics if topic.endswith("-configs"))
+        internal = self._internal | {
+            f"{group}-{kind}"
+            for group in groups
+            if f"{group}-offsets" in topics
+            for kind in ("configs", "offsets", "status", "work")
+        }
+        selected, excluded = set[str](), set[str]()
+        for text, pattern in self._patterns.items():
+            for topic in matching(pattern, topics):
+                is_meant = topic not in internal and all(part in text for part in RESERVED.findall(topic))
+                (selected if is_meant else excluded).add(topic)
+        if new := excluded.difference(selected, self._names, self._logged):
+            self._logged |= new
+            log.info("%s leaves out internal and dead letter topics: %s.", self._sink, ", ".join(sorted(new)))
+        return selected
+
+
+def _as_regex(pattern: str) -> str:
+    if not re.fullmatch(r"[a-zA-Z0-9._*?-]+", pattern):
+        hint = f"The wildcards are * and ?. Give a regular expression as {REGEX}."
+        raise ConfigError(f"{pattern!r:.100} in topics can match no topic.", hint=hint)
+    return pattern.replace(".", r"\.").replace("?", ".").replace("*", ".*")

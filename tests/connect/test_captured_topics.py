@@ -1,0 +1,258 @@
+"""The topics of captured tables: their retention, their owners, empty tables, and the patterns of sinks."""
+
+import asyncio
+import json
+import sqlite3
+import time
+from contextlib import closing, suppress
+
+import pytest
+from msgspec.structs import replace
+
+from ottla.cli.cluster.expiring_tables import expiring_tables
+from ottla.client import ConfigError, NotAuthorized, connect, sync
+from ottla.client.captured_tables import TABLES_TOPIC, CapturedTable
+from ottla.client.table_headers import TableHeader
+from ottla.client.testing import cluster
+from ottla.connect.capture.retention import UNLIMITED, keeping_config, retention_problem
+from ottla.connect.configuration import check_connector, read_tables
+from ottla.connect.preview import preview
+from ottla.connect.topic_selection import TopicSelection
+from ottla.connect.workers.properties import checked, is_sink, properties_of
+from ottla.protocol.error_codes import ErrorCode
+from tests.client.time_limit import limited
+from tests.connect.test_accounting import Appending, client, dead, drain, name, of, running, send, stored  # noqa: F401
+
+# ruff: noqa: F811
+
+DAY_MS = 86_400_000
+CLEANING = {"num_partitions": 1, "log_retention_check_interval_ms": 100, "log_cleaner_backoff_ms": 100}
+USERS = "CREATE TABLE users (id integer PRIMARY KEY); INSERT INTO users VALUES (1), (2)"
+
+
+@pytest.fixture(scope="module")
+def servers():
+    with cluster(num_partitions=1) as nodes:
+        with sync.connect(nodes) as client:
+            client.admin.alter_broker_config(None, {"log.retention.ms": 9 * DAY_MS})
+        yield nodes
+
+
+def sqlite_source(name, file, topic, script="", **settings):
+    with closing(sqlite3.connect(file)) as database:
+        database.executescript(script)
+    return check_connector(
+        name, {"use": "sqlite-source", "file": str(file), "tables": "users", "topic": topic} | settings
+    )
+
+
+def sqlite_sink(name, file, topics, **settings):
+    settings |= {"file": str(file), "table": "{table}", "create": True, "add_columns": True}
+    return check_connector(name, {"use": "sqlite-sink", "topics": topics} | settings)
+
+
+def rows(file, query):
+    with closing(sqlite3.connect(file)) as database, suppress(sqlite3.OperationalError):
+        return database.execute(query).fetchall()
+
+
+async def config_of(client, topic):
+    return (await client.admin.describe_topic(topic)).configs
+
+
+async def latest(client, topic):
+    return (await client.table(topic, latest=True).to_arrow()).to_pylist()
+
+
+# --- retention --------------------------------------------------------------------------------------------------------
+
+
+@limited
+@pytest.mark.parametrize("form", ["rows", "debezium"])
+async def test_tables_are_complete_after_months(url, database, tmp_path, monkeypatch, caplog, form):
+    await database.execute(
+        "CREATE TABLE docs (id int PRIMARY KEY, n int, body text); ALTER TABLE docs ALTER body SET STORAGE EXTERNAL;"
+        "INSERT INTO docs SELECT g, 0, repeat('x', 9000) FROM generate_series(1, 4) g;"
+        "CREATE TABLE jobs (id int PRIMARY KEY); INSERT INTO jobs VALUES (1); CREATE TABLE unused (id int PRIMARY KEY)"
+    )
+    source = check_connector("shop", {"use": "postgres-source", "url": url, "tables": "public.*", "format": form})
+    slow, new = (sqlite_sink(sink, tmp_path / sink, "public.*", format=form) for sink in ("slow", "new"))
+    time_ns = time.time_ns
+    async with cluster(**CLEANING) as servers, connect(servers) as client:
+        await drain(client, source)
+        await drain(client, slow)
+        await database.execute("UPDATE docs SET n = 1 WHERE id = 1; DELETE FROM docs WHERE id = 2; TRUNCATE jobs")
+        for days in (0, 30, 60, 90):  # a tombstone would expire in a later pass than the one that finds it
+            monkeypatch.setattr(time, "time_ns", lambda days=days: time_ns() + days * DAY_MS * 10**6)
+            for _ in range(8):  # to exceed the dirty ratio
+                await database.execute("UPDATE docs SET n = %s WHERE id = 4", [days])
+            await drain(client, source)
+            while sum(b"4" in record.key for record in await stored(client, "public.docs")) > 9:
+                await asyncio.sleep(0.05)
+        for sink in (slow, new):
+            await drain(client, sink)
+            copy = tmp_path / sink.name
+            assert rows(copy, "SELECT id, n, length(body) FROM docs ORDER BY 1") == [
+                (1, 1, 9000),
+                (3, 0, 9000),
+                (4, 90, 9000),
+            ]
+            assert rows(copy, "SELECT id FROM jobs UNION SELECT id FROM unused") == []
+        assert [len(row.get("after", row)["body"]) for row in await latest(client, "public.docs")] == [9000] * 3
+        assert await latest(client, "public.jobs") == await stored(client, "public.unused") == []
+    assert "were deleted" not in caplog.text
+
+
+def test_configs_follow_the_cluster_and_the_table():
+    table = CapturedTable("t", "db", TableHeader("shop", "public", "t"), ("id",))
+    assert keeping_config(table, UNLIMITED) == UNLIMITED
+    config = keeping_config(table, {"retention.ms": "50", "max.compaction.lag.ms": "10"})
+    assert config["min.compaction.lag.ms"] == config["max.compaction.lag.ms"] == "50"
+    assert retention_problem([table], config) is retention_problem([table], UNLIMITED) is None
+    assert retention_problem([replace(table, key=())], {}) is None
+    assert "retention.ms=-1" in retention_problem([table], {"remote.storage.enable": "true"})[1]
+    assert "policy=delete retention.ms=-1" in retention_problem([replace(table, compaction_risk="why")], config)[1]
+
+
+@limited
+async def test_a_topic_that_expires_is_reported_and_not_altered(client, name, tmp_path, caplog):
+    await client.admin.create_topic(name)
+    await drain(client, sqlite_source(name, tmp_path / "db", name, USERS))
+    command = f"ottla topic set {name} cleanup.policy=compact min.compaction.lag.ms={9 * DAY_MS}"
+    assert command in caplog.text
+    assert await config_of(client, name) == {}
+    assert command in str(await expiring_tables(client, await client.admin.list_topics()))
+    await client.admin.delete_topic(TABLES_TOPIC)  # as with a source of 0.2.0
+    assert command in str(await expiring_tables(client, await client.admin.list_topics()))
+    await client.admin.delete_records(name, {0: 1})
+    assert len(await latest(client, name)) == 1
+    assert f"The first records of {name} were deleted" in caplog.text
+    await drain(client, of(name, Appending()))
+    assert "the first copy is gone" in caplog.text
+
+
+@pytest.mark.long
+@limited
+async def test_only_a_table_with_a_key_is_compacted(client, name, tmp_path):
+    await drain(client, sqlite_source(name, tmp_path / "db", name, USERS))
+    assert await config_of(client, name) == {"cleanup.policy": "compact", "min.compaction.lag.ms": str(9 * DAY_MS)}
+    with pytest.raises(ConfigError, match="has no primary key"):
+        await drain(client, sqlite_source(name, tmp_path / "db", name, "DROP TABLE users; CREATE TABLE users (id)"))
+    await drain(client, sqlite_source(name, tmp_path / "db", f"{name}-log"))
+    assert await config_of(client, f"{name}-log") == {}
+
+
+@pytest.mark.long
+@limited
+async def test_the_topic_after_transforms_is_compacted(client, name, tmp_path):
+    route = {"type": "RegexRouter", "regex": "unrouted", "replacement": name}
+    settings = {f"transforms.r.{key}": value for key, value in route.items()}
+    await drain(client, sqlite_source(name, tmp_path / "db", "unrouted", USERS, transforms="r", **settings))
+    assert (await config_of(client, name))["cleanup.policy"] == "compact"
+    assert "unrouted" not in [topic.name for topic in await client.admin.list_topics()]
+
+
+@pytest.mark.long
+@limited
+async def test_a_stream_of_a_tap_is_compacted(client, name, tmp_path, caplog):
+    messages = [{"type": "SCHEMA", "key_properties": ["id"]}]
+    messages += [{"type": "RECORD", "record": {"id": key}} for key in (1, 2, None)]
+    (tmp_path / "out").write_text("".join(json.dumps(message | {"stream": name}) + "\n" for message in messages))
+    await drain(client, check_connector(name, {"use": "singer-tap", "command": f"sh -c 'cat {tmp_path}/out'"}))
+    assert await dead(client, name) == [b'{"id":null}']
+    await client.admin.alter_topic_config(name, {"cleanup.policy": "delete"})
+    await client.admin.delete_records(name, {0: 1})
+    assert len(await latest(client, name)) == 1
+    assert f"The first records of {name} were deleted" in caplog.text
+
+
+@pytest.mark.long
+@limited
+async def test_a_source_works_without_the_optional_permissions(client, name, tmp_path, monkeypatch, caplog):
+    async def refuse(*arguments):
+        raise NotAuthorized(ErrorCode.TOPIC_AUTHORIZATION_FAILED, "User:u may not")
+
+    monkeypatch.setattr("ottla.connect.capture.registry.current_topic_id", refuse)
+    monkeypatch.setattr(type(client.admin), "topic_config", refuse)
+    await drain(client, sqlite_source(name, tmp_path / "db", name, USERS))
+    assert (await config_of(client, name))["min.compaction.lag.ms"] == str(7 * DAY_MS)
+    assert "cannot claim its topics" in caplog.text
+
+
+# --- owners -----------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.long
+@limited
+async def test_a_topic_belongs_to_one_table(client, name, tmp_path, caplog):
+    sources = [sqlite_source(name + file, tmp_path / file, name, USERS) for file in "ab"]
+    errors = await asyncio.gather(*(drain(client, source) for source in sources), return_exceptions=True)
+    assert errors.count(None) == 1
+    owner, other = "ab" if errors[0] is None else "ba"
+    with pytest.raises(ConfigError, match=f"of the source {name}{owner}"):
+        await drain(client, sqlite_source(name + other, tmp_path / other, name))
+    assert len(await stored(client, name)) == 2
+    await drain(client, sqlite_source(f"{name}-renamed", tmp_path / owner, name))
+    await drain(client, sqlite_source(name + other, tmp_path / other, name, share_topics=True))
+    await latest(client, name)
+    assert "Those with equal keys replace each other" in caplog.text
+    await client.admin.delete_topic(TABLES_TOPIC)  # positions without claims, as 0.2.0 leaves them
+    await asyncio.gather(*(drain(client, source) for source in sources))
+    assert "replace those with the same keys" in caplog.text
+
+
+@limited
+async def test_a_refused_source_leaves_no_slot(url, database, client, name, tmp_path):
+    await drain(client, sqlite_source(f"{name}-first", tmp_path / "db", name, USERS))
+    await database.execute(USERS)
+    with pytest.raises(ConfigError, match="share_topics"):
+        await drain(
+            client, check_connector(name, {"use": "postgres-source", "url": url, "tables": "users", "topic": name})
+        )
+    assert not (await database.execute("SELECT FROM pg_replication_slots")).rowcount
+
+
+# --- patterns and empty tables ----------------------------------------------------------------------------------------
+
+
+def test_patterns_match_reserved_topics_only_on_purpose():
+    topics = {"a.b", "axb", "order-status", "dlq.a.b", "dlq.connect-copy", "a.b-changelog", "__consumer_offsets"}
+    topics |= {"connect-offsets", "connect-tables", "g-configs", "g-offsets", "g-status", "g-work"}
+    assert TopicSelection("copy", ["*"]).matches(topics) == {"a.b", "axb", "order-status"}
+    assert TopicSelection("copy", ["a.*", "*.?"]).matches(topics) == {"a.b"}
+    assert TopicSelection("copy", ["dlq.*"]).matches(topics) == {"dlq.a.b"}
+    assert TopicSelection("copy", [], "a.*").matches(topics) == {"a.b", "axb"}
+
+
+@pytest.mark.parametrize(
+    "given", [{"topics": r"a\..*"}, {"topics": [1]}, {"topics.regex": "("}, {"topics": "a", "topics.regex": "a"}]
+)
+def test_invalid_topics_are_refused(given):
+    with pytest.raises(ConfigError):
+        check_connector("copy", {"use": "files-sink", "directory": "d"} | given)
+
+
+@limited
+async def test_a_regular_expression_reaches_workers_and_previews(client, servers, name, tmp_path):
+    (tmp_path / "c.toml").write_text(f'[c]\nuse = "{Appending.__module__}:Appending"\ntopics.regex = "{name}-[ab]"')
+    properties = properties_of("c", read_tables(tmp_path / "c.toml")["c"])
+    assert is_sink(properties)
+    await send(client, f"{name}-a", b"1")
+    assert await preview(checked("c", properties), servers, 5) == [f"{name}-a:0:0 None b'1'"]
+
+
+@pytest.mark.long
+@limited
+async def test_a_running_sink_follows_new_deleted_and_empty_topics(client, name, tmp_path):
+    copy, file, topic = tmp_path / "copy", tmp_path / "db", f"{name}.{{table}}"
+    async with running(client, sqlite_sink(f"{name}-copy", copy, f"{name}.*")) as (task, until):
+        await drain(client, sqlite_source(name, file, topic, USERS))
+        await until(lambda: task.records == 2)
+        await drain(client, sqlite_source(name, file, topic, "CREATE TABLE late (id int PRIMARY KEY)", tables="late"))
+        await until(lambda: rows(copy, "SELECT id FROM late") == [])
+        await drain(client, sqlite_source(name, file, topic, "ALTER TABLE late ADD note text", tables="late"))
+        await until(lambda: rows(copy, "SELECT note FROM late") == [])
+        assert await stored(client, f"{name}.late") == []
+        await client.admin.delete_topic(f"{name}.users")
+        await drain(client, sqlite_source(name, file, topic, "INSERT INTO late VALUES (1, 'a')", tables="late"))
+        await until(lambda: rows(copy, "SELECT * FROM late") == [(1, "a")])
