@@ -111,7 +111,7 @@ class _HeaderCorrector:
             KEY: [kept.get(name) or (name if name in new else self._renames.get(name, name)) for name in key],
             TABLE: table and msgspec.structs.replace(table, columns=columns),
             NULLS: [kept[name] for name in nulls if name in kept],
-            TYPES: {kept.get(name, name): kind for name, kind in parse_types(given.get(TYPES, b"{}")).items()},
+            TYPES: {kept[name]: kind for name, kind in parse_types(given.get(TYPES, b"{}")).items() if name in kept},
             UNSET: [kept[name] for name in parse_names(given.get(UNSET, b"[]")) if name in kept],
             BLOBS: list(dict.fromkeys([*(kept[name] for name in blobs if name in kept), *binary])),
         }

@@ -13,6 +13,8 @@ from ottla.client import sync
 from ottla.client.number_types import TYPES
 from ottla.client.table_headers import TABLE, TableHeader
 from ottla.client.testing import LocalCluster
+from ottla.connect import Record
+from ottla.connect.tasks.transforms import chain
 from tests.tables.judge import sql
 
 PRICES = [Decimal("9.99"), Decimal("120.00"), None]
@@ -82,3 +84,13 @@ def test_numbers_that_no_type_holds_are_exact_text_with_a_warning(
     assert f"'x' of {topic} has numbers" in caplog.text
     printed = sql(servers, capsysbinary, f"select max(try_cast(x as double)) from {topic}", "-o", "csv")
     assert float(printed.split()[-1]) == 1e20
+
+
+def test_the_header_follows_a_transform() -> None:
+    def rename_and_mask(record: Record) -> Record:
+        record.value = {"cost": "1.50", "fee": "***"}
+        return record
+
+    record = Record("t", b'{"price":"1.50","fee":"2.50"}', headers=((TYPES, b'{"price":"decimal","fee":"decimal"}'),))
+    [transformed] = chain([rename_and_mask])(record)
+    assert transformed.headers == ((TYPES, b'{"cost":"decimal"}'),)
