@@ -81,10 +81,11 @@ async def test_tables_are_complete_after_months(url, database, tmp_path, monkeyp
     async with cluster(**CLEANING) as servers, connect(servers) as client:
         await drain(client, source)
         await drain(client, slow)
+        await client.admin.alter_topic_config("public.docs", {"min.cleanable.dirty.ratio": 0})
         await database.execute("UPDATE docs SET n = 1 WHERE id = 1; DELETE FROM docs WHERE id = 2; TRUNCATE jobs")
         for days in (0, 30, 60, 90):  # a tombstone would expire in a later pass than the one that finds it
             monkeypatch.setattr(time, "time_ns", lambda days=days: time_ns() + days * DAY_MS * 10**6)
-            for _ in range(8):  # to exceed the dirty ratio
+            for _ in range(8):
                 await database.execute("UPDATE docs SET n = %s WHERE id = 4", [days])
             await drain(client, source)
             while sum(b"4" in record.key for record in await stored(client, "public.docs")) > 9:
