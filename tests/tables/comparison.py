@@ -61,7 +61,7 @@ def summary(execute, table, field):
     if pa.types.is_string(field.type):
         return [nulls, *sorted(present)]  # collations differ
     if is_number(field.type):
-        return [nulls, *execute(f"select sum({name}), min({name}), max({name}) from {table}").fetchone(), *present]
+        return [nulls, *execute(f"select sum({name}), min({name}), max({name}) from {table}").fetchall()[0], *present]
     return [nulls, *present]
 
 
@@ -69,8 +69,8 @@ def is_same(expected, actual):
     if isinstance(expected, date):  # JSON and SQLite have ISO 8601 text
         times = [datetime.fromisoformat(str(value)) for value in (expected, actual)]
         return len({moment.replace(tzinfo=moment.tzinfo or UTC) for moment in times}) == 1
-    if isinstance(expected, bool):
-        return actual == expected or str(actual).lower() == str(expected).lower()
+    if isinstance(expected, bool):  # DuckDB converts these words of a CSV file, which stay text here
+        return actual == expected or str(actual).lower() in (("true", "yes") if expected else ("false", "no"))
     if isinstance(actual, int | float | Decimal) and isinstance(expected, int | float | Decimal):
         is_exact = isinstance(expected, int) or float not in (type(expected), type(actual))
         return expected == actual or (not is_exact and math.isclose(expected, actual, rel_tol=1e-11, abs_tol=1e-11))

@@ -211,6 +211,8 @@ def postgres_type(declared: str, dialect: str) -> str | None:
     """Return the type of a column of PostgreSQL that keeps the values of a source's column. None if it is no type."""
     if dialect != "sqlite":
         return declared if parse_type(declared) else None
-    if declared.upper().startswith(("NUMERIC", "DECIMAL")):
+    if declared.upper().startswith(("NUMERIC", "DECIMAL", "NUMBER", "MONEY")):
         return "numeric"
+    if declared.upper() in ("BOOL", "BOOLEAN"):
+        return "boolean"
     return {"INTEGER": "bigint", "REAL": "double precision", "BLOB": "bytea"}.get(affinity(declared), "text")
