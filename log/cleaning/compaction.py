@@ -25,6 +25,9 @@ from ..environment.storage import Buffer
 from ..model import Offset, ProducerEpoch, ProducerId
 from ..segment.txn_index import AbortedTransaction
 
+MARKER_RETENTION_MS_MAX = 30 * 86_400_000
+"""A topic that keeps tombstones for ever would otherwise grow with each transaction. A replica that has missed a
+removed marker copies the partition again."""
 # --- key map ----------------------------------------------------------------------------------------------------------
 # Map from key to the offset of its newest record, in bounded memory, for one compaction pass.
 #
@@ -198,7 +201,7 @@ def _cleaned_control(batch: RecordBatch, rules: CompactionRules, stats: Cleaning
         if horizon_ms is not None:
             return batch.buffer
         data, spans = spans_of(batch)
-        return rebuilt(batch, data, spans, rules.now_ms + rules.delete_retention_ms)
+        return rebuilt(batch, data, spans, rules.now_ms + min(rules.delete_retention_ms, MARKER_RETENTION_MS_MAX))
     if batch.record_count and not _is_removed(batch, rules, stats):
         return batch.buffer
     return rebuilt(batch, b"", (), None) if keep_empty else b""

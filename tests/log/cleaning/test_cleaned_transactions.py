@@ -65,13 +65,15 @@ def batches(*transactional: int, commits: bool) -> list[RecordBatch]:
     return [RecordBatch.parse(data) for data in (*made, bytes(ending))]
 
 
-def pass_over(stored: list[RecordBatch], now_ms: int, *, commits: bool, epoch: int = 9) -> list[RecordBatch]:
+def pass_over(
+    stored: list[RecordBatch], now_ms: int, *, commits: bool, retention_ms: int = 5_000, epoch: int = 9
+) -> list[RecordBatch]:
     aborted = [] if commits else [AbortedTransaction(ProducerId(1), Offset(0), Offset(9), Offset(9))]
     transactions = CleanedTransactions(aborted, {ProducerId(1): ProducerEpoch(epoch)})
     keys = KeyMap(1 << 20, Offset(0))
     for each in stored:
         assert note_keys(each, keys, transactions)
-    rules = CompactionRules(keys, now_ms, 5_000, transactions=transactions)
+    rules = CompactionRules(keys, now_ms, retention_ms, transactions=transactions)
     kept = [cleaned(each, rules, CleaningStats()) for each in stored]
     return [RecordBatch.parse(data) for data in kept if data]
 
@@ -90,6 +92,11 @@ def test_a_marker_stays_as_long_as_records_that_it_committed() -> None:
     assert [(each.base_offset, each.delete_horizon_ms) for each in last] == [(1, None), (2, None)]
     overwritten = pass_over(batches(1, 2, commits=True), NOW_MS, commits=True)
     assert [(each.base_offset, each.delete_horizon_ms) for each in overwritten] == [(1, None), (2, NOW_MS + 5_000)]
+
+
+def test_markers_expire_in_a_topic_that_keeps_its_tombstones() -> None:
+    [kept] = pass_over(batches(1, 1, commits=False), NOW_MS, commits=False, retention_ms=10**13)
+    assert kept.delete_horizon_ms == NOW_MS + 30 * 86_400_000
 
 
 class World:
