@@ -66,12 +66,12 @@ upgrade-tools: | $(BIN)/python
 	git diff --stat constraints.txt constraints-lowest.txt
 
 # Installed again whenever a source file is newer than the last installation.
-SOURCES := setup.py setup.cfg pyproject.toml $(shell find log wire protocol raft broker client cli streams connect schemas -name '*.py')
+SOURCES := setup.py setup.cfg pyproject.toml $(shell find common log wire protocol raft broker client cli streams connect schemas -name '*.py')
 $(VENV)/installed: $(SOURCES) | $(BIN)/python
 	$(INTERPRETED) $(BIN)/python -m pip install --quiet --disable-pip-version-check --force-reinstall --no-deps .
 	$(INTERPRETED) $(BIN)/python -m pip install --quiet --disable-pip-version-check .
 	touch $@
 
 clean:
-	rm -rf $(VENV) .tox build log/_extensions dist site *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
+	rm -rf $(VENV) .tox build common/_extensions dist site *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 	find . -name __pycache__ -type d -not -path './.git/*' -prune -exec rm -rf {} +

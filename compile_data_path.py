@@ -11,7 +11,7 @@ at run time are resolved. Each keeps its meaning and its line:
     Offset(number)               the call of a NewType becomes its argument
     @failpoint("log.append")     is removed: a C method has no decorators, and fault tests run interpreted
 
-log/compiled.py imports the result.
+common/compiled.py imports the result.
 """
 
 import ast
@@ -34,7 +34,7 @@ from pathlib import Path
 from typing import Any, NewType
 
 ROOT = Path(__file__).resolve().parent
-LOADER = runpy.run_path(str(ROOT / "log" / "compiled.py"))
+LOADER = runpy.run_path(str(ROOT / "common" / "compiled.py"))
 RUNTIME = LOADER["RUNTIME"]
 DIRECTIVES = {
     "language_level": 3,

@@ -13,9 +13,9 @@ from typing import Any
 
 import msgspec
 
-from ottla.protocol.errors import ConfigError
-from ottla.protocol.text_files import one_line_end, read_text
-from ottla.protocol.units import plain_setting
+from ottla.common.errors import ConfigError
+from ottla.common.text_files import one_line_end, read_text
+from ottla.common.units import plain_setting
 
 from .settings import HOST_MAX, WILDCARDS, Settings, is_loopback, setting_name
 

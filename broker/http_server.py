@@ -12,7 +12,7 @@ import structlog
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from ottla.protocol.errors import OttlaError
+from ottla.common.errors import OttlaError
 from ottla.protocol.frames import STREAM_PATH
 from ottla.protocol.nodes import PlainClient
 from ottla.raft.consensus.snapshot_transfer import SNAPSHOT_PATH

@@ -10,8 +10,8 @@ from typing import Any
 
 import structlog
 
-from ottla.log import compiled
-from ottla.protocol.errors import OttlaError
+from ottla.common import compiled
+from ottla.common.errors import OttlaError
 
 from .metrics.logs import configure_logs, set_log_level
 from .node import Node

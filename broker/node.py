@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING
 import aiohttp
 import structlog
 
-from ottla.log.environment.clock import Clock, SystemClock
-from ottla.log.environment.randomness import RandomSource, SystemRandomSource, new_id
+from ottla.common.clock import Clock, SystemClock
+from ottla.common.errors import OttlaError
+from ottla.common.randomness import RandomSource, SystemRandomSource, new_id
 from ottla.log.environment.storage import Storage
 from ottla.log.errors import CorruptCheckpoint, LogError
 from ottla.protocol.addresses import Address
-from ottla.protocol.errors import OttlaError
 from ottla.protocol.nodes import TlsDescription
 from ottla.raft.consensus.snapshot import SnapshotDamaged
 from ottla.raft.consensus.wal_format import WalDamaged

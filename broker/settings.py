@@ -6,9 +6,9 @@ from typing import Annotated
 
 import msgspec
 
+from ottla.common.errors import ConfigError
 from ottla.log.directory.directories import parse_paths
 from ottla.protocol.addresses import Address
-from ottla.protocol.errors import ConfigError
 
 # --- Listener addresses -----------------------------------------------------------------------------------------------
 # Parses the addresses of a node's listeners, and those that it advertises.

@@ -12,7 +12,7 @@ from typing import Annotated, Any
 import typer
 
 from ottla.client.version import VERSION
-from ottla.log import compiled
+from ottla.common import compiled
 
 from .backup.commands import backup_app
 from .cluster.dev_commands import dev_app

@@ -84,7 +84,7 @@ def read_sources(root: Path) -> Iterator[DemoFile]:
 
 
 def _run(cluster: DevNodes) -> None:
-    from ottla.log.environment.clock import SystemClock
+    from ottla.common.clock import SystemClock
 
     clock = SystemClock()
     started_s = clock.monotonic()

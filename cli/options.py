@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from ottla.protocol.units import DURATION, SIZE, amount
+from ottla.common.units import DURATION, SIZE, amount
 
 from .output import Output, talk
 from .problems import EXIT_FAILED

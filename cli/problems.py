@@ -1,8 +1,8 @@
 """Exit codes of the `ottla` command, and its error messages, which all have the form ``CODE: message. hint``."""
 
 from ottla.client.errors import OttlaError, TopicNotFound
+from ottla.common.errors import end_sentence
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.errors import end_sentence
 
 EXIT_DONE = 0
 EXIT_FAILED = 1

@@ -8,7 +8,7 @@ Modules are loaded when their names are first used, so that commands that only n
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from ottla.log import compiled as _compiled  # noqa: F401  # installs the import hook before the codec is imported
+from ottla.common import compiled as _compiled  # noqa: F401  # installs the import hook before the codec is imported
 
 if TYPE_CHECKING:
     from ottla.protocol.error_codes import ErrorCode

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from ottla.log.environment.randomness import new_id
+from ottla.common.randomness import new_id
 from ottla.log.model import BrokerId, Offset, TopicId
 from ottla.protocol.admin import (
     ConfigEntry,

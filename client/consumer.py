@@ -6,6 +6,7 @@ from contextlib import aclosing
 from types import TracebackType
 from typing import Generic, Self
 
+from ottla.common.durations import Duration, seconds_from_zero
 from ottla.log.batch.records import RecordBatch
 from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicPartition
 from ottla.protocol.log_ends import with_plain_end
@@ -28,7 +29,6 @@ from .consume.offsets import list_offsets, offsets_for_time
 from .consume.options import ConsumerOptions, LogTruncated, PartitionState, consumer_closed
 from .consume.reader import Decode, Decoding, RecordReader, corrupt
 from .consume.single_reader import Loop, ReaderGuard
-from .durations import Duration, seconds_from_zero
 from .errors import ConfigError, OttlaError, TopicNotFound
 from .metrics import ConsumerMetrics
 from .records import ConsumerRecord, K, RecordColumns, V

@@ -1,7 +1,7 @@
 """The exceptions of the SDK, and their mapping from Kafka's error codes."""
 
+from ottla.common.errors import ConfigError, OttlaError
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.errors import ConfigError, OttlaError
 from ottla.protocol.security.refusals import refused_permission
 
 __all__ = [

@@ -13,6 +13,7 @@ from operator import itemgetter
 from types import TracebackType
 from typing import Any, Generic, Self, cast
 
+from ottla.common.durations import Duration, seconds_from_zero
 from ottla.log.model import Offset, TopicPartition
 from ottla.protocol.log_ends import with_plain_end
 from ottla.protocol.offsets import AT_TIME, EARLIEST, LATEST
@@ -24,7 +25,6 @@ from .consume.options import ConsumerOptions, NotAssigned, PartitionState, check
 from .consume.reader import Decode, Decoding
 from .consume.single_reader import Loop, ReaderGuard
 from .consume.unfinished_records import ColumnLease, Lease
-from .durations import Duration, seconds_from_zero
 from .errors import ConfigError, ConnectFailed, OttlaError
 from .group.commits import OffsetAndMetadata
 from .group.options import GroupOptions

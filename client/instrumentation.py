@@ -14,7 +14,8 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
-from .extras import missing_extra
+from ottla.common.extras import missing_extra
+
 from .produce.appender import header_list
 from .records import ConsumerRecord
 from .tracing import trace_context

@@ -16,7 +16,7 @@ from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
-from ottla.log.environment.clock import SystemClock
+from ottla.common.clock import SystemClock
 
 P = ParamSpec("P")
 T = TypeVar("T")

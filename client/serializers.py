@@ -26,8 +26,9 @@ from typing import Any, Generic, Protocol, TypeVar, cast
 
 import msgspec
 
+from ottla.common.non_finite import has_non_finite
+
 from .errors import ConfigError, OttlaError
-from .non_finite import has_non_finite
 from .typed.annotations import (
     alternatives,
     classes_named,

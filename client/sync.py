@@ -24,8 +24,8 @@ from pathlib import Path
 from types import SimpleNamespace, TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, overload
 
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.clock import Clock
+from ottla.common.randomness import RandomSource
 
 from . import client as _client
 from .blocking.consumer import Consumer, GroupConsumer

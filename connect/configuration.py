@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ottla.client import ConfigError
-from ottla.client.extras import install_command
-from ottla.client.text_files import NotText, read_text
+from ottla.common.extras import install_command
+from ottla.common.text_files import NotText, read_text
 
 from .connector import Connector, Sink, Source
 from .kafka_transforms import chosen_transforms

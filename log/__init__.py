@@ -1,3 +1,3 @@
-"""The commit log on disk: record batches, segments, recovery, and the interfaces to disk, clock and randomness."""
+"""The commit log on disk: record batches, segments, recovery, and the interface to the disk."""
 
-from . import compiled as compiled  # installs the import hook before any module of the data path is imported
+import ottla.common  # noqa: F401 - it chooses between the compiled and the interpreted form of this package

@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypedDict, TypeVar, Unpack, overload
 
 from ottla.client import Codec, ConfigError
-from ottla.client.durations import Duration
+from ottla.common.durations import Duration
 
 from .arguments import check_name, duration_ms, duration_or_zero_ms
 from .dsl.stream import StoreOf, Stream, Table, keep_table, read_global_table, read_topic

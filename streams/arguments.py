@@ -4,7 +4,7 @@ import re
 from datetime import timedelta
 
 from ottla.client import ConfigError
-from ottla.client.durations import Duration, seconds_of
+from ottla.common.durations import Duration, seconds_of
 
 _NAME = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 

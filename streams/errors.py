@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ottla.client import ConfigError, OttlaError
-from ottla.client.durations import Duration, seconds_of
+from ottla.common.durations import Duration, seconds_of
 
 from .rows import InputRecordOrigin
 

@@ -20,7 +20,7 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from ottla.client import ConfigError, RequestFailed
-from ottla.client.durations import Duration, seconds_of
+from ottla.common.durations import Duration, seconds_of
 
 from .dsl.topic_codecs import codec_of_topic, encoded_for_test, without_schema
 from .queries.in_process import QueryTime, query_time_ms

@@ -2,7 +2,7 @@
 
 from ottla.broker.resources.file_budget import Budgets, FileBudget
 from ottla.broker.resources.memory_budget import MemoryBudget
-from ottla.log.environment.clock import SystemClock
+from ottla.common.clock import SystemClock
 
 
 def budgets(memory_bytes: int = 256 << 20) -> Budgets:

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-from ottla.log import compiled
+from ottla.common import compiled
 
 from .examples import NIGHTLY
 from .forms import select_form
@@ -114,7 +114,7 @@ def pytest_collection_finish() -> None:
 @pytest.fixture(scope="session")
 def _compiled_form() -> None:
     """Skip a test unless the processes that it starts can run compiled. With OTTLA_REQUIRE_COMPILED=1 it fails."""
-    question = "from ottla.log.compiled import WHY_INTERPRETED; print(WHY_INTERPRETED or '', end='')"
+    question = "from ottla.common.compiled import WHY_INTERPRETED; print(WHY_INTERPRETED or '', end='')"
     if reason := subprocess.check_output([sys.executable, "-c", question], text=True):  # pytest itself is interpreted
         end = pytest.fail if compiled.is_set("TESTS_REQUIRE_COMPILED") else pytest.skip
         end(f"the data path is not compiled: {reason}")

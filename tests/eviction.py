@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from ottla.log.environment.system import is_resident
+from ottla.common.system import is_resident
 from ottla.log.environment.system_file import SystemFile
 
 

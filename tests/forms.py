@@ -8,7 +8,7 @@ processes too, and TESTS_COMPILED=auto uses it if it is there.
 import os
 import sys
 
-from ottla.log import compiled
+from ottla.common import compiled
 
 VARIABLE = "TESTS_COMPILED"
 

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.log import compiled
+from ottla.common import compiled
 
 from .conftest import REQUIRE_ALL
 
@@ -50,14 +50,14 @@ def python(*arguments, code=0, cwd=None, **variables) -> str:
 
 def form(site: Path, first: str = "pass", **variables) -> str:
     """Return the suffix of the file from which an installation imports SAMPLE, and the reason."""
-    program = f"{first}; import ottla.client.sample as sample, ottla.log.compiled as compiled\n"
+    program = f"{first}; import ottla.client.sample as sample, ottla.common.compiled as compiled\n"
     program += "print(sample.__file__[-2:], compiled.WHY_INTERPRETED)"
     return python("-c", program, cwd=site, PYTHONPATH=str(ROOT), **variables)
 
 
 def test_continuous_integration_tests_compiled_nodes() -> None:
     if REQUIRE_ALL:
-        assert python("-c", "from ottla.log import compiled; print(compiled.WHY_INTERPRETED)") == "None"
+        assert python("-c", "from ottla.common import compiled; print(compiled.WHY_INTERPRETED)") == "None"
 
 
 def test_the_build_and_the_tests_use_one_version_of_cython() -> None:
@@ -94,7 +94,7 @@ def function(data, default=NONE):
     ],
 )
 def test_the_resolver_replaces_only_constants_and_keeps_the_lines(tmp_path, expression, resolved) -> None:
-    for name in ("compile_data_path.py", "log/compiled.py", "log/model.py", "log/batch/batch_format.py"):
+    for name in ("compile_data_path.py", "common/compiled.py", "log/model.py", "log/batch/batch_format.py"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         shutil.copy(ROOT / name, tmp_path / name)
     build = runpy.run_path(str(tmp_path / "compile_data_path.py"))
@@ -134,7 +134,7 @@ def wheel(clone: Path) -> Path:
 @pytest.fixture
 def site(wheel: Path, tmp_path: Path) -> Path:
     with zipfile.ZipFile(wheel) as archive:
-        needed = [name for name in archive.namelist() if name.startswith(("ottla/log", "ottla/client"))]
+        needed = [name for name in archive.namelist() if name.startswith(("ottla/common", "ottla/log", "ottla/client"))]
         archive.extractall(tmp_path, needed)
     return tmp_path
 
@@ -207,7 +207,7 @@ def test_foreign_extensions_or_a_partial_manifest_give_the_interpreted_form(site
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("kept", ["os", "ottla.log.compiled"])
+@pytest.mark.parametrize("kept", ["os", "ottla.common.compiled"])
 def test_a_second_import_gives_the_interpreted_form(site: Path, kept: str) -> None:
     first = f"import sys, {kept}; before = set(sys.modules); import ottla.client.sample; "
     first += "[sys.modules.pop(name) for name in set(sys.modules) - before]; vars(ottla).pop('client')"

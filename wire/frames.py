@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable
 from typing import Protocol, TypeAlias
 
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.randomness import RandomSource
 
 
 class ExtensionBase:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final, Protocol
 from weakref import WeakKeyDictionary
 
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.randomness import RandomSource
 
 from .frames import (
     CONTROL_BYTES_MAX,

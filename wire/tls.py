@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
+from ottla.common.system import CORK, UNSENT_LIMIT
 from ottla.log.environment.file_region import FileRegion
 from ottla.log.environment.page_cache import ReadPending
-from ottla.log.environment.system import CORK, UNSENT_LIMIT
 
 log = logging.getLogger(__name__)
 

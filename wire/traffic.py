@@ -3,7 +3,7 @@
 import asyncio
 from typing import NamedTuple
 
-from ottla.log.environment.system import tcp_bytes
+from ottla.common.system import tcp_bytes
 
 
 class SocketTraffic(NamedTuple):

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 import aiohttp
 from aiohttp import hdrs, web
 
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.randomness import RandomSource
 
 from .stream import WebSocketStream
 

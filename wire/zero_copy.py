@@ -13,9 +13,9 @@ import socket
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeAlias
 
+from ottla.common.system import MORE_FOLLOWS
 from ottla.log.environment.file_region import FileRegion
 from ottla.log.environment.page_cache import ReadPending
-from ottla.log.environment.system import MORE_FOLLOWS
 
 from .tls import TlsTransport
 

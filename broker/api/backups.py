@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 
 from msgspec.structs import replace
 
-from ottla.log.environment.scheduling import in_turns
+from ottla.common.scheduling import in_turns
 from ottla.log.errors import LogError, OffsetOutOfRange
 from ottla.log.model import Offset, ProducerId, TopicId, TopicIdPartition
 from ottla.log.partition.partition_log import PartitionLog

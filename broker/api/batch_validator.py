@@ -17,14 +17,14 @@ from weakref import WeakKeyDictionary
 
 import structlog
 
+from ottla.common.clock import Clock
+from ottla.common.compiled import IS_COMPILED
+from ottla.common.scheduling import RunBlocking
 from ottla.log.batch.batch_format import CODEC_MASK, MAX_DECOMPRESSED_BYTES
 from ottla.log.batch.compression import Compression
 from ottla.log.batch.rebuilding import recompressed
 from ottla.log.batch.records import RecordBatch
 from ottla.log.batch.validation import BatchRules, InvalidRecords, needs_validation, validate_records, validated_header
-from ottla.log.compiled import IS_COMPILED
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.errors import CorruptBatch, DecompressionLimitExceeded, LogError
 from ottla.log.model import Buffer
 from ottla.protocol.error_codes import ErrorCode

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from pathlib import Path
 
-from ottla.log.environment.scheduling import RunBlocking
+from ottla.common.scheduling import RunBlocking
 from ottla.log.environment.storage import Storage
 from ottla.log.partition.checkpoint import write_atomically
 from ottla.protocol.admin import ConfigsAltered, MetadataSaved, RetireNodeRequest, SaveMetadataRequest, SetLevelRequest

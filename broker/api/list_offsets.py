@@ -7,9 +7,9 @@ import asyncio
 from collections.abc import Callable
 from typing import NamedTuple
 
+from ottla.common.scheduling import RunBlocking
 from ottla.log.batch.batch_format import Record
 from ottla.log.batch.records import RecordBatch, batches_in
-from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.errors import CorruptBatch, LogError
 from ottla.log.model import Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode

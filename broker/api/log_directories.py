@@ -6,9 +6,9 @@ from functools import partial
 from pathlib import Path
 
 from ottla.broker.errors import ApiError
+from ottla.common.scheduling import in_turns
 from ottla.log.directory.log_move import check_free_space
 from ottla.log.directory.manager import LogManager
-from ottla.log.environment.scheduling import in_turns
 from ottla.log.errors import LogError
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode

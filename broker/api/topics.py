@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from ottla.log.environment.randomness import RandomSource, new_id
+from ottla.common.randomness import RandomSource, new_id
 from ottla.log.model import TopicId
 from ottla.protocol.admin import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest, TopicChanged
 from ottla.protocol.error_codes import ErrorCode

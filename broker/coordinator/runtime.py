@@ -39,9 +39,9 @@ from typing import Any, Generic, Protocol, TypeVar
 
 import structlog
 
+from ottla.common.clock import Clock
+from ottla.common.scheduling import RunBlocking
 from ottla.log.batch.records import batches_in
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.errors import LogError
 from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode

@@ -9,8 +9,8 @@ import msgspec
 import structlog
 
 from ottla.broker.errors import ApiError
+from ottla.common.errors import OttlaError
 from ottla.log.model import BrokerId
-from ottla.protocol.errors import OttlaError
 from ottla.protocol.message import AUDIT_TOPIC
 
 from ..security.audit import Audit, AuditLine

@@ -11,8 +11,8 @@ import msgspec
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
+from ottla.common.errors import OttlaError
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.errors import OttlaError
 from ottla.protocol.frames import STREAM_PATH
 from ottla.protocol.security.refusals import refusal_text
 from ottla.protocol.security.requests import CLUSTER

@@ -9,8 +9,8 @@ import structlog
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.client.producer import Producer
+from ottla.common.backoff import Backoff
 from ottla.log.batch.batch_format import Record
-from ottla.log.environment.backoff import Backoff
 from ottla.log.model import Offset
 from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 import structlog
 from prometheus_client.core import GaugeMetricFamily, Metric
 
-from ottla.log.environment.clock import Clock
+from ottla.common.clock import Clock
 from ottla.log.model import BrokerId, Offset, TopicPartitionKey
 from ottla.protocol.offsets import EARLIEST, LATEST, ListOffsetsRequest, OffsetQuery, OffsetResult
 from ottla.raft.metadata.image import MetadataImage

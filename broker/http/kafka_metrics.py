@@ -9,8 +9,8 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import suppress
 
-from ottla.log.environment.scheduling import in_slices
-from ottla.log.environment.system import io_counters
+from ottla.common.scheduling import in_slices
+from ottla.common.system import io_counters
 from ottla.log.model import BrokerId, TopicIdPartition
 from ottla.protocol.features import NODE_REQUESTS_LEVEL
 from ottla.protocol.nodes import KafkaMetricsRequest, KafkaMetricsResponse

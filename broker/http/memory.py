@@ -13,8 +13,8 @@ from typing import TypeVar
 from aiohttp import hdrs, web
 from aiohttp.typedefs import Handler, Middleware
 
+from ottla.common.errors import OttlaError
 from ottla.log.batch.records import RecordBatch
-from ottla.protocol.errors import OttlaError
 from ottla.wire.traffic import sent_bytes
 
 from ..metrics.request_timing import waiting_as

@@ -9,8 +9,8 @@ import structlog
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
+from ottla.common.errors import OttlaError
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.errors import OttlaError
 
 log = structlog.get_logger(__name__)
 

@@ -16,9 +16,9 @@ from ottla.client.client import Client
 from ottla.client.errors import Fenced, NotAuthorized, OttlaError, TransactionAborted
 from ottla.client.expiry import expiry_reason
 from ottla.client.producer import Producer, RecordMetadata
+from ottla.common.text_files import read_text
 from ottla.protocol.json_text import describe_decode_error, documents
 from ottla.protocol.message import INTERNAL_TOPICS
-from ottla.protocol.text_files import read_text
 from ottla.raft.metadata.topic_decisions import topic_name_error
 
 from .authentication import current_caller

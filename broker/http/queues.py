@@ -14,10 +14,10 @@ from ottla.client.produce.options import with_delivery
 from ottla.client.producer import Producer
 from ottla.client.queue.job import AcquiredJob, Lock
 from ottla.client.queue.leasing import LeaseAcknowledgement, LeaseManager
-from ottla.log.environment.clock import Clock
+from ottla.common.clock import Clock
+from ottla.common.text_files import read_text
 from ottla.protocol.jobs import ACK, GIVE_BACK, REJECT, RENEW, RETRY
 from ottla.protocol.json_text import describe_decode_error, documents
-from ottla.protocol.text_files import read_text
 
 from .groups import takes_no_parameters
 from .memory import parse_body, read_body

@@ -9,6 +9,7 @@ import msgspec
 from ottla.client.consumer import ConsumerRecord
 from ottla.client.errors import RequestFailed
 from ottla.client.records import to_timestamp_ms
+from ottla.common.text_files import read_text
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.json_text import (
     JsonDocument,
@@ -19,7 +20,6 @@ from ottla.protocol.json_text import (
     on_one_line,
     partition_number,
 )
-from ottla.protocol.text_files import read_text
 
 # --- Truncation -------------------------------------------------------------------------------------------------------
 # Truncates long keys, values and headers, so that a list of large records stays small.

@@ -14,7 +14,7 @@ from ottla.client.client import Client
 from ottla.client.last_records import in_time_order
 from ottla.client.producer import Producer, report_failures_elsewhere
 from ottla.client.records import ConsumerRecord
-from ottla.log.environment.clock import Clock
+from ottla.common.clock import Clock
 from ottla.protocol.features import EVENT_ID_STATES_LEVEL
 from ottla.protocol.offsets import EARLIEST
 

@@ -14,10 +14,10 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
-from ottla.log.environment.clock import Clock
+from ottla.common.clock import Clock
+from ottla.common.errors import OttlaError
 from ottla.log.model import BrokerId, Offset
 from ottla.protocol.addresses import Address
-from ottla.protocol.errors import OttlaError
 from ottla.protocol.requests import Request, Response
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 from ottla.raft.metadata.feature_levels import level_to_use

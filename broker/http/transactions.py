@@ -8,7 +8,7 @@ from aiohttp import web
 from ottla.client.admin import Admin
 from ottla.client.administration.transactions import hanging_document, transaction_document, transaction_row
 from ottla.client.client import Client
-from ottla.log.environment.clock import Clock
+from ottla.common.clock import Clock
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 

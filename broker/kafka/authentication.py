@@ -7,8 +7,8 @@ from typing import get_args
 
 import structlog
 
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.clock import Clock
+from ottla.common.randomness import RandomSource
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import Mechanism, MetadataImage

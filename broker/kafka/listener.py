@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 
 import structlog
 
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.randomness import RandomSource
-from ottla.protocol.errors import OttlaError
+from ottla.common.clock import Clock
+from ottla.common.errors import OttlaError
+from ottla.common.randomness import RandomSource
 from ottla.raft.metadata.image import KAFKA, KAFKA_EXTERNAL, Listener
 
 from ..metrics.node_metrics import Metrics

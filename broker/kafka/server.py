@@ -37,9 +37,9 @@ from typing import TYPE_CHECKING, TypeVar
 
 import structlog
 
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.randomness import RandomSource
-from ottla.log.environment.scheduling import next_tick
+from ottla.common.clock import Clock
+from ottla.common.randomness import RandomSource
+from ottla.common.scheduling import next_tick
 from ottla.log.errors import LogError
 from ottla.protocol.nodes import PlainClient
 from ottla.protocol.primitives import TooLarge

@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
-from ottla.log.environment.scheduling import in_turns
+from ottla.common.scheduling import in_turns
 from ottla.protocol.addresses import Address
 from ottla.protocol.nodes import ConnectedClient, ListClientsResponse, ReportedMetric, ReportingClient
 from ottla.raft.metadata.image import CONSUME, PRODUCE, REQUESTS

@@ -10,9 +10,9 @@ from typing import NamedTuple, Protocol, TypeVar
 from prometheus_client import CollectorRegistry, Counter, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
-from ottla.log import compiled
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.scheduling import RunBlocking
+from ottla.common import compiled
+from ottla.common.clock import Clock
+from ottla.common.scheduling import RunBlocking
 from ottla.protocol.balance import OBSTACLES, PAUSES, REASONS, BalanceDescription
 from ottla.protocol.security.requests import token_id_of
 from ottla.raft.consensus.wal import WriteAheadLog

@@ -13,7 +13,7 @@ import msgspec
 import structlog
 from aiohttp import web
 
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.randomness import RandomSource
 from ottla.log.model import BrokerEpoch, BrokerId
 from ottla.raft.consensus.transport import BAD_FRAME
 from ottla.raft.controller.controller import Controller

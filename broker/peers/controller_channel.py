@@ -12,9 +12,9 @@ from typing import Protocol
 import msgspec
 import structlog
 
-from ottla.log.environment.backoff import Backoff
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.scheduling import until_tick_s
+from ottla.common.backoff import Backoff
+from ottla.common.clock import Clock
+from ottla.common.scheduling import until_tick_s
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId
 from ottla.protocol.features import READ_INDEX_LEVEL
 from ottla.raft.controller.controller import Controller, SubmitOutcome

@@ -8,7 +8,7 @@ from typing import Any, Generic, TypeVar
 import aiohttp
 import msgspec
 
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.randomness import RandomSource
 from ottla.log.model import BrokerId
 from ottla.raft.controller.controller import SubmitOutcome
 from ottla.raft.controller.log_elections import LogReport

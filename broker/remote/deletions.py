@@ -20,7 +20,7 @@ from typing import NamedTuple
 import structlog
 from msgspec.structs import replace
 
-from ottla.log.environment.backoff import Backoff
+from ottla.common.backoff import Backoff
 from ottla.log.errors import LogError
 from ottla.log.model import TopicId
 from ottla.log.remote.deletion_notes import (

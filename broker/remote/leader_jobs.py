@@ -27,10 +27,10 @@ from functools import partial
 import structlog
 from msgspec.structs import replace
 
+from ottla.common.randomness import RandomSource
+from ottla.common.scheduling import RunBlocking
 from ottla.log.batch.checksum import crc32c
 from ottla.log.batch.records import batches_in
-from ottla.log.environment.randomness import RandomSource
-from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.environment.storage import Storage
 from ottla.log.errors import CorruptBatch, CorruptLog, RemoteUnavailable
 from ottla.log.model import LeaderEpoch, Offset

@@ -34,9 +34,9 @@ from functools import partial
 import structlog
 from msgspec.structs import replace
 
-from ottla.log.environment.backoff import Backoff
+from ottla.common.backoff import Backoff
+from ottla.common.scheduling import in_turns
 from ottla.log.environment.page_cache import ReadPending
-from ottla.log.environment.scheduling import in_turns
 from ottla.log.errors import LogError
 from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicIdPartition
 from ottla.log.partition.leader_epochs import decode_epochs

@@ -16,7 +16,7 @@ from datetime import UTC, datetime
 import msgspec
 import structlog
 
-from ottla.log.environment.backoff import Backoff
+from ottla.common.backoff import Backoff
 from ottla.log.remote.access import StoreThreads
 from ottla.log.remote.store import StoreError, list_all
 

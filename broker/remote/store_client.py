@@ -18,9 +18,11 @@ from typing import TypeVar
 
 import structlog
 
-from ottla.log.environment.backoff import Backoff
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.randomness import RandomSource, new_id
+from ottla.common.backoff import Backoff
+from ottla.common.clock import Clock
+from ottla.common.errors import ConfigError
+from ottla.common.extras import missing_extra
+from ottla.common.randomness import RandomSource, new_id
 from ottla.log.environment.storage import Buffer, Storage
 from ottla.log.errors import RemotePartLost, RemoteUnavailable
 from ottla.log.remote.access import BadAccess, StoreThreads, is_bucket_url, read_keys
@@ -38,8 +40,6 @@ from ottla.log.remote.store import (
     StoreWithKeys,
 )
 from ottla.log.remote.watchdog import Watchdog
-from ottla.protocol.errors import ConfigError
-from ottla.protocol.extras import missing_extra
 from ottla.raft.metadata.config_tables import COPY_RATE, FETCH_RATE
 
 from ..replication.replica_manager import ReplicaManager

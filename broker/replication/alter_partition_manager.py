@@ -26,8 +26,8 @@ from collections.abc import Awaitable, Callable, Iterable
 
 import structlog
 
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.failpoints import failpoint
+from ottla.common.clock import Clock
+from ottla.common.failpoints import failpoint
 from ottla.log.model import BrokerEpoch, BrokerId, TopicIdPartition
 from ottla.raft.metadata.commands import MAX_DAMAGED, AlterPartition, ReplicasOffline
 from ottla.raft.metadata.results import PartitionAltered

@@ -21,7 +21,7 @@ from pathlib import Path
 
 import structlog
 
-from ottla.log.environment.scheduling import next_tick
+from ottla.common.scheduling import next_tick
 from ottla.log.errors import CorruptLog, DivergentLog, FirstSegmentMissing, LogError
 from ottla.log.model import BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicIdPartition, TopicPartition
 from ottla.protocol.features import REPLICA_RETURN_LEVEL

@@ -11,10 +11,10 @@ from weakref import WeakKeyDictionary, WeakSet
 
 import structlog
 
+from ottla.common.randomness import RandomSource
 from ottla.log.directory.directories import LogDirectories
 from ottla.log.directory.log_move import LogMove, MoveUnwanted
 from ottla.log.directory.manager import LogManager
-from ottla.log.environment.randomness import RandomSource
 from ottla.log.environment.storage import Storage
 from ottla.log.errors import LogError
 from ottla.log.model import Offset

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import structlog
 
+from ottla.common.scheduling import RunBlocking
 from ottla.log.directory.directories import LogDirectories
-from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.environment.storage import Storage
 from ottla.raft.controller.sessions import SIZES_MAX, DiskUsage, ReplicaSizes
 

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import structlog
 
-from ottla.log.environment.scheduling import RunBlocking
+from ottla.common.scheduling import RunBlocking
 from ottla.log.errors import LogError
 
 from ..resources.background_tasks import BackgroundTasks, OnBug

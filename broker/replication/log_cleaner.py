@@ -14,14 +14,14 @@ from typing import Protocol
 
 import structlog
 
+from ottla.common.clock import Clock
+from ottla.common.randomness import RandomSource
+from ottla.common.scheduling import RunBlocking, in_turns
 from ottla.log.cleaning.cleaner import CleanableSegment, SegmentRewriter, note_dirty
 from ottla.log.cleaning.cleaning_plan import CleaningPlan, expired_count, groups_by_size, offloaded_count, plan_cleaning
 from ottla.log.cleaning.compaction import CleanedTransactions, CleaningStats, CompactionRules, KeyMap
 from ottla.log.directory.directories import Logs
-from ottla.log.environment.clock import Clock
 from ottla.log.environment.page_cache import PageLoader
-from ottla.log.environment.randomness import RandomSource
-from ottla.log.environment.scheduling import RunBlocking, in_turns
 from ottla.log.environment.storage import Storage
 from ottla.log.errors import CorruptBatch, LogError, StorageFull
 from ottla.log.model import BrokerId, Offset, TopicPartition

@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 import structlog
 
+from ottla.common.scheduling import RunBlocking
 from ottla.log.directory.directories import Logs
-from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.model import TopicPartition
 from ottla.log.partition.partition_log import PartitionLog
 

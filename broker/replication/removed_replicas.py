@@ -5,10 +5,10 @@ from pathlib import Path
 
 import structlog
 
+from ottla.common.clock import Clock
+from ottla.common.scheduling import RunBlocking
 from ottla.log.directory.directories import Logs
 from ottla.log.directory.manager import Stray
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.scheduling import RunBlocking
 
 from .log_configs import default_setting
 from .replica_manager import ReplicaManager

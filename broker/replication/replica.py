@@ -9,13 +9,13 @@ from typing import Protocol
 
 import structlog
 
+from ottla.common.failpoints import failpoint
+from ottla.common.scheduling import RunBlocking
 from ottla.log.batch.markers import Marker
 from ottla.log.batch.rebuilding import in_epoch
 from ottla.log.batch.records import RecordBatch
-from ottla.log.environment.failpoints import failpoint
 from ottla.log.environment.file_region import Content
 from ottla.log.environment.page_cache import PageLoader
-from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.errors import CorruptLog, LogError
 from ottla.log.model import BrokerId, Buffer, LeaderEpoch, Offset, TopicId, TopicPartition
 from ottla.log.partition.leader_epochs import EpochStart

@@ -27,8 +27,8 @@ from typing import NamedTuple
 import structlog
 from msgspec.structs import replace
 
+from ottla.common.randomness import RandomSource, new_id
 from ottla.log.cleaning.digests import range_width
-from ottla.log.environment.randomness import RandomSource, new_id
 from ottla.log.errors import LogError
 from ottla.log.model import BrokerId, Offset, ProducerId
 from ottla.protocol.error_codes import ErrorCode

@@ -29,8 +29,8 @@ from functools import partial
 
 import structlog
 
-from ottla.log.environment.backoff import Backoff
-from ottla.log.environment.clock import Clock
+from ottla.common.backoff import Backoff
+from ottla.common.clock import Clock
 from ottla.log.environment.page_cache import ReadPending
 from ottla.log.errors import CorruptBatch, LogError, StorageFailed, UnexpectedOffset
 from ottla.log.model import BrokerId, Buffer, LeaderEpoch, Offset, TopicIdPartition

@@ -33,11 +33,11 @@ from typing import NamedTuple, Protocol, TypeVar
 
 import structlog
 
+from ottla.common.clock import Clock
+from ottla.common.scheduling import RunBlocking, in_turns
 from ottla.log.config import LogConfig
 from ottla.log.directory.directories import Logs
-from ottla.log.environment.clock import Clock
 from ottla.log.environment.page_cache import PageLoader
-from ottla.log.environment.scheduling import RunBlocking, in_turns
 from ottla.log.errors import LogError, StorageFailed, StorageFull
 from ottla.log.model import (
     BrokerEpoch,

@@ -26,7 +26,7 @@ Invariants:
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from ottla.log.environment.failpoints import failpoint
+from ottla.common.failpoints import failpoint
 from ottla.log.model import BrokerEpoch, BrokerId, Buffer, LeaderEpoch, Offset, OffsetAndEpoch, PartitionEpoch, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResult

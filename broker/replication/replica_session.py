@@ -19,7 +19,7 @@ from collections.abc import Callable
 
 import structlog
 
-from ottla.log.environment.clock import Clock
+from ottla.common.clock import Clock
 from ottla.log.environment.file_region import Content
 from ottla.log.environment.page_cache import ReadPending
 from ottla.log.errors import LogError

@@ -14,10 +14,10 @@ from zlib import crc32
 
 import structlog
 
+from ottla.common.clock import Clock
+from ottla.common.scheduling import RunBlocking, in_turns
 from ottla.log.cleaning.cleaner import CleanableSegment
 from ottla.log.cleaning.scrub import check_read, scrub
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.scheduling import RunBlocking, in_turns
 from ottla.log.environment.storage import Storage
 from ottla.log.errors import CorruptBatch, CorruptLog, DivergentLog, FirstSegmentMissing, LogError
 from ottla.log.model import Offset, TopicPartition

@@ -8,7 +8,7 @@ a throttle. One response may exceed the limit; then nothing is sent until the av
 from collections.abc import Callable, Container, Mapping
 from functools import lru_cache
 
-from ottla.log.environment.clock import Clock
+from ottla.common.clock import Clock
 from ottla.log.model import BrokerId
 from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage
 

@@ -6,11 +6,11 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar
 
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.randomness import RandomSource
-from ottla.log.environment.scheduling import RunBlocking
+from ottla.common.clock import Clock
+from ottla.common.randomness import RandomSource
+from ottla.common.scheduling import RunBlocking
+from ottla.common.system import lower_priority, schedule_as_batch
 from ottla.log.environment.storage import Storage
-from ottla.log.environment.system import lower_priority, schedule_as_batch
 from ottla.raft.peers.session import PeerSession, PeerTls
 
 from ..tls.certificates import Certificates

@@ -24,7 +24,7 @@ from pathlib import Path
 import structlog
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
-from ottla.log.environment.clock import Clock
+from ottla.common.clock import Clock
 from ottla.log.environment.storage import SystemStorage
 from ottla.log.errors import StorageFull
 from ottla.protocol.message import INTERNAL_TOPICS

@@ -10,8 +10,8 @@ import gc
 from collections.abc import Callable, Mapping
 from itertools import count
 
-from ottla.log.environment.scheduling import next_tick
-from ottla.log.environment.system import keep_free_memory, memory_trimmer, resident_bytes
+from ottla.common.scheduling import next_tick
+from ottla.common.system import keep_free_memory, memory_trimmer, resident_bytes
 
 from .memory_budget import MemoryBudget
 

@@ -6,10 +6,10 @@ from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import Any, Protocol
 
-from ottla.log.environment.clock import SystemClock
+from ottla.common.clock import SystemClock
+from ottla.common.errors import OttlaError
 from ottla.log.environment.storage import Storage
 from ottla.log.partition.checkpoint import write_atomically
-from ottla.protocol.errors import OttlaError
 from ottla.protocol.security.refusals import refused_permission
 from ottla.raft.metadata.image import NO_SECURITY, Mode, Operation, ResourceType, Security
 from ottla.raft.metadata.security.decisions import CLUSTER

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import NamedTuple
 
-from ottla.log.environment.clock import Clock
+from ottla.common.clock import Clock
 from ottla.protocol.security.refusals import resource_text
 from ottla.raft.metadata.image import AclEntry, Mode
 

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from contextlib import nullcontext
 from typing import NamedTuple
 
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.clock import Clock
+from ottla.common.randomness import RandomSource
 from ottla.protocol.security.scram import SECRET_OWNER
 from ottla.raft.metadata.image import Security
 

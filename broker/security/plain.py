@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import NamedTuple, TypeVar
 
-from ottla.log.environment.backoff import exponential_s
+from ottla.common.backoff import exponential_s
 from ottla.raft.metadata.image import Credential
 
 from .accounts import HASHES, Accounts, Authentication, LoginFailed, check_authzid

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from ottla.log.environment.randomness import RandomSource
-from ottla.log.environment.scheduling import RunBlocking
+from ottla.common.randomness import RandomSource
+from ottla.common.scheduling import RunBlocking
 from ottla.log.errors import LogError
 from ottla.log.model import BrokerId, Offset, ProducerId
 from ottla.protocol.admin import CreateTopicRequest

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from ottla.log.environment.clock import Clock
+from ottla.common.clock import Clock
 from ottla.protocol.nodes import PlainClient, TlsDescription
 from ottla.raft.membership.identity import DirectoryIdentity
 from ottla.raft.metadata.image import Security

@@ -6,9 +6,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from ottla.common.clock import Clock
+from ottla.common.scheduling import in_turns
 from ottla.log.directory.manager import QUARANTINE_SUFFIX
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.scheduling import in_turns
 from ottla.log.environment.storage import Storage
 from ottla.log.model import BrokerId
 from ottla.protocol.balance import BalanceDescription, ReplacedNode

@@ -19,7 +19,7 @@ works. That is why it ignores other nodes that are down, repairs that copy onto 
 import math
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
-from ottla.log.environment.clock import Clock
+from ottla.common.clock import Clock
 from ottla.log.model import BrokerId, TopicIdPartition
 from ottla.protocol.features import AUTO_BALANCE_LEVEL, VOTER_CHANGES_LEVEL
 from ottla.protocol.nodes import Unsettled

@@ -8,9 +8,9 @@ from pathlib import Path
 import msgspec
 import structlog
 
+from ottla.common.failpoints import failpoint
+from ottla.common.scheduling import RunBlocking, next_tick
 from ottla.log.directory.manager import release_ballast
-from ottla.log.environment.failpoints import failpoint
-from ottla.log.environment.scheduling import RunBlocking, next_tick
 from ottla.log.environment.storage import Storage
 from ottla.log.errors import LogError, StorageFailed
 from ottla.log.model import BrokerEpoch, DirectoryId, TopicIdPartition

@@ -16,8 +16,8 @@ import aiohttp
 import msgspec
 import structlog
 
+from ottla.common.scheduling import RunBlocking
 from ottla.log.directory.directories import KNOWN_FILE, META_FILE
-from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.partition.checkpoint import write_atomically
 from ottla.raft.membership.bootstrap import BootstrapHandler, OriginalCluster
 from ottla.raft.membership.identity import LockedDirectory, forget_cluster

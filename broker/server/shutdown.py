@@ -7,9 +7,9 @@ from typing import Any
 
 import structlog
 
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.failpoints import failpoint
-from ottla.log.environment.scheduling import RunBlocking
+from ottla.common.clock import Clock
+from ottla.common.failpoints import failpoint
+from ottla.common.scheduling import RunBlocking
 from ottla.log.errors import LogError
 from ottla.log.model import BrokerEpoch
 from ottla.protocol.features import CLOSED_LOGS_LEVEL

@@ -9,13 +9,13 @@ from pathlib import Path
 import msgspec
 import structlog
 
+from ottla.common.errors import ConfigError, OttlaError
+from ottla.common.randomness import RandomSource
 from ottla.log.directory.manager import release_ballast
-from ottla.log.environment.randomness import RandomSource
 from ottla.log.environment.storage import Storage
 from ottla.log.model import BrokerEpoch
 from ottla.log.partition.checkpoint import write_atomically
 from ottla.log.partition.data_directory import NO_SPACE
-from ottla.protocol.errors import ConfigError, OttlaError
 from ottla.raft.consensus.recovery import DAMAGED, find_damage, set_aside
 from ottla.raft.consensus.wal_format import WAL_ADVICE
 from ottla.raft.membership.bootstrap import BootstrapHandler, BootstrapResult

@@ -8,7 +8,7 @@ import aiohttp
 import structlog
 from msgspec.structs import replace
 
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.randomness import RandomSource
 from ottla.protocol.addresses import Address
 from ottla.protocol.features import UNSAFE_RECOVERY_LEVEL
 from ottla.raft.consensus.snapshot import SnapshotDamaged

@@ -32,7 +32,7 @@ from collections.abc import Callable, Iterator, Sequence
 from heapq import heappop, heappush
 from math import inf
 
-from ottla.log.environment.backoff import exponential_s
+from ottla.common.backoff import exponential_s
 from ottla.log.model import Offset
 
 from ..peers.coordinator_messages import StateBatch, StateResult, StoredState, merged

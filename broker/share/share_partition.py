@@ -31,10 +31,10 @@ from typing import NamedTuple, Protocol
 
 import structlog
 
-from ottla.log.environment.backoff import Backoff
-from ottla.log.environment.clock import Clock
+from ottla.common.backoff import Backoff
+from ottla.common.clock import Clock
+from ottla.common.randomness import RandomSource
 from ottla.log.environment.page_cache import ReadPending
-from ottla.log.environment.randomness import RandomSource
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 

@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.clock import Clock
+from ottla.common.randomness import RandomSource
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import JOBS_MAX

@@ -12,8 +12,8 @@ from typing import Protocol
 
 import structlog
 
-from ottla.log.environment.scheduling import RunBlocking
-from ottla.log.environment.system import interface_addresses
+from ottla.common.scheduling import RunBlocking
+from ottla.common.system import interface_addresses
 from ottla.raft.peers.identity import accepted
 from ottla.wire.tls import ServerContext
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from ottla.protocol.errors import ConfigError
+from ottla.common.errors import ConfigError
 
 OFF, OPTIONAL, REQUIRED = "off", "optional", "required"
 PATTERN_MAX = 1_000

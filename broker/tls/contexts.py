@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from ottla.protocol.errors import ConfigError
+from ottla.common.errors import ConfigError
 from ottla.wire.tls import ServerContext
 
 from .client_names import NO_CLIENT_AUTH, OFF, REQUIRED, ClientCertificates

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from ottla.log.environment.system import sync_file
+from ottla.common.system import sync_file
 
 CA_FILE, NODE_FILE = "ca.pem", "node.pem"
 TIMEOUT_S = 60.0

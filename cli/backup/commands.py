@@ -115,7 +115,7 @@ def _checked(pattern: str | None) -> str | None:
 
 def _plain(configs: dict[str, str]) -> dict[str, str]:
     """Return settings with Kafka's plain numbers. Raises UsageProblem."""
-    from ottla.protocol.units import plain_setting
+    from ottla.common.units import plain_setting
 
     try:
         return {name: plain_setting(name, value) for name, value in configs.items()}

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from ottla.client.errors import OttlaError
-from ottla.log.environment.clock import SystemClock
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.clock import SystemClock
+from ottla.common.randomness import SystemRandomSource
 from ottla.log.environment.storage import Buffer, SystemStorage
 from ottla.log.remote.access import StoreThreads
 from ottla.log.remote.directory_store import DirectoryStore

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Protocol
 
 from ottla.client.errors import OttlaError
+from ottla.common.system import sync_file
 from ottla.log.environment.storage import Buffer
-from ottla.log.environment.system import sync_file
 
 from ..problems import NotFound
 from .contents import BACKUPS, DAMAGED, DATA, SUFFIX, Backup, BackupDamaged, StoredFile, decode_backup, name_in

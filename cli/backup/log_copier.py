@@ -8,8 +8,8 @@ from math import inf
 from msgspec.structs import replace
 
 from ottla.client.errors import OttlaError
+from ottla.common.clock import Clock
 from ottla.log.batch.records import RecordBatch, batches_in
-from ottla.log.environment.clock import Clock
 from ottla.log.environment.storage import Buffer
 from ottla.log.errors import CorruptBatch
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, ProducerId, TopicIdPartition

@@ -7,8 +7,8 @@ from typing import TypeVar
 from ottla.client.client import Client
 from ottla.client.cluster.connection import ConnectionLost
 from ottla.client.errors import OttlaError, RequestFailed, error_for
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.randomness import new_id
+from ottla.common.clock import Clock
+from ottla.common.randomness import new_id
 from ottla.log.model import BrokerId, Offset, TopicIdPartition
 from ottla.protocol.backups import (
     BackupRequest,

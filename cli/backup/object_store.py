@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from ottla.client.errors import ConfigError, OttlaError
-from ottla.client.extras import install_command
+from ottla.common.extras import install_command
 from ottla.log.environment.storage import Buffer
 from ottla.log.remote.access import BadAccess, StoreThreads, read_keys
 from ottla.log.remote.store import AccessDenied, ObjectMissing, StoreError, list_all

@@ -8,7 +8,7 @@ import msgspec
 from ottla.broker.security.authorizer import ANY, EVERYBODY, ROLE
 from ottla.client.client import Client
 from ottla.client.errors import error_for
-from ottla.log.environment.randomness import new_id
+from ottla.common.randomness import new_id
 from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.security import requests

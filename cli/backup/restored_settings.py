@@ -11,7 +11,7 @@ from ottla.client.administration.configs import CHANGE_TIMEOUT_S, refusal
 from ottla.client.administration.queues import PAUSED
 from ottla.client.client import Client
 from ottla.client.errors import NotAuthorized, OttlaError
-from ottla.log.environment.randomness import new_id
+from ottla.common.randomness import new_id
 from ottla.protocol.admin import AlterConfigsRequest, ConfigOp, ConfigsAltered
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.requests import Request, Response

@@ -21,8 +21,8 @@ from ottla.client.cluster.login import Credentials, Login
 from ottla.client.cluster.metadata import Cluster
 from ottla.client.cluster.tls import scheme_of
 from ottla.client.errors import OttlaError
-from ottla.log.environment.clock import SystemClock
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.clock import SystemClock
+from ottla.common.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
 from ottla.log.remote.deletion_notes import NOTES, marker_of, set_diverged
 from ottla.log.remote.part import topic_folder

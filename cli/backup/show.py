@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from ottla.client.errors import OttlaError
-from ottla.log.environment.clock import SystemClock
+from ottla.common.clock import SystemClock
 from ottla.protocol.message import INTERNAL_TOPICS
 
 from ..incomplete import incomplete, some_of

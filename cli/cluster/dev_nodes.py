@@ -16,7 +16,7 @@ from types import FrameType
 import msgspec
 
 from ottla.client.errors import OttlaError
-from ottla.log.environment.randomness import RandomSource, SystemRandomSource, new_id
+from ottla.common.randomness import RandomSource, SystemRandomSource, new_id
 
 from .dev_state import DevNode, DevState, identify, is_alive, read_state, send_signal, write_state
 from .http_probe import describe, is_ready

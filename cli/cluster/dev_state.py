@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 
 from ottla.client.errors import OttlaError
-from ottla.log.environment.system import PROC, process_start
+from ottla.common.system import PROC, process_start
 
 from ..output import counted
 from ..problems import NotFound

@@ -11,7 +11,7 @@ from shlex import quote
 from typing import TYPE_CHECKING, NamedTuple
 
 from ottla.client.errors import NotAuthorized, OttlaError
-from ottla.log.compiled import remedy_for
+from ottla.common.compiled import remedy_for
 from ottla.protocol.features import RETIRE_NODE_LEVEL
 from ottla.protocol.message import INTERNAL_TOPICS, SHARE
 from ottla.protocol.remote_storage import remote_problems

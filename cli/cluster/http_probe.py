@@ -93,7 +93,7 @@ def _login(host: str, port: int) -> dict[str, str] | None:
     from ottla.client.cluster.login import Login, LoginTimeout
     from ottla.client.cluster.tls import scheme_of
     from ottla.client.errors import AuthenticationFailed
-    from ottla.log.environment.randomness import SystemRandomSource
+    from ottla.common.randomness import SystemRandomSource
     from ottla.protocol.addresses import Address
 
     address = Address(host, port)

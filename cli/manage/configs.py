@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ottla.protocol.units import plain_setting
+from ottla.common.units import plain_setting
 
 from ..cluster.start import CONFIG_FILE, read_config
 from ..output import Output, show_rows, talk

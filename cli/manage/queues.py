@@ -8,11 +8,11 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ottla.client.errors import OttlaError
+from ottla.common.units import DURATION, amount
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER, DeadJob
 from ottla.protocol.message import SHARE
-from ottla.protocol.units import DURATION, amount
 
 from ..cluster.status import CLEAR, REDRAW_S
 from ..incomplete import check_complete, check_partitions, incomplete, leaderless_partitions

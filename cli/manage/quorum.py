@@ -197,7 +197,7 @@ async def _probe_survivors(servers: str, secret: bytes | None) -> Survivors:
 
 
 async def _probe_node(session: "aiohttp.ClientSession", address: str, secret: bytes | None) -> "Survivor | str":
-    from ottla.log.environment.randomness import SystemRandomSource
+    from ottla.common.randomness import SystemRandomSource
     from ottla.raft.membership.bootstrap import url_of
     from ottla.raft.membership.unsafe_recovery import SurvivorUnreachable, query_survivor
 
@@ -211,7 +211,7 @@ async def _begin(address: str, node: "Survivor", secret: bytes | None) -> None:
     """Begin the new quorum, and wait until the node leads it."""
     import aiohttp
 
-    from ottla.log.environment.randomness import SystemRandomSource
+    from ottla.common.randomness import SystemRandomSource
     from ottla.raft.membership.bootstrap import url_of
     from ottla.raft.membership.unsafe_recovery import (
         BeginRecovery,

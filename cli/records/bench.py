@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from ottla.client.client import Client
     from ottla.client.consumer import Consumer, ConsumerRecord
     from ottla.client.producer import Producer, RecordFuture
-    from ottla.log.environment.clock import Clock
+    from ottla.common.clock import Clock
 
 
 SAMPLES_MAX = 100_000

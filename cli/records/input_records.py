@@ -11,7 +11,8 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from ottla.client.records import to_timestamp_ms
-from ottla.log.environment.system import path_of
+from ottla.common.system import path_of
+from ottla.common.text_files import MAGIC_BYTES, MarkedText, NotText, binary_format, binary_refusal
 from ottla.protocol.json_text import (
     compact,
     decode_base64,
@@ -20,7 +21,6 @@ from ottla.protocol.json_text import (
     on_one_line,
     partition_number,
 )
-from ottla.protocol.text_files import MAGIC_BYTES, MarkedText, NotText, binary_format, binary_refusal
 
 from ..problems import NotFound
 from .record_text import BadInputRecord, Headers, TextRecord

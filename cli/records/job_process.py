@@ -25,7 +25,7 @@ from typing import Any, BinaryIO
 from ottla.client.errors import OttlaError
 from ottla.client.handlers import completed, describe, end_if_forked, needs_await, with_hook
 from ottla.client.queue.job import JobFields, Reject, Retry
-from ottla.log.environment.system import signal_at_parent_exit, watch_parent
+from ottla.common.system import signal_at_parent_exit, watch_parent
 
 TARGET = re.compile(r"[^:\s][^:]*:[^\W\d][\w.]*")
 """``module:function`` or ``file.py:function``."""

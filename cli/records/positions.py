@@ -42,7 +42,7 @@ def parse_position(text: str, flag: str) -> str | int | TimestampPosition:
     Kafka's names for the ends work, too: see ``with_plain_end``.
     """
     from ottla.client.administration.times import parse_time
-    from ottla.log.environment.clock import SystemClock
+    from ottla.common.clock import SystemClock
 
     end = with_plain_end(text)
     if end in (EARLIEST, LATEST):

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from ottla.client.producer import Producer, RecordFuture
     from ottla.client.schemas.from_json import JsonWriter
     from ottla.client.transaction import Transaction
-    from ottla.log.environment.clock import Clock
+    from ottla.common.clock import Clock
 
 
 # --- Sending ----------------------------------------------------------------------------------------------------------

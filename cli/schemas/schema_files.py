@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from ottla.client.errors import ConfigError
-from ottla.protocol.text_files import read_text
+from ottla.common.text_files import read_text
 from ottla.schemas.compatibility import CompatibilityResult
 from ottla.schemas.formats import KINDS
 from ottla.schemas.jobs import Compare, Normalize, RegisteredSchema

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ottla.protocol.units import SIZE, amount
+from ottla.common.units import SIZE, amount
 
 from ..output import Output, show_rows, talk
 from ..problems import NotFound, UsageProblem

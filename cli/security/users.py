@@ -7,7 +7,7 @@ from shlex import quote
 from typing import TYPE_CHECKING, Any
 
 from ottla.client.errors import NotAuthorized, OttlaError
-from ottla.client.text_files import NotText, read_text
+from ottla.common.text_files import NotText, read_text
 
 from ..options import confirm
 from ..output import Output, counted, show_document, show_rows, talk
@@ -96,7 +96,7 @@ def new_password(name: str, file: Path | None, generate: bool) -> str:
     if file is not None and generate:
         raise UsageProblem("--password-file and --generate exclude each other")
     if generate:
-        from ottla.log.environment.randomness import SystemRandomSource, new_id
+        from ottla.common.randomness import SystemRandomSource, new_id
 
         return new_id(SystemRandomSource())
     return _prompt_password(name) if file is None else read_password(file)

@@ -9,9 +9,8 @@ from typing import Any
 from ottla.client.errors import ConfigError, OttlaError
 from ottla.client.tables.given_types import given_types
 from ottla.client.tables.scan import parse_bound
-from ottla.client.text_files import NotText, read_text
-from ottla.log.environment.clock import SystemClock
-from ottla.protocol.text_files import one_line_end
+from ottla.common.clock import SystemClock
+from ottla.common.text_files import NotText, one_line_end, read_text
 
 from ..problems import NotFound, UsageProblem
 

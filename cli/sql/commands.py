@@ -71,7 +71,7 @@ def sql_command(
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     """`ottla sql`: run a query, in which topics are tables."""
-    from ottla.client.extras import missing_extra
+    from ottla.common.extras import missing_extra
 
     for package in ("pyarrow", "duckdb"):
         if find_spec(package) is None:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from ottla.client.cluster.worker_port import TlsOptions
 from ottla.client.errors import OttlaError
-from ottla.log.environment.system import signal_at_parent_exit, watch_parent
+from ottla.common.system import signal_at_parent_exit, watch_parent
 from ottla.streams import App
 from ottla.streams.app import is_loading
 from ottla.streams.runtime.http_server import parse_address

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ottla.log.environment.randomness import new_id
+from ottla.common.randomness import new_id
 from ottla.log.model import BrokerId
 from ottla.protocol.admin import (
     AlterConfigsRequest,

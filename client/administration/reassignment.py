@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal, TypeVar
 
-from ottla.log.environment.randomness import new_id
+from ottla.common.randomness import new_id
 from ottla.log.model import BrokerId, Offset, TopicId
 from ottla.protocol.admin import (
     MAX_PARTITION_ENTRIES,

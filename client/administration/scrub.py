@@ -4,7 +4,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Callable
 
-from ottla.log.environment.randomness import new_id
+from ottla.common.randomness import new_id
 from ottla.log.model import BrokerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import REPLICA_COMPARISON_LEVEL

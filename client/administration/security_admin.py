@@ -8,7 +8,7 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
-from ottla.log.environment.randomness import new_id
+from ottla.common.randomness import new_id
 from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.requests import Request, Response

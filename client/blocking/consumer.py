@@ -9,13 +9,13 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Self
 
-from ottla.log.environment.clock import Clock
+from ottla.common.clock import Clock
+from ottla.common.durations import Duration, seconds_from_zero
 from ottla.log.model import TopicPartition
 
 from .. import consumer as _consumer, group_consumer as _group_consumer
 from ..consume.reader import Decode
 from ..consume.unfinished_records import Lease
-from ..durations import Duration, seconds_from_zero
 from ..errors import ConfigError, OttlaError
 from ..group_consumer import STOP_CHECK_S
 from ..handlers import Around, is_async, needs_await, with_hook

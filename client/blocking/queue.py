@@ -6,7 +6,8 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Self
 
-from ..durations import Duration
+from ottla.common.durations import Duration
+
 from ..handlers import Around, with_hook
 from ..queue import job as _job, queue as _queue
 from ..queue.runner import GRACE_S, grace_of

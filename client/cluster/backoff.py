@@ -1,7 +1,7 @@
 """The SDK's exponential backoff between retries."""
 
-from ottla.log.environment.backoff import Backoff as Backoff, exponential_s
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.backoff import Backoff as Backoff, exponential_s
+from ottla.common.randomness import RandomSource
 
 FIRST_S = 0.02
 LONGEST_S = 1.0

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ottla.common.errors import ConfigError
 from ottla.protocol.addresses import Address
-from ottla.protocol.errors import ConfigError
 
 from .login import Credentials, TokenFunction, credentials_of, saved_login
 from .tls import tls_context

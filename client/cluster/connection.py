@@ -13,8 +13,8 @@ from typing import Any, Literal, NamedTuple
 
 import aiohttp
 
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.clock import Clock
+from ottla.common.randomness import RandomSource
 from ottla.log.model import new_tuple
 from ottla.protocol.addresses import Address
 from ottla.protocol.frames import (

@@ -17,11 +17,11 @@ from typing import Any, NamedTuple
 import aiohttp
 import msgspec
 
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.randomness import RandomSource
+from ottla.common.text_files import NotText, read_text
 from ottla.protocol.addresses import Address
 
 from ..errors import AuthenticationFailed, ConfigError, OttlaError
-from ..text_files import NotText, read_text
 from .tls import tls_problem
 
 LOGIN_PATH = "/v1/login"

@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ottla.log.environment.clock import Clock, SystemClock
-from ottla.log.environment.randomness import RandomSource, SystemRandomSource
+from ottla.common.clock import Clock, SystemClock
+from ottla.common.randomness import RandomSource, SystemRandomSource
 from ottla.log.model import BrokerId, LeaderEpoch, TopicId, TopicIdPartition
 from ottla.protocol.addresses import Address
 from ottla.protocol.error_codes import ErrorCode

@@ -19,7 +19,7 @@ import aiohttp
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from ottla.log.environment.system import secret_file
+from ottla.common.system import secret_file
 from ottla.wire.port import Port
 from ottla.wire.tls import require_uris
 

@@ -8,9 +8,9 @@ from itertools import islice
 from operator import length_hint
 from typing import Any, Literal, NamedTuple
 
+from ottla.common.clock import Clock
 from ottla.log.batch.record_decoder import DecodedColumns
 from ottla.log.batch.records import RecordBatch
-from ottla.log.environment.clock import Clock
 from ottla.log.errors import CorruptBatch
 from ottla.log.model import Offset
 

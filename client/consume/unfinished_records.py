@@ -5,7 +5,7 @@ import contextlib
 from collections.abc import Collection
 from typing import Any
 
-from ottla.log.environment.clock import Clock
+from ottla.common.clock import Clock
 from ottla.log.model import TopicPartition
 
 from ..records import ConsumerRecord, RecordColumns

@@ -5,7 +5,7 @@ import contextlib
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from ottla.log.environment.randomness import new_id
+from ottla.common.randomness import new_id
 from ottla.log.model import TopicId, TopicIdPartition, TopicPartition
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatResponse
 

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from datetime import datetime, timedelta
 from typing import Any, Generic
 
-from ottla.log.environment.clock import SystemClock
+from ottla.common.clock import SystemClock
 from ottla.protocol.error_codes import ErrorCode
 
 from ..errors import ConfigError, RecordTooLarge, RequestFailed

@@ -14,10 +14,10 @@ from collections.abc import Callable, Mapping, Sequence
 from operator import index as as_integer
 from typing import Any
 
+from ottla.common.clock import Clock, SystemClock
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.batch_format import HEADER_SIZE, Header
 from ottla.log.batch.compression import Compression
-from ottla.log.environment.clock import Clock, SystemClock
 from ottla.log.model import ProducerIdAndEpoch, TopicIdPartition, new_tuple
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import TopicMetadata

@@ -10,7 +10,7 @@ import weakref
 from collections.abc import Sequence
 from typing import Any
 
-from ottla.log.environment.clock import Clock
+from ottla.common.clock import Clock
 
 from ..errors import DeliveryFailed
 from ..handlers import describe

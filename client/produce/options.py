@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, Literal
 
+from ottla.common.clock import Clock
 from ottla.log.batch.compression import Compression
-from ottla.log.environment.clock import Clock
 from ottla.protocol.jobs import DELIVER_AT
 from ottla.protocol.produce import ACKS_ALL, ACKS_LEADER, ACKS_NONE
 

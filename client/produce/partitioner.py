@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Protocol
 
-from ottla.log.compiled import IS_COMPILED
+from ottla.common.compiled import IS_COMPILED
 
 from .appender import MASK, MULTIPLIER, SEED, key_hash, key_partition
 

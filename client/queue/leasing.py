@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from ottla.log.environment.randomness import new_id
+from ottla.common.randomness import new_id
 from ottla.log.model import TopicId
 from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
 

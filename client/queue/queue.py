@@ -11,13 +11,13 @@ from math import inf
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
+from ottla.common.durations import Duration
 from ottla.protocol.jobs import ACK, GIVE_BACK, REJECT, RENEW, RETRY, OpenQueueRequest, OpenQueueResponse
 
 from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.metadata import Cluster
 from ..consume.arguments import GroupStart, start_of
 from ..consume.reader import Decoding, decoded
-from ..durations import Duration
 from ..errors import LockLost, OttlaError, TopicNotFound, error_for
 from ..handlers import Around, describe, with_hook
 from ..holders import Holder, current_holder

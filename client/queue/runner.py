@@ -17,7 +17,8 @@ from math import inf
 from time import monotonic
 from typing import Any, NamedTuple
 
-from ..durations import Duration, seconds_from_zero, seconds_of
+from ottla.common.durations import Duration, seconds_from_zero, seconds_of
+
 from ..errors import ConfigError, LockLost, OttlaError
 from ..handlers import TURN_S, HandlerThreads, Outcome, completed, describe, end_if_forked, is_async, needs_await
 from .job import Job, JobInThread

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
 
-from ottla.log.environment.randomness import new_id
+from ottla.common.randomness import new_id
 from ottla.log.model import BrokerId
 from ottla.protocol.jobs import GIVE_BACK, RENEW, SettleJobsRequest, StopWaitingRequest
 

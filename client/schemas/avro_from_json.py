@@ -13,7 +13,7 @@ from uuid import UUID
 import fastavro
 import msgspec
 
-from ..non_finite import NON_FINITE
+from ottla.common.non_finite import NON_FINITE
 
 # --- scalars ----------------------------------------------------------------------------------------------------------
 # Converts single JSON values to those that fastavro writes.

@@ -4,11 +4,11 @@ from collections.abc import Callable
 
 import msgspec
 
+from ottla.common.non_finite import encode_json
 from ottla.protocol.schemas import prefix_of
 
 from ..administration.schemas import SchemaNotFound
 from ..cluster.metadata import Cluster
-from ..non_finite import encode_json
 from ..serializers import UnencodableRecord
 from .codec import KnownSchema, SchemaCache
 

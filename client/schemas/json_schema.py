@@ -7,8 +7,9 @@ from typing import Any
 
 import msgspec
 
+from ottla.common.non_finite import has_non_finite
+
 from ..errors import ConfigError
-from ..non_finite import has_non_finite
 from ..serializers import codec_for, reporting_non_finite
 from ..typed.annotations import alternatives, is_pydantic, is_pydantic_dataclass, unaliased, union_classes
 from ..typed.models import is_for_msgspec

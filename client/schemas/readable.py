@@ -6,11 +6,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from ottla.common.non_finite import encode_json
 from ottla.protocol.schemas import MAGIC, PREFIX_SIZE, id_in
 
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError
-from ..non_finite import encode_json
 from ..serializers import ClusterCodec, Codec, FunctionCodec, NeedsCluster
 from .codec import KnownSchema, SchemaCache
 

@@ -23,7 +23,7 @@ The modules of this package import pyarrow, which nodes must not load. So import
 
 from importlib.util import find_spec
 
-from ..extras import missing_extra
+from ottla.common.extras import missing_extra
 
 
 def require_arrow() -> None:

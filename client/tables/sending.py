@@ -19,8 +19,8 @@ from typing import Any, NamedTuple, Protocol
 import msgspec
 import pyarrow as pa
 
+from ottla.common.errors import end_sentence
 from ottla.log.batch.batch_format import Header
-from ottla.protocol.errors import end_sentence
 
 from ..cluster.metadata import Cluster
 from ..errors import ConfigError, RecordTooLarge

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from ottla.client.system import sync_file
+from ottla.common.system import sync_file
 
 from ..connector import Sink, Source
 from ..model import Batch, Record

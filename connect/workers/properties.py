@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from ottla.client import ConfigError
-from ottla.client.sizes import bytes_of
+from ottla.common.sizes import bytes_of
 
 from ..configuration import Configured, check_connector
 from ..secrets import REFERENCE, check_reference

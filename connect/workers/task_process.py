@@ -15,8 +15,8 @@ from typing import NoReturn
 import msgspec
 
 from ottla.client import ConfigError
-from ottla.client.sizes import bytes_of
-from ottla.client.system import exit_descriptor, private_bytes
+from ottla.common.sizes import bytes_of
+from ottla.common.system import exit_descriptor, private_bytes
 
 from ..model import DestinationError
 from ..tasks.supervisor import ConnectorStatus, Supervisor, has_recovered

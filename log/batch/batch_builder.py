@@ -7,7 +7,8 @@ import struct
 from collections.abc import Sequence
 from itertools import repeat
 
-from ..compiled import IS_COMPILED
+from ottla.common.compiled import IS_COMPILED
+
 from ..model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from .batch_format import CONTROL_BIT, CRC_START, MAGIC, PREFIX_SIZE, TRANSACTIONAL_BIT, Header
 from .checksum import crc32c

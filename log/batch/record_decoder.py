@@ -4,7 +4,8 @@ batch_format.py describes the layout. Lengths, counts and offset deltas are boun
 Timestamps stay Python numbers: a topic with LogAppendTime stores whatever the producer has sent.
 """
 
-from ..compiled import IS_COMPILED
+from ottla.common.compiled import IS_COMPILED
+
 from ..errors import CorruptBatch
 from .batch_format import Header
 from .columns import NO_HEADERS, RUN_MIN, BatchHeader, DecodedColumns as DecodedColumns, decode_run

@@ -22,10 +22,11 @@ from typing import NamedTuple
 
 import msgspec
 
+from ottla.common.clock import Clock
+from ottla.common.randomness import RandomSource
+from ottla.common.scheduling import RunBlocking
+
 from ..config import LogConfig
-from ..environment.clock import Clock
-from ..environment.randomness import RandomSource
-from ..environment.scheduling import RunBlocking
 from ..environment.storage import File, Storage
 from ..errors import LogError, StorageFailed
 from ..model import BrokerEpoch, Offset, TopicId, TopicPartition

@@ -14,9 +14,10 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
-from ..environment.clock import Clock
-from ..environment.randomness import RandomSource
-from ..environment.scheduling import RunBlocking
+from ottla.common.clock import Clock
+from ottla.common.randomness import RandomSource
+from ottla.common.scheduling import RunBlocking
+
 from ..environment.storage import Storage
 from ..errors import CorruptLog, LogError, StorageFailed, StorageFull
 from ..model import Offset

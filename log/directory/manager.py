@@ -35,10 +35,11 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from ..environment.clock import Clock
-from ..environment.failpoints import failpoint
-from ..environment.randomness import RandomSource
-from ..environment.scheduling import RunBlocking, until_tick_s
+from ottla.common.clock import Clock
+from ottla.common.failpoints import failpoint
+from ottla.common.randomness import RandomSource
+from ottla.common.scheduling import RunBlocking, until_tick_s
+
 from ..environment.storage import File, Storage
 from ..errors import CorruptCheckpoint, CorruptLog, FirstSegmentMissing, InconsistentTopicId, LogError, StorageFailed
 from ..model import BrokerEpoch, Offset, TopicId, TopicPartition

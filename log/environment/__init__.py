@@ -1,1 +1,1 @@
-"""Disk, clock, randomness and threads behind interfaces, so that tests can replace them."""
+"""The disk behind interfaces, so that tests can replace it."""

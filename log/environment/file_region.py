@@ -3,8 +3,9 @@
 import errno
 from typing import Protocol, TypeAlias
 
+from ottla.common.system import send_from_file
+
 from .page_cache import LoadableFile, PageLoader
-from .system import send_from_file
 
 CACHED_S = 0.05
 """For so long after a check, the bytes of a region are not checked again for eviction."""

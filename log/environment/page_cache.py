@@ -23,7 +23,7 @@ from collections.abc import Callable, Hashable
 from functools import partial
 from typing import NamedTuple, Protocol, TypeAlias, TypeVar, TypeVarTuple
 
-from .scheduling import RunBlocking
+from ottla.common.scheduling import RunBlocking
 
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")

@@ -17,9 +17,10 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
+from ottla.common.system import boot_id, sync_file
+
 from ..model import Buffer as Buffer
 from .file_region import Content
-from .system import boot_id, sync_file
 from .system_file import SystemFile
 
 

@@ -5,10 +5,11 @@ import os
 import threading
 from collections.abc import Callable, Hashable, Iterator, Sequence
 
+from ottla.common.system import IS_LINUX, is_resident, load_without_copy, stop_read_ahead, sync_data
+
 from ..model import Buffer
 from .file_region import Content, FileRegion
 from .page_cache import ATTEMPT, read_resident
-from .system import IS_LINUX, is_resident, load_without_copy, stop_read_ahead, sync_data
 
 WRITE_BYTES_MAX = 1 << 20
 """Limit of one write call, and so of the time for which the copy into the page cache blocks the event loop."""

@@ -5,7 +5,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from ..environment.clock import Clock
+from ottla.common.clock import Clock
+
 from ..environment.storage import Storage
 from ..errors import CorruptLog, LogError, StorageFailed, StorageFull
 from ..model import Offset

@@ -35,13 +35,14 @@ from itertools import islice
 from pathlib import Path
 from typing import Protocol
 
+from ottla.common.clock import Clock
+from ottla.common.failpoints import failpoint
+
 from ..batch.batch_format import HEADER_SIZE
 from ..batch.markers import Marker, build_marker
 from ..batch.records import RecordBatch
 from ..batch.validation import validated, validated_from_leader
 from ..config import LogConfig
-from ..environment.clock import Clock
-from ..environment.failpoints import failpoint
 from ..environment.file_region import Content, content_bytes
 from ..environment.storage import Buffer, File, Storage
 from ..errors import CorruptBatch, CorruptLog, OffsetOutOfRange, StorageFailed, StorageFull

@@ -22,7 +22,8 @@ import obstore
 from obstore import exceptions
 from obstore.store import ObjectStore, from_url
 
-from ..environment.scheduling import RunBlocking
+from ottla.common.scheduling import RunBlocking
+
 from ..environment.storage import Buffer
 from .access import KEYS, BadAccess
 from .store import PAGE, AccessDenied, ObjectExists, ObjectMissing, StoredObject, StoreError, check_folder, check_name

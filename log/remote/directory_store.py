@@ -12,9 +12,10 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import TypeVar
 
-from ..environment.clock import Clock
-from ..environment.randomness import RandomSource
-from ..environment.scheduling import RunBlocking
+from ottla.common.clock import Clock
+from ottla.common.randomness import RandomSource
+from ottla.common.scheduling import RunBlocking
+
 from ..environment.storage import Buffer, Storage
 from .store import PAGE, ObjectExists, ObjectMissing, StoredObject, StoreError, check_folder, check_name
 

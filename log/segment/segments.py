@@ -6,10 +6,11 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from zlib import crc32
 
+from ottla.common.failpoints import failpoint
+
 from ..batch.records import RecordBatch
 from ..batch.validation import INT64_MAX, rules_of
 from ..config import LogConfig
-from ..environment.failpoints import failpoint
 from ..environment.storage import File, Storage
 from ..model import Offset
 from .segment import Segment

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import msgspec
 from pysyncobj.node import Node
 
-from ottla.log.environment.failpoints import failpoint
+from ottla.common.failpoints import failpoint
 
 from .codec import InstallSnapshot, NextIndex
 from .pysyncobj_core import RaftInvariantBroken

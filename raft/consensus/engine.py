@@ -29,7 +29,7 @@ from typing import Any
 import structlog
 from pysyncobj.node import Node
 
-from ottla.log.environment.failpoints import failpoint
+from ottla.common.failpoints import failpoint
 
 from .codec import (
     AppendEntries,

@@ -19,8 +19,8 @@ from pysyncobj.config import FAIL_REASON, SyncObjConf
 from pysyncobj.node import Node
 from pysyncobj.syncobj import _COMMAND_TYPE, _RAFT_STATE, SyncObj
 
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.clock import Clock
+from ottla.common.randomness import RandomSource
 
 from . import pysyncobj_pin as pysyncobj_pin  # the pin is checked before anything here can be used
 from .barrier import BarrierTransport

@@ -23,8 +23,8 @@ from typing import Annotated, NamedTuple
 import msgspec
 import structlog
 
+from ottla.common.failpoints import failpoint
 from ottla.log.batch.checksum import crc32c
-from ottla.log.environment.failpoints import failpoint
 from ottla.log.environment.storage import Storage
 
 from .voter_set import BadVoters, VoterRecord, VoterSet

@@ -12,8 +12,8 @@ from typing import Any, NamedTuple, TypeVar
 
 import structlog
 
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.clock import Clock
+from ottla.common.randomness import RandomSource
 from ottla.log.environment.storage import Storage
 
 from ..peers.session import PeerSession

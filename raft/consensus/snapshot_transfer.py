@@ -15,7 +15,7 @@ import re
 import aiohttp
 from aiohttp import web
 
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.randomness import RandomSource
 
 from ..peers.session import (
     NONCE_HEADER,

@@ -22,8 +22,8 @@ import structlog
 from aiohttp import web
 from pysyncobj.node import Node
 
-from ottla.log.environment.backoff import Backoff
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.backoff import Backoff
+from ottla.common.randomness import RandomSource
 from ottla.wire.frames import CloseCode, Payload
 from ottla.wire.stream import StreamEnded, WebSocketStream
 from ottla.wire.upgrade import accept_stream, open_stream

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, overload
 
 from pysyncobj.journal import Journal
 
-from ottla.log.environment.failpoints import failpoint
+from ottla.common.failpoints import failpoint
 from ottla.log.environment.storage import Storage
 from ottla.protocol.features import WAL_END_LEVEL
 

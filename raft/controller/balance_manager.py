@@ -17,7 +17,7 @@ from functools import partial
 
 import structlog
 
-from ottla.log.environment.scheduling import RunBlocking
+from ottla.common.scheduling import RunBlocking
 from ottla.log.model import BrokerId, TopicIdPartition
 
 from ..metadata.commands import (

@@ -30,8 +30,8 @@ from functools import partial
 import structlog
 from msgspec.structs import replace
 
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.scheduling import RunBlocking
+from ottla.common.clock import Clock
+from ottla.common.scheduling import RunBlocking
 from ottla.log.model import BrokerEpoch, BrokerId
 from ottla.protocol.features import AUTO_BALANCE_LEVEL, VOTER_CHANGES_LEVEL
 

@@ -21,7 +21,7 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.randomness import RandomSource
 from ottla.protocol.addresses import Address
 
 from ..consensus.barrier import RunSync

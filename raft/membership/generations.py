@@ -12,7 +12,7 @@ from typing import NamedTuple, Protocol
 import structlog
 from msgspec.structs import replace
 
-from ottla.log.environment.scheduling import next_tick
+from ottla.common.scheduling import next_tick
 
 from ..consensus.barrier import RunSync
 from ..consensus.voter_set import BadVoters, VoterRecord, VoterSet

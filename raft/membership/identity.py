@@ -18,8 +18,8 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
+from ottla.common.randomness import RandomSource, new_id
 from ottla.log.batch.checksum import crc32c
-from ottla.log.environment.randomness import RandomSource, new_id
 from ottla.log.environment.storage import DirectoryLocked, Storage
 from ottla.protocol.features import IDENTITY_CRC_LEVEL
 

@@ -15,7 +15,7 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.randomness import RandomSource
 
 from ..peers.session import PROOF_HEADER, BodyTooLarge, prove, proves, read_body
 

@@ -11,9 +11,9 @@ import msgspec
 import structlog
 from aiohttp import web
 
-from ottla.log.environment.backoff import exponential_s
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.backoff import exponential_s
+from ottla.common.clock import Clock
+from ottla.common.randomness import RandomSource
 from ottla.wire.upgrade import accept_stream
 
 from ..consensus.barrier import RunSync

@@ -8,7 +8,7 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.randomness import RandomSource
 
 from ..consensus.wal import EntryId
 from ..consensus.wal_format import MAX_COMMAND_BYTES

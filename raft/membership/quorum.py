@@ -15,8 +15,8 @@ import aiohttp
 import structlog
 from aiohttp import web
 
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.clock import Clock
+from ottla.common.randomness import RandomSource
 from ottla.log.environment.storage import Storage
 
 from ..consensus.barrier import GroupCommit, RunSync

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any
 import structlog
 from aiohttp import web
 
-from ottla.log.environment.clock import Clock
+from ottla.common.clock import Clock
 
 from ..consensus.proposals import AppliedIndex, Proposal, failed
 from ..consensus.snapshot import SnapshotDamaged

@@ -12,7 +12,7 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.randomness import RandomSource
 
 from ..consensus.pysyncobj_core import regular_command
 from ..consensus.recovery import open_log, takes_part

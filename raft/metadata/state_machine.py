@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 import msgspec
 from msgspec.structs import replace
 
-from ottla.log.environment.failpoints import failpoint
+from ottla.common.failpoints import failpoint
 
 from .broker_decisions import (
     assign_node_id,

@@ -26,7 +26,7 @@ from typing import Annotated, Literal, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
-from ottla.log.environment.randomness import RandomSource
+from ottla.common.randomness import RandomSource
 
 from .feature_levels import FIRST, KNOWN, SupportedLevels
 from .identity import Acknowledged, accepted, cluster_mismatch

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any, NamedTuple, TypedDict
 
 from ottla.client import Codec, ConfigError
-from ottla.client.durations import Duration, seconds_of
+from ottla.common.durations import Duration, seconds_of
 
 from ..awaitables import is_async
 from ..errors import OnError, Retry, check_on_error

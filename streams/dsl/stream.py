@@ -10,8 +10,8 @@ from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar, Unpack, overload
 
 from ottla.client import Codec, ConfigError
-from ottla.client.durations import Duration
 from ottla.client.serializers import codec_for
+from ottla.common.durations import Duration
 
 from ..arguments import check_name, duration_ms, duration_or_zero_ms
 from ..awaitables import synchronous

@@ -11,8 +11,8 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from ottla.client import Codec, ConfigError, OttlaError
-from ottla.client.durations import Duration
 from ottla.client.serializers import codec_for
+from ottla.common.durations import Duration
 
 from ..arguments import check_name, duration_ms
 from ..joins.global_table import GlobalTableSpec

@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 
 from ottla.client import Codec
-from ottla.client.non_finite import encode_json
 from ottla.client.serializers import codec_for
+from ottla.common.non_finite import encode_json
 
 from ..state.store import StoreSpec
 from .service import Span

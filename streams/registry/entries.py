@@ -4,7 +4,7 @@ import socket
 
 import msgspec
 
-from ottla.client.system import loopback_id
+from ottla.common.system import loopback_id
 
 from ..dsl.topology import REPARTITION_SUFFIX
 

@@ -12,7 +12,7 @@ from typing import IO, NamedTuple
 from urllib.parse import quote, unquote
 
 from ottla.client import OttlaError
-from ottla.client.system import boot_id, sync_file
+from ottla.common.system import boot_id, sync_file
 
 from .task_file import StoreCache, TaskFile
 

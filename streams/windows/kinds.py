@@ -7,7 +7,7 @@ from typing import Any, Literal, NamedTuple
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from ottla.client import ConfigError
-from ottla.client.durations import Duration
+from ottla.common.durations import Duration
 
 from ..arguments import duration_ms, duration_or_zero_ms
 

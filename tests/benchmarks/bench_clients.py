@@ -32,7 +32,7 @@ from typing import Any, NamedTuple, Protocol
 
 import ottla.client as ottla
 from ottla.client.errors import BufferFull
-from ottla.log.compiled import IS_COMPILED
+from ottla.common.compiled import IS_COMPILED
 from tests.processes.harness import NODE_COMMAND, Cluster, free_ports
 
 PARTITIONS = 6

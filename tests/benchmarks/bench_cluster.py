@@ -27,8 +27,8 @@ import uvloop
 
 from ottla.client.client import connect
 from ottla.client.cluster.connection import Connection
+from ottla.common.randomness import SystemRandomSource
 from ottla.log.batch.batch_builder import BatchBuilder
-from ottla.log.environment.randomness import SystemRandomSource
 from ottla.protocol.admin import CreateTopicRequest, TopicChanged
 from ottla.protocol.metadata import MetadataRequest, MetadataResponse
 from ottla.protocol.produce import ACKS_ALL, ProducePartition, ProduceRequest, ProduceResponse

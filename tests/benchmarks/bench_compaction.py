@@ -7,12 +7,12 @@ import tempfile
 import time
 from pathlib import Path
 
+from ottla.common.clock import SystemClock
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
 from ottla.log.cleaning.cleaner import CleanableSegment, SegmentRewriter, note_dirty
 from ottla.log.cleaning.compaction import CleanedTransactions, CleaningStats, CompactionRules, KeyMap
 from ottla.log.config import LogConfig
-from ottla.log.environment.clock import SystemClock
 from ottla.log.environment.storage import SystemStorage
 from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicPartition
 from ottla.log.partition.partition_log import PartitionLog

@@ -9,9 +9,9 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from ottla.common.clock import SystemClock
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.checksum import crc32c
-from ottla.log.environment.clock import SystemClock
 from ottla.log.environment.storage import SystemStorage
 from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicPartition
 from ottla.log.partition.partition_log import PartitionLog

@@ -14,11 +14,11 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from ottla.common.clock import SystemClock
 from ottla.log.batch.batch_format import HEADER_SIZE
 from ottla.log.batch.checksum import crc32c
 from ottla.log.batch.records import RecordBatch
 from ottla.log.config import LogConfig
-from ottla.log.environment.clock import SystemClock
 from ottla.log.environment.storage import Buffer, SystemStorage
 from ottla.log.environment.system_file import SystemFile
 from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicPartition

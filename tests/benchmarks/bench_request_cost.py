@@ -25,8 +25,8 @@ import aiohttp
 
 from ottla.client.client import connect
 from ottla.client.cluster.connection import Connection
+from ottla.common.randomness import SystemRandomSource
 from ottla.log.batch.batch_builder import BatchBuilder
-from ottla.log.environment.randomness import SystemRandomSource
 from ottla.protocol.fetch import FetchPartition, FetchRequest
 from ottla.protocol.primitives import topic_id_bytes
 from ottla.protocol.produce import ProducePartition, ProduceRequest

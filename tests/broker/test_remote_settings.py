@@ -6,10 +6,10 @@ import pytest
 
 from ottla.broker.config import load_settings
 from ottla.broker.remote.store_client import open_store
-from ottla.log.environment.clock import SystemClock
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.clock import SystemClock
+from ottla.common.errors import ConfigError
+from ottla.common.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
-from ottla.protocol.errors import ConfigError
 
 BUCKET = {"url": "s3://events/ottla", "endpoint": "http://127.0.0.1:1"}
 TYPOS = [

@@ -1,4 +1,4 @@
-"""Arms the product's failpoints (ottla.log.environment.failpoints): each named step reports its beginning and its end.
+"""Arms the product's failpoints (ottla.common.failpoints): each named step reports its beginning and its end.
 
 Names are the product's with ``.before`` or ``.after``: ``log.append.before``, ``raft.hard_state.after``.
 """
@@ -12,7 +12,7 @@ from operator import attrgetter
 from typing import Any
 
 import ottla.broker.node  # noqa: F401  # everything that has failpoints
-from ottla.log.environment.failpoints import FAILPOINTS
+from ottla.common.failpoints import FAILPOINTS
 
 
 def names() -> list[str]:

@@ -7,7 +7,7 @@ import pytest
 
 from ottla.cli.main import run
 from ottla.client.testing import LocalCluster
-from ottla.protocol.units import DURATION, SIZE, amount, plain_setting
+from ottla.common.units import DURATION, SIZE, amount, plain_setting
 
 Shown = Callable[..., object]
 

@@ -210,7 +210,7 @@ async def test_the_plugin_loads_nothing_before_it_is_asked() -> None:
     )
     process = await asyncio.create_subprocess_exec(sys.executable, "-c", program, stdout=asyncio.subprocess.PIPE)
     out, _ = await asyncio.wait_for(process.communicate(), SECONDS_MAX)
-    assert eval(out) == ["ottla", "ottla.client", "ottla.client.pytest_plugin", "ottla.log", "ottla.log.compiled"]
+    assert eval(out) == ["ottla", "ottla.client", "ottla.client.pytest_plugin", "ottla.common", "ottla.common.compiled"]
 
 
 @pytest.mark.long

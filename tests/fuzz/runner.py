@@ -15,7 +15,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import IO
 
-from ottla.log.compiled import SWITCH
+from ottla.common.compiled import SWITCH
 
 ROOT = Path(__file__).parents[2]
 SHOWN_CHARACTERS = 200

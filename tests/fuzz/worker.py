@@ -5,7 +5,7 @@ import sys
 from itertools import product
 from random import Random
 
-from ottla.log import compiled
+from ottla.common import compiled
 
 from .targets import TARGETS
 

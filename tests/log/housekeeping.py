@@ -4,10 +4,10 @@ from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from ottla.broker.replication.log_cleaner import LogCleaner, LogCleanerSettings, RunBlocking
+from ottla.common.randomness import RandomSource
 from ottla.log.batch.batch_format import Record
 from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.directory.manager import LogManager
-from ottla.log.environment.randomness import RandomSource
 from ottla.log.model import Offset
 from ottla.log.partition.partition_log import PartitionLog
 from tests.log.builders import DATA, HandClock

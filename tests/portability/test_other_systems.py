@@ -109,7 +109,7 @@ print(sys.modules["fcntl"], sys.modules["uvloop"])
 
 def test_a_child_ends_with_its_parent() -> None:
     child = (
-        "import os, signal; from ottla.log.environment.system import watch_parent; "
+        "import os, signal; from ottla.common.system import watch_parent; "
         "watch_parent(os.getppid(), signal.SIGKILL); print(flush=True); signal.alarm(100); signal.pause()"
     )
     parent = (

@@ -30,9 +30,9 @@ import msgspec
 import structlog
 from aiohttp import web
 
+from ottla.common.clock import SystemClock
+from ottla.common.randomness import SystemRandomSource
 from ottla.log.batch.checksum import crc32c
-from ottla.log.environment.clock import SystemClock
-from ottla.log.environment.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch, TopicId
 from ottla.raft.consensus.snapshot_manager import Captured, StateHooks

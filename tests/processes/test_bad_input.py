@@ -12,8 +12,8 @@ import pytest
 
 from ottla.client.client import connect
 from ottla.client.cluster.connection import Connection
+from ottla.common.randomness import SystemRandomSource
 from ottla.log.batch.batch_builder import BatchBuilder
-from ottla.log.environment.randomness import SystemRandomSource
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchRequest, FetchResponse
 from ottla.protocol.frames import PREFIX, decode_response, encode_frame

@@ -9,8 +9,8 @@ import pytest
 
 from ottla.client.client import connect
 from ottla.client.cluster.connection import Connection
+from ottla.common.randomness import SystemRandomSource
 from ottla.log.batch.batch_builder import BatchBuilder
-from ottla.log.environment.randomness import SystemRandomSource
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.produce import ProducePartition, ProduceRequest, ProduceResult
 

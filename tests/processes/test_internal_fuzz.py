@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from ottla.client.client import connect
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.randomness import SystemRandomSource
 from ottla.raft.consensus.codec import RequestVote, encode
 from ottla.raft.membership.bootstrap import PROOF_HEADER
 from ottla.raft.peers.handshake import ClientHandshake, PeerIdentity, introduce

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.protocol.errors import OttlaError
+from ottla.common.errors import OttlaError
 
 
 @pytest.mark.parametrize(

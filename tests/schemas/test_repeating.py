@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from ottla.broker.server import coordinators
-from ottla.log.environment.clock import SystemClock
+from ottla.common.clock import SystemClock
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 
 

@@ -25,8 +25,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from ottla.common.randomness import RandomSource
 from ottla.log.environment.page_cache import ATTEMPT
-from ottla.log.environment.randomness import RandomSource
 from ottla.log.environment.storage import Buffer, DirectoryLocked, DiskSpace
 from ottla.log.environment.system_file import NOWAIT_BYTES_MAX
 

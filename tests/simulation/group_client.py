@@ -6,7 +6,7 @@ import aiohttp
 
 from ottla.client.cluster.connection import Connection, ConnectionLost
 from ottla.client.group.assignors import ASSIGNORS
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.randomness import SystemRandomSource
 from ottla.log.model import TopicId, TopicIdPartition, TopicPartition
 from ottla.protocol.classic_groups import (
     HeartbeatRequest,

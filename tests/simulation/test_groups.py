@@ -11,7 +11,7 @@ from ottla.broker.coordinator.group.decision import INTERNAL_TOPIC
 from ottla.broker.coordinator.runtime import partition_of
 from ottla.client.client import connect
 from ottla.client.cluster.connection import Connection, ConnectionLost
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.randomness import SystemRandomSource
 from ottla.protocol.committed_offsets import OffsetFetchRequest
 from ottla.protocol.error_codes import ErrorCode
 

@@ -8,7 +8,7 @@ import aiohttp
 import pytest
 
 from ottla.client.cluster.connection import Connection
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.randomness import SystemRandomSource
 from ottla.protocol.committed_offsets import OffsetFetchRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.consensus.engine import SafeSyncObj

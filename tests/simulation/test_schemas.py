@@ -9,7 +9,7 @@ import pytest
 from ottla.client.administration.schemas import ask_registry
 from ottla.client.client import connect
 from ottla.client.cluster.connection import Connection
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.randomness import SystemRandomSource
 from ottla.protocol.message import SCHEMA_TOPIC
 from ottla.protocol.schemas import SchemasRequest
 

@@ -7,7 +7,7 @@ import pytest
 
 from ottla.client.client import connect
 from ottla.client.cluster.connection import Connection, ConnectionLost
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.randomness import SystemRandomSource
 from ottla.protocol.fetch import FetchPartition, FetchRequest
 
 from .world import CLIENT, SimulatedCluster, simulate

@@ -32,9 +32,9 @@ import pyarrow.parquet as pq
 
 import ottla.client.sync as ottla
 from ottla.client.testing import cluster
+from ottla.common.clock import SystemClock
 from ottla.connect.configuration import read_file
 from ottla.connect.run import run
-from ottla.log.environment.clock import SystemClock
 from tests.connect.postgres_server import postgres
 
 CAPTURED = ["in_postgres", "in_sqlite"]

@@ -14,7 +14,7 @@ import pytest
 from tests.processes.harness import NodeProcess
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = ("log", "wire", "protocol", "raft", "schemas", "client", "streams", "connect", "broker", "cli")
+PACKAGES = ("common", "log", "wire", "protocol", "raft", "schemas", "client", "streams", "connect", "broker", "cli")
 """Directories that are installed as ``ottla.NAME``. A release has those that existed at its time."""
 
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.randomness import SystemRandomSource
 from ottla.wire import stream as stream_module
 from ottla.wire.frames import CloseCode, FrameReader, Opcode, Payload
 from ottla.wire.stream import BACKLOG_BYTES, QUEUE_MESSAGES_MAX, StreamEnded, WebSocketStream

@@ -11,11 +11,11 @@ from typing import Any, NamedTuple
 import structlog
 from msgspec.structs import replace
 
+from ottla.common.clock import Clock
+from ottla.common.randomness import RandomSource, new_id
 from ottla.log.batch.batch_format import HEADER_SIZE, MAGIC
 from ottla.log.batch.markers import Marker, read_marker
 from ottla.log.batch.records import RecordBatch, batches_in
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.randomness import RandomSource, new_id
 from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicIdPartition, TopicPartitionKey
 from ottla.protocol.committed_offsets import OffsetFetchRequest
 from ottla.protocol.error_codes import ErrorCode

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from ottla.log.environment.scheduling import RunBlocking
+from ottla.common.scheduling import RunBlocking
 from ottla.log.model import BrokerId, Offset, TopicIdPartition
 from ottla.protocol.dry_runs import ValidateSchemasRequest
 from ottla.protocol.error_codes import ErrorCode

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from ottla.log.environment.scheduling import RunBlocking
+from ottla.common.scheduling import RunBlocking
 from ottla.protocol.features import LENIENT_SCHEMAS_LEVEL
 from ottla.protocol.schemas import context_of, in_context
 from ottla.schemas.compatibility import CompatibilityResult

@@ -30,7 +30,7 @@ from typing import Any
 
 import structlog
 
-from ottla.log.environment.clock import Clock
+from ottla.common.clock import Clock
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 

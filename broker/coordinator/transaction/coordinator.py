@@ -11,9 +11,9 @@ from typing import Any
 
 import structlog
 
-from ottla.log.environment.clock import Clock
-from ottla.log.environment.failpoints import failpoint
-from ottla.log.environment.scheduling import RunBlocking
+from ottla.common.clock import Clock
+from ottla.common.failpoints import failpoint
+from ottla.common.scheduling import RunBlocking
 from ottla.log.model import Offset, ProducerId, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.transactions import (

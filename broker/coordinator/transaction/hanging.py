@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 import structlog
 
+from ottla.common.scheduling import in_turns
 from ottla.log.batch.markers import Marker
-from ottla.log.environment.scheduling import in_turns
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, ProducerId, TopicIdPartition
 from ottla.log.partition.producer_state import OpenTransaction
 from ottla.protocol.error_codes import ErrorCode

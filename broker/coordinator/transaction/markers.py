@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 import structlog
 
+from ottla.common.backoff import Backoff
 from ottla.log.batch.markers import Marker
-from ottla.log.environment.backoff import Backoff
 from ottla.log.model import BrokerId, Offset, ProducerEpoch, TopicIdPartition, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.image import MetadataImage

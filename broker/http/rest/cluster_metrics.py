@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from typing import NamedTuple
 
-from ottla.log.environment.clock import Clock
+from ottla.common.clock import Clock
 
 FRESH_S = 1.8
 Families = Mapping[str, Mapping[str, int]]

@@ -12,9 +12,9 @@ from ottla.client.client import Client
 from ottla.client.cluster.metadata import Cluster
 from ottla.client.errors import NotAuthorized, RequestFailed, TopicNotFound, error_for
 from ottla.client.records import ConsumerRecord
+from ottla.common.errors import OttlaError
 from ottla.log.model import BrokerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.errors import OttlaError
 from ottla.protocol.features import NODE_REQUESTS_LEVEL
 from ottla.protocol.requests import ErrorResponse, Request, Response
 from ottla.raft.metadata.feature_levels import level_to_use

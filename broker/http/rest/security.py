@@ -11,8 +11,8 @@ from ottla.client.administration.acl_texts import resource_text
 from ottla.client.administration.security_admin import NAMES, id_of_token
 from ottla.client.administration.security_modes import by_client, refused_row
 from ottla.client.errors import RequestFailed
+from ottla.common.errors import OttlaError
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.errors import OttlaError
 from ottla.protocol.security.requests import AclEntry
 from ottla.raft.metadata.security.decisions import CLUSTER
 

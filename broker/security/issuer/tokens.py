@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
-from ottla.log.environment.clock import Clock
-from ottla.protocol.errors import ConfigError
-from ottla.protocol.extras import install_command
+from ottla.common.clock import Clock
+from ottla.common.errors import ConfigError
+from ottla.common.extras import install_command
 from ottla.raft.metadata.image import NAME_MAX
 
 from ...settings import Settings

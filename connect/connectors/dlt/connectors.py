@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from ottla.client import ConfigError
-from ottla.client.extras import missing_extra
+from ottla.common.extras import missing_extra
 
 from ...connector import Sink, Source
 from ...model import Bad, Batch, CaughtUp, Origin, Record

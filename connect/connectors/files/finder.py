@@ -19,7 +19,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
 
-from ottla.client.text_files import MAGIC_BYTES, binary_format, binary_refusal
+from ottla.common.text_files import MAGIC_BYTES, binary_format, binary_refusal
 
 from .text import CHUNK_BYTES, Unreadable
 

@@ -12,7 +12,7 @@ from urllib.parse import quote
 import msgspec
 
 from ottla.client import ConfigError
-from ottla.client.system import sync_file
+from ottla.common.system import sync_file
 
 from ...connector import Sink
 from ...model import Batch

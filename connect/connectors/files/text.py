@@ -6,8 +6,8 @@ import re
 from collections.abc import Callable, Iterator
 from typing import BinaryIO, NamedTuple
 
-from ottla.client.system import is_open_for_writing, path_of
-from ottla.client.text_files import MARKS
+from ottla.common.system import is_open_for_writing, path_of
+from ottla.common.text_files import MARKS
 
 CHUNK_BYTES = 1 << 18
 LINE_BYTES_MAX = 64 << 20

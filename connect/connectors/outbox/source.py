@@ -22,8 +22,8 @@ from pathlib import Path
 from typing import Any
 
 from ottla.client import ConfigError
-from ottla.client.extras import install_command
 from ottla.client.outbox.table import TABLE, Row, decode_headers, quoted, topic_error
+from ottla.common.extras import install_command
 
 from ...connector import Source
 from ...model import Bad, CaughtUp, Items, Record, Waiting

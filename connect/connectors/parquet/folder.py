@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Protocol
 from uuid import uuid4
 
-from ottla.client.system import sync_file
+from ottla.common.system import sync_file
 
 from ...model import DestinationError
 from ...tasks.calls import call

@@ -7,10 +7,10 @@ import pytest
 from ottla.broker.api import batch_validator
 from ottla.broker.api.batch_validator import FIRST_BATCHES, ON_LOOP_BYTES_MAX, BatchSource, BatchValidator
 from ottla.broker.api.produce import DelayedProduce
+from ottla.common.compiled import IS_COMPILED
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
 from ottla.log.batch.records import RecordBatch, batches_in
-from ottla.log.compiled import IS_COMPILED
 from ottla.log.model import Offset, ProducerEpoch, ProducerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.produce import ProduceRequest

@@ -6,8 +6,8 @@ from structlog.testing import capture_logs
 from ottla.broker.api import batch_validator
 from ottla.broker.api.batch_validator import FIRST_BATCHES, SAMPLE_INTERVAL, BatchSource, BatchValidator, RecordSampler
 from ottla.broker.errors import ApiError
+from ottla.common.compiled import IS_COMPILED
 from ottla.log.batch.records import RecordBatch
-from ottla.log.compiled import IS_COMPILED
 from ottla.protocol.error_codes import ErrorCode
 
 from ...compatibility.differential.batches import GZIP, Batch, Record

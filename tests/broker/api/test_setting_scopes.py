@@ -4,7 +4,7 @@ import pytest
 
 from ottla.broker.api.configs import misplaced_broker_config, misplaced_topic_config
 from ottla.broker.config import load_settings
-from ottla.protocol.errors import ConfigError
+from ottla.common.errors import ConfigError
 
 
 @pytest.mark.parametrize(

@@ -12,8 +12,8 @@ from ottla.broker.http.memory import within_budget
 from ottla.broker.http.permissions import ROUTES
 from ottla.broker.http.records import RecordHandlers
 from ottla.client.client import connect
+from ottla.common.clock import SystemClock
 from ottla.connect.workers.rest.problems import problems
-from ottla.log.environment.clock import SystemClock
 from tests.client.fake_broker import FakeCluster
 from tests.client.test_consumer import fill
 

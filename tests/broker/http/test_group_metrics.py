@@ -18,7 +18,7 @@ from ottla.broker.http.group_metrics import GroupLagSample, GroupMetrics, metric
 from ottla.broker.metrics.node_metrics import Metrics
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
-from ottla.log.environment.clock import SystemClock
+from ottla.common.clock import SystemClock
 from ottla.log.model import BrokerId, Offset, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.offsets import EARLIEST, ListOffsetsRequest, OffsetResult

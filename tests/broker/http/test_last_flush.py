@@ -8,7 +8,7 @@ from ottla.broker.http.dead_letters import DeadLetterWriter
 from ottla.broker.http.records import RecordHandlers
 from ottla.client import OttlaError, connect
 from ottla.client.testing import cluster
-from ottla.log.environment.clock import SystemClock
+from ottla.common.clock import SystemClock
 
 SECONDS_MAX = 15  # half the delivery timeout
 

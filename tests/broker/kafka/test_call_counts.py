@@ -11,7 +11,7 @@ from contextlib import ExitStack
 import pytest
 
 from ottla.client.testing import cluster
-from ottla.log.compiled import IS_COMPILED
+from ottla.common.compiled import IS_COMPILED
 
 from ..small_quorum import a_batch
 from .node import Raw

@@ -23,8 +23,8 @@ from ottla.broker.metrics.topic_traffic import TopicStats
 from ottla.broker.security.audit import Audit
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
+from ottla.common.compiled import IS_COMPILED
 from ottla.log.batch.batch_builder import BatchBuilder
-from ottla.log.compiled import IS_COMPILED
 from ottla.protocol.primitives import Cursor, Malformed, topic_id_bytes
 from tests.log.builders import batch as built_batch
 

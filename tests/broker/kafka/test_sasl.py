@@ -18,7 +18,7 @@ from ottla.broker.kafka.connection import BARE_TOKEN
 from ottla.broker.kafka.request_context import CloseConnection, FinalResponse, KafkaClient
 from ottla.broker.kafka.versions import OF_LOGINS, SUPPORTED_VERSIONS, ApiKey
 from ottla.broker.security import plain
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.randomness import SystemRandomSource
 from ottla.raft.metadata.image import Security, Token
 from tests.broker.security.accounts import ScramClient, user
 from tests.log.builders import HandClock

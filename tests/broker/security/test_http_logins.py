@@ -12,7 +12,7 @@ from ottla.broker.security import plain
 from ottla.broker.security.accounts import LoginFailed
 from ottla.broker.security.http_logins import CHALLENGE_MS, HttpLogins
 from ottla.broker.security.tokens import LIFE_MS
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.randomness import SystemRandomSource
 from tests.log.builders import HandClock
 
 from .accounts import Cluster, ScramClient, user

@@ -15,7 +15,7 @@ from ottla.broker.security.issuer.tokens import issued_tokens
 from ottla.broker.security.issuer.verification import ALGORITHMS
 from ottla.broker.security.tokens import Tokens
 from ottla.broker.tls.contexts import CertificateFiles
-from ottla.protocol.errors import ConfigError
+from ottla.common.errors import ConfigError
 from tests.certificates import node_files
 from tests.log.builders import HandClock
 

@@ -25,8 +25,8 @@ from ottla.cli.main import run
 from ottla.client import AuthenticationFailed, NotAuthorized, sync
 from ottla.client.administration.reassignment import _save
 from ottla.client.testing import LocalCluster, cluster
-from ottla.log.environment.clock import SystemClock
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.clock import SystemClock
+from ottla.common.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
 from ottla.protocol.frames import decode_response
 from ottla.protocol.requests import ErrorResponse

@@ -11,7 +11,7 @@ from ottla.broker.config import load_settings
 from ottla.broker.http_server import HttpServer
 from ottla.broker.node import Node
 from ottla.client.cluster.connection import Connection, ConnectionLost
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.randomness import SystemRandomSource
 from ottla.log.model import TopicId
 from ottla.protocol.admin import CreateTopicRequest, TopicChanged
 from ottla.protocol.error_codes import ErrorCode

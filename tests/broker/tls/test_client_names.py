@@ -13,7 +13,7 @@ from ottla.broker.tls.client_names import apply_rules, common_name, distinguishe
 from ottla.cli.main import run
 from ottla.client import AuthenticationFailed, NotAuthorized, sync
 from ottla.client.testing import cluster
-from ottla.protocol.errors import ConfigError
+from ottla.common.errors import ConfigError
 from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw
 from tests.certificates import SECRET, node_files, trusting

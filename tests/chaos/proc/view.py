@@ -8,7 +8,7 @@ import aiohttp
 
 from ottla.client.cluster.connection import Connection
 from ottla.client.errors import OttlaError
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.randomness import SystemRandomSource
 from ottla.protocol.metadata import MetadataRequest, MetadataResponse
 
 ANSWER_S_MAX = 1.0

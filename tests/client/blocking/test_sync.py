@@ -23,7 +23,7 @@ from ottla.client.queue import queue
 from ottla.client.records import ConsumerRecord
 from ottla.client.sync import GroupConsumer, connect
 from ottla.client.testing import LocalCluster, cluster
-from ottla.log.environment.clock import SystemClock
+from ottla.common.clock import SystemClock
 from ottla.log.model import TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from tests.client.fake_broker import FakeCluster

@@ -11,9 +11,9 @@ from ottla.client.errors import ConfigError
 from ottla.client.queue.job import JobFields, Lock
 from ottla.client.rebalancing import Move
 from ottla.client.records import ConsumerRecord
+from ottla.common.randomness import SystemRandomSource
 from ottla.connect import testing
 from ottla.connect.testing import MemoryLedger, MemoryOffsetStore
-from ottla.log.environment.randomness import SystemRandomSource
 
 from ...nobody import NOBODY
 

@@ -8,7 +8,7 @@ from ottla.client import sync
 from ottla.client.client import connect
 from ottla.client.consume.unfinished_records import ColumnLease, UnfinishedRecords
 from ottla.client.records import RecordColumns
-from ottla.log.environment.clock import SystemClock
+from ottla.common.clock import SystemClock
 from ottla.log.model import TopicPartition
 from tests.client.fake_broker import FakeCluster
 from tests.client.test_consumer import fill

@@ -6,7 +6,7 @@ from typing import Any
 from ottla.client.cluster.coordinator import GroupCoordinatorClient
 from ottla.client.errors import OttlaError, error_for
 from ottla.client.group.classic_membership import ClassicMembership, ClassicSubscription
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.randomness import SystemRandomSource
 from ottla.protocol.classic_groups import LeaveGroupRequest, LeaveGroupResponse
 from ottla.protocol.error_codes import ErrorCode
 

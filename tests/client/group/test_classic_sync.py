@@ -10,7 +10,7 @@ import pytest
 from ottla.client.cluster.coordinator import GroupCoordinatorClient
 from ottla.client.group import classic_membership
 from ottla.client.group.classic_membership import ClassicMembership, ClassicSubscription, _Rejoin
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.randomness import SystemRandomSource
 from ottla.log.model import TopicPartition
 from ottla.protocol.classic_groups import HeartbeatResponse, JoinGroupResponse, SyncGroupResponse
 from ottla.protocol.error_codes import ErrorCode

@@ -8,7 +8,7 @@ from ottla.client.consume.reader import Decoding
 from ottla.client.group.commits import OffsetAndMetadata
 from ottla.client.group.options import GroupOptions
 from ottla.client.group.partitions import LATE_S, GroupPartitions
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.randomness import SystemRandomSource
 from ottla.log.model import TopicPartition
 
 MINE = frozenset({TopicPartition("t", 0)})

@@ -13,7 +13,7 @@ import pytest
 from ottla.client import Client, OttlaError, connect, murmur2, partition_for_key
 from ottla.client.serializers import Unframed
 from ottla.client.testing import cluster
-from ottla.log.compiled import IS_COMPILED
+from ottla.common.compiled import IS_COMPILED
 from tests.calls import counted_calls
 from tests.client.fake_broker import FakeCluster
 

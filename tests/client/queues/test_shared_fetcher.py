@@ -7,8 +7,8 @@ import pytest
 
 from ottla.client.queue.job import QueueTopic
 from ottla.client.queue.shared_fetcher import QueueCallbacks, SharedFetchers
-from ottla.log.environment.clock import SystemClock
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.clock import SystemClock
+from ottla.common.randomness import SystemRandomSource
 
 TOPICS = (QueueTopic("jobs", "AAAAAAAAAAEAAAAAAAAAAg"),)
 

@@ -6,6 +6,7 @@ from itertools import pairwise
 import pytest
 from hypothesis import given, settings, strategies as st
 
+from ottla.common.compiled import IS_COMPILED
 from ottla.log.batch import batch_builder, record_decoder
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.batch_format import HEADER_SIZE, Record
@@ -14,7 +15,6 @@ from ottla.log.batch.compression import Compression
 from ottla.log.batch.rebuilding import record_spans
 from ottla.log.batch.records import RecordBatch, batches_in, stamp, whole_batches_in
 from ottla.log.batch.varints import decode_varint, encode_varint
-from ottla.log.compiled import IS_COMPILED
 from ottla.log.errors import CorruptBatch
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from tests.log.builders import batch

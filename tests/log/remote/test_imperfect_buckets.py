@@ -12,11 +12,11 @@ from ottla.broker.config import load_settings
 from ottla.broker.remote import store_client
 from ottla.cli.backup import object_store
 from ottla.client.errors import OttlaError
+from ottla.common.clock import SystemClock
+from ottla.common.randomness import SystemRandomSource
 from ottla.connect import DestinationError, Record
 from ottla.connect.model import Batch
 from ottla.connect.settings import configured
-from ottla.log.environment.clock import SystemClock
-from ottla.log.environment.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
 from ottla.log.remote.store import AccessDenied, ObjectMissing, StoreError
 

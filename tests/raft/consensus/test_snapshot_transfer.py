@@ -11,8 +11,8 @@ import pytest
 from aiohttp import ClientSession, web
 from msgspec.structs import replace
 
-from ottla.log.environment.clock import SystemClock
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.clock import SystemClock
+from ottla.common.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
 from ottla.raft.consensus import snapshot_transfer
 from ottla.raft.consensus.compaction import CompactionSettings, SnapshotOffer

@@ -13,7 +13,7 @@ from hypothesis import given, strategies as st
 from msgspec.structs import replace
 
 from ottla.broker.kafka.connection import WRONG_PORT_RESPONSE
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
 from ottla.raft.consensus.voter_set import VoterEndpoint, VoterSet
 from ottla.raft.membership import bootstrap

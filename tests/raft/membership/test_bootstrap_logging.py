@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
 from ottla.raft.membership.bootstrap import BootstrapHandler, _absence
 from ottla.raft.membership.identity import open_directory

@@ -11,8 +11,8 @@ from aiohttp import ClientSession
 from hypothesis import given, strategies as st
 from msgspec.structs import replace
 
-from ottla.log.environment.clock import SystemClock
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.clock import SystemClock
+from ottla.common.randomness import SystemRandomSource
 from ottla.raft.consensus.compaction import CompactionSettings
 from ottla.raft.consensus.pysyncobj_core import APPLYING_S
 from ottla.raft.consensus.snapshot import SnapshotId

@@ -13,8 +13,8 @@ import msgspec
 import pytest
 from aiohttp import ClientSession, WSMsgType, web
 
-from ottla.log.environment.clock import SystemClock
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.clock import SystemClock
+from ottla.common.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
 from ottla.raft.consensus.codec import ResponseVote, encode
 from ottla.raft.consensus.compaction import CompactionSettings

@@ -3,7 +3,7 @@
 import asyncio
 from typing import Any
 
-from ottla.log.environment.clock import SystemClock
+from ottla.common.clock import SystemClock
 from ottla.raft.consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
 from ottla.raft.consensus.wal import EntryId
 from ottla.raft.membership.log_position import LogPosition

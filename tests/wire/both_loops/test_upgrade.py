@@ -10,7 +10,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from ottla.log.environment.randomness import SystemRandomSource
+from ottla.common.randomness import SystemRandomSource
 from ottla.wire.frames import CloseCode
 from ottla.wire.stream import StreamEnded, WebSocketStream
 from ottla.wire.upgrade import UpgradeRefused, accept_stream, open_stream

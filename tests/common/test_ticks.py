@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.log.environment.scheduling import until_tick_s
+from ottla.common.scheduling import until_tick_s
 
 
 @pytest.mark.parametrize(

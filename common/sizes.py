@@ -1,8 +1,7 @@
 """Sizes as programs write them: a number of bytes, or text such as "512MiB"."""
 
-from ottla.protocol.units import SIZE, amount
-
 from .errors import ConfigError
+from .units import SIZE, amount
 
 
 def bytes_of(name: str, given: int | str) -> int:

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Iterator
 
-from ottla.log.environment.scheduling import in_slices
+from ottla.common.scheduling import in_slices
 
 
 async def test_others_run_while_steps_are_taken() -> None:

@@ -14,9 +14,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from ottla.log.environment import system
+from ottla.common import system
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[2]
 NOT_PORTABLE = re.compile(
     r"\bos\.(f(data)?sync|posix_f\w+|pidfd_open|memfd_create|sendfile|sched_\w+|eventfd|splice)\b|[\"']/proc\b|"
     r"\b(prctl|mallopt|malloc_trim|MSG_MORE|TCP_INFO|TCP_CORK|TCP_NOTSENT_LOWAT|SIOCGIFADDR|CDLL|PyDLL)\b"
@@ -35,7 +35,7 @@ def other_system(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_no_other_module_names_a_call_of_linux() -> None:
     sources = [path for marker in ROOT.glob("*/py.typed") for path in marker.parent.rglob("*.py")]
     naming = [str(path.relative_to(ROOT)) for path in sources if NOT_PORTABLE.search(path.read_text())]
-    assert naming == ["log/environment/system.py"]
+    assert naming == ["common/system.py"]
 
 
 @pytest.mark.parametrize("sync", [system.sync_file, system.sync_data])

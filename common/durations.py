@@ -2,9 +2,8 @@
 
 from datetime import timedelta
 
-from ottla.protocol.units import DURATION, amount
-
 from .errors import ConfigError
+from .units import DURATION, amount
 
 Duration = float | timedelta | str
 

@@ -15,15 +15,15 @@ from types import ModuleType
 
 SWITCH = "OTTLA_INTERPRETED"
 """With this environment variable set to 1, a process runs the Python sources."""
-DIRECTORY = os.path.join("log", "_extensions", EXTENSION_SUFFIXES[0].split(".")[1])
+DIRECTORY = os.path.join("common", "_extensions", EXTENSION_SUFFIXES[0].split(".")[1])
 """Where the extensions for this version of Python are, below the root of the packages."""
 MANIFEST = "sources.txt"
 """The checksum and the path of each file that the build has read or made. LIBRARY is the last."""
 LIBRARY = "data_path.so"
 """The file with all extensions. Their hot code is on few pages there, and their cold code is never loaded."""
-RUNTIME = "ottla.log._cython_runtime"
+RUNTIME = "ottla.common._cython_runtime"
 """The extension with Cython's support code, which the others share."""
-CAUSE = os.path.join("log", "not-compiled.txt")
+CAUSE = os.path.join("common", "not-compiled.txt")
 """In an installation without extensions, this file says why."""
 
 _SWITCHED_OFF = f"{SWITCH} is set"
