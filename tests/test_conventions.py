@@ -79,3 +79,11 @@ def test_the_source_has_no_import_cycle_no_retired_word_and_no_class_name_twice(
 def test_the_modules_that_a_page_names_exist(page):
     named = re.findall(rf"`((?:{'|'.join(PACKAGES)})/[a-z_0-9/]*)(?:\.py)?`", (ROOT / page).read_text())
     assert [path for path in named if not (ROOT / path).exists() and not (ROOT / f"{path}.py").exists()] == []
+
+
+def test_the_folders_of_the_tests_follow_the_packages():
+    folders = {path.parent.relative_to(ROOT / "tests") for path in (ROOT / "tests").rglob("test_*.py")}
+    others = {
+        str(folder) for folder in folders if set(folder.parts[:1]) & set(PACKAGES) and not (ROOT / folder).is_dir()
+    }
+    assert others <= {"connect/debezium", "streams/differential", "wire/both_loops"}  # each has a harness of its own

@@ -19,7 +19,7 @@ from ottla.broker.coordinator.group.shard import GroupCoordinatorShard
 from ottla.client.client import connect
 from ottla.log.model import Offset
 from ottla.protocol.committed_offsets import CommitPartition, OffsetCommitRequest
-from tests.broker.group.worlds import Reader, World, topic_id
+from tests.broker.coordinator.group.worlds import Reader, World, topic_id
 from tests.processes.harness import Cluster, NodeProcess
 from tests.simulation.group_client import GroupClient, Member
 

@@ -38,8 +38,8 @@ QUEUE_TESTS: dict[str, str] = {
     "repeat_is_lost_lock": (
         "tests/broker/share/test_in_flight_state.py::test_a_repeated_acknowledgement_is_ok_and_a_different_one_is_not"
     ),
-    "window_by_offsets": "tests/client/queues/test_edges.py::test_a_hanging_job_stops_no_other",
-    "no_wake_at_ack": "tests/client/queues/test_edges.py::test_an_acknowledgement_frees_a_slot_for_a_worker_that_waits",
+    "window_by_offsets": "tests/client/queue/test_edges.py::test_a_hanging_job_stops_no_other",
+    "no_wake_at_ack": "tests/client/queue/test_edges.py::test_an_acknowledgement_frees_a_slot_for_a_worker_that_waits",
     "batch_dies_together": "tests/broker/share/test_in_flight_state.py::"
     "test_a_worker_that_settles_all_jobs_alike_gets_each_last_attempt_alone",
     "limit_only_at_release": "tests/broker/share/test_histories.py::limit_only_at_release",
@@ -53,19 +53,19 @@ QUEUE_TESTS: dict[str, str] = {
         "tests/broker/share/test_share_coordinator.py::test_a_late_write_does_not_touch_reinitialized_state"
     ),
     "state_compacted": "tests/broker/share/test_histories.py::state_compacted",
-    "latest_at_first_fetch": "tests/client/queues/test_edges.py::"
+    "latest_at_first_fetch": "tests/client/queue/test_edges.py::"
     "test_a_group_that_begins_with_the_latest_record_gets_all_later_ones",
-    "takes_past_stable_offset": "tests/client/queues/test_edges.py::test_only_committed_records_are_jobs",
+    "takes_past_stable_offset": "tests/client/queue/test_edges.py::test_only_committed_records_are_jobs",
     "old_connection_ends_session": "tests/broker/kafka/test_share_sessions.py::"
     "test_the_late_end_of_an_old_connection_does_not_end_the_new_session",
-    "one_member_a_partition": "tests/broker/group/test_share_protocol.py::"
+    "one_member_a_partition": "tests/broker/coordinator/group/test_share_protocol.py::"
     "test_members_of_a_small_group_have_all_partitions_of_their_topics",
-    "whole_batch_to_one": "tests/client/queues/test_edges.py::test_a_worker_is_sent_only_the_jobs_that_it_takes",
-    "takes_from_all_leaders": "tests/client/queues/test_queue.py::test_one_free_hand_has_one_job",
+    "whole_batch_to_one": "tests/client/queue/test_edges.py::test_a_worker_is_sent_only_the_jobs_that_it_takes",
+    "takes_from_all_leaders": "tests/client/queue/test_queue.py::test_one_free_hand_has_one_job",
     "lock_by_wall_clock": "tests/broker/share/test_in_flight_state.py::"
     "test_locks_end_by_the_time_that_passes_and_not_by_the_clock_on_the_wall",
     "trims_unloaded": "tests/broker/share/test_trimming.py::test_jobs_are_deleted_when_all_groups_have_finished_them",
-    "take_to_nobody": "tests/client/queues/test_edges.py::test_a_worker_that_is_gone_gets_no_job",
+    "take_to_nobody": "tests/client/queue/test_edges.py::test_a_worker_that_is_gone_gets_no_job",
 }
 """Bugs that need no cluster with faults. Each one was planted, and this test or history has caught it."""
 QUEUE_WHY_NOT: dict[str, str] = {

@@ -51,7 +51,7 @@ TXN_SEARCHES: dict[str, SeedSearch] = {
         "held-request@end_transaction",
         workload="txn",
         rate=60.0,
-        test="tests/broker/transaction/test_table.py::test_end",
+        test="tests/broker/coordinator/transaction/test_table.py::test_end",
     ),
     "late_end_accepted": SeedSearch("held-request@end_transaction", workload="txn", rate=60.0, seed=4, found_by="G1a"),
     "next_id_not_written": SeedSearch("coordinator,last-epochs", workload="txn"),

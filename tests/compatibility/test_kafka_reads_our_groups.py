@@ -34,8 +34,8 @@ from ottla.broker.coordinator.group.records import (
     encode_value,
 )
 from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicIdPartition
-from tests.broker.group.share_records import SHARE_RECORDS
-from tests.broker.group.streams_records import STREAMS_RECORDS
+from tests.broker.coordinator.group.share_records import SHARE_RECORDS
+from tests.broker.coordinator.group.streams_records import STREAMS_RECORDS
 
 from .registry import SHORT_LIVED_JAVA
 

@@ -17,19 +17,7 @@ from ottla.connect.tasks.offset_store import ClusterOffsetStore, create_compacte
 from ottla.connect.workers.task_process import TaskFailed, TaskProcess
 from ottla.connect.workers.task_program import Failure, TaskSpec
 from tests.client.time_limit import limited
-from tests.connect.test_accounting import (  # noqa: F401
-    Appending,
-    client,
-    drain,
-    name,
-    of,
-    send,
-    servers,
-    stored,
-    yielding,
-)
-
-# ruff: noqa: F811
+from tests.connect.tasks.test_accounting import Appending, drain, of, stored, yielding
 
 
 @pytest.fixture

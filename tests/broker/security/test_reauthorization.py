@@ -47,7 +47,7 @@ from ottla.streams.queries.events import _Reader
 from ottla.streams.queries.service import QueryService
 from tests.broker.kafka.kio_bytes import inner, request_class
 from tests.broker.kafka.node import Raw
-from tests.streams.test_queries import working
+from tests.streams.queries.test_queries import working
 
 from .test_own_ports import worker
 

@@ -1,0 +1,82 @@
+"""Some histories of the differential test. `python -m tests.connect.mirror` runs hundreds."""
+
+import asyncio
+import sqlite3
+from contextlib import closing, suppress
+
+import pytest
+
+import ottla.client as sdk
+from ottla.client.testing import cluster
+from ottla.connect.tasks.offset_store import forget_positions
+from tests.connect.postgres_server import server
+
+pytest.importorskip("psycopg", reason="psycopg is not installed")
+
+from tests.connect.connectors.postgres.test_postgres_guest import THINGS, session
+from tests.connect.mirror.runs import Connector, Run, small_steps
+
+
+@pytest.fixture(scope="module")
+def systems():
+    with server() as postgres, cluster() as servers:
+        yield postgres, servers
+
+
+@pytest.mark.real_system
+async def test_a_source_with_an_administrators_publication_has_its_slot_after_a_reset(systems):
+    postgres, servers = systems
+    settings = {"use": "postgres-source", "url": postgres.url, "tables": "things", "slot": "given"}
+    async with sdk.connect(servers) as client, session(postgres.url) as database:
+        await database.execute(f"{THINGS}; CREATE PUBLICATION given FOR TABLE things")
+        for name in ("first", "first", "second"):
+            source = Connector(client, name, settings)
+            source.start()
+            while source.refusal is None and not (source.task and source.task.is_idle):
+                await asyncio.sleep(0.01)
+            await source.stop()
+            assert (source.refusal is None) == (name == "first")
+            await forget_positions(client, name)
+
+
+@pytest.mark.real_system
+async def test_a_topic_that_was_deleted_gets_all_rows_again(systems, tmp_path, caplog):
+    postgres, servers = systems
+    sqlite3.connect(tmp_path / "copy.db").close()
+    settings = {"use": "sqlite-sink", "file": str(tmp_path / "copy.db"), "table": "t", "topics": "gone", "create": True}
+
+    def rows():
+        with closing(sqlite3.connect(tmp_path / "copy.db")) as copy, suppress(sqlite3.OperationalError):
+            return copy.execute("SELECT id FROM t").fetchall()
+
+    async with sdk.connect(servers) as client, session(postgres.url) as database:
+        await database.execute("CREATE TABLE gone (id int PRIMARY KEY); INSERT INTO gone VALUES (1), (2)")
+        await client.admin.create_topic("gone")
+        source = Connector(
+            client, "a", {"use": "postgres-source", "url": postgres.url, "tables": "gone", "topic": "gone"}
+        )
+        sink = Connector(client, "b", settings)
+        source.start()
+        for expected in ([(1,), (2,)], [(2,)]):
+            sink.start()
+            while sorted(rows() or []) != expected:
+                await asyncio.sleep(0.02)
+            await sink.stop()
+            await database.execute("DELETE FROM gone WHERE id = 1")
+            while expected[0] == (1,) and source.task.records < 3:
+                await asyncio.sleep(0.02)
+            await client.admin.delete_topic("gone")
+        await source.stop()
+    assert "its topic gone was deleted" in caplog.text
+    assert "gone was created again" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "seed", [pytest.param(each, marks=pytest.mark.real_system if each < 6 else pytest.mark.slow) for each in range(100)]
+)
+async def test_the_copies_equal_their_source(seed, systems, tmp_path):
+    postgres, servers = systems
+    async with sdk.connect(servers) as client:
+        with small_steps():
+            run = Run(seed, postgres, client, tmp_path, f"h{seed}")
+            assert await run.run() == ("refused" if run.history.refused else "equal")

@@ -1,0 +1,90 @@
+"""The sinks for databases with new destinations, moved groups, and unusual tables."""
+
+import pytest
+
+from ottla.connect.model import DestinationError
+from ottla.connect.tasks.sink_positions import CommitMetadata, PartitionOffsets, first_offset
+from tests.client.time_limit import limited
+from tests.connect.connectors.tables.test_table_sinks import copy, lite, person, pg, record  # noqa: F401
+
+# ruff: noqa: F811
+
+
+def keyless(value):
+    found = record("", value)
+    found.key = None
+    return found
+
+
+@pytest.mark.parametrize(
+    ("known", "rewinds", "first", "logged"),
+    [
+        (PartitionOffsets(2, 9, 7, None, CommitMetadata(7)), True, 2, "from its beginning"),
+        (PartitionOffsets(2, 9, 7, None, CommitMetadata(7)), False, 7, "goes on at 7"),
+        (PartitionOffsets(2, 9, 7), True, 7, ""),
+        (PartitionOffsets(0, 9, 0, 5), True, 5, "ignores the offset 0"),
+        (PartitionOffsets(0, 9, 9, 5), True, 5, "ignores the offset 9"),
+        (PartitionOffsets(0, 9, 3, 5, CommitMetadata(3)), True, 5, ""),
+    ],
+)
+def test_a_new_destination_and_a_moved_group(caplog, known, rewinds, first, logged):
+    assert first_offset("copy", ("t", 0), known, refills=rewinds) == first
+    assert logged in caplog.text if logged else not caplog.text
+
+
+@pytest.mark.real_system
+@limited
+async def test_a_row_in_a_child_by_inheritance_is_updated(pg):
+    await pg.sql(
+        "CREATE TABLE things (id int PRIMARY KEY, name text); CREATE TABLE child () INHERITS (things);"
+        "CREATE FUNCTION route() RETURNS trigger LANGUAGE plpgsql AS "
+        "'BEGIN INSERT INTO child VALUES (new.*); RETURN NULL; END';"
+        "CREATE TRIGGER route BEFORE INSERT ON things FOR EACH ROW EXECUTE FUNCTION route()"
+    )
+    for name in "ab":
+        await pg.write(*(person(number, name) for number in range(300)))
+    assert await pg.sql("SELECT name, count(*) FROM things GROUP BY name") == [("b", 300)]
+
+
+@pytest.mark.real_system
+@limited
+async def test_an_unlogged_copy_is_logged(pg, caplog):
+    await pg.sql("CREATE UNLOGGED TABLE things (id int PRIMARY KEY, name text)")
+    await pg.write(person(1, "a"))
+    await pg.offsets()
+    assert caplog.text.count("UNLOGGED") == 2
+
+
+@limited
+async def test_the_first_generated_key_is_one(copy):
+    await copy.sql(f"CREATE TABLE things (id {'integer' if copy.is_sqlite else 'serial'} PRIMARY KEY, name text)")
+    await copy.write(keyless({"name": "a"}), keyless({"id": 2, "name": "b"}))
+    assert await copy.rows() == [(1, "a"), (2, "b")]
+
+
+@limited
+async def test_records_with_a_null_key_stay_apart(copy, caplog):
+    await copy.sql(f"CREATE TABLE things (id text {'PRIMARY KEY' if copy.is_sqlite else 'UNIQUE'}, name text)")
+    await copy.write(*(keyless({"id": None, "name": name}) for name in "ab"), key_columns="id")
+    await copy.write(keyless({"id": None, "name": "c"}), key_columns="id")
+    assert await copy.rows("name") == [("a",), ("b",), ("c",)]
+    assert "NULL in the key" in caplog.text
+
+
+@pytest.mark.parametrize("clause", ["", "ON CONFLICT REPLACE"])
+@limited
+async def test_a_trigger_keeps_its_conflict_resolution(lite, clause):
+    await lite.sql(
+        f"CREATE TABLE things (id integer PRIMARY KEY {clause}, name text); CREATE TABLE seen (name PRIMARY KEY);"
+        "CREATE TRIGGER i AFTER INSERT ON things BEGIN INSERT OR IGNORE INTO seen VALUES (new.name); END"
+    )
+    await lite.write(person(1, "a"), person(2, "a"))
+    assert await lite.rows() == [(1, "a"), (2, "a")]
+
+
+@pytest.mark.parametrize("statement", ["VIEW things AS SELECT 1 AS id", "VIRTUAL TABLE things USING fts5(id, name)"])
+@limited
+async def test_views_and_virtual_tables_are_not_supported(lite, statement):
+    await lite.sql(f"CREATE {statement}")
+    with pytest.raises(DestinationError, match="does not support"):
+        await lite.write(person(1, "a"))
