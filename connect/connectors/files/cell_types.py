@@ -3,6 +3,7 @@
 A type belongs to a column, not to a cell: ``10115`` is text in a column that also has ``01067``. Types are inferred
 before the first row of a file is sent, and are stored with its position. A column that was text in an earlier file
 is text in later ones. A column without values gets its type from its first value. No conversion loses a digit.
+Once a column has had numbers, a cell without digits, such as ``N/A``, is sent as text and does not change the type.
 """
 
 import re
@@ -27,6 +28,7 @@ _NUMBER = re.compile(
 )
 """Leading zeros, and a plus before a whole number, belong to postcodes and telephone numbers."""
 _NOT_FINITE = frozenset(sign + name for sign in ("", "+", "-") for name in ("NaN", "nan", "inf", "Inf", "Infinity"))
+_DIGIT = re.compile(r"\d")
 _MISSORTED = re.compile(r"[+-]?[.,]?\d[\d.,]*(?:[eE][+-]?\d+)?|\d\d?[/.-]\d\d?[/.-]\d{2,4}(?: .*)?")
 """Numbers in any notation, and dates that do not begin with the year."""
 
@@ -73,6 +75,12 @@ class CellTypes:
                 if column not in self.text_columns:
                     yield column, {row[column].strip() for row in batch} - self.null_values - {""}
 
+    def _deciding(self, column: str, values: set[str]) -> set[str]:
+        """Return the values that determine a column's type."""
+        if self._known.get(column, TEXT) == TEXT:
+            return values
+        return set(filter(_DIGIT.search, values)) | (values & _NOT_FINITE)
+
     def infer(self, file: str, rows: Iterable[dict[str, str]]) -> dict[str, str]:
         """Return the type of each column that has values."""
         types: dict[str, str] = {}
@@ -81,9 +89,10 @@ class CellTypes:
         for column, values in self._values(iter(rows)):
             surplus[column] += 2 * len(list(filter(_MISSORTED.fullmatch, values))) - len(values)
             if values and column not in examples:
-                types[column] = _widest(types.get(column, INTEGER), *set(map(type_of, values)))
+                deciding = self._deciding(column, values)
+                types[column] = _widest(types.get(column, INTEGER), *set(map(type_of, deciding)))
                 if types[column] == TEXT:
-                    examples[column] = min(value for value in values if type_of(value) == TEXT)
+                    examples[column] = min(value for value in deciding if type_of(value) == TEXT)
         for column, example in examples.items():
             if surplus[column] >= 0:
                 self._report(file, column, f"is text and sorts as text, because it has {example[:40]!r}")

@@ -564,6 +564,15 @@ async def test_a_column_has_numbers_if_all_its_values_are(cells, settings, expec
     assert ("the column v " in caplog.text) == warns
 
 
+async def test_a_word_in_a_later_file_leaves_the_numbers_of_its_column(tmp_path, caplog):
+    new = Restarts(tmp_path)
+    files = [("1", "1"), ("N/A|20", '"N/A"|20'), ("-", '"-"'), ("30", "30"), ("007|8", '"007"|"8"')]
+    for number, (cells, expected) in enumerate(files):
+        (tmp_path / f"{number}.csv").write_text("k,v\n" + "".join(f"1,{cell}\n" for cell in cells.split("|")))
+        assert await new() == [f'{{"k":1,"v":{value}}}' for value in expected.split("|")]
+    assert "the column v has numbers, and now 'N/A'" in caplog.text
+
+
 async def test_types_continue_after_restarts_and_in_later_files(tmp_path, caplog):
     path, new = tmp_path / "a.csv", Restarts(tmp_path)
     path.write_text("zip,n,late\n00123,1,\n")
