@@ -6,7 +6,7 @@ from typing import NamedTuple
 import msgspec
 
 from ...model import Columns
-from .column_types import FLOATS, INTEGER_DIGITS, JSONS, TEXTS, is_empty_null, parse_type
+from .column_types import FLOATS, INTEGER_DIGITS, JSONS, TEXTS, ZERO_PADDED, is_empty_null, parse_type
 from .destination import (
     Cells,
     Column,
@@ -99,6 +99,11 @@ class Decoder:
                 continue
             if column.name in cells:
                 raise TableError(f"{name} and another field both belong to {self._table.name}.{column.name}.")
+            if column.type == "numeric" and ZERO_PADDED.match(memoryview(value)):
+                self._warn(
+                    f"{self._table.name}.{column.name} is numeric, which drops the leading zeros of text. "
+                    "If they matter, change its type to text, and refill the table"
+                )
             try:
                 cells[column.name] = convert(value)
             except RoundedError as error:
