@@ -235,6 +235,10 @@ def _fit_variants(fitters: Sequence[Convert], value: Any) -> list[Any]:
     cells, unfit = _fitted(fitters, lambda fit: fit(value))
     if len(unfit) == len(cells):
         raise Unfit(cells)
+    if unfit and type(value) is Decimal and Decimal(repr(number := float(value))) == value:
+        # One column has the decimal, and queries of an earlier column of floats continue to count it.
+        as_floats, _ = _fitted(fitters, lambda fit: fit(number))
+        return [as_floats[index] if index in unfit else cell for index, cell in enumerate(cells)]
     return [None if index in unfit else cell for index, cell in enumerate(cells)]
 
 

@@ -289,6 +289,17 @@ async def test_what_does_not_fit_is_kept_counted_and_logged(client, name, tmp_pa
 
 
 @limited
+async def test_a_column_of_floats_continues_after_a_change_to_decimals(client, name, tmp_path):
+    await send(client, name, {"price": 0.5})
+    await drain(client, sink(name, tmp_path))
+    encode = await avro(client, name, price=MONEY)
+    await send(client, name, encode(price=Decimal("19.90")))
+    await drain(client, sink(name, tmp_path))
+    expected = [(0.5, None), (19.9, Decimal("19.90"))]
+    assert query(tmp_path, "select price, price__decimal from log order by 1") == expected
+
+
+@limited
 async def test_a_new_column_for_another_type_is_logged_once(client, name, tmp_path, caplog):
     await send(client, name, {"n": 1}, {"n": "many"}, {"n": "more"})
     await drain(client, sink(name, tmp_path, records=1))
