@@ -31,6 +31,8 @@ class CapturedTable(msgspec.Struct, frozen=True, omit_defaults=True):
     """Empty if the source was refused the topic."""
     compaction_risk: str = ""
     """Why compaction would lose data of current rows, or nothing."""
+    has_envelope: bool = False
+    """Whether the values are change events around the rows."""
 
     @property
     def origin(self) -> tuple[str, str, str]:

@@ -18,7 +18,7 @@ import pyarrow as pa
 from ottla.protocol.offsets import EARLIEST
 
 from ..administration.schemas import SchemaNotFound
-from ..captured_tables import TABLES_TOPIC, current_topic_id, parse_captured
+from ..captured_tables import TABLES_TOPIC, CapturedTable, current_topic_id, parse_captured
 from ..cluster.metadata import Cluster
 from ..consume.arguments import check_whole, chosen_partitions
 from ..consume.reader import Decoding, OnError
@@ -26,6 +26,7 @@ from ..errors import ConfigError, NotAuthorized, OttlaError
 from ..records import RecordColumns
 from ..schemas.codec import SchemaCache
 from .conversion import RowConverter
+from .database_format import database_format
 from .field_types import NUMBERS_AS_TEXT_WARNING
 from .formats import schema_format, schema_ids
 from .given_types import given_types
@@ -226,10 +227,18 @@ class Table:
                 self._sampled(await find_ranges(self._cluster, self.topic, None, None, None)), inference
             )
         if not inference.has_values and values in (None, "fields"):
-            with suppress(SchemaNotFound, NotAuthorized):
-                inference.declare(schema_format((await self._registry.newest(f"{self.topic}-value"))[1]).declared)
+            await self._declare(ranges, inference)
         is_small = all(len(each) <= 2 * (self._sample or 0) for each in ranges.ranges.values())
         return inference.layout(has_seen_all=has_seen_all or is_small)
+
+    async def _declare(self, ranges: TopicRanges, inference: LayoutInference) -> None:
+        """Give a topic without values the columns of its schema, or else those of its captured tables."""
+        try:
+            inference.declare(schema_format((await self._registry.newest(f"{self.topic}-value"))[1]).declared)
+        except (SchemaNotFound, NotAuthorized):
+            for table in await self._captured(ranges):
+                if not table.has_envelope:
+                    inference.declare(database_format(table.header, (), (), ())[0])
 
     async def _observe(self, chunks: AsyncGenerator[Chunk, None], inference: LayoutInference) -> None:
         async with aclosing(chunks):
@@ -259,23 +268,24 @@ class Table:
             names = ", ".join(f"{schema}.{table} of {source}" for source, schema, table in origins)
             log.warning("%s has rows of %.500s. Those with equal keys replace each other.", self.topic, names)
         is_trimmed = self._bounds[0] in (None, EARLIEST) and any(offsets.start for offsets in ranges.ranges.values())
-        if is_trimmed and (origins or not self._newest or await self._is_captured(ranges)):
+        if is_trimmed and (origins or not self._newest or await self._captured(ranges)):
             log.warning(
                 "The first records of %s were deleted, so rows that were not written since are missing. If the first "
                 "copy of a captured table is gone, this shows the remedy: ottla doctor",
                 self.topic,
             )
 
-    async def _is_captured(self, ranges: TopicRanges) -> bool:
-        """Whether a source has described a table for the topic. The records of Singer taps have no headers."""
+    async def _captured(self, ranges: TopicRanges) -> list[CapturedTable]:
+        """Return the tables that sources have described for the topic. The records of Singer taps have no headers."""
+        newest: dict[tuple[str, str, str], CapturedTable] = {}
         with suppress(NotAuthorized):
             if await current_topic_id(self._cluster, TABLES_TOPIC):
                 registry = await find_ranges(self._cluster, TABLES_TOPIC, [0], None, None)
                 async with aclosing(read_range(self._cluster, registry, 0, registry.ranges[0])) as chunks:
                     async for chunk in chunks:
-                        if any(table.topic_id == ranges.topic_id for table in parse_captured(chunk.values)):
-                            return True
-        return False
+                        tables = parse_captured(chunk.values)
+                        newest |= {table.origin: table for table in tables if table.topic_id == ranges.topic_id}
+        return list(newest.values())
 
     async def _sampled(self, ranges: TopicRanges) -> AsyncGenerator[Chunk, None]:
         """Iterate over the first records of each partition, and over those at its last offsets."""

@@ -104,6 +104,16 @@ async def test_tables_are_complete_after_months(url, database, tmp_path, monkeyp
     assert "were deleted" not in caplog.text
 
 
+@limited
+@pytest.mark.parametrize(("form", "types"), [("rows", ["int32", "decimal128(8, 2)"]), ("debezium", [])])
+async def test_an_empty_table_has_its_columns(client, name, url, database, form, types):
+    await database.execute("CREATE TABLE refunds (id int PRIMARY KEY, amount numeric(8,2))")
+    settings = {"use": "postgres-source", "url": url, "tables": "refunds", "topic": name, "format": form}
+    await drain(client, check_connector(name, settings))
+    table = await client.table(name, latest=True).to_arrow()
+    assert [str(field.type) for field in table.schema if not field.name.startswith("_")] == types
+
+
 def test_configs_follow_the_cluster_and_the_table():
     table = CapturedTable("t", "db", TableHeader("shop", "public", "t"), ("id",))
     assert keeping_config(table, UNLIMITED) == UNLIMITED

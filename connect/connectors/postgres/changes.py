@@ -97,7 +97,8 @@ class TableWriter:
 
     def captured(self, database: str, compaction_risk: str) -> CapturedTable:
         """Return the description of the table."""
-        return CapturedTable(self.schema.topic, database, self._about, self._format.key_names, "", compaction_risk)
+        key, has_envelope = self._format.key_names, self._format is not self.rows
+        return CapturedTable(self.schema.topic, database, self._about, key, "", compaction_risk, has_envelope)
 
     def records(self, change: RowChange, *, is_obsolete: bool = False) -> list[Record]:
         """Return the records of one change."""
