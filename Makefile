@@ -66,7 +66,7 @@ upgrade-tools: | $(BIN)/python
 	git diff --stat constraints.txt constraints-lowest.txt
 
 # Installed again whenever a source file is newer than the last installation.
-SOURCES := setup.py setup.cfg pyproject.toml $(shell find common log wire protocol raft broker client cli streams connect schemas -name '*.py')
+SOURCES := setup.py setup.cfg pyproject.toml $(shell find common log wire protocol raft broker backup client cli streams connect schemas -name '*.py')
 $(VENV)/installed: $(SOURCES) | $(BIN)/python
 	$(INTERPRETED) $(BIN)/python -m pip install --quiet --disable-pip-version-check --force-reinstall --no-deps .
 	$(INTERPRETED) $(BIN)/python -m pip install --quiet --disable-pip-version-check .

@@ -14,8 +14,7 @@ from typing import Annotated, Any, get_args
 import typer
 
 from ottla.client.errors import ConfigError
-
-from .problems import UsageProblem
+from ottla.common.command_errors import UsageProblem
 
 OPTIONS: Mapping[str, tuple[str, Any]] = {
     "login_user": (

@@ -11,7 +11,8 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-from .output import talk
+from ottla.common.messages import eprint
+
 from .signals import end_early_on_ctrl_c
 
 _ONLY_PRINT = frozenset(
@@ -108,7 +109,9 @@ def _end_of_typer(error: Exception) -> int:
 
     The exceptions are recognised by their attributes, because releases of typer differ in where the classes are.
     """
-    from .problems import EXIT_INTERRUPTED, UsageProblem, show_problem
+    from ottla.common.command_errors import UsageProblem
+
+    from .problems import EXIT_INTERRUPTED, show_problem
 
     if type(error).__name__ == "Abort":
         return EXIT_INTERRUPTED
@@ -145,7 +148,7 @@ def _explained(message: str, context: Any) -> tuple[str, str]:
 
 
 def _fail(line: str, code: int) -> int:
-    talk(line)
+    eprint(line)
     return code
 
 

@@ -5,9 +5,10 @@ from typing import Annotated
 
 import typer
 
+from ottla.common.messages import eprint
 from ottla.common.units import DURATION, SIZE, amount
 
-from .output import Output, talk
+from .output import Output
 from .problems import EXIT_FAILED
 
 DEFAULT_SERVERS = "127.0.0.1:7080"
@@ -109,8 +110,8 @@ def confirm(question: str, yes: bool) -> None:
     except (EOFError, typer.Abort) as error:
         if isinstance(error.__context__, KeyboardInterrupt):
             raise
-        talk("\nNothing changed, because there was no confirmation. Use -y to skip the prompt.")
+        eprint("\nNothing changed, because there was no confirmation. Use -y to skip the prompt.")
         raise typer.Exit(EXIT_FAILED) from error
     if not agreed:
-        talk("Nothing changed.")
+        eprint("Nothing changed.")
         raise typer.Exit(EXIT_FAILED)

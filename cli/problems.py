@@ -1,6 +1,7 @@
 """Exit codes of the `ottla` command, and its error messages, which all have the form ``CODE: message. hint``."""
 
 from ottla.client.errors import OttlaError, TopicNotFound
+from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.errors import end_sentence
 from ottla.protocol.error_codes import ErrorCode
 
@@ -12,18 +13,6 @@ EXIT_INTERRUPTED = 130
 """The exit code that shells expect after Ctrl-C: 128 + SIGINT."""
 EXIT_BROKEN_PIPE = 141
 """128 + SIGPIPE."""
-
-
-class NotFound(OttlaError):
-    """The command names something that does not exist, such as an unknown node or group."""
-
-    code = "OTTLA-NOT-FOUND"
-
-
-class UsageProblem(OttlaError):
-    """The command line is wrong: an option has an invalid value, or options exclude each other."""
-
-    code = "OTTLA-USAGE"
 
 
 def show_problem(error: OttlaError) -> str:

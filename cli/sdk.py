@@ -19,8 +19,9 @@ from ottla.client.errors import (
     RecordTooLarge,
     TopicNotFound,
 )
+from ottla.common.command_errors import SUPER_USER_HINT
+from ottla.common.messages import eprint
 
-from .output import talk
 from .signals import clean_up_on_ctrl_c
 
 if TYPE_CHECKING:
@@ -41,7 +42,6 @@ TLS_HINTS = {
     "answers no TLS": "Leave --ca out, or enable TLS: ottla secure",
 }
 """By a part of the reason why a node was not reached."""
-SUPER_USER_HINT = "Log in as a super user, or add --secret-file FILE."
 KAFKA_PORT = re.compile(r"this is the Kafka port; use the HTTP port, (\d+)")
 REFUSED = re.compile(r"(?:.*: )?User:(.+) may not (\S+) (.+?)\.?$")
 NO_TOPIC = re.compile(r"there is no topic ([a-zA-Z0-9._-]*[a-zA-Z0-9_-])")
@@ -124,7 +124,7 @@ def validating() -> Iterator[None]:
     except OttlaError as error:
         if not is_unknown_request(error) and error.code != "OTTLA-UNSUPPORTED-VERSION":
             raise
-        talk("Warning: the cluster cannot validate this change before its upgrade is finished. It may refuse it.")
+        eprint("Warning: the cluster cannot validate this change before its upgrade is finished. It may refuse it.")
 
 
 def _owner(secret_file: Path) -> tuple[str, str]:

@@ -1,6 +1,6 @@
 """The periodic backup into the remote store, which makes the store sufficient for a restore.
 
-The quorum's leader runs it in a process of its own (cli/backup/scheduled.py), so the copying takes neither the node's
+The quorum's leader runs it in a process of its own (backup/scheduled.py), so the copying takes neither the node's
 event loop nor its memory. The newest manifest in the store decides when the next one is due, so restarts and elections
 neither postpone nor repeat it. The process ends when the node stops, dies or loses the leadership.
 """
@@ -156,7 +156,7 @@ async def run_process(job: BackupJob) -> str:
         reader = open(read_end, "rb")  # noqa: SIM115 - the thread closes it
 
         def run() -> subprocess.CompletedProcess[bytes]:
-            command = [sys.executable, "-P", "-m", "ottla.cli.backup.scheduled", str(read_end)]
+            command = [sys.executable, "-P", "-m", "ottla.backup.scheduled", str(read_end)]
             with reader:
                 data = msgspec.json.encode(job)
                 return subprocess.run(

@@ -1,1 +1,1 @@
-"""`ottla backup`: copies a running cluster into a directory or an object store, and restores it."""
+"""`ottla backup`: the commands of the backup engine."""

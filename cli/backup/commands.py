@@ -6,14 +6,15 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from ottla.common.command_errors import NotFound, UsageProblem
+from ottla.common.messages import counted, eprint
+
 from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, Yes, confirm, examples, size_in_bytes
-from ..output import Output, counted, talk
-from ..problems import NotFound, UsageProblem
+from ..output import Output
 
 if TYPE_CHECKING:
+    from ottla.backup.locations import BackupLocation
     from ottla.client.client import Client
-
-    from .locations import BackupLocation
 
 Where = Annotated[
     str, typer.Argument(metavar="DIR", help="Directory with the backups, or s3://BUCKET/PREFIX of an object store.")
@@ -82,10 +83,10 @@ def _location(where: str, endpoint: str, region: str, key_file: Path | None) -> 
     except BadAccess as error:
         raise UsageProblem(error.message, hint=error.hint) from None
     if not is_bucket:
-        from .locations import DirectoryLocation
+        from ottla.backup.locations import DirectoryLocation
 
         return DirectoryLocation(Path(where))
-    from .object_store import StoreAccess, open_store
+    from ottla.backup.object_store import StoreAccess, open_store
 
     return open_store(where, StoreAccess(endpoint, region, key_file))
 
@@ -94,7 +95,7 @@ async def _resolved(
     location: "BackupLocation", cluster: str | None, name: str | None, client: "Client | None" = None
 ) -> "BackupLocation":
     """Return the location itself, or that of one cluster if it is a remote store. Raises OttlaError."""
-    from .in_store import choose_location, store_at
+    from ottla.backup.in_store import choose_location, store_at
 
     if (store := await store_at(location, cluster)) is None:
         return location
@@ -141,9 +142,10 @@ def _create(
     secret_file: Secret = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
+    from ottla.backup.create import BackupSelection, create
+    from ottla.backup.in_store import own_location, store_at
+
     from ..sdk import with_client
-    from .create import BackupSelection, create
-    from .in_store import own_location, store_at
 
     wanted = BackupSelection(_checked(topic), not metadata, rate or None)
     location = _location(where, endpoint, region, key_file)
@@ -192,9 +194,10 @@ def _restore(
         bool, typer.Option("-y", "--yes", help="Accepted for scripts. A restore replaces no topic, so it never asks.")
     ] = False,
 ) -> None:
+    from ottla.backup.restore import RestoreSelection, restore
+
     from ..cluster.start import parse_pairs
     from ..sdk import with_client
-    from .restore import RestoreSelection, restore
 
     wanted = RestoreSelection(
         name, _checked(topic), prefix, _plain(parse_pairs(configs or [])), latest, take_over, skip_missing
@@ -214,8 +217,9 @@ def _ls(
     key_file: KeyFile = None,
     output: OutputOption = Output.table,
 ) -> None:
+    from ottla.backup.in_store import locations_in, store_at
+
     from ..sdk import run_async
-    from .in_store import locations_in, store_at
     from .show import list_backups
 
     location = _location(where, endpoint, region, key_file)
@@ -266,11 +270,11 @@ def _rm(
     location = run_async(_resolved(_location(where, endpoint, region, key_file), cluster, names[0] if names else None))
     old = run_async(chosen(location, names or [], keep))
     if not old:
-        talk("There is nothing to remove.")
+        eprint("There is nothing to remove.")
         return
     loss = run_async(loss_of(location, old))
     if dry_run:
-        talk(f"Would remove {', '.join(old)}. {loss}")
+        eprint(f"Would remove {', '.join(old)}. {loss}")
         return
     confirm(f"{loss} Remove {counted(len(old), 'backup')} from {location}?", yes)
     run_async(remove(location, old))

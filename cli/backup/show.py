@@ -6,17 +6,9 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Any
 
-from ottla.client.errors import OttlaError
-from ottla.common.clock import SystemClock
-from ottla.protocol.message import INTERNAL_TOPICS
-
-from ..incomplete import incomplete, some_of
-from ..output import Output, counted, show_bytes, show_rows, talk
-from ..problems import EXIT_DONE, EXIT_FAILED, NotFound, UsageProblem
-from ..progress import progress
-from .contents import BACKUPS, DATA, SUFFIX, Backup, BackupDamaged, StoredFile, name_in
-from .in_store import StoreLocation
-from .locations import (
+from ottla.backup.contents import BACKUPS, DATA, SUFFIX, Backup, BackupDamaged, StoredFile, name_in
+from ottla.backup.in_store import StoreLocation
+from ottla.backup.locations import (
     BackupLocation,
     existing_names,
     marked_files,
@@ -27,7 +19,16 @@ from .locations import (
     read_backup,
     read_stored,
 )
-from .nodes import bounded_gather
+from ottla.backup.nodes import bounded_gather
+from ottla.client.errors import OttlaError
+from ottla.common.clock import SystemClock
+from ottla.common.command_errors import NotFound, UsageProblem, incomplete
+from ottla.common.messages import counted, eprint, show_bytes, some_of
+from ottla.common.progress import progress
+from ottla.protocol.message import INTERNAL_TOPICS
+
+from ..output import Output, show_rows
+from ..problems import EXIT_DONE, EXIT_FAILED
 
 COLUMNS = ("name", "made", "topics", "size", "cluster", "problem")
 CHECKS_AT_ONCE = 4
@@ -47,7 +48,7 @@ async def list_backups(location: BackupLocation, output: Output, clusters: Colle
             rows.append({**dict.fromkeys(COLUMNS), "name": name, "problem": str(error)})
     if output is Output.table:
         if not rows:
-            talk(f"{location} has no backup.")
+            eprint(f"{location} has no backup.")
             return
         rows = [{**row, "size": None if row["size"] is None else show_bytes(row["size"])} for row in rows]
     show_rows(rows, COLUMNS, output, ("problem", "cluster"))
@@ -85,7 +86,7 @@ async def verify(location: BackupLocation, name: str | None) -> int:
     damaged = await _damaged(location, files)
     problems += sorted(damaged.values())
     if isinstance(location, StoreLocation):
-        from .restore import lost_parts
+        from ottla.backup.restore import lost_parts
 
         with suppress(BackupDamaged):  # its manifest or its metadata is among the problems
             problems += await lost_parts(location, names[-1], SystemClock().now_ms())
@@ -94,7 +95,7 @@ async def verify(location: BackupLocation, name: str | None) -> int:
     await _mark(location, damaged.keys(), files.keys() - damaged.keys())
     if not problems:
         size = show_bytes(sum(file.size for file in files.values()))
-        talk(f"{counted(len(names), 'backup')}, {size}: no problems found.")
+        eprint(f"{counted(len(names), 'backup')}, {size}: no problems found.")
     return EXIT_FAILED if problems else EXIT_DONE
 
 
@@ -108,13 +109,13 @@ async def _mark(location: BackupLocation, damaged: Collection[str], intact: set[
         await location.settle()
     except OttlaError as error:
         if damaged:
-            talk(
+            eprint(
                 f"The damaged files cannot be marked: {error} The next backup may reuse them, so run this command "
                 "again with permission to write there."
             )
         return
     if damaged:
-        talk(
+        eprint(
             f"Marked {counted(len(damaged), 'file')} as damaged. "
             f"Create a new backup, which stores the records again: ottla backup create {location}"
         )
@@ -170,7 +171,7 @@ async def chosen(location: BackupLocation, names: Sequence[str], keep: int | Non
     old = present[: max(0, len(present) - keep)]
     for find, kind in ((newest_complete, "full backup"), (newest_with_records, "backup with records")):
         if keep and old and (last := await find(location)) in old:
-            talk(f"Keeping {last}, too: it is the newest {kind}.")
+            eprint(f"Keeping {last}, too: it is the newest {kind}.")
             old = [name for name in old if name != last]
     return old
 
@@ -209,4 +210,4 @@ async def remove(location: BackupLocation, names: Sequence[str]) -> None:
     for file in await marked_files(location) - needed:
         await location.remove(marker_of(file))
     freed = show_bytes(sum(sizes[file] or 0 for file in unused))
-    talk(f"Removed {counted(len(names), 'backup')}, and {freed} that no other one has.")
+    eprint(f"Removed {counted(len(names), 'backup')}, and {freed} that no other one has.")

@@ -11,10 +11,11 @@ from pathlib import Path
 import msgspec
 
 from ottla.client.errors import OttlaError
+from ottla.common.command_errors import UsageProblem
+from ottla.common.messages import counted, eprint
 from ottla.log.remote.access import LIKE_URL
 
-from ..output import counted, talk
-from ..problems import EXIT_DONE, EXIT_INTERRUPTED, UsageProblem
+from ..problems import EXIT_DONE, EXIT_INTERRUPTED
 from .dev_nodes import (
     CA,
     FILES,
@@ -83,7 +84,7 @@ def run_dev(
                 with suppress(BrokenPipeError) if detach else nullcontext():  # `ottla dev --detach | head -1`
                     _show_ready(cluster, seconds, rest)
                 if detach:
-                    talk(f"Stop it:  ottla dev stop --data {directory}")
+                    eprint(f"Stop it:  ottla dev stop --data {directory}")
                 else:
                     _stay(cluster, logs)
                 return EXIT_DONE
@@ -195,7 +196,9 @@ class _Watch:
             now = node.process if node.alive else None
             if now != self._alive[node.number]:
                 self._alive[node.number] = now
-                talk(f"n{node.number} {'ended' if now is None else 'started'}" + self._where(node.number, now is None))
+                eprint(
+                    f"n{node.number} {'ended' if now is None else 'started'}" + self._where(node.number, now is None)
+                )
             if self._logs:
                 self._copy(node.number)
         return any(node.alive for node in state.nodes)
@@ -210,7 +213,7 @@ class _Watch:
         whole = added[: added.rfind(b"\n") + 1]
         self._read[number] += len(whole)
         for line in whole.decode(errors="replace").splitlines():
-            talk(f"n{number} | {line}")
+            eprint(f"n{number} | {line}")
 
 
 def _size(path: Path) -> int:
@@ -228,7 +231,7 @@ def _stop_all(cluster: DevNodes) -> int:
     """Stop the nodes gracefully, or kill them at a second Ctrl-C. Returns the exit code."""
     try:
         with suppress(OSError):  # the terminal may be closed
-            talk("Stopping. Press Ctrl-C again to kill the nodes.")
+            eprint("Stopping. Press Ctrl-C again to kill the nodes.")
         cluster.stop()
     except KeyboardInterrupt:
         cluster.kill_all()
@@ -294,13 +297,13 @@ def restart(directory: Path, number: int) -> None:
     node = cluster.state.node(number)
     send_signal(node.process, signal.SIGCONT)
     if send_signal(node.process, signal.SIGTERM):
-        talk(f"Waiting until n{number} has stopped.")
+        eprint(f"Waiting until n{number} has stopped.")
         deadline_s = time.monotonic() + 20.0
         while node.alive and time.monotonic() < deadline_s:
             time.sleep(POLL_S)
         cluster.kill(number)
     cluster.start(number)
-    talk(_what_it_waits_for(cluster.state, number, directory))
+    eprint(_what_it_waits_for(cluster.state, number, directory))
     cluster.wait_ready(only=number)
 
 

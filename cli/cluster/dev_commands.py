@@ -5,8 +5,9 @@ from typing import Annotated
 
 import typer
 
+from ottla.common.messages import eprint
+
 from ..options import DevDirectory, DevNumber, Yes, confirm, examples
-from ..output import talk
 
 
 def dev_app() -> typer.Typer:
@@ -106,25 +107,25 @@ def _kill(context: typer.Context, number: DevNumber, data: DevDirectory = None) 
     from .dev import kill
 
     kill(_chosen(context, data), number)
-    talk(f"n{number} killed.")
+    eprint(f"n{number} killed.")
 
 
 def _pause(context: typer.Context, number: DevNumber, data: DevDirectory = None) -> None:
     from .dev import pause
 
     pause(_chosen(context, data), number)
-    talk(f"n{number} paused.")
+    eprint(f"n{number} paused.")
 
 
 def _resume(context: typer.Context, number: DevNumber, data: DevDirectory = None) -> None:
     from .dev import resume
 
     resume(_chosen(context, data), number)
-    talk(f"n{number} resumed.")
+    eprint(f"n{number} resumed.")
 
 
 def _restart(context: typer.Context, number: DevNumber, data: DevDirectory = None) -> None:
     from .dev import restart
 
     restart(_chosen(context, data), number)
-    talk(f"n{number} is ready.")
+    eprint(f"n{number} is ready.")

@@ -8,10 +8,9 @@ from pathlib import Path
 import msgspec
 
 from ottla.client.errors import OttlaError
+from ottla.common.command_errors import NotFound
+from ottla.common.messages import counted
 from ottla.common.system import PROC, process_start
-
-from ..output import counted
-from ..problems import NotFound
 
 # --- Processes --------------------------------------------------------------------------------------------------------
 # Identifies node processes that may run longer than the command that started them.

@@ -12,12 +12,13 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ottla.client.errors import NotAuthorized, OttlaError
 from ottla.common.compiled import remedy_for
+from ottla.common.messages import counted, visible
 from ottla.protocol.features import RETIRE_NODE_LEVEL
 from ottla.protocol.message import INTERNAL_TOPICS, SHARE
 from ottla.protocol.remote_storage import remote_problems
 from ottla.protocol.transactions import OPEN_STATES
 
-from ..output import Output, counted, show_document, visible
+from ..output import Output, show_document
 from ..problems import EXIT_DONE, EXIT_FAILED
 from ..sdk import advise, describe_cluster, missing_permission, with_client
 from .kafka_probe import kafka_addresses, probe_kafka

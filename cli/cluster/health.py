@@ -5,8 +5,9 @@ from collections.abc import Callable
 from typing import Any
 
 from ottla.client.errors import NotAuthorized
+from ottla.common.messages import eprint
 
-from ..output import Output, show_document, show_table, talk
+from ..output import Output, show_document, show_table
 from ..problems import EXIT_DONE, EXIT_FAILED
 from .doctor import FREE_BYTES_FULL
 from .http_probe import describe, is_ready, why_unsettled
@@ -135,15 +136,17 @@ def _show(health: dict[str, Any], output: Output) -> None:
     quorum = "the quorum has no leader" if leader is None else f"quorum leader n{leader}, term {health['quorum_term']}"
     ill = [row["address"] if row["node"] is None else f"n{row['node']}" for row in health["nodes"] if not row["ready"]]
     not_ready = f"; not ready: {', '.join(ill)}" if ill else ""
-    talk(f"{'Healthy' if health['healthy'] else 'Not healthy'}: {quorum}{not_ready}.")
+    eprint(f"{'Healthy' if health['healthy'] else 'Not healthy'}: {quorum}{not_ready}.")
     for row in health["nodes"]:
         if row["problem"]:
-            talk(f"n{row['node']} is not settled: {row['problem']}")
+            eprint(f"n{row['node']} is not settled: {row['problem']}")
         if row["disk_full"]:  # the exit code ignores this, because a restart may be part of the remedy
-            talk(f"But n{row['node']} refuses records, because its disk is full: ottla doctor")
+            eprint(f"But n{row['node']} refuses records, because its disk is full: ottla doctor")
     empty = [row["address"] for row in health["nodes"] if row["state"] == "forming" and row["node"] is not None]
     if empty:
-        talk(f"In no cluster yet: {', '.join(empty)}. Unless these nodes are new, check that their disks are mounted.")
+        eprint(
+            f"In no cluster yet: {', '.join(empty)}. Unless these nodes are new, check that their disks are mounted."
+        )
     if len(health["clusters"]) > 1:
         members = "; ".join(f"{name} ({', '.join(addresses)})" for name, addresses in health["clusters"].items())
-        talk(f"These addresses belong to {len(health['clusters'])} clusters: {members}.")
+        eprint(f"These addresses belong to {len(health['clusters'])} clusters: {members}.")

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 from ottla.client.cluster.bulk_loading import without_collector
 from ottla.client.errors import ConfigError, OttlaError
 from ottla.client.version import VERSION
+from ottla.common.command_errors import UsageProblem
+from ottla.common.messages import eprint
 
-from ..output import talk
-from ..problems import UsageProblem
 from .node_libraries import without_unused_parts
 from .port_owner import port_owner
 
@@ -104,4 +104,4 @@ def _announce(node: "Node") -> None:
     kafka = "" if node.kafka_port is None else f"kafka {settings.describe_kafka_address(node.kafka_port)}, "
     external = "" if node.external_kafka is None else f"external kafka {node.external_kafka}, "
     http = settings.advertised_address(node.port)
-    talk(f"Ready: http {http}, {kafka}{external}data {settings.data}. Ctrl-C drains and stops.")
+    eprint(f"Ready: http {http}, {kafka}{external}data {settings.data}. Ctrl-C drains and stops.")

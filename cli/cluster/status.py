@@ -5,11 +5,12 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from ottla.common.messages import counted, show_bytes
 from ottla.protocol.balance import REASONS, TURN_ON
 from ottla.protocol.features import AUTO_BALANCE_LEVEL
 from ottla.protocol.remote_storage import remote_problems
 
-from ..output import Output, counted, show_bytes, show_document, show_rows, show_table
+from ..output import Output, show_document, show_rows, show_table
 from ..sdk import describe_cluster, missing_permission, with_client
 from .upgrade import response_of, responses_of
 

@@ -6,7 +6,9 @@ import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
-from ..output import Output, fitting, plain, show_bytes, show_document, show_table
+from ottla.common.messages import show_bytes
+
+from ..output import Output, fitting, plain, show_document, show_table
 from ..sdk import describe_cluster, missing_permission, require_permission, with_client
 from .status import describe_all, with_machine
 

@@ -9,12 +9,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from ottla.client.errors import OttlaError
+from ottla.common.command_errors import NotFound
+from ottla.common.messages import counted, eprint
 from ottla.protocol.balance import TURN_ON
 from ottla.protocol.features import AUTO_BALANCE_LEVEL
 
 from ..options import confirm
-from ..output import Output, counted, show_document, show_table, talk
-from ..problems import EXIT_DONE, EXIT_FAILED, NotFound
+from ..output import Output, show_document, show_table
+from ..problems import EXIT_DONE, EXIT_FAILED
 from ..sdk import describe_cluster, require_permission, with_client
 from .start import CONFIG_FILE, read_config
 from .status import idle_voters, replaced_nodes, summarize, voters_of
@@ -151,7 +153,7 @@ def finalize(servers: str, without: Sequence[int], yes: bool) -> None:
     cluster = with_client(servers, describe_cluster)
     target = next_level(cluster)
     if target is None:
-        talk(f"Nothing changed: the cluster is at level {level_of(cluster)}, and no node knows a higher one.")
+        eprint(f"Nothing changed: the cluster is at level {level_of(cluster)}, and no node knows a higher one.")
         return
     without = sorted({*without, *superseded_nodes(cluster)})
     check(cluster, target, without)
@@ -159,7 +161,7 @@ def finalize(servers: str, without: Sequence[int], yes: bool) -> None:
     confirm(f"Raise the cluster to level {target}? No node can go back to the old release then.{gone}", yes)
     with_client(servers, lambda client: _carry_out(client, target, without))
     if all(response.levels[1] > target for _, response in responses_of(cluster)):
-        talk(f"Feature levels rise one at a time. For level {target + 1}, run again: ottla upgrade finalize")
+        eprint(f"Feature levels rise one at a time. For level {target + 1}, run again: ottla upgrade finalize")
 
 
 def check(cluster: "ClusterDescription", target: int, without: Sequence[int]) -> None:
@@ -177,11 +179,11 @@ def check(cluster: "ClusterDescription", target: int, without: Sequence[int]) ->
 
 async def _carry_out(client: "Client", target: int, without: Sequence[int]) -> None:
     for number, path in (await client.admin.finalize_upgrade(without=without)).items():
-        talk(f"n{number} saved the metadata in {path}")
-    talk(f"The cluster is at level {target}.")
+        eprint(f"n{number} saved the metadata in {path}")
+    eprint(f"The cluster is at level {target}.")
     if target == AUTO_BALANCE_LEVEL:
-        talk(f"auto.balance is off, so the cluster does not repair and balance itself. To turn it on: {TURN_ON}")
-        talk(
+        eprint(f"auto.balance is off, so the cluster does not repair and balance itself. To turn it on: {TURN_ON}")
+        eprint(
             "Partitions that were placed by hand before this level are not pinned, so they may move then. "
             "To pin one, name its replicas again: ottla partition move TOPIC -p N --to NODES"
         )
@@ -189,7 +191,7 @@ async def _carry_out(client: "Client", target: int, without: Sequence[int]) -> N
         if is_usable(await describe_cluster(client), target):
             return
         await asyncio.sleep(POLL_S)
-    talk("Its features can be used when all nodes have sealed their data directories: ottla upgrade status")
+    eprint("Its features can be used when all nodes have sealed their data directories: ottla upgrade status")
 
 
 def _named(numbers: Sequence[int]) -> str:

@@ -12,6 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from ottla.client import Client, ConfigError, OttlaError
+from ottla.common.command_errors import NotFound
+from ottla.common.messages import counted, eprint, show_bytes, visible
 from ottla.connect.configuration import find_connector, installed_connectors, read_tables
 from ottla.connect.connector import Source
 from ottla.connect.tasks.calls import call
@@ -30,8 +32,7 @@ from ottla.connect.workers.properties import Properties, check_properties, check
 
 from ..cluster.status import CLEAR, REDRAW_S
 from ..options import confirm
-from ..output import Output, counted, show_bytes, show_document, show_rows, show_table, talk, visible
-from ..problems import NotFound
+from ..output import Output, show_document, show_rows, show_table
 from ..sdk import advised, run_async, with_client
 
 # --- data that another system retains for a source, such as WAL -------------------------------------------------------
@@ -56,10 +57,10 @@ def report_retained(name: str, properties: Properties, servers: str | None = Non
             )
         size = run_async(_retained_bytes(source))
     except Exception as error:  # such as a secret that only the workers have, or a driver error
-        talk(f"The data retained for {name} cannot be determined from here: {type(error).__name__}.")
+        eprint(f"The data retained for {name} cannot be determined from here: {type(error).__name__}.")
         return
     if size is not None:
-        talk(f"The other system keeps {show_bytes(size)} until {name} has read them, or is removed.")
+        eprint(f"The other system keeps {show_bytes(size)} until {name} has read them, or is removed.")
 
 
 async def _retained_bytes(source: Any) -> int | None:
@@ -78,7 +79,7 @@ def list_all(servers: str, group: str, output: Output) -> None:
     found = with_client(servers, lambda client: overview(client, group_of(group)))
     show_rows([_row(each) for each in found.connectors.values()], COLUMNS, output)
     if found.connectors and not found.workers:
-        talk("No worker runs. Start one: ottla connect start")
+        eprint("No worker runs. Start one: ottla connect start")
 
 
 def _row(each: ConnectorOverview) -> dict[str, Any]:
@@ -124,7 +125,7 @@ async def _lag(client: Client, name: str) -> int | None:
         return (await client.admin.describe_group(f"connect-{name}")).lag
     except OttlaError as error:
         if error.code != "OTTLA-GROUP-ID-NOT-FOUND":  # otherwise the sink has not started yet
-            talk(f"The lag is unknown: {error}")
+            eprint(f"The lag is unknown: {error}")
         return None
 
 
@@ -172,7 +173,7 @@ def apply(file: str, servers: str, group_text: str, *, dry_run: bool, yes: bool)
         for line in difference(name, before.get(name, {}), properties):
             print(visible(line))
     if not changed:
-        talk("Nothing changes.")
+        eprint("Nothing changes.")
         return
     if dry_run:
         with_client(servers, lambda client: check_may_change(client, group))
@@ -189,7 +190,9 @@ def apply(file: str, servers: str, group_text: str, *, dry_run: bool, yes: bool)
 
     with advised(servers):
         run_async(change(servers, group, decide))
-    talk("Done. See them: ottla connect ls" if found.workers else "No worker runs yet. Start one: ottla connect start")
+    eprint(
+        "Done. See them: ottla connect ls" if found.workers else "No worker runs yet. Start one: ottla connect start"
+    )
 
 
 def read(path: Path) -> dict[str, Properties]:
@@ -256,4 +259,4 @@ def remove(name: str, servers: str, group: str, *, yes: bool) -> None:
         yes,
     )
     _change(name, lambda configs: removed(name, configs.connectors[name]), servers, group)
-    talk(f"Removed {name}. If it is added again, it resumes, unless it had a replication slot or MQTT session.")
+    eprint(f"Removed {name}. If it is added again, it resumes, unless it had a replication slot or MQTT session.")

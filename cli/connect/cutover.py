@@ -4,11 +4,11 @@ from functools import partial
 from pathlib import Path
 
 from ottla.client import Client, ConfigError, OttlaError
+from ottla.common.messages import counted, eprint
 from ottla.connect.configuration import Configured, read_file
 from ottla.connect.workers.groups import DEFAULT_GROUP, group_of
 
 from ..options import confirm
-from ..output import counted, talk
 from ..sdk import with_client
 
 GroupOffsetMap = dict[tuple[str, int], int]
@@ -32,11 +32,11 @@ def cut_over(file: str, groups: list[str], servers: str, *, yes: bool, workers: 
         if moved:
             confirm(f"Set the offsets of {counted(len(moved), 'group')}?", yes)
             if stored := with_client(servers, partial(_store, moved, refusals)):
-                talk(f"{counted(stored, 'group')} can resume here.")
+                eprint(f"{counted(stored, 'group')} can resume here.")
         elif len(refusals) == earlier:
-            talk(f"No group of {mirror.name} has read a topic that was copied.")
+            eprint(f"No group of {mirror.name} has read a topic that was copied.")
     for group, error in refusals:
-        talk(f"{group} was not moved{':' if len(refusals) == 1 else f': {error}'}")
+        eprint(f"{group} was not moved{':' if len(refusals) == 1 else f': {error}'}")
     if len(refusals) == 1:
         raise refusals[0][1]
     if refusals:
@@ -73,9 +73,9 @@ async def _translate(
         elif groups:
             notes.append(f"{group} has no offset in a topic of {mirror.name}.")
         for (topic, partition), offset in sorted(offsets.items()):
-            talk(f"{group}: {topic}-{partition} resumes at {offset}")
+            eprint(f"{group}: {topic}-{partition} resumes at {offset}")
     for note in dict.fromkeys(notes):
-        talk(note)
+        eprint(note)
     return moved
 
 

@@ -3,6 +3,8 @@
 from pathlib import Path
 
 from ottla.client import ConfigError
+from ottla.common.command_errors import incomplete
+from ottla.common.messages import counted, eprint, visible
 from ottla.connect.configuration import read_file
 from ottla.connect.dead_letters import (
     DROPPED,
@@ -15,9 +17,8 @@ from ottla.connect.dead_letters import (
 )
 from ottla.connect.tasks.dead_letters import dead_letter_topic
 
-from ..incomplete import incomplete
 from ..options import confirm
-from ..output import Output, counted, show_rows, talk, visible
+from ..output import Output, show_rows
 from ..sdk import with_client
 
 VALUE_MAX = 60
@@ -39,7 +40,7 @@ def show_dead(name: str, servers: str, output: Output) -> None:
 
 def _report_expired(name: str, servers: str) -> None:
     if count := with_client(servers, lambda client: expired_dead_letters(client, name)):
-        talk(
+        eprint(
             f"Up to {counted(count, 'dead letter')} expired without a retry. To keep them longer, run: "
             f"ottla topic set {dead_letter_topic(name)} retention.ms=-1"
         )
@@ -57,16 +58,16 @@ def retry_dead(name: str, servers: str, *, yes: bool, file: str | None = None) -
     dead_letters: list[DeadLetter] = with_client(servers, lambda client: waiting_dead_letters(client, name))
     _report_expired(name, servers)
     if not dead_letters:
-        talk(f"{name} has no dead letters.")
+        eprint(f"{name} has no dead letters.")
         return
     topics = ", ".join(sorted({each.topic for each in dead_letters}))
     confirm(f"Write {counted(len(dead_letters), 'record')} into {topics} again, for all readers?", yes)
     written, skipped = with_client(servers, lambda client: retry(client, name, dead_letters, source))
-    talk(f"Wrote {counted(written, 'record')}.")
+    eprint(f"Wrote {counted(written, 'record')}.")
     for reason in dict.fromkeys(reason for _, reason in skipped):
         keys = [(_text(each.record.key) or "-")[:VALUE_MAX] for each, cause in skipped if cause == reason]
         shown = ", ".join(keys[:KEYS_MAX]) + (", ..." if len(keys) > KEYS_MAX else "")
-        talk(visible(f"Skipped {counted(len(keys), 'record')}, because {reason}. Keys: {shown}"))
+        eprint(visible(f"Skipped {counted(len(keys), 'record')}, because {reason}. Keys: {shown}"))
     if lost := sum(reason not in (*SUPERSEDED, DROPPED) for _, reason in skipped):
         hint = f"Send them again from their origin. The topic {dead_letters[0].record.topic} still has them."
         if lost == sum(reason == REFUSED_AGAIN for _, reason in skipped):

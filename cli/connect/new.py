@@ -4,8 +4,7 @@ import keyword
 from pathlib import Path
 
 from ottla.client import ConfigError, OttlaError
-
-from ..output import talk
+from ottla.common.messages import eprint
 
 SOURCE = '''\
 """The source {name}."""
@@ -122,4 +121,4 @@ def write_connector(name: str, *, is_sink: bool) -> None:
             raise OttlaError(f"{file} exists already.", code="OTTLA-DATA-UNUSABLE", hint="Choose another name.")
     for file, text in texts.items():
         Path(file).write_text(text.format(**substitutions))
-    talk(f"Wrote {', '.join(texts)}. Test it: pytest test_{name}.py. Preview it: ottla connect try {name}.toml")
+    eprint(f"Wrote {', '.join(texts)}. Test it: pytest test_{name}.py. Preview it: ottla connect try {name}.toml")

@@ -6,6 +6,8 @@ from typing import Any
 import msgspec
 
 from ottla.client import Client, ConfigError, TopicNotFound
+from ottla.common.command_errors import NotFound
+from ottla.common.messages import counted, eprint, visible
 from ottla.connect.configuration import find_connector, installed_connectors, read_file
 from ottla.connect.preview import preview
 from ottla.connect.run import run as run_connectors
@@ -17,8 +19,7 @@ from ottla.connect.workers.groups import group_of
 from ottla.connect.workers.overview import change
 
 from ..options import confirm
-from ..output import Output, Row, counted, show_rows, talk, visible
-from ..problems import NotFound
+from ..output import Output, Row, show_rows
 from ..sdk import advised, run_async, with_client
 
 
@@ -33,7 +34,7 @@ def run(file: str, servers: str, metrics: str | None = None) -> None:
 def show_first(file: str, servers: str, count: int) -> None:
     """Print the first records of each connector."""
     for connector in read_file(Path(file)):
-        talk(f"[{connector.name}]")
+        eprint(f"[{connector.name}]")
         with advised(servers):
             lines = run_async(preview(connector, servers, count))
         for line in lines:
@@ -52,7 +53,7 @@ def show_settings(use: str | None, output: Output) -> None:
         except ConfigError as error:
             if use or not error.hint:
                 raise
-            talk(f"{name} is left out. {error.hint}")  # its library is missing
+            eprint(f"{name} is left out. {error.hint}")  # its library is missing
             continue
         rows += ({"connector": name, **_setting_row(setting)} for setting in describe_settings(kind))
     show_rows(rows, ("connector", "setting", "type", "default", "meaning"), output)
@@ -82,7 +83,7 @@ def reset_offsets(name: str, servers: str, group: str, *, yes: bool) -> None:
     with advised(servers):
         in_worker = run_async(change(servers, worker_group, restart)) >= 0
     later = "" if in_worker else " at its next start. If it runs now, restart it"
-    talk(f"Forgot {found}. {name} starts from the beginning{later}.")
+    eprint(f"Forgot {found}. {name} starts from the beginning{later}.")
 
 
 def _found(name: str, servers: str, group: str) -> list[tuple[Any, Any]]:

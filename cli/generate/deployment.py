@@ -6,9 +6,9 @@ from pathlib import Path
 
 from ottla.client.errors import OttlaError
 from ottla.client.version import VERSION
+from ottla.common.command_errors import UsageProblem
+from ottla.common.messages import eprint
 
-from ..output import talk
-from ..problems import UsageProblem
 from ..yaml_emitter import scalar
 
 # --- Node names -------------------------------------------------------------------------------------------------------
@@ -123,7 +123,7 @@ def write_files(settings: Mapping[str, str], directory: Path) -> None:
             (directory / name / UNIT_FILE).write_text(UNIT)
     except OSError as error:
         raise OttlaError(f"{directory}: {error.strerror}.", code="OTTLA-DATA-UNUSABLE") from error
-    talk(f"Wrote {SETTINGS_FILE} and {UNIT_FILE} for {', '.join(settings)} into {directory}.")
+    eprint(f"Wrote {SETTINGS_FILE} and {UNIT_FILE} for {', '.join(settings)} into {directory}.")
 
 
 # --- Docker Compose ---------------------------------------------------------------------------------------------------

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from ottla.client.errors import OttlaError
+from ottla.common.messages import eprint
 
-from ..output import talk
 from .deployment import HTTP_PORT
 
 CONFIG_FILE, RULES_FILE = "prometheus.yml", "ottla-alerts.yml"
@@ -159,7 +159,7 @@ def write_files(names: Sequence[str], directory: Path, processes: int = 1) -> No
             (directory / name).write_text(text)
     except OSError as error:
         raise OttlaError(f"{directory}: {error.strerror}.", code="OTTLA-DATA-UNUSABLE") from error
-    talk(f"Wrote {' and '.join(found)} into {directory}.")
+    eprint(f"Wrote {' and '.join(found)} into {directory}.")
 
 
 # --- Grafana ----------------------------------------------------------------------------------------------------------

@@ -5,11 +5,12 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from ottla.common.command_errors import NotFound, UsageProblem
+from ottla.common.messages import eprint
 from ottla.common.units import plain_setting
 
 from ..cluster.start import CONFIG_FILE, read_config
-from ..output import Output, show_rows, talk
-from ..problems import NotFound, UsageProblem
+from ..output import Output, show_rows
 from ..sdk import with_client
 from .losses import describe_if_possible, setting_losses, tiering_loss, values_if_possible
 
@@ -36,7 +37,7 @@ def list_configs(servers: str, node: int | None, everything: bool, output: Outpu
     entries = with_client(servers, fetch)
     rows = [config_row(entry) for entry in entries if everything or entry.source != "default"]
     if not rows and output is Output.table:
-        talk("All settings have their defaults. To list them, add -a.")
+        eprint("All settings have their defaults. To list them, add -a.")
         return
     show_rows(rows, COLUMNS, output)
 
@@ -103,7 +104,7 @@ def lint(file: Path, secret_file: Path | None = None, *, insecure: bool = False)
     options: dict[str, Any] = {} if secret_file is None else {"secret_file": str(secret_file)}
     options |= {"insecure": True} if insecure else {}
     load_settings(options, file=read_config(file, optional=False), file_name=str(file))
-    talk(f"{file} has no errors.")
+    eprint(f"{file} has no errors.")
 
 
 def config_row(entry: "ConfigEntry") -> dict[str, Any]:
@@ -120,9 +121,9 @@ def config_row(entry: "ConfigEntry") -> dict[str, Any]:
 
 def _report(changes: Mapping[str, str | None], what: str, dry_run: bool, losses: list[str]) -> None:
     summary = ", ".join(f"{key} unset" if value is None else f"{key}={value}" for key, value in changes.items())
-    talk(f"{'Would change' if dry_run else 'Changed'} the settings of {what}: {summary}.")
+    eprint(f"{'Would change' if dry_run else 'Changed'} the settings of {what}: {summary}.")
     for loss in losses:
-        talk(loss)
+        eprint(loss)
     for key in ("cleanup.policy", "log.cleanup.policy"):
         if changes.get(key, "") is None:
-            talk(f"{key} returns to its default, which may delete old records. For the empty policy, give '{key}= '.")
+            eprint(f"{key} returns to its default, which may delete old records. For the empty policy, give '{key}= '.")

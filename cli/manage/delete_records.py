@@ -3,8 +3,10 @@
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from ..output import Output, show_rows, talk
-from ..problems import UsageProblem
+from ottla.common.command_errors import UsageProblem
+from ottla.common.messages import eprint
+
+from ..output import Output, show_rows
 from ..records.positions import TimestampPosition, parse_position
 from ..sdk import validating, with_client
 
@@ -63,7 +65,7 @@ def _warn_of_ends(topic: str, offset: int, ends: Mapping[int, int]) -> None:
     shorter = [f"{topic}-{number} ends at {end}" for number, end in sorted(ends.items()) if end < offset]
     if shorter:
         more = f", and {len(shorter) - NAMED_MAX} more" if len(shorter) > NAMED_MAX else ""
-        talk(f"Offset {offset} is above the end, so no record stays there: {', '.join(shorter[:NAMED_MAX])}{more}.")
+        eprint(f"Offset {offset} is above the end, so no record stays there: {', '.join(shorter[:NAMED_MAX])}{more}.")
 
 
 def trim(servers: str, plan: TrimPlan, *, dry_run: bool = False) -> None:

@@ -5,12 +5,13 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from ottla.client.errors import RequestFailed
+from ottla.common.command_errors import NotFound, UsageProblem
+from ottla.common.messages import counted, eprint, show_bytes
+from ottla.common.progress import Bar, progress
 from ottla.log.model import TopicPartitionKey
 from ottla.protocol.error_codes import ErrorCode
 
-from ..output import Output, counted, show_bytes, show_document, talk
-from ..problems import NotFound, UsageProblem
-from ..progress import Bar, progress
+from ..output import Output, show_document
 from ..sdk import with_client
 from .partitions import POLL_S, ReplicaLocation, check_nodes, find_topic, partition_of, replicas_of
 
@@ -56,7 +57,7 @@ def move_to_directory(
         )
         accepted = [result for result in results if not result.error]
         for result in accepted:
-            talk(_describe_result(result, node, dry_run))
+            eprint(_describe_result(result, node, dry_run))
         refused = [result for result in results if result.error]
         if accepted and not numbers:  # a cancellation for the whole topic means only its partitions that move
             refused = [result for result in refused if result.error is not ErrorCode.NO_REASSIGNMENT_IN_PROGRESS]
@@ -71,9 +72,9 @@ def move_to_directory(
         if moving and watch and not dry_run:
             with progress("copying", None, in_bytes=True) as bar:
                 await _watch(client, node, moving, bar)
-            talk("Done.")
+            eprint("Done.")
         elif moving and not dry_run:
-            talk("The node copies in the background. To watch it: ottla partition ls --reassigning")
+            eprint("The node copies in the background. To watch it: ottla partition ls --reassigning")
 
     with_client(servers, work)
 
@@ -111,7 +112,7 @@ def _report(refused: Sequence["ReplicaDirectoryResult"]) -> None:
             raise NotFound(result.message, code=result.error.stable_code)
     problems = [RequestFailed(each.error, f"{each.topic}-{each.partition}: {each.message}") for each in refused]
     for problem in problems[:-1]:
-        talk(str(problem))
+        eprint(str(problem))
     if problems:
         raise problems[-1]
 
@@ -134,7 +135,7 @@ async def _watch(client: "Client", node: int, targets: Mapping[TopicPartitionKey
         if bar.drawn:
             bar.to(most - left, total=most, note=moving)
         elif line != last_report:
-            talk(line)
+            eprint(line)
             last_report = line
         await asyncio.sleep(POLL_S)
     for (topic, number), target in targets.items():

@@ -8,12 +8,13 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ottla.client.errors import RequestFailed
+from ottla.common.command_errors import NotFound, UsageProblem, check_complete, incomplete
+from ottla.common.messages import counted, eprint, some_of, visible
 
 from ..cluster.status import CLEAR, REDRAW_S
-from ..incomplete import check_complete, incomplete, leaderless_partitions, some_of
+from ..incomplete import leaderless_partitions
 from ..options import confirm
-from ..output import Output, counted, show_document, show_rows, show_table, talk, visible
-from ..problems import NotFound, UsageProblem
+from ..output import Output, show_document, show_rows, show_table
 from ..records.positions import parse_position
 from ..sdk import with_client
 
@@ -119,7 +120,7 @@ def remove(servers: str, name: str, *, dry_run: bool, yes: bool, output: Output)
         return
     confirm(f"Delete group {name} with all its committed offsets, or its progress in queues? {NO_OFFSETS}", yes)
     _of_group(servers, name, lambda client: client.admin.delete_group(name))
-    talk(f"Removed {name}.")
+    eprint(f"Removed {name}.")
 
 
 def parse_targets(to: Sequence[str]) -> "dict[TopicPartitionKey, int | str] | str":

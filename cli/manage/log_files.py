@@ -5,10 +5,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from ottla.client.errors import OttlaError
+from ottla.common.command_errors import NotFound, UsageProblem
+from ottla.common.messages import eprint, show_bytes
+from ottla.common.progress import progress
 
-from ..output import Output, show_bytes, show_document, show_rows, talk
-from ..problems import EXIT_DONE, EXIT_FAILED, NotFound, UsageProblem
-from ..progress import progress
+from ..output import Output, show_document, show_rows
+from ..problems import EXIT_DONE, EXIT_FAILED
 
 if TYPE_CHECKING:
     from ottla.log.tools.verify import VerificationResult
@@ -64,7 +66,7 @@ def verify_below(directory: Path, output: Output) -> int:
     show_rows(found, COLUMNS, output)
     for row in found:
         for problem in row["what"]:
-            talk(f"{row['partition']}: {problem}")
+            eprint(f"{row['partition']}: {problem}")
     return EXIT_FAILED if any(row["problems"] for row in found) else EXIT_DONE
 
 

@@ -4,8 +4,7 @@ from collections.abc import Awaitable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from ottla.client.errors import OttlaError
-
-from ..output import counted, show_bytes
+from ottla.common.messages import counted, show_bytes
 
 if TYPE_CHECKING:
     from ottla.client.admin import TopicDescription

@@ -16,13 +16,14 @@ from ottla.client.administration.rebalancing import (
     vacate,
 )
 from ottla.client.errors import OttlaError
+from ottla.common.command_errors import NotFound
+from ottla.common.messages import counted, eprint
 from ottla.protocol.features import RETIRE_NODE_LEVEL
 
 from ..cluster.status import idle_voters, spare_voters, voters_of
 from ..cluster.upgrade import is_usable, response_of, responses_of
 from ..options import confirm
-from ..output import Output, counted, show_rows, talk
-from ..problems import NotFound
+from ..output import Output, show_rows
 from ..sdk import describe_cluster, missing_permission, require_permission, validating, with_client
 from .partitions import report, until_moved, validate_moves
 from .rebalance import COLUMNS, row_of
@@ -110,15 +111,15 @@ def drain(servers: str, where: str, dry_run: bool) -> None:
         name, nodes, cluster = await _choose(client, where)
         topics = await client.admin.list_topics()
         if (refusal := await missing_permission(client, "describe", "topic")) is not None:
-            talk(f"Warning: only some partitions are checked: {refusal.args[0]}")
+            eprint(f"Warning: only some partitions are checked: {refusal.args[0]}")
         if warning := second_node_warning(name, nodes, cluster, topics):
-            talk(warning)
+            eprint(warning)
         if dry_run:
             await _validate_drain(client, nodes)
             states = [state for topic in topics for state in topic.partitions if state.leader in nodes]
             others = racks_of(node.endpoint for node in cluster.nodes).keys() - {*nodes}
             leads = sum(not others.isdisjoint(state.isr) for state in states)
-            talk(f"Would drain {name}: {counted(leads, 'partition')} would be led by others.")
+            eprint(f"Would drain {name}: {counted(leads, 'partition')} would be led by others.")
             return
         for node in nodes:
             await client.admin.drain_node(node)
@@ -128,11 +129,11 @@ def drain(servers: str, where: str, dry_run: bool) -> None:
             for state in topic.partitions
             if state.leader in nodes
         ]
-        talk(f"{name} is drained. To end this: ottla node undrain {where}")
+        eprint(f"{name} is drained. To end this: ottla node undrain {where}")
         if left:
-            talk(f"It still leads {', '.join(left)}, because no other replica is in sync. One takes over when it is.")
+            eprint(f"It still leads {', '.join(left)}, because no other replica is in sync. One takes over when it is.")
         if cluster.quorum_leader in nodes:
-            talk(f"{name} also leads the metadata quorum. Another node takes over when it stops.")
+            eprint(f"{name} also leads the metadata quorum. Another node takes over when it stops.")
 
     with_client(servers, work)
 
@@ -152,11 +153,11 @@ def undrain(servers: str, where: str, dry_run: bool) -> None:
             with validating():
                 for node in nodes:
                     await client.admin.undrain_node(node, validate_only=True)
-            talk(f"Would undrain {name}.")
+            eprint(f"Would undrain {name}.")
             return
         for node in nodes:
             await client.admin.undrain_node(node)
-        talk(f"{name} may lead again. In ten seconds it leads the partitions of which it is the preferred leader.")
+        eprint(f"{name} may lead again. In ten seconds it leads the partitions of which it is the preferred leader.")
 
     with_client(servers, work)
 
@@ -174,14 +175,14 @@ def decommission(
     if plan.moves:
         show_rows([row_of(move) for move in plan.moves], COLUMNS, output)
     if plan.leaderless:
-        talk(_leaderless_warning(plan.leaderless))
+        eprint(_leaderless_warning(plan.leaderless))
     moving = len({*(move.topic_partition for move in plan.moves), *plan.under_way})
     stays = next(filter(None, (removal_blocker(cluster, node, name) for node in nodes)), None)
     leaves = stays is None and (watch or not moving)
     if dry_run:
         with_client(servers, lambda client: _validate(client, plan))
         then = f" The cluster would forget {name}." if leaves else ""
-        talk(f"{counted(moving, 'replica')} would leave {name}.{then} Nothing changed.")
+        eprint(f"{counted(moving, 'replica')} would leave {name}.{then} Nothing changed.")
         return
     question = f"Move {counted(moving, 'replica')} away from {name}, and let it lead no partitions?"
     if leaves:
@@ -191,11 +192,11 @@ def decommission(
     if leaves:
         for node in nodes:
             with_client(servers, partial(_retire, node=node))
-        talk(f"{name} is removed from the cluster.")
+        eprint(f"{name} is removed from the cluster.")
         return
     if watch:
-        talk(f"{name} has no replicas any more. You can stop it.")
-    talk(stays or f"When they are moved, repeat this command to remove {name} from the cluster.")
+        eprint(f"{name} has no replicas any more. You can stop it.")
+    eprint(stays or f"When they are moved, repeat this command to remove {name} from the cluster.")
 
 
 def _leaderless_warning(names: list[str]) -> str:
@@ -241,7 +242,7 @@ async def _until_vote_is_replaced(client: "Client", node: int) -> None:
         if node not in voters and len(voters) % 2:
             return
         await asyncio.sleep(POLL_S)
-    talk(f"Warning: the quorum may not have replaced the vote of n{node}. Before you stop a node: ottla quorum ls")
+    eprint(f"Warning: the quorum may not have replaced the vote of n{node}. Before you stop a node: ottla quorum ls")
 
 
 async def _plan(client: "Client", where: str, by: int | None) -> DecommissionPlan:
@@ -290,7 +291,7 @@ async def _carry_out(client: "Client", plan: DecommissionPlan, where: str, by: i
         await client.admin.drain_node(node)
     plan = await _plan(client, where, by)  # until the drain, automatic moves may have brought further replicas
     if not plan.moves and not plan.under_way:
-        talk(f"{plan.chosen.name} is drained, and has no replicas.")
+        eprint(f"{plan.chosen.name} is drained, and has no replicas.")
         return
     assignments = plan.adopted | {move.topic_partition: list(move.after) for move in plan.moves}
     if assignments:
@@ -298,7 +299,7 @@ async def _carry_out(client: "Client", plan: DecommissionPlan, where: str, by: i
     if watch:
         await until_moved(client, {**dict.fromkeys(plan.under_way), **assignments})
     else:
-        talk("The replicas move in the background. To watch them: ottla partition ls --reassigning")
+        eprint("The replicas move in the background. To watch them: ottla partition ls --reassigning")
 
 
 async def _choose(client: "Client", where: str) -> SelectedNodes:

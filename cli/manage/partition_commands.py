@@ -4,9 +4,10 @@ from typing import Annotated
 
 import typer
 
+from ottla.common.command_errors import UsageProblem
+
 from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, Topic, Watch, Yes, examples, node_number
 from ..output import Output
-from ..problems import UsageProblem
 
 Numbers = Annotated[
     list[int] | None,

@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ottla.client.administration.permissions import is_unknown_request
 from ottla.client.errors import NotAuthorized, OttlaError
+from ottla.common.command_errors import NotFound, UsageProblem, check_complete, incomplete
+from ottla.common.messages import counted, eprint, show_bytes, some_of, visible
+from ottla.common.progress import Bar, progress
 from ottla.log.model import BrokerId, TopicPartitionKey
 from ottla.protocol.balance import REASONS
 
 from ..cluster.status import CLEAR, REDRAW_S
-from ..incomplete import check_complete, incomplete, some_of
 from ..options import confirm
-from ..output import Output, counted, show_bytes, show_document, show_rows, show_table, talk, visible
-from ..problems import NotFound, UsageProblem
-from ..progress import Bar, progress
+from ..output import Output, show_document, show_rows, show_table
 from ..sdk import advise, require_permission, validating, with_client
 
 if TYPE_CHECKING:
@@ -119,7 +119,7 @@ def list_partitions(servers: str, topic: str | None, reassigning: bool, watch: b
             sys.stdout.write(CLEAR)
         shown = [{**row, "left": _left(row)} for row in rows] if output is Output.table else rows
         if reassigning and not rows and output is Output.table:
-            talk("No partition is being moved between nodes." if errors else "No partition is being moved.")
+            eprint("No partition is being moved between nodes." if errors else "No partition is being moved.")
         else:
             used = tuple(name for name in OPTIONAL_COLUMNS if any(row[name] for row in rows))
             show_rows(shown, COLUMNS + used, output, SPARE_COLUMNS)
@@ -141,7 +141,7 @@ def _check_directories(errors: ErrorsByNode, *, is_needed: bool = False) -> None
     elif is_needed:
         raise incomplete(f"moves between log directories may be missing: {refusal.args[0]}", advise(refusal, "") or "")
     else:
-        talk(f"Log directories are not shown: {refusal.args[0]}")
+        eprint(f"Log directories are not shown: {refusal.args[0]}")
 
 
 def show_partition(servers: str, topic: str, number: int, output: Output) -> None:
@@ -213,12 +213,12 @@ def move_partitions(
         for state in (state for state in chosen if state.partition not in refused):
             before = ",".join(map(str, state.replicas))
             after = "the replicas before its move" if target is None else ",".join(map(str, target))
-            talk(f"{'Would move' if dry_run else 'Moving'} {topic}-{state.partition}: {before} -> {after}")
+            eprint(f"{'Would move' if dry_run else 'Moving'} {topic}-{state.partition}: {before} -> {after}")
         report(changed)
         if not dry_run and any(
             state.pinned and (topic, state.partition) in moves for state in (await find_topic(client, topic)).partitions
         ):
-            talk(f"Pinned against automatic moves. To end this: ottla partition move {topic} --unpin")
+            eprint(f"Pinned against automatic moves. To end this: ottla partition move {topic} --unpin")
         if output is not Output.table:
             rows = [
                 {"topic": topic, "partition": each.partition, "from": list(each.replicas), "to": target}
@@ -246,7 +246,7 @@ def unpin_partitions(servers: str, topic: str, numbers: Sequence[int], *, dry_ru
     if output is not Output.table:
         show_document([{"topic": topic, "partition": number} for number in unpinned], output)
     verb = "Would unpin" if dry_run else "Unpinned"
-    talk(f"{verb} {counted(len(unpinned), 'partition')}." if unpinned else "Nothing changed: no partition is pinned.")
+    eprint(f"{verb} {counted(len(unpinned), 'partition')}." if unpinned else "Nothing changed: no partition is pinned.")
 
 
 def add_replicas(
@@ -264,12 +264,12 @@ def add_replicas(
             rows.append({"topic": topic, "partition": number, "from": list(before), "to": list(after)})
             if number not in refused:
                 change = f"{','.join(map(str, before))} -> {','.join(map(str, after))}"
-                talk(f"{'Would move' if dry_run else 'Moving'} {topic}-{number}: {change}")
+                eprint(f"{'Would move' if dry_run else 'Moving'} {topic}-{number}: {change}")
         report(added)
         if output is not Output.table:
             show_document(rows, output)
         if not added.moves:
-            talk(f"Nothing changed: each partition has {counted(count, 'replica')}, or is getting them.")
+            eprint(f"Nothing changed: each partition has {counted(count, 'replica')}, or is getting them.")
         elif watch and not dry_run:
             await until_moved(client, {move.topic_partition: move.after for move in added.moves})
 
@@ -301,7 +301,7 @@ def elect(
 
     chosen = with_client(servers, choose)
     if not chosen:
-        talk("Every partition has a leader." if unclean else "Every partition is led by its preferred replica.")
+        eprint("Every partition has a leader." if unclean else "Every partition is led by its preferred replica.")
         return
     names = ", ".join(f"{topic}-{state.partition}" for state in chosen)
     topic_partitions = [(topic, state.partition) for state in chosen]
@@ -315,7 +315,7 @@ def elect(
                     ),
                 )
             )
-        talk(f"Would elect leaders of {names}.")
+        eprint(f"Would elect leaders of {names}.")
         return
     if unclean:
         confirm(
@@ -327,7 +327,7 @@ def elect(
         servers, lambda client: client.admin.elect_leaders(topic_partitions, unclean=unclean, leader=leader)
     )
     report(changed)
-    talk(f"{counted(changed.changed, 'leader')} elected.")
+    eprint(f"{counted(changed.changed, 'leader')} elected.")
 
 
 async def validate_moves(client: "Client", moves: Mapping[TopicPartitionKey, Sequence[int] | None]) -> None:
@@ -353,7 +353,7 @@ def report(changed: "Changed") -> None:
         if problem.code == "OTTLA-ELIGIBLE-LEADERS-NOT-AVAILABLE":
             problem.hint = "A replica cannot lead while its node is down or its log is offline. See why: ottla doctor"
     for problem in problems[:-1]:
-        talk(str(problem))
+        eprint(str(problem))
     if problems:
         raise problems[-1]
 
@@ -389,7 +389,7 @@ async def until_moved(client: "Client", moves: Mapping[TopicPartitionKey, Sequen
             f"the move of {some_of(missed)} did not complete: it was cancelled or changed, or the topic was deleted."
         )
         raise incomplete(message, "See the replicas: ottla partition ls")
-    talk("Done.")
+    eprint("Done.")
 
 
 async def _watch_moves(
@@ -422,7 +422,7 @@ async def _watch_moves(
         if bar.drawn:
             bar.to(most - left, total=most, note=f"{moving}{more}")
         elif line != last_report:
-            talk(line)
+            eprint(line)
             last_report = line
         await asyncio.sleep(POLL_S)
 

@@ -8,6 +8,8 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ottla.client.errors import OttlaError
+from ottla.common.command_errors import NotFound, UsageProblem, check_complete, incomplete
+from ottla.common.messages import counted, eprint
 from ottla.common.units import DURATION, amount
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
@@ -15,10 +17,9 @@ from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER, DeadJob
 from ottla.protocol.message import SHARE
 
 from ..cluster.status import CLEAR, REDRAW_S
-from ..incomplete import check_complete, check_partitions, incomplete, leaderless_partitions
+from ..incomplete import check_partitions, leaderless_partitions
 from ..options import confirm
-from ..output import Output, counted, plain, show_document, show_rows, show_table, talk
-from ..problems import NotFound, UsageProblem
+from ..output import Output, plain, show_document, show_rows, show_table
 from ..sdk import require_permission, with_client
 
 if TYPE_CHECKING:
@@ -117,7 +118,7 @@ def change(
         await _warn_if_unknown(client, group)
 
     with_client(servers, apply)
-    talk(f"Changed {group}.")
+    eprint(f"Changed {group}.")
 
 
 async def _warn_if_unknown(client: "Client", group: str) -> None:
@@ -125,10 +126,10 @@ async def _warn_if_unknown(client: "Client", group: str) -> None:
     try:
         listed = await client.admin.list_groups()
     except OttlaError as error:
-        talk(f"Warning: it is unknown whether the group {group} exists: {error}")
+        eprint(f"Warning: it is unknown whether the group {group} exists: {error}")
         return
     if not listed.unanswered and all(each.group_id != group for each in listed.groups):
-        talk(f"Warning: found no group {group}. The change applies once it exists. List all queues: ottla queue ls")
+        eprint(f"Warning: found no group {group}. The change applies once it exists. List all queues: ottla queue ls")
 
 
 def _pauses(text: str) -> tuple[float, float]:
@@ -154,7 +155,9 @@ def pause(servers: str, topic: str, group: str, *, paused: bool) -> None:
 
     changed = with_client(servers, apply)
     state = "paused" if paused else "delivered again"
-    talk(f"The jobs of {topic} are {state} for {group}." if changed else f"Nothing changed: they were {state} before.")
+    eprint(
+        f"The jobs of {topic} are {state} for {group}." if changed else f"Nothing changed: they were {state} before."
+    )
 
 
 # --- Dead letters -----------------------------------------------------------------------------------------------------
@@ -253,13 +256,13 @@ def retry_dead(servers: str, topic: str, group: str, *, yes: bool) -> None:
 
     dead_letters = with_client(servers, lambda client: _read_dead_letters(client, topic, group))
     if not dead_letters:
-        talk(f"{topic} has no dead letters of {group}.")
+        eprint(f"{topic} has no dead letters of {group}.")
         return
     confirm(f"Give {counted(len(dead_letters), 'dead job')} back to the workers of {group}?", yes)
     results = with_client(servers, lambda client: revive(client, dead_letters))
-    talk(f"{counted(results[ErrorCode.NONE], 'job')} can be taken again.")
+    eprint(f"{counted(results[ErrorCode.NONE], 'job')} can be taken again.")
     if others := results[ErrorCode.INVALID_RECORD_STATE]:
-        talk(f"{counted(others, 'job')} had been given back before.")
+        eprint(f"{counted(others, 'job')} had been given back before.")
     if gone := results[ErrorCode.OFFSET_OUT_OF_RANGE]:
         message = f"{counted(gone, 'record')} of {topic} had been deleted, and cannot be taken again."
         hint = "Their dead letters still have the values. With retention.groups, dead jobs are deleted as finished."

@@ -8,11 +8,13 @@ from typing import TYPE_CHECKING, Any
 import typer
 
 from ottla.client.errors import ConnectFailed, OttlaError
+from ottla.common.command_errors import NotFound
+from ottla.common.messages import counted, eprint
 
 from ..cluster.status import idle_voters, spare_voters, voters_of
 from ..cluster.upgrade import responses_of
-from ..output import Output, counted, show_rows, talk
-from ..problems import EXIT_FAILED, NotFound
+from ..output import Output, show_rows
+from ..problems import EXIT_FAILED
 from ..sdk import describe_cluster, run_async, with_client
 
 if TYPE_CHECKING:
@@ -31,7 +33,7 @@ def list_voters(servers: str, output: Output) -> None:
     show_rows(rows_of(cluster), COLUMNS, output)
     spare, idle = max(0, spare_voters(cluster)), ", ".join(f"n{number}" for number in idle_voters(cluster))
     without = f" Inactive voters: {idle}." if idle else ""
-    talk(f"{counted(len(voters_of(cluster)), 'voter')}, {spare or 'none'} may fail.{without}")
+    eprint(f"{counted(len(voters_of(cluster)), 'voter')}, {spare or 'none'} may fail.{without}")
 
 
 def rows_of(cluster: "ClusterDescription") -> list[dict[str, Any]]:
@@ -74,7 +76,7 @@ def recover(servers: str, output: Output, chosen: int | None, cluster_id: str | 
         raise failed
     if chosen is None:
         show_rows(survivor_rows(found), SURVIVOR_COLUMNS, output)
-        talk(advice(survivors))
+        eprint(advice(survivors))
         return
     node = next((each for each in survivors.values() if each.node_id == chosen), None)
     if node is None:
@@ -155,9 +157,9 @@ def _confirm(node: "Survivor", survivors: "Mapping[str, Survivor]", cluster_id: 
     """Let the operator type the cluster's id. Raises typer.Exit if it is another one."""
     best = best_of(survivors)
     if (best.term, best.index) > (node.term, node.index):
-        talk(f"n{best.node_id} has newer metadata, up to entry {best.index}; n{node.node_id} ends at {node.index}.")
+        eprint(f"n{best.node_id} has newer metadata, up to entry {best.index}; n{node.node_id} ends at {node.index}.")
     if cluster_id is None:
-        talk(
+        eprint(
             f"n{node.node_id} becomes the only voter of a new quorum. What only the missing nodes have is lost then, "
             f"even if they return. The cluster's id is {node.cluster_id}"
         )
@@ -168,7 +170,7 @@ def _confirm(node: "Survivor", survivors: "Mapping[str, Survivor]", cluster_id: 
                 raise
             cluster_id = ""
     if cluster_id.strip() != node.cluster_id:
-        talk("Nothing changed, because this is not the cluster's id.")
+        eprint("Nothing changed, because this is not the cluster's id.")
         raise typer.Exit(EXIT_FAILED)
 
 
@@ -236,7 +238,7 @@ async def _begin(address: str, node: "Survivor", secret: bytes | None) -> None:
             await asyncio.sleep(POLL_S)
         else:
             raise OttlaError(f"n{node.node_id} does not lead yet.", code="OTTLA-NOT-READY", hint="See its log.")
-    talk(
+    eprint(
         f"n{node.node_id} leads a new quorum. Partitions get their leaders within 30 s: ottla partition ls\n"
         f"Now add nodes, which become voters automatically: ottla start --join {address} ...\n"
         "Then remove each lost node: ottla node decommission N"

@@ -6,11 +6,12 @@ from typing import TYPE_CHECKING, Any
 
 from ottla.client.administration.rebalancing import Move, machines_of, plan, racks_of, replicas_of
 from ottla.client.errors import OttlaError
+from ottla.common.messages import counted, eprint
 from ottla.protocol.error_codes import ErrorCode
 
 from ..cluster.status import replaced_nodes
 from ..options import confirm
-from ..output import Output, counted, show_rows, talk
+from ..output import Output, show_rows
 from ..sdk import describe_cluster, require_permission, with_client
 from .partitions import report, until_moved, validate_moves
 
@@ -40,7 +41,7 @@ def rebalance(
             )
         pinned = [(each.name, state.partition) for each in topics for state in each.partitions if state.pinned]
         if pinned and not with_pinned:
-            talk(f"Leaving out {counted(len(pinned), 'pinned partition')}. To move them too: --include-pinned")
+            eprint(f"Leaving out {counted(len(pinned), 'pinned partition')}. To move them too: --include-pinned")
         moves = plan(partitions, racks, machines_of(endpoints), () if with_pinned else pinned)
         _check_successors(moves, replaced_nodes(cluster))
         return moves
@@ -49,7 +50,7 @@ def rebalance(
     if not moves:
         if output is not Output.table:
             show_rows([], COLUMNS, output)
-        talk("Replicas and leaders are spread evenly. Nothing to move.")
+        eprint("Replicas and leaders are spread evenly. Nothing to move.")
         return
     show_rows([row_of(move) for move in moves], COLUMNS, output)
     copies = sum(len(move.adds) for move in moves)
@@ -58,7 +59,7 @@ def rebalance(
         with_client(
             servers, lambda client: validate_moves(client, {move.topic_partition: move.after for move in moves})
         )
-        talk(f"{summary}. Nothing changed.")
+        eprint(f"{summary}. Nothing changed.")
         return
     confirm(f"{summary}. Continue?", yes)
     with_client(servers, lambda client: execute_moves(client, moves, watch=watch))
@@ -88,7 +89,7 @@ async def execute_moves(client: "Client", moves: "Sequence[Move]", *, watch: boo
         await until_moved(client, assignments)
         elected = await client.admin.elect_leaders(list(assignments))
     else:
-        talk("The replicas move in the background. To watch them: ottla partition ls --reassigning")
+        eprint("The replicas move in the background. To watch them: ottla partition ls --reassigning")
     failed = tuple(each for each in elected.failed if each.error is not ErrorCode.ELECTION_NOT_NEEDED)
     report(replace(elected, failed=failed))
 

@@ -3,9 +3,11 @@
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from ..incomplete import incomplete, some_of
-from ..output import Output, counted, show_bytes, show_rows, talk
-from ..progress import progress
+from ottla.common.command_errors import incomplete
+from ottla.common.messages import counted, eprint, show_bytes, some_of
+from ottla.common.progress import progress
+
+from ..output import Output, show_rows
 from ..sdk import with_client
 
 if TYPE_CHECKING:
@@ -45,11 +47,13 @@ def scrub(servers: str, topic: str, output: Output) -> int:
         return [f"{topic}-{row['partition']} on n{row['node']}" for row in rows if row["status"] == status]
 
     if damaged := having("damaged"):
-        talk(f"Damaged: {some_of(damaged)}. Each is copied again if another replica leads. Scrub again after that.")
+        eprint(f"Damaged: {some_of(damaged)}. Each is copied again if another replica leads. Scrub again after that.")
     if differing := having("differs"):
-        talk(f"No majority, so nothing changed: {some_of(differing)}. See 'Compare replicas' in the operations guide.")
+        eprint(
+            f"No majority, so nothing changed: {some_of(differing)}. See 'Compare replicas' in the operations guide."
+        )
     if unchecked := having("unchecked"):
         raise incomplete(f"the scrub has not checked {some_of(unchecked)}.")
     if not damaged and not differing:
-        talk(f"{topic} is sound: {counted(len(rows), 'replica')} of {counted(len(partitions), 'partition')}.")
+        eprint(f"{topic} is sound: {counted(len(rows), 'replica')} of {counted(len(partitions), 'partition')}.")
     return 1 if damaged or differing else 0

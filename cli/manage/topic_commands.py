@@ -4,8 +4,10 @@ from typing import Annotated
 
 import typer
 
+from ottla.common.messages import counted, eprint
+
 from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Partitions, Servers, Topic, Yes, confirm, examples
-from ..output import Output, counted, talk
+from ..output import Output
 
 
 def topic_app() -> typer.Typer:
@@ -133,7 +135,7 @@ def _trim(
 
     plan = plan_trim(servers, name, to, partitions or [])
     if not plan.records:
-        talk(f"{name} has no records before that position. Nothing to delete.")
+        eprint(f"{name} has no records before that position. Nothing to delete.")
     elif dry_run:
         trim(servers, plan, dry_run=True)
     else:

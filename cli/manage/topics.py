@@ -4,12 +4,13 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from ottla.client.errors import NotAuthorized
+from ottla.common.messages import counted, eprint, show_bytes
 
 from ..cluster.start import parse_pairs
 from ..cluster.status import summarize
 from ..incomplete import check_partitions
 from ..options import confirm
-from ..output import Output, counted, show_bytes, show_document, show_rows, show_table, talk
+from ..output import Output, show_document, show_rows, show_table
 from ..sdk import with_client
 from .configs import COLUMNS as CONFIG_COLUMNS, config_row, without_units
 from .losses import describe_if_possible, removal_loss, uploaded_records
@@ -31,13 +32,13 @@ def create(servers: str, name: str, partitions: int | None, replication: int | N
     """Create a topic. For None the cluster's defaults apply."""
     config = without_units(parse_pairs(configs))
     created = with_client(servers, lambda client: client.admin.create_topic(name, partitions, replication, config))
-    talk(f"Created {name}: {_shape(created)}.")
+    eprint(f"Created {name}: {_shape(created)}.")
 
 
 def grow(servers: str, name: str, partitions: int) -> None:
     """Raise a topic's partition count."""
     grown = with_client(servers, lambda client: client.admin.grow_topic(name, partitions))
-    talk(f"Grew {name}: {_shape(grown)}. Keys map to other partitions from now on.")
+    eprint(f"Grew {name}: {_shape(grown)}. Keys map to other partitions from now on.")
 
 
 def remove(servers: str, name: str, *, yes: bool) -> None:
@@ -45,7 +46,7 @@ def remove(servers: str, name: str, *, yes: bool) -> None:
     topic = with_client(servers, lambda client: describe_if_possible(client, name), is_removal=True)
     confirm(f"{removal_loss(name, topic)}\nDelete topic {name} with all its records?", yes)
     with_client(servers, lambda client: client.admin.delete_topic(name), is_removal=True)
-    talk(f"Removed {name}. {uploaded_records(name, topic)}".rstrip())
+    eprint(f"Removed {name}. {uploaded_records(name, topic)}".rstrip())
 
 
 def preview_removal(servers: str, name: str, output: Output) -> None:
@@ -82,7 +83,7 @@ def show(servers: str, name: str, everything: bool, output: Output) -> None:
         except NotAuthorized as error:
             if everything:
                 raise
-            talk(f"The settings are left out: {str(error.args[0]).rstrip('.')}.")
+            eprint(f"The settings are left out: {str(error.args[0]).rstrip('.')}.")
             return topic, ()
 
     topic, configs = with_client(servers, fetch)
@@ -98,7 +99,7 @@ def show(servers: str, name: str, everything: bool, output: Output) -> None:
     show_table([_table_row(row) for row in document["partitions"]], SHOW_COLUMNS + REMOTE_COLUMNS * is_tiered)
     for row in document["partitions"]:
         if row["problem"]:
-            talk(f"partition {row['partition']}: {row['problem']}")
+            eprint(f"partition {row['partition']}: {row['problem']}")
     if everything:
         print()
         show_table([config_row(entry) for entry in configs], (*CONFIG_COLUMNS, "about"), ("about",))

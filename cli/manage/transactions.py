@@ -6,13 +6,14 @@ from typing import TYPE_CHECKING
 
 from ottla.client.administration.transactions import hanging_document, transaction_document, transaction_row
 from ottla.client.errors import OttlaError
+from ottla.common.command_errors import NotFound, UsageProblem, check_complete
+from ottla.common.messages import eprint
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.transactions import OPEN_STATES
 
-from ..incomplete import check_complete, leaderless_partitions
+from ..incomplete import leaderless_partitions
 from ..options import confirm
-from ..output import Output, plain, show_document, show_rows, show_table, talk
-from ..problems import NotFound, UsageProblem
+from ..output import Output, plain, show_document, show_rows, show_table
 from ..sdk import require_permission, with_client
 
 if TYPE_CHECKING:
@@ -67,7 +68,7 @@ def abort(servers: str, name: str, *, dry_run: bool, yes: bool, output: Output) 
     if dry_run:
         show(servers, name, output)
     else:
-        talk(f"Aborted the transaction of {name}.")
+        eprint(f"Aborted the transaction of {name}.")
 
 
 def _now_ms() -> int:
@@ -108,4 +109,4 @@ def abort_hanging(servers: str, target: str, producer: int, *, dry_run: bool, ye
     if dry_run:
         show_rows([hanging_document(found)], HANGING_COLUMNS, output)
     else:
-        talk(f"Aborted the transaction of producer {producer} in {topic}-{partition}.")
+        eprint(f"Aborted the transaction of producer {producer} in {topic}-{partition}.")

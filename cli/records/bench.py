@@ -8,9 +8,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from ottla.client.errors import BufferFull, OttlaError, RequestFailed
+from ottla.common.messages import counted, eprint
+from ottla.common.progress import Bar, progress
 
-from ..output import Output, counted, show_document, talk
-from ..progress import Bar, progress
+from ..output import Output, show_document
 from ..sdk import with_client
 
 if TYPE_CHECKING:
@@ -278,7 +279,7 @@ def _ended_early(topic: str, count: int, wanted: int) -> None:
     )
     if not count:
         raise OttlaError(reason, code="OTTLA-NOTHING-CAME")
-    talk(f"{reason} Read {count:,} of {wanted:,}.")
+    eprint(f"{reason} Read {count:,} of {wanted:,}.")
 
 
 async def next_within(iterator: AsyncIterator[T], seconds: float) -> T | None:

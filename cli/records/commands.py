@@ -5,9 +5,10 @@ from typing import Annotated
 
 import typer
 
+from ottla.common.command_errors import UsageProblem
+
 from ..options import DEFAULT_SERVERS, OutputOption, Servers, Topic, examples, size_in_bytes
 from ..output import Output
-from ..problems import UsageProblem
 
 SENT_AT_BYTES = 8
 

@@ -8,11 +8,12 @@ from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from ottla.client.errors import OttlaError, RequestFailed, TopicNotFound
+from ottla.common.command_errors import UsageProblem
+from ottla.common.messages import eprint
+from ottla.common.progress import Bar, progress
 from ottla.protocol.error_codes import ErrorCode
 
-from ..output import talk
-from ..problems import UsageProblem, show_problem
-from ..progress import Bar, progress
+from ..problems import show_problem
 from ..sdk import with_client
 from .positions import LastPosition, StartPosition, TimestampPosition, parse_position, parse_start
 from .record_text import record_formatter
@@ -93,7 +94,7 @@ async def _explain_wait(consumer: "GroupConsumer", group: str) -> None:
     """Explain why nothing is read, if the group has assigned no partitions after a while."""
     await asyncio.sleep(TIMEOUT_S)
     if not consumer.assignment:
-        talk(
+        eprint(
             f"Waiting for partitions of {group}. Other members have them, or one has ended without leaving the group: "
             "it counts until its session times out, usually after 45 s. "
             "If the group has no coordinator, ottla doctor shows why."
@@ -357,7 +358,7 @@ async def _until_done(readers: "Sequence[asyncio.Future[None]]", printer: "_Prin
                         raise
                     deleted = error
                     if follow:
-                        talk(show_problem(error))
+                        eprint(show_problem(error))
         if deleted is not None and not follow:
             raise deleted
     finally:
@@ -402,7 +403,7 @@ async def _begin_at(consumer: "Consumer", start: int) -> None:
     begins, ends = await consumer.beginning_offsets(), await consumer.end_offsets()
     for number, begin in sorted(begins.items()):
         if start < begin:
-            talk(f"{consumer.topic}-{number} begins at offset {begin}: the records before it were deleted.")
+            eprint(f"{consumer.topic}-{number} begins at offset {begin}: the records before it were deleted.")
         await consumer.seek(consumer.topic, number, max(begin, min(start, ends[number])))
 
 

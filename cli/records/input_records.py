@@ -11,6 +11,7 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from ottla.client.records import to_timestamp_ms
+from ottla.common.command_errors import NotFound
 from ottla.common.system import path_of
 from ottla.common.text_files import MAGIC_BYTES, MarkedText, NotText, binary_format, binary_refusal
 from ottla.protocol.json_text import (
@@ -22,7 +23,6 @@ from ottla.protocol.json_text import (
     partition_number,
 )
 
-from ..problems import NotFound
 from .record_text import BadInputRecord, Headers, TextRecord
 
 # --- JSON records -----------------------------------------------------------------------------------------------------

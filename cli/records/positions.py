@@ -2,10 +2,9 @@
 
 from typing import NamedTuple
 
+from ottla.common.command_errors import UsageProblem
 from ottla.protocol.log_ends import with_plain_end
 from ottla.protocol.offsets import EARLIEST, LATEST
-
-from ..problems import UsageProblem
 
 
 class TimestampPosition(NamedTuple):

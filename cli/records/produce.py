@@ -12,11 +12,11 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from ottla.client.errors import BufferFull, NotAuthorized, OttlaError, RecordTooLarge, RequestFailed
+from ottla.common.command_errors import UsageProblem
+from ottla.common.messages import eprint
+from ottla.common.progress import Bar, progress
 from ottla.protocol.error_codes import ErrorCode
 
-from ..output import talk
-from ..problems import UsageProblem
-from ..progress import Bar, progress
 from ..sdk import with_client
 from .input_records import (
     STANDARD_INPUT,
@@ -199,7 +199,7 @@ class InputSender(_Sender):
             await self._producer.close(timeout_s=None if sys.exc_info()[0] is None else 5.0)
             self._count_stored()
             self._bar.end()
-            talk(self._summary())
+            eprint(self._summary())
 
 
 class TransactionalInputSender(_Sender):
@@ -231,7 +231,7 @@ class TransactionalInputSender(_Sender):
             raise
         finally:
             self._bar.end()
-            talk(self._summary())
+            eprint(self._summary())
 
 
 # --- The command ------------------------------------------------------------------------------------------------------
@@ -337,7 +337,7 @@ async def _warn(client: "Client", topic: str, oldest_ms: int) -> None:
     from ottla.client.expiry import expiry_reason
 
     if warning := await expiry_reason(client.admin, topic, oldest_ms, client.cluster.clock.now_ms()):
-        talk(f"Warning: {warning}")
+        eprint(f"Warning: {warning}")
 
 
 def _check(options: ProduceOptions) -> None:

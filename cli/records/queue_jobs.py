@@ -13,10 +13,10 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, closing, suppress
 from typing import IO, TYPE_CHECKING, Any, NamedTuple
 
+from ottla.common.command_errors import UsageProblem
+from ottla.common.messages import counted, eprint
 from ottla.protocol.jobs import DELIVER_AT
 
-from ..output import counted, talk
-from ..problems import UsageProblem
 from ..sdk import with_client
 from .produce import ProduceOptions, produce
 
@@ -98,7 +98,7 @@ class _Worker:
                 self._pool = await opened.enter_async_context(pool)
             queue = self._queue = client.queue(options.topic, group=options.group)
             opened.callback(
-                lambda: talk(f"{counted(queue.outcomes.done, 'job')} done, {queue.outcomes.failed:,} failed.")
+                lambda: eprint(f"{counted(queue.outcomes.done, 'job')} done, {queue.outcomes.failed:,} failed.")
             )
             await opened.enter_async_context(queue)
             if threading.current_thread() is threading.main_thread():
@@ -130,7 +130,7 @@ class _Worker:
             await self._run_job(job)
         except NotLoaded as error:
             assert self._queue is not None
-            talk(f"{error} The worker stops after its running jobs.")
+            eprint(f"{error} The worker stops after its running jobs.")
             self._failure = error
             self._queue.stop()
             raise NotBegun from error
@@ -150,7 +150,7 @@ class _Worker:
         try:
             await self._pool.call(job)
         except (TimeoutError, ChildProcessError) as error:
-            talk(f"{job!r} failed: {error}.")
+            eprint(f"{job!r} failed: {error}.")
             raise Retry(str(error)) from error
 
     async def _start(self, job: "Job[bytes, bytes]", stderr: IO[bytes]) -> asyncio.subprocess.Process:

@@ -7,8 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from ottla.client.errors import OttlaError
-
-from ..problems import UsageProblem
+from ottla.common.command_errors import UsageProblem
 
 if TYPE_CHECKING:
     from ottla.client.consumer import ConsumerRecord

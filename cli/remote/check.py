@@ -20,7 +20,13 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
+from ottla.backup.contents import BACKUPS, DAMAGED, DATA
+from ottla.backup.nodes import Nodes, ResponseT, bounded_gather
+from ottla.backup.remote_parts import READ_BYTES, PartitionParts, UnusablePart
 from ottla.client.errors import OttlaError
+from ottla.common.command_errors import NotFound, incomplete
+from ottla.common.messages import counted, eprint, show_bytes, some_of
+from ottla.common.progress import Bar, progress
 from ottla.log.environment.storage import Buffer
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.log.remote.deletion_notes import NOTES, StoredNote, marker_of, read_notes
@@ -32,13 +38,8 @@ from ottla.protocol.backups import BackupRequest, ListStoreRequest, ReadStoreReq
 from ottla.raft.metadata.config_tables import FETCH_RATE
 from ottla.raft.metadata.image import MetadataImage
 
-from ..backup.contents import BACKUPS, DAMAGED, DATA
-from ..backup.nodes import Nodes, ResponseT, bounded_gather
-from ..backup.remote_parts import READ_BYTES, PartitionParts, UnusablePart
-from ..incomplete import incomplete, some_of
-from ..output import Output, counted, show_bytes, show_document, show_table, talk
-from ..problems import EXIT_DONE, EXIT_FAILED, NotFound
-from ..progress import Bar, progress
+from ..output import Output, show_document, show_table
+from ..problems import EXIT_DONE, EXIT_FAILED
 
 if TYPE_CHECKING:
     from ottla.client.client import Client
@@ -302,7 +303,7 @@ def show_report(report: StoreReport, output: Output) -> int:
     found = ", ".join(f"{count:,} {kind}" for kind, count in counts.items()) if rows else "no problems found"
     parts = f"{counted(report.parts, 'part')} of {counted(report.partitions, 'partition')}"
     pending = f" {counted(report.pending, 'object')} pending upload or deletion." if report.pending else ""
-    talk(f"{'Read' if report.is_deep else 'Found'} {parts}, {show_bytes(report.size_bytes)}: {found}.{pending}")
+    eprint(f"{'Read' if report.is_deep else 'Found'} {parts}, {show_bytes(report.size_bytes)}: {found}.{pending}")
     if report.unchecked:
         raise incomplete(f"{some_of(report.unchecked)} had no leader since the quorum was recovered.")
     return EXIT_FAILED if rows else EXIT_DONE

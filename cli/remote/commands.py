@@ -70,9 +70,10 @@ def _take_over(
     servers: Servers = DEFAULT_SERVERS,
     yes: Yes = False,
 ) -> None:
-    from ..backup.nodes import Nodes
-    from ..backup.restored_parts import restored_names, take_over
-    from ..incomplete import some_of
+    from ottla.backup.nodes import Nodes
+    from ottla.backup.restored_parts import restored_names, take_over
+    from ottla.common.messages import some_of
+
     from ..options import confirm
     from ..sdk import with_client
 
@@ -128,7 +129,8 @@ def _resume(
     servers: Servers = DEFAULT_SERVERS,
     yes: Yes = False,
 ) -> None:
-    from ..incomplete import some_of
+    from ottla.common.messages import some_of
+
     from ..options import confirm
     from ..sdk import with_client
     from .deleted import resume

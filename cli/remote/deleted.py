@@ -8,7 +8,14 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING
 
+from ottla.backup.nodes import PAUSE_S, Nodes, ResponseT, bounded_gather
+from ottla.backup.remote_parts import PartitionParts
+from ottla.backup.restored_parts import CONCURRENCY, latest_parts
+from ottla.backup.restored_settings import BY_AGE, BY_SIZE, POLICY
+from ottla.backup.restored_topics import OF_OLD_NODES, RESTORED, RESTORING, count_machines, finish_topics
 from ottla.client.errors import OttlaError, TopicExists
+from ottla.common.command_errors import NotFound, UsageProblem, incomplete
+from ottla.common.messages import counted, eprint, show_bytes, some_of
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.log.remote.part import PartName
 from ottla.log.remote.store import RemoteStore, list_all
@@ -32,14 +39,7 @@ from ottla.raft.metadata.commands import MAX_PARTITIONS_AT_ONCE
 from ottla.raft.metadata.config_tables import DELETE_ON_DISABLE, REMOTE_ENABLE, RESTORE_BACKUP
 from ottla.raft.metadata.image import MetadataImage
 
-from ..backup.nodes import PAUSE_S, Nodes, ResponseT, bounded_gather
-from ..backup.remote_parts import PartitionParts
-from ..backup.restored_parts import CONCURRENCY, latest_parts
-from ..backup.restored_settings import BY_AGE, BY_SIZE, POLICY
-from ..backup.restored_topics import OF_OLD_NODES, RESTORED, RESTORING, count_machines, finish_topics
-from ..incomplete import incomplete, some_of
-from ..output import Output, counted, show_bytes, show_document, show_table, talk
-from ..problems import NotFound, UsageProblem
+from ..output import Output, show_document, show_table
 from .check import StoreThroughNodes
 
 if TYPE_CHECKING:
@@ -118,14 +118,14 @@ def show_deletions(deletions: Sequence[PendingDeletion], output: Output) -> None
     if not is_table:
         show_document(rows, output)
     elif not rows:
-        talk("No parts wait for their deletion.")
+        eprint("No parts wait for their deletion.")
     else:
         show_table(rows, COLUMNS)
-        talk("To bring a topic's uploaded records back: ottla remote undelete TOPIC")
+        eprint("To bring a topic's uploaded records back: ottla remote undelete TOPIC")
         if any(each.note.reason == "taken over" for each in deletions):
-            talk("Parts that a restore has left out stay until you purge them.")
+            eprint("Parts that a restore has left out stay until you purge them.")
         if any(each.user == each.note.topic and each.user for each in deletions):
-            talk("To withdraw what a copy of this cluster has noted for a topic: ottla remote resume TOPIC")
+            eprint("To withdraw what a copy of this cluster has noted for a topic: ottla remote resume TOPIC")
 
 
 def chosen(deletions: Sequence[PendingDeletion], topic: str) -> list[PendingDeletion]:
@@ -167,7 +167,7 @@ async def purge(client: "Client", deletions: Sequence[PendingDeletion], *, is_fo
             raise OttlaError(f"{problem} {_state([each])}.", code="OTTLA-POLICY-VIOLATION", hint=hint)
     for each in deletions:
         await _ask(client, PurgeRequest(each.name, is_forced), Purged)
-    talk("Deleted the parts. Backups keep their copies of the records that were not uploaded at their time.")
+    eprint("Deleted the parts. Backups keep their copies of the records that were not uploaded at their time.")
 
 
 async def resume(client: "Client", topics: Collection[str]) -> None:
@@ -178,7 +178,7 @@ async def resume(client: "Client", topics: Collection[str]) -> None:
         raise NotFound(f"there is no topic {unknown[0]}.")
     for name in topics:
         await nodes.send_to_all(ResumeRequest(image.topics[name].topic_id), Resumed)
-    talk(f"Uploads and deletions of {some_of(list(topics))} go on. To list the parts given up: ottla remote deleted")
+    eprint(f"Uploads and deletions of {some_of(list(topics))} go on. To list the parts given up: ottla remote deleted")
 
 
 # --- bringing a topic back --------------------------------------------------------------------------------------------
@@ -257,7 +257,7 @@ async def _finish_interrupted(client: "Client", image: MetadataImage, topic: str
         return False
     await Nodes(client).send_to_any(TakeOverRequest(image.topics[name].topic_id), TakenOver)
     await finish_topics(client, mark, [name])
-    talk(f"Finished bringing back {topic}.")
+    eprint(f"Finished bringing back {topic}.")
     return True
 
 
@@ -344,16 +344,18 @@ async def _attach(nodes: Nodes, topic_id: TopicId, pointers: Mapping[int, Remote
 def _report(name: str, note: DeletionNote, pointers: Mapping[int, RemotePointer], *, takes_over: bool) -> None:
     offsets = sum(each.end_offset - each.start_offset for each in pointers.values())
     size = show_bytes(sum(each.size_bytes for each in pointers.values()))
-    talk(f"Brought back {name} with its uploaded records: up to {counted(offsets, 'record')}, {size}.")
+    eprint(f"Brought back {name} with its uploaded records: up to {counted(offsets, 'record')}, {size}.")
     if note.reason == "deleted":
-        talk("It lacks the records that were not uploaded, whose offsets are used again, and the groups' offsets.")
+        eprint("It lacks the records that were not uploaded, whose offsets are used again, and the groups' offsets.")
     if note.reason == "deleted" and note.topic:
-        talk(_from_backup(note.topic, note.folder.partition("/")[0]))
+        eprint(_from_backup(note.topic, note.folder.partition("/")[0]))
     if takes_over:
-        talk("Do not wait for the next backup into the store: ottla backup create URL")
+        eprint("Do not wait for the next backup into the store: ottla backup create URL")
     else:
-        talk(f"The parts still belong to {note.topic or note.folder}, so the retention of {name} deletes none of them.")
+        eprint(
+            f"The parts still belong to {note.topic or note.folder}, so the retention of {name} deletes none of them."
+        )
     if not takes_over and not note.topic:
-        talk(f"If their topic is gone for good, let this one own and delete them: ottla remote take-over {name}")
+        eprint(f"If their topic is gone for good, let this one own and delete them: ottla remote take-over {name}")
     if not note.topic:
-        talk("Warning: its settings are not known. It keeps all records for ever, until you set its retention.")
+        eprint("Warning: its settings are not known. It keeps all records for ever, until you set its retention.")

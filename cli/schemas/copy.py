@@ -14,10 +14,10 @@ from ottla.client.administration.schemas import SchemaRefused, ask_registry
 from ottla.client.client import Client
 from ottla.client.cluster.metadata import Cluster
 from ottla.client.errors import ConnectFailed, OttlaError
+from ottla.common.command_errors import UsageProblem
+from ottla.common.messages import eprint
 from ottla.protocol.schemas import context_of, in_context
 
-from ..output import talk
-from ..problems import UsageProblem
 from ..sdk import validating, with_client
 
 # --- The source registry ----------------------------------------------------------------------------------------------
@@ -126,7 +126,7 @@ def copy(servers: str, url: str, *, dry_run: bool) -> None:
         theirs = await read(url)
         return await _take_over(client.cluster, theirs, dry_run=dry_run) + _omitted_modes(theirs.modes)
 
-    talk(with_client(servers, run))
+    eprint(with_client(servers, run))
 
 
 def _omitted_modes(modes: Mapping[str, str] | None) -> str:

@@ -9,14 +9,13 @@ from pathlib import Path
 from typing import Any
 
 from ottla.client.errors import ConfigError
+from ottla.common.command_errors import UsageProblem
 from ottla.common.text_files import read_text
 from ottla.schemas.compatibility import CompatibilityResult
 from ottla.schemas.formats import KINDS
 from ottla.schemas.jobs import Compare, Normalize, RegisteredSchema
 from ottla.schemas.model import InvalidSchema, SchemaText, StoredSchema
 from ottla.schemas.subprocess_runner import run_here_or_in_subprocess
-
-from ..problems import UsageProblem
 
 _ENDINGS = {".json": "JSON", ".proto": "PROTOBUF"}
 _CLASS = re.compile(r"(\w+(?:\.\w+)*):(\w+)")

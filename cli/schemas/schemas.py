@@ -12,11 +12,12 @@ import typer
 
 from ottla.client.administration.schemas import SchemaIncompatible, SchemaRefused, ask_registry
 from ottla.client.client import Client
+from ottla.common.command_errors import NotFound, UsageProblem
+from ottla.common.messages import eprint
 from ottla.schemas.jobs import RegisteredSchema
 
 from ..options import confirm
-from ..output import Output, show_document, show_rows, talk
-from ..problems import NotFound, UsageProblem
+from ..output import Output, show_document, show_rows
 from ..sdk import validating, with_client
 from . import schema_files
 from .schema_files import as_python
@@ -97,12 +98,12 @@ def add(servers: str, subject: str, file: Path, kind: str, references: Sequence[
         # The comparison below prints what the schema breaks, line by line.
         with suppress(SchemaIncompatible), validating():
             _request(servers, "POST", "subjects", subject, "versions", body=body, validate_only=True)
-            talk(f"{file} is compatible with {subject}.")
+            eprint(f"{file} is compatible with {subject}.")
             return
         _compare(servers, subject, file, body)
         return
     found = _request(servers, "POST", "subjects", subject, "versions", body=body)
-    talk(f"{subject} has this schema as version {found['version']}, with the id {found['id']}.")
+    eprint(f"{subject} has this schema as version {found['version']}, with the id {found['id']}.")
 
 
 def _body(schema: RegisteredSchema, references: Sequence[str]) -> dict[str, Any]:
@@ -143,7 +144,7 @@ def _report(found: list[str], old: str, file: Path) -> None:
         print(line)
     if found:
         raise typer.Exit(1)
-    talk(f"{file} is compatible with {old}.")
+    eprint(f"{file} is compatible with {old}.")
 
 
 def set_one(servers: str, words: list[str]) -> None:
@@ -162,7 +163,7 @@ def set_one(servers: str, words: list[str]) -> None:
     _request(servers, "PUT", "mode" if name == "mode" else "config", *words[:-1], query=query, body=document)
     what = "The compatibility" if name == "compatibility" else name
     now = "the default" if document[name] is None else value.upper()
-    talk(f"{what} of {words[0] if len(words) == 2 else 'all other subjects'} is {now} now.")
+    eprint(f"{what} of {words[0] if len(words) == 2 else 'all other subjects'} is {now} now.")
 
 
 def remove(servers: str, subject: str, version: str, *, for_good: bool, yes: bool) -> None:
@@ -180,4 +181,4 @@ def remove(servers: str, subject: str, version: str, *, for_good: bool, yes: boo
             raise
     if for_good:
         _request(servers, "DELETE", *path, query={"permanent": "true"})
-    talk(f"Deleted {what}.")
+    eprint(f"Deleted {what}.")

@@ -4,9 +4,12 @@ from collections.abc import Sequence
 from shlex import quote
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from ottla.common.command_errors import NotFound
+from ottla.common.messages import eprint
+
 from ..options import confirm
-from ..output import Output, show_document, show_rows, talk
-from ..problems import EXIT_DONE, EXIT_FAILED, NotFound
+from ..output import Output, show_document, show_rows
+from ..problems import EXIT_DONE, EXIT_FAILED
 from .admin import with_admin
 
 if TYPE_CHECKING:
@@ -93,7 +96,7 @@ def test(servers: str, who: str, operation: str, resource: str, host: str, outpu
         if entry is not None:
             show_rows([entry], COLUMNS, output)
         else:
-            talk(f"{who} is a super user." if decision.allowed else "No entry allows it.")
+            eprint(f"{who} is a super user." if decision.allowed else "No entry allows it.")
 
     decided = with_admin(servers, lambda admin: admin.test_acl(who, operation, resource, host=host), show)
     return EXIT_DONE if decided.allowed else EXIT_FAILED

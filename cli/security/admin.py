@@ -5,10 +5,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from ottla.client.errors import NotAuthorized, RequestFailed
+from ottla.common.command_errors import NotFound
+from ottla.common.messages import eprint
 from ottla.protocol.error_codes import ErrorCode
 
-from ..output import talk
-from ..problems import NotFound
 from ..sdk import with_client
 
 if TYPE_CHECKING:
@@ -47,5 +47,5 @@ def with_admin(
         raise
     show(result)
     if mode == "open":
-        talk(NOT_CHECKED)
+        eprint(NOT_CHECKED)
     return result

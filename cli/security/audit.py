@@ -5,10 +5,10 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from ottla.client.errors import TopicNotFound
+from ottla.common.command_errors import NotFound
+from ottla.common.messages import visible
 from ottla.protocol.message import AUDIT_TOPIC
 
-from ..output import visible
-from ..problems import NotFound
 from ..records.consume import ConsumeOptions, consume
 
 if TYPE_CHECKING:

@@ -10,8 +10,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ottla.client.errors import ConnectFailed, OttlaError
+from ottla.common.messages import eprint
 
-from ..output import Output, show_rows, talk
+from ..output import Output, show_rows
 from ..sdk import describe_cluster, with_client
 
 if TYPE_CHECKING:
@@ -91,7 +92,7 @@ def print_ca(servers: str, secret_file: Path | None) -> None:
         raise OttlaError("the nodes' certificates come from a CA that machines trust.", code="OTTLA-NO-CA", hint=hint)
     sys.stdout.write(pem)
     for each in fingerprints(pem):
-        talk(f"SHA-256 fingerprint: {each}")
+        eprint(f"SHA-256 fingerprint: {each}")
 
 
 def print_client_certificate(user: str, secret_file: Path, expires_s: float) -> None:

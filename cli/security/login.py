@@ -7,12 +7,12 @@ from ottla.client.cluster.connect_options import parse_servers
 from ottla.client.cluster.login import SavedLogin, logins_file, read_logins, remove_logins, save_login
 from ottla.client.cluster.tls import MACHINE
 from ottla.client.errors import AuthenticationFailed, OttlaError, RequestFailed
+from ottla.common.command_errors import NotFound
+from ottla.common.messages import eprint
 from ottla.protocol.addresses import Address
 from ottla.protocol.error_codes import ErrorCode
 
 from ..options import confirm
-from ..output import talk
-from ..problems import NotFound
 from ..sdk import advised, run_async
 from .certificates import fingerprints, shown_by
 from .users import read_password
@@ -58,8 +58,8 @@ def log_in(
             error.hint = f"Add the user: ottla user add {quote(name)}"
         raise
     path = save_login(saved)
-    talk(f"Logged in as {name}. Commands and programs of yours use this login, which is in {path}.")
-    talk(f"Try: ottla topic ls --servers {address}")
+    eprint(f"Logged in as {name}. Commands and programs of yours use this login, which is in {path}.")
+    eprint(f"Try: ottla topic ls --servers {address}")
 
 
 def log_out(servers: str) -> None:
@@ -72,8 +72,8 @@ def log_out(servers: str) -> None:
         hint = f"There are logins for {saved}. Name one: ottla logout HOST:PORT" if saved else "It has no logins."
         raise NotFound(f"{path} has no login for {servers}.", hint=hint)
     for login in removed:
-        talk(f"Removed the login for {', '.join(login.servers)} from {path}.")
-        talk(f"Its token is valid until it expires or is removed: ottla token rm {id_of_token(login.token)}")
+        eprint(f"Removed the login for {', '.join(login.servers)} from {path}.")
+        eprint(f"Its token is valid until it expires or is removed: ottla token rm {id_of_token(login.token)}")
 
 
 def _trusted(shown: dict[str, str], expected: str | None, *, yes: bool) -> str:
@@ -88,7 +88,7 @@ def _trusted(shown: dict[str, str], expected: str | None, *, yes: bool) -> str:
                 return certificate
         raise OttlaError(f"the CA has another fingerprint: {', '.join(shown)}", code="OTTLA-WRONG-CA")
     listing = "\n  ".join(shown)
-    talk(
+    eprint(
         f"The cluster's CA has the SHA-256 fingerprint\n  {listing}\nOn a node's own machine, `ottla cert ca` shows it."
     )
     confirm("Do you trust this CA?", yes)

@@ -3,10 +3,11 @@
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from ottla.common.command_errors import NotFound, UsageProblem
+from ottla.common.messages import eprint
 from ottla.common.units import SIZE, amount
 
-from ..output import Output, show_rows, talk
-from ..problems import NotFound, UsageProblem
+from ..output import Output, show_rows
 from ..sdk import with_client
 
 if TYPE_CHECKING:
@@ -35,7 +36,7 @@ def set_quota(servers: str, entity: QuotaTarget, pairs: Sequence[str]) -> None:
         limits[name.strip()] = _limit(name.strip(), value.strip())
     user, client_id, ip = entity
     with_client(servers, lambda client: client.admin.set_quota(limits, user=user, client=client_id, ip=ip))
-    talk("Set the quota.")
+    eprint("Set the quota.")
 
 
 def _limit(name: str, value: str) -> float:
@@ -63,7 +64,7 @@ def unset(servers: str, entity: QuotaTarget, names: Sequence[str]) -> None:
 
     if not with_client(servers, remove):
         raise NotFound("there was no such quota.", hint="List all quotas: ottla quota ls")
-    talk("Removed the quota.")
+    eprint("Removed the quota.")
 
 
 def list_quotas(servers: str, output: Output) -> None:

@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Any
 from ottla.client.administration import security_modes as modes
 from ottla.client.administration.security_modes import by_client, refused_row
 from ottla.client.errors import OttlaError
+from ottla.common.command_errors import check_complete, incomplete
+from ottla.common.messages import counted, eprint, some_of
 from ottla.protocol.error_codes import ErrorCode
 
-from ..incomplete import check_complete, incomplete, some_of
-from ..output import Output, counted, show_rows, talk
+from ..output import Output, show_rows
 from ..sdk import describe_cluster, require_permission, with_client
 from .users import new_password, report_change
 
@@ -53,13 +54,13 @@ def secure(servers: str, password_file: Path | None, *, generate: bool, secret_f
 
     mode = with_client(servers, work, secret_file=secret_file)
     report_change(f"Added super user {ADMIN}.", password if generate else None)
-    talk(f"Mode: {mode}. {MEANINGS[mode]}")
+    eprint(f"Mode: {mode}. {MEANINGS[mode]}")
 
 
 def set_mode(servers: str, secret_file: Path | None, mode: "Mode") -> None:
     """Set a mode in which no client is refused. Raises OttlaError."""
     with_client(servers, lambda client: modes.set_mode(client.admin, mode), secret_file=secret_file)
-    talk(f"Mode: {mode}. {MEANINGS[mode]}")
+    eprint(f"Mode: {mode}. {MEANINGS[mode]}")
 
 
 def switch_on(servers: str, secret_file: Path | None, *, plain_text: bool, force: bool) -> None:
@@ -83,9 +84,11 @@ def switch_on(servers: str, secret_file: Path | None, *, plain_text: bool, force
         ]
 
     exposed = with_client(servers, work, secret_file=secret_file)
-    talk(f"Mode: on. {MEANINGS['on']}")
+    eprint(f"Mode: on. {MEANINGS['on']}")
     for node, file in exposed:
-        talk(f"n{node} will not start again while other users of its machine can read {file}: chmod o-r {quote(file)}")
+        eprint(
+            f"n{node} will not start again while other users of its machine can read {file}: chmod o-r {quote(file)}"
+        )
 
 
 def forget(servers: str, secret_file: Path | None) -> None:
@@ -99,7 +102,7 @@ def forget(servers: str, secret_file: Path | None) -> None:
     if found.unanswered:
         silent = some_of([f"n{node}" for node in sorted(found.unanswered)])
         raise incomplete(f"the list was not emptied on {silent}, which did not answer.")
-    talk("The list is empty. It fills again with the next requests of clients that would be refused.")
+    eprint("The list is empty. It fills again with the next requests of clients that would be refused.")
 
 
 def show_status(servers: str, secret_file: Path | None, output: Output) -> None:
@@ -127,9 +130,9 @@ def show_status(servers: str, secret_file: Path | None, output: Output) -> None:
             print()
             show_rows(rows, CLIENT_COLUMNS, output)
     if found is not None and found.left_out:
-        talk(f"{counted(found.left_out, 'more request')} would be refused. To see these clients: ottla secure forget")
+        eprint(f"{counted(found.left_out, 'more request')} would be refused. To see these clients: ottla secure forget")
     if rows:
-        talk("Mode on would refuse these clients. They leave the list when they log in and have the permissions.")
+        eprint("Mode on would refuse these clients. They leave the list when they log in and have the permissions.")
     else:
-        talk(MEANINGS[status["mode"]])
+        eprint(MEANINGS[status["mode"]])
     check_complete({} if found is None else found.unanswered, "clients")

@@ -3,7 +3,9 @@
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
-from ..output import Output, show_rows, talk
+from ottla.common.messages import eprint
+
+from ..output import Output, show_rows
 from .admin import with_admin
 
 if TYPE_CHECKING:
@@ -19,7 +21,7 @@ def add(servers: str, name: str, expires_s: float) -> None:
         from ottla.client.administration.security_admin import id_of_token
 
         print(token)
-        talk(f"Added a token for {name}. It is shown only now. Its id is {id_of_token(token)}.")
+        eprint(f"Added a token for {name}. It is shown only now. Its id is {id_of_token(token)}.")
 
     with_admin(servers, lambda admin: admin.add_token(name, expires_s=expires_s), show)
 
@@ -41,6 +43,6 @@ def remove(servers: str, token_id: str) -> None:
     with_admin(
         servers,
         lambda admin: admin.remove_token(token_id),
-        lambda _: talk(f"Removed token {token_id}."),
+        lambda _: eprint(f"Removed token {token_id}."),
         hint="List all tokens: ottla token ls",
     )

@@ -7,11 +7,12 @@ from shlex import quote
 from typing import TYPE_CHECKING, Any
 
 from ottla.client.errors import NotAuthorized, OttlaError
+from ottla.common.command_errors import NotFound, UsageProblem
+from ottla.common.messages import counted, eprint
 from ottla.common.text_files import NotText, read_text
 
 from ..options import confirm
-from ..output import Output, counted, show_document, show_rows, talk
-from ..problems import NotFound, UsageProblem
+from ..output import Output, show_document, show_rows
 from .acls import COLUMNS as ACL_COLUMNS, row_of
 from .admin import with_admin
 
@@ -54,9 +55,11 @@ def change_password(
     def report(tokens: list[str] | None) -> None:
         report_change(f"Changed the password of {name}.", password if generate else None)
         if tokens is None:
-            talk(f"Tokens of {name} stay valid, also those of ottla login. A super user can list them: ottla token ls")
+            eprint(
+                f"Tokens of {name} stay valid, also those of ottla login. A super user can list them: ottla token ls"
+            )
         elif tokens:
-            talk(f"Tokens of {name} stay valid: {', '.join(tokens)}. To remove one: ottla token rm ID")
+            eprint(f"Tokens of {name} stay valid: {', '.join(tokens)}. To remove one: ottla token rm ID")
 
     def change(old: str | None) -> None:
         with_admin(servers, change_user, report, secret_file, login=None if old is None else (name, old))
@@ -88,7 +91,7 @@ def report_change(message: str, generated: str | None) -> None:
     if generated is not None:
         print(generated)
         message = f"{message} The password above is shown only now."
-    talk(message)
+    eprint(message)
 
 
 def new_password(name: str, file: Path | None, generate: bool) -> str:
@@ -165,9 +168,9 @@ def remove(servers: str, name: str, *, yes: bool) -> None:
         return len(await admin.list_acls(name))
 
     def report(left: int) -> None:
-        talk(f"Removed user {name}.")
+        eprint(f"Removed user {name}.")
         if left:
             entries = "1 ACL entry still names" if left == 1 else f"{left:,} ACL entries still name"
-            talk(f"{entries} this user. Remove them: ottla acl revoke {quote(name)}")
+            eprint(f"{entries} this user. Remove them: ottla acl revoke {quote(name)}")
 
     with_admin(servers, remove_user, report)

@@ -10,9 +10,8 @@ from ottla.client.errors import ConfigError, OttlaError
 from ottla.client.tables.given_types import given_types
 from ottla.client.tables.scan import parse_bound
 from ottla.common.clock import SystemClock
+from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.text_files import NotText, one_line_end, read_text
-
-from ..problems import NotFound, UsageProblem
 
 QUERY_BYTES_MAX = 1 << 20
 _TYPES_HINT = (

@@ -12,7 +12,7 @@ from typing import Any
 
 import duckdb
 
-from ..problems import UsageProblem
+from ottla.common.command_errors import UsageProblem
 
 TableName = tuple[str, ...]
 """The parts of a name: two for ``public.orders``, and one for ``"public.orders"``."""

@@ -18,8 +18,10 @@ import duckdb
 import pyarrow as pa
 from rich.cells import cell_len
 
-from ..output import GAP, counted, visible
-from ..problems import UsageProblem
+from ottla.common.command_errors import UsageProblem
+from ottla.common.messages import counted, visible
+
+from ..output import GAP
 from .cells import Render, for_parquet, for_text, is_number, json_object, text_of, unique_names
 from .formats import ResultFormat
 

@@ -15,10 +15,10 @@ import duckdb
 
 from ottla.client import sync
 from ottla.client.errors import NotAuthorized, OttlaError
+from ottla.common.command_errors import NotFound, UsageProblem
+from ottla.common.messages import eprint
+from ottla.common.progress import Bar, progress
 
-from ..output import talk
-from ..problems import NotFound, UsageProblem
-from ..progress import Bar, progress
 from ..sdk import advised
 from .arguments import TableFlags, name_flags
 from .names import TableName, check_statements, find_topics, quoted
@@ -49,7 +49,7 @@ def run_query(servers: str, query: str, flags: TableFlags, options: ResultOption
             with ThreadPoolExecutor(1) as thread:  # Python handles signals only in a main thread that is not in DuckDB
                 thread.submit(run.run, servers, directory, writer).result()
         if warning := writer.warning():
-            talk(f"Warning: {warning}")
+            eprint(f"Warning: {warning}")
 
 
 @contextmanager

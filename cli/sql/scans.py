@@ -10,8 +10,7 @@ import pyarrow as pa
 
 from ottla.client import sync
 from ottla.client.errors import OttlaError
-
-from ..output import talk
+from ottla.common.messages import eprint
 
 _SDK_ADVICE, _ADVICE = "give types or a larger sample", "use --type FIELD=TYPE or --sample all"
 
@@ -98,4 +97,4 @@ def warnings_at_end(topics: list[ScannedTopic]) -> Iterator[None]:
     finally:
         log.removeHandler(handler)
         for message in filter(None, (*(each.skipped_warning() for each in topics), *handler.messages.values())):
-            talk(f"Warning: {message}")
+            eprint(f"Warning: {message}")

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from ottla.client import OttlaError
+from ottla.common.command_errors import NotFound, UsageProblem, check_complete
+from ottla.common.messages import counted, eprint, visible
 from ottla.streams.registry.entries import STANDBY
 from ottla.streams.registry.reader import Application, application, applications
 from ottla.streams.tools.checks import REFUSALS, PlannedChange, plan as plan_release
@@ -14,10 +16,10 @@ from ottla.streams.tools.dead_letters import StepDeadLetter, retry, waiting_dead
 from ottla.streams.tools.reset import reset as reset_application
 
 from ..cluster.status import CLEAR, REDRAW_S
-from ..incomplete import check_complete, leaderless_partitions
+from ..incomplete import leaderless_partitions
 from ..options import confirm
-from ..output import Output, counted, show_document, show_rows, show_table, talk, visible
-from ..problems import EXIT_DONE, EXIT_FAILED, NotFound, UsageProblem
+from ..output import Output, show_document, show_rows, show_table
+from ..problems import EXIT_DONE, EXIT_FAILED
 from ..records.positions import parse_position
 from ..sdk import with_client
 from .run import load_app
@@ -106,7 +108,7 @@ def dead(program: str, servers: str, step: str | None, *, again: bool, output: O
     if step is not None and f"\n{step}\n" not in str(app.graph).replace("  ", ""):
         raise NotFound(f"{app.name} has no step {step}", hint=f"See all steps: ottla streams show {program}")
     done = with_client(servers, lambda client: retry(client, app, step))
-    talk(f"{counted(done.handled, 'record')} handled, {done.failed} failed again.")
+    eprint(f"{counted(done.handled, 'record')} handled, {done.failed} failed again.")
     return EXIT_FAILED if done.failed else EXIT_DONE
 
 
@@ -130,7 +132,7 @@ def reset(program: str, servers: str, to: str, *, dry_run: bool, yes: bool) -> N
     own = with_client(servers, lambda client: reset_application(client, app, target, validate_only=True))
     names = ", ".join(own) or "no topics"
     if dry_run:
-        talk(f"Would delete {names}, and let {app.name} read its inputs from {to}.")
+        eprint(f"Would delete {names}, and let {app.name} read its inputs from {to}.")
         return
     confirm(
         f"Delete {names}, and let {app.name} read its inputs from {to}? State from earlier records, or from those that "
@@ -138,7 +140,7 @@ def reset(program: str, servers: str, to: str, *, dry_run: bool, yes: bool) -> N
         yes,
     )
     with_client(servers, lambda client: reset_application(client, app, target))
-    talk(f"Reset {app.name}. Its outputs are still there, and new ones are appended.")
+    eprint(f"Reset {app.name}. Its outputs are still there, and new ones are appended.")
 
 
 def plan(program: str, servers: str, output: Output) -> int:

@@ -10,14 +10,15 @@ from pathlib import Path
 
 from ottla.client.cluster.worker_port import TlsOptions
 from ottla.client.errors import OttlaError
+from ottla.common.command_errors import NotFound, UsageProblem
+from ottla.common.messages import eprint
 from ottla.common.system import signal_at_parent_exit, watch_parent
 from ottla.streams import App
 from ottla.streams.app import is_loading
 from ottla.streams.runtime.http_server import parse_address
 from ottla.streams.runtime.worker import ApplicationWorker
 
-from ..output import talk
-from ..problems import EXIT_DONE, NotFound, UsageProblem
+from ..problems import EXIT_DONE
 from ..sdk import advised, run_async
 
 # --- loading the application from a user's Python file ----------------------------------------------------------------
@@ -118,7 +119,7 @@ async def _run_processes(
     try:
         done, _ = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
         first = done.pop()
-        talk(f"Worker {running.index(first) + 1} has ended, so the others stop.")
+        eprint(f"Worker {running.index(first) + 1} has ended, so the others stop.")
         return first.result()
     finally:
         for worker in running:
@@ -140,7 +141,7 @@ async def _keep_running(number: int, command: list[str]) -> int:
             raise
         if code >= 0:
             return code
-        talk(f"Worker {number} was killed by {signal.Signals(-code).name}, and starts again.")
+        eprint(f"Worker {number} was killed by {signal.Signals(-code).name}, and starts again.")
         await asyncio.sleep(PAUSE_S)
 
 

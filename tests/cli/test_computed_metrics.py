@@ -17,10 +17,10 @@ from ottla.cli.demo import DemoFailed, FileDigests, check_tallies, read_sources
 from ottla.cli.manage.quorum import rows_of
 from ottla.cli.manage.topics import describe
 from ottla.cli.output import Output
-from ottla.cli.problems import UsageProblem
 from ottla.cli.records.bench import nearest_rank, summarize_latencies
 from ottla.cli.records.positions import TimestampPosition, parse_position
 from ottla.client.admin import ClusterDescription, NodeDescription, PartitionDescription, TopicDescription
+from ottla.common.command_errors import UsageProblem
 from ottla.protocol.addresses import Address
 from ottla.protocol.admin import ConfigEntry
 from ottla.protocol.error_codes import ErrorCode

@@ -11,10 +11,11 @@ import typer
 
 from ottla.cli.app import COMMAND_ALIASES, make_app
 from ottla.cli.main import run
-from ottla.cli.problems import NotFound, UsageProblem, exit_code_for, show_problem
+from ottla.cli.problems import exit_code_for, show_problem
 from ottla.cli.sdk import advise
 from ottla.client.errors import ConfigError, ConnectFailed, NotAuthorized, OttlaError, RecordTooLarge, TopicNotFound
 from ottla.client.version import VERSION
+from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.protocol.error_codes import ErrorCode
 
 from ..nobody import NOBODY

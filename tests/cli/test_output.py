@@ -3,8 +3,9 @@ import json
 import pytest
 
 from ottla.cli.cluster.status import NODE_COLUMNS, SPARE_COLUMNS
-from ottla.cli.output import Output, counted, plain, show_bytes, show_rows, show_table, talk
+from ottla.cli.output import Output, plain, show_rows, show_table
 from ottla.cli.yaml_emitter import emit_yaml
+from ottla.common.messages import counted, eprint, show_bytes
 
 ROWS = [
     {"name": "a", "isr": [1, 2], "size": 3, "extra": None},
@@ -99,7 +100,7 @@ def test_a_file_gets_all_columns(capsys) -> None:
 
 def test_names_with_control_characters_cannot_command_the_terminal(capsys: pytest.CaptureFixture[str]) -> None:
     show_table([{"name": "a\x1b[31mred\nline", "where": "Zürich 東京"}], ("name", "where"))
-    talk("there is no group a\x1b[2J.\nTry another.")
+    eprint("there is no group a\x1b[2J.\nTry another.")
     output = capsys.readouterr()
     assert output.out.splitlines()[1].split("  ") == [r"a\x1b[31mred\nline", "Zürich 東京"]
     assert output.err == "there is no group a\\x1b[2J.\nTry another.\n"

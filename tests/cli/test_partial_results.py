@@ -10,11 +10,11 @@ import pytest
 
 from ottla.cli.main import run
 from ottla.cli.manage import partitions, queues
-from ottla.cli.progress import Bar
 from ottla.cli.records import consume
 from ottla.client import OttlaError, admin, connect
 from ottla.client.administration import group_admin
 from ottla.client.testing import LocalCluster, cluster
+from ottla.common.progress import Bar
 from ottla.protocol.error_codes import ErrorCode
 from tests.client.time_limit import limited
 

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from ottla.cli.progress import STEP, progress
 from ottla.client import sync
 from ottla.client.testing import LocalCluster
+from ottla.common.progress import STEP, progress
 
 
 class Terminal(io.StringIO):

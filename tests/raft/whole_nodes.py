@@ -9,9 +9,9 @@ import io
 from collections.abc import Coroutine, Iterator, Sequence
 from typing import Any, TypeVar
 
+from ottla.backup.create import BackupSelection, make_backup
+from ottla.backup.restore import RestoreSelection, restore
 from ottla.broker.server.components import Components
-from ottla.cli.backup.create import BackupSelection, make_backup
-from ottla.cli.backup.restore import RestoreSelection, restore
 from ottla.client.client import Client, connect
 from ottla.log.batch.records import batches_in
 from ottla.log.environment.storage import Buffer

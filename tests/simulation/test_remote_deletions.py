@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
+from ottla.backup.in_store import diverged_topics
+from ottla.backup.nodes import Nodes
+from ottla.backup.scheduled import back_up_and_prune
 from ottla.broker.remote import deletions
 from ottla.broker.remote.scheduled_backups import BackupFailed
-from ottla.cli.backup.in_store import diverged_topics
-from ottla.cli.backup.nodes import Nodes
-from ottla.cli.backup.scheduled import back_up_and_prune
 from ottla.cli.output import Output
 from ottla.cli.remote import deleted
 from ottla.cli.remote.check import check_store

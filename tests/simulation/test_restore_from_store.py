@@ -15,21 +15,21 @@ from unittest import mock
 import pytest
 from msgspec.structs import replace
 
-from ottla.cli.backup import repeated_restore
-from ottla.cli.backup.contents import BackupDamaged, image_in
-from ottla.cli.backup.create import BackupSelection, make_backup
-from ottla.cli.backup.in_store import RetryingStore, StoreLocation, choose_location, diverged_topics, own_location
-from ottla.cli.backup.locations import existing_names, read_backup, read_stored
-from ottla.cli.backup.nodes import Nodes
-from ottla.cli.backup.remote_parts import PartitionParts
-from ottla.cli.backup.restore import RestoreSelection, restore
-from ottla.cli.backup.restored_parts import PartsPlan, latest_parts, plan_parts, take_over
-from ottla.cli.backup.restored_topics import RestoreTarget
+from ottla.backup import repeated_restore
+from ottla.backup.contents import BackupDamaged, image_in
+from ottla.backup.create import BackupSelection, make_backup
+from ottla.backup.in_store import RetryingStore, StoreLocation, choose_location, diverged_topics, own_location
+from ottla.backup.locations import existing_names, read_backup, read_stored
+from ottla.backup.nodes import Nodes
+from ottla.backup.remote_parts import PartitionParts
+from ottla.backup.restore import RestoreSelection, restore
+from ottla.backup.restored_parts import PartsPlan, latest_parts, plan_parts, take_over
+from ottla.backup.restored_topics import RestoreTarget
 from ottla.cli.backup.show import loss_of
-from ottla.cli.problems import UsageProblem
 from ottla.cli.remote.check import StoreThroughNodes, check_store
 from ottla.client.client import connect
 from ottla.client.errors import OttlaError, TopicExists
+from ottla.common.command_errors import UsageProblem
 from ottla.log.remote import ownership
 from ottla.log.remote.part import PartName, decode_footer, footer_size, topic_folder
 from ottla.log.remote_pointer import NO_POINTER, RemotePointer

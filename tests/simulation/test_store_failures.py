@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
+from ottla.backup.in_store import RetryingStore
+from ottla.backup.scheduled import back_up_and_prune, failure_of
 from ottla.broker.remote.scheduled_backups import BackupScheduler
-from ottla.cli.backup.in_store import RetryingStore
-from ottla.cli.backup.scheduled import back_up_and_prune, failure_of
 from ottla.client.client import connect
 from ottla.client.errors import OttlaError
 from ottla.log.remote.store import STORE_ID, AccessDenied, StoreError

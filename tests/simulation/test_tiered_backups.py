@@ -8,20 +8,20 @@ from typing import Any
 
 import pytest
 
+from ottla.backup.contents import FORMAT, BackupDamaged
+from ottla.backup.create import BackupSelection, make_backup
+from ottla.backup.in_store import own_location
+from ottla.backup.locations import names_of, read_backup
+from ottla.backup.nodes import Nodes
+from ottla.backup.restore import RestoreSelection, restore
+from ottla.backup.scheduled import KEPT, back_up_and_prune
 from ottla.broker.remote.scheduled_backups import BackupFailed, BackupScheduler
-from ottla.cli.backup.contents import FORMAT, BackupDamaged
-from ottla.cli.backup.create import BackupSelection, make_backup
-from ottla.cli.backup.in_store import own_location
-from ottla.cli.backup.locations import names_of, read_backup
-from ottla.cli.backup.nodes import Nodes
-from ottla.cli.backup.restore import RestoreSelection, restore
-from ottla.cli.backup.scheduled import KEPT, back_up_and_prune
 from ottla.cli.output import Output
-from ottla.cli.problems import UsageProblem
 from ottla.cli.remote import check
 from ottla.cli.remote.check import check_store, show_report
 from ottla.client.client import connect
 from ottla.client.errors import OttlaError
+from ottla.common.command_errors import UsageProblem
 from ottla.log.model import TopicIdPartition
 from ottla.log.remote.part import PartName
 from ottla.protocol.backups import DescribeLogsRequest, DescribeLogsResponse, ReadStoreRequest, StoreRead

@@ -14,7 +14,20 @@ import pytest
 from tests.processes.harness import NodeProcess
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = ("common", "log", "wire", "protocol", "raft", "schemas", "client", "streams", "connect", "broker", "cli")
+PACKAGES = (
+    "common",
+    "log",
+    "wire",
+    "protocol",
+    "raft",
+    "schemas",
+    "client",
+    "streams",
+    "connect",
+    "broker",
+    "backup",
+    "cli",
+)
 """Directories that are installed as ``ottla.NAME``. A release has those that existed at its time."""
 
 

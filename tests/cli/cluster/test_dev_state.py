@@ -23,8 +23,8 @@ from ottla.cli.cluster.dev_state import (
     write_state,
 )
 from ottla.cli.cluster.port_owner import port_owner
-from ottla.cli.problems import NotFound
 from ottla.client.errors import OttlaError
+from ottla.common.command_errors import NotFound
 
 
 def test_this_process_is_alive() -> None:

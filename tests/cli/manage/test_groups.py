@@ -10,9 +10,10 @@ import pytest
 
 from ottla.cli.main import run
 from ottla.cli.manage.groups import parse_targets
-from ottla.cli.problems import EXIT_DONE, EXIT_FAILED, EXIT_NOT_FOUND, EXIT_USAGE, UsageProblem
+from ottla.cli.problems import EXIT_DONE, EXIT_FAILED, EXIT_NOT_FOUND, EXIT_USAGE
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
+from ottla.common.command_errors import UsageProblem
 
 GROUP = "billing"
 

@@ -6,9 +6,10 @@ import pytest
 
 from ottla.cli.main import run
 from ottla.cli.manage.partitions import parse_nodes
-from ottla.cli.problems import EXIT_FAILED, EXIT_USAGE, UsageProblem
+from ottla.cli.problems import EXIT_FAILED, EXIT_USAGE
 from ottla.client.administration.reassignment import Changed
 from ottla.client.administration.rebalancing import racks_of, replicas_of, target_of
+from ottla.common.command_errors import UsageProblem
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import BrokerEndpoint, PartitionMetadata, TopicMetadata

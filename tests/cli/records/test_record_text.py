@@ -3,7 +3,6 @@ import json
 import pytest
 from hypothesis import given, strategies as st
 
-from ottla.cli.problems import UsageProblem
 from ottla.cli.records.input_records import LineSplitter, parse_json_record
 from ottla.cli.records.record_text import (
     BadInputRecord,
@@ -16,6 +15,7 @@ from ottla.cli.records.record_text import (
     unescape,
 )
 from ottla.client.consumer import ConsumerRecord
+from ottla.common.command_errors import UsageProblem
 
 CONTENT = st.none() | st.binary(max_size=20) | st.text(max_size=20).map(str.encode)
 HEADERS = st.lists(st.tuples(st.text(max_size=5), CONTENT), max_size=4).map(tuple)

@@ -8,9 +8,9 @@ from contextlib import ExitStack, asynccontextmanager
 import pytest
 from aiohttp import web
 
+from ottla.backup import object_store
 from ottla.broker.config import load_settings
 from ottla.broker.remote import store_client
-from ottla.cli.backup import object_store
 from ottla.client.errors import OttlaError
 from ottla.common.clock import SystemClock
 from ottla.common.randomness import SystemRandomSource

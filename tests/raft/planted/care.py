@@ -4,8 +4,8 @@ from functools import partial
 from typing import Any
 from unittest import mock
 
+from ottla.backup.create import RetentionHold
 from ottla.broker.replication.damaged_replicas import DamagedReplicas
-from ottla.cli.backup.create import RetentionHold
 from ottla.log.model import TopicPartition
 from ottla.raft.consensus.snapshot_manager import SnapshotManager
 from ottla.raft.consensus.transport import RaftTransport

@@ -19,15 +19,15 @@ from unittest import mock
 
 import aiohttp
 
+from ottla.backup.create import BackupSelection, make_backup
+from ottla.backup.in_store import RetryingStore, choose_location, diverged_topics, own_location
+from ottla.backup.restore import RestoreSelection, restore
 from ottla.broker import node
 from ottla.broker.remote import manager
-from ottla.cli.backup.create import BackupSelection, make_backup
-from ottla.cli.backup.in_store import RetryingStore, choose_location, diverged_topics, own_location
-from ottla.cli.backup.restore import RestoreSelection, restore
-from ottla.cli.problems import NotFound
 from ottla.cli.remote.deleted import pending_deletions, purge, resume, undelete
 from ottla.client.client import Client, connect
 from ottla.client.errors import TopicExists
+from ottla.common.command_errors import NotFound
 from ottla.log.batch.records import batches_in
 from ottla.log.remote.ownership import topic_folder_of
 from ottla.log.remote.part import PartName, footer_size

@@ -8,6 +8,7 @@ from ottla.client.client import Client
 from ottla.client.cluster.connection import ConnectionLost
 from ottla.client.errors import OttlaError, RequestFailed, error_for
 from ottla.common.clock import Clock
+from ottla.common.messages import eprint
 from ottla.common.randomness import new_id
 from ottla.log.model import BrokerId, Offset, TopicIdPartition
 from ottla.protocol.backups import (
@@ -25,7 +26,6 @@ from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.requests import ErrorResponse
 from ottla.raft.metadata.image import MetadataImage
 
-from ..output import talk
 from .contents import image_in
 
 TIMEOUT_S = 30.0
@@ -131,7 +131,7 @@ class Nodes:
             if not missing:
                 return found
             if self.clock.monotonic() >= report_s:
-                talk(f"Waiting up to {LEADER_TIMEOUT_S:.0f} s, because {problem.rstrip('.')}. See: ottla doctor")
+                eprint(f"Waiting up to {LEADER_TIMEOUT_S:.0f} s, because {problem.rstrip('.')}. See: ottla doctor")
                 report_s = float("inf")
             if self.clock.monotonic() > until_s:
                 raise OttlaError(f"{problem}.", code="OTTLA-LEADER-NOT-AVAILABLE", hint="See: ottla doctor")

@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from ottla.client.errors import ConfigError, OttlaError
+from ottla.common.command_errors import UsageProblem
 from ottla.common.extras import install_command
 from ottla.log.environment.storage import Buffer
 from ottla.log.remote.access import BadAccess, StoreThreads, read_keys
 from ottla.log.remote.store import AccessDenied, ObjectMissing, StoreError, list_all
 
-from ..problems import UsageProblem
 from .contents import BackupDamaged
 
 if TYPE_CHECKING:

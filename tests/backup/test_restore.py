@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 import ottla.client as ottla
+from ottla.backup import restored_topics
+from ottla.backup.log_copier import PART_BYTES
+from ottla.backup.nodes import Nodes
 from ottla.broker.config import load_settings
-from ottla.cli.backup import restored_topics
-from ottla.cli.backup.log_copier import PART_BYTES
-from ottla.cli.backup.nodes import Nodes
 from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.test_cluster.node_thread import NodeThread
@@ -203,10 +203,10 @@ def test_a_finished_restore_is_finished_once(
                 await producer.send("bills", b"new")
             raise Stopped
 
-        monkeypatch.setattr("ottla.cli.backup.restore.finish_topics", half)
+        monkeypatch.setattr("ottla.backup.restore.finish_topics", half)
         with pytest.raises(Stopped):
             shell(new, "backup restore DIR", DIR=directory)
-        monkeypatch.setattr("ottla.cli.backup.restore.finish_topics", finish)
+        monkeypatch.setattr("ottla.backup.restore.finish_topics", finish)
         assert shell(new, "backup restore DIR", DIR=directory)[0] == 0
         assert [row["value"] for row in records(shell, new, "bills")][-2:] == ["9", "new"]
         with sync.connect(new) as client:

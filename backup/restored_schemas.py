@@ -7,6 +7,8 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 
 from ottla.broker.coordinator.schemas.records import SchemaVersion, decode_record
 from ottla.client.errors import OttlaError
+from ottla.common.command_errors import incomplete
+from ottla.common.messages import eprint, some_of
 from ottla.log.batch.batch_format import Record
 from ottla.log.batch.records import batches_in
 from ottla.log.environment.storage import Buffer
@@ -19,8 +21,6 @@ from ottla.protocol.schemas import context_of, id_in, in_context
 from ottla.raft.metadata.config_tables import BY_BOTH, BY_RECORD, RESTORE_BACKUP
 from ottla.raft.metadata.image import MetadataImage
 
-from ..incomplete import incomplete, some_of
-from ..output import talk
 from .contents import Backup, LogManifest
 from .locations import BackupLocation, read_stored
 from .log_copier import READ_BYTES
@@ -102,7 +102,7 @@ async def check_subjects(
     hint = "Register the schemas with: ottla schema add SUBJECT FILE"
     if refusing:
         return incomplete(f"{problem} Schema validation refuses the producers of {some_of(refusing)}.", hint)
-    talk(f"Warning: {problem} {hint}")
+    eprint(f"Warning: {problem} {hint}")
     return None
 
 

@@ -4,7 +4,7 @@ import itertools
 from collections.abc import Collection
 from typing import Any
 
-from ottla.cli.backup.create import ConsistentCut, RetentionHold
+from ottla.backup.create import ConsistentCut, RetentionHold
 from ottla.log.model import Offset, ProducerId, TopicId, TopicIdPartition
 from ottla.protocol.backups import DescribedLog, HeldForBackup
 from ottla.protocol.error_codes import ErrorCode

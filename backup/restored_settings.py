@@ -11,6 +11,8 @@ from ottla.client.administration.configs import CHANGE_TIMEOUT_S, refusal
 from ottla.client.administration.queues import PAUSED
 from ottla.client.client import Client
 from ottla.client.errors import NotAuthorized, OttlaError
+from ottla.common.command_errors import check_complete
+from ottla.common.messages import eprint, some_of
 from ottla.common.randomness import new_id
 from ottla.protocol.admin import AlterConfigsRequest, ConfigOp, ConfigsAltered
 from ottla.protocol.message import INTERNAL_TOPICS
@@ -20,8 +22,6 @@ from ottla.raft.metadata.config_tables import NEWEST_TABLES, RETENTION_GROUPS, g
 from ottla.raft.metadata.group_configs import DEAD_LETTERS_PREFIX
 from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, Topic
 
-from ..incomplete import check_complete, some_of
-from ..output import talk
 from .nodes import Nodes, bounded_gather
 from .restored_topics import CONCURRENCY, LogRestorer, RestoreTarget
 
@@ -44,7 +44,7 @@ async def keep_inherited(
     try:
         defaults = await _defaults(client, applied or {})
     except NotAuthorized:
-        talk("Warning: this user may not read the settings of the cluster. They are assumed to have their defaults.")
+        eprint("Warning: this user may not read the settings of the cluster. They are assumed to have their defaults.")
         defaults = {name: {NEWEST_TABLES.topic[name].default} for name in NEWEST_TABLES.defaults.values()}
     own = {topic.name: topic.configs for topic in await client.admin.list_topics(current=True)}
     effective: dict[str, dict[str, str]] = {}
@@ -60,10 +60,10 @@ async def keep_inherited(
     for name, lost in changes.items():
         alike[", ".join(f"{key}={value}" for key, value in sorted(lost.items()))].append(name)
     for settings, names in alike.items():
-        talk(f"Set {settings} for {some_of(names)}, as inherited in the backup. This cluster has other defaults.")
+        eprint(f"Set {settings} for {some_of(names)}, as inherited in the backup. This cluster has other defaults.")
     of_nodes = {name for node, configs in image.broker_configs.items() if node != ALL_BROKERS for name in configs}
     if applied is not None and (dropped := sorted(of_nodes - NEWEST_TABLES.defaults.keys())):
-        talk(f"Settings of single nodes are not restored: {', '.join(dropped)}. See: ottla config set --help")
+        eprint(f"Settings of single nodes are not restored: {', '.join(dropped)}. See: ottla config set --help")
     return effective
 
 
@@ -98,7 +98,7 @@ async def _defaults(client: Client, just_set: Mapping[str, str]) -> dict[str, se
         except OttlaError as error:
             if not error.retriable:
                 raise
-            talk(f"Warning: n{node} does not answer, so its own settings were not compared with those of the backup.")
+            eprint(f"Warning: n{node} does not answer, so its own settings were not compared with those of the backup.")
             continue
         for entry in entries:
             if entry.source == "broker":
@@ -127,7 +127,7 @@ async def warn_of_retention(
                 beyond[BY_AGE].append(each.name)
                 break
     for limit, names in beyond.items():
-        talk(
+        eprint(
             f"Warning: records of {some_of(names)} exceed {limit}, so the next retention check may delete them. "
             f"To keep them, restore with -c {limit}=-1, or at once: ottla topic set TOPIC {limit}=-1"
         )
@@ -152,7 +152,7 @@ async def groups_without_progress(
     existing = present.group_configs.keys() | {group.group_id for group in listed.groups}
     differing = (group for group in groups if present.group_configs.get(prefix + group) != image.group_configs[group])
     if kept := sorted(prefix + group for group in differing if prefix + group in existing):
-        talk(f"These groups exist already, and keep their settings: {some_of(kept)}.")
+        eprint(f"These groups exist already, and keep their settings: {some_of(kept)}.")
     return {group for group in groups if prefix + group not in existing}
 
 
@@ -185,7 +185,7 @@ async def restore_group_settings(
             name = old.removeprefix(DEAD_LETTERS_PREFIX)
             configs[DEAD_LETTERS] = (DEAD_LETTERS_PREFIX + prefix + name)[:TOPIC_NAME_MAX]
             where = f"are in {prefix + old}" if prefix + old in topics else f"were in {old}, which was not restored"
-            talk(f"New dead letters of {prefix + group} go to {configs[DEAD_LETTERS]}. The old ones {where}.")
+            eprint(f"New dead letters of {prefix + group} go to {configs[DEAD_LETTERS]}. The old ones {where}.")
         await _configure(client, configs, group=prefix + group)
         changed = [
             f"{name} from {before.get(name, 'the default')} to {configs.get(name, 'the default')}"
@@ -193,7 +193,7 @@ async def restore_group_settings(
             if before.get(name) != configs.get(name)
         ]
         if changed and (before or prefix + group in existing):
-            talk(f"Changed settings of the group {prefix + group}: {'; '.join(changed)}.")
+            eprint(f"Changed settings of the group {prefix + group}: {'; '.join(changed)}.")
 
 
 async def restore_cluster_settings(
@@ -219,7 +219,7 @@ async def restore_cluster_settings(
             new = {canonical(NEWEST_TABLES.topic[config], value)}
             affected = [topic for topic, values in inherited.items() if values.get(config, new) != new]
         if affected:
-            talk(
+            eprint(
                 f"The cluster setting {name}={value} is not restored, because it would change {some_of(affected)}. "
                 "Restored topics that inherited it get it as their own setting."
             )
@@ -228,7 +228,7 @@ async def restore_cluster_settings(
     before = present.broker_configs.get(ALL_BROKERS, {})
     if changed := {name: value for name, value in applied.items() if before.get(name) != value}:
         await _configure(client, changed)
-        talk(f"Changed cluster settings: {', '.join(f'{name}={value}' for name, value in changed.items())}.")
+        eprint(f"Changed cluster settings: {', '.join(f'{name}={value}' for name, value in changed.items())}.")
     return applied
 
 

@@ -3,11 +3,11 @@
 import asyncio
 from pathlib import Path
 
+from ottla.backup.contents import Backup, LogManifest, TopicCopy
+from ottla.backup.locations import DirectoryLocation, read_backup, read_stored
 from ottla.broker.coordinator.group.coordinator import decode_batches
 from ottla.broker.coordinator.group.offsets import OffsetMetadataManager
 from ottla.broker.coordinator.group.records import OffsetCommitKey
-from ottla.cli.backup.contents import Backup, LogManifest, TopicCopy
-from ottla.cli.backup.locations import DirectoryLocation, read_backup, read_stored
 from ottla.log.batch.batch_format import Record
 from ottla.log.batch.markers import Marker
 from ottla.log.batch.records import batches_in

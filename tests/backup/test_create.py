@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 import ottla.client as ottla
-from ottla.cli.backup.contents import image_in
-from ottla.cli.backup.create import BackupSelection, make_backup
-from ottla.cli.backup.locations import DirectoryLocation
+from ottla.backup.contents import image_in
+from ottla.backup.create import BackupSelection, make_backup
+from ottla.backup.locations import DirectoryLocation
 from ottla.cli.main import run
 from ottla.client.testing import LocalCluster, cluster
 from ottla.client.version import VERSION
@@ -202,8 +202,8 @@ def test_old_backups_are_removed_with_the_files_that_only_they_have(
 def test_a_partition_without_a_leader_is_named(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr("ottla.cli.backup.nodes.LEADER_TIMEOUT_S", 0.1)
-    monkeypatch.setattr("ottla.cli.backup.nodes.LEADER_REPORT_S", 0)
+    monkeypatch.setattr("ottla.backup.nodes.LEADER_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("ottla.backup.nodes.LEADER_REPORT_S", 0)
     with cluster(3) as running, ottla_sync(running) as client:
         client.admin.create_topic("orders", partitions=1)
         client.admin.create_topic("lonely", partitions=3, replication=1)

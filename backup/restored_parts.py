@@ -25,6 +25,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ottla.client.errors import OttlaError
+from ottla.common.command_errors import NotFound, UsageProblem, incomplete
+from ottla.common.messages import counted, eprint, show_bytes, some_of
 from ottla.log.model import Offset, TopicId
 from ottla.log.partition.leader_epochs import decode_epochs
 from ottla.log.remote.builder import end_epoch
@@ -46,9 +48,6 @@ from ottla.raft.metadata.config_tables import REMOTE_ENABLE, RETENTION_GROUPS
 from ottla.raft.metadata.image import MetadataImage, Topic
 from ottla.raft.metadata.recovered_image import PRODUCER_IDS_LEAP
 
-from ..incomplete import incomplete, some_of
-from ..output import counted, show_bytes, talk
-from ..problems import NotFound, UsageProblem
 from .contents import BACKUPS, DAMAGED, DATA, BackupDamaged, LogManifest
 from .in_store import StoreLocation, require_store
 from .nodes import Nodes, bounded_gather
@@ -260,9 +259,9 @@ def report(plan: PartsPlan, *, skips_missing: bool) -> None:
         )
     for lines, limit in ((plan.warnings, LINES_MAX), (plan.problems, len(plan.problems))):
         for line in sorted(lines)[:limit]:
-            talk(f"Warning: {line}")
+            eprint(f"Warning: {line}")
         if lines[limit:]:
-            talk(f"Warning: there are {len(lines) - limit:,} more such partitions.")
+            eprint(f"Warning: there are {len(lines) - limit:,} more such partitions.")
 
 
 # --- restoring --------------------------------------------------------------------------------------------------------
@@ -376,13 +375,13 @@ async def take_over(nodes: Nodes, names: Collection[str]) -> OttlaError | None:
             taken.append(name)
             for folder, owner in owners[1:]:
                 if owner != own:
-                    talk(f"Warning: {name} also has parts in {folder}, which stay with {owner} and may be deleted.")
+                    eprint(f"Warning: {name} also has parts in {folder}, which stay with {owner} and may be deleted.")
     if taken:
-        talk(
+        eprint(
             f"Took over the parts of {some_of(taken)}. The old cluster no longer uploads or deletes any of them. "
             "This cluster's retention, trims and removal of a topic now delete them in the remote store."
         )
-        talk("Do not wait for this cluster's next backup into the store: ottla backup create URL")
+        eprint("Do not wait for this cluster's next backup into the store: ottla backup create URL")
     problems = [f"the parts of {some_of(topics)} belong to {owner}" for owner, topics in refused.items()]
     return incomplete(f"{'; '.join(problems)}, so they were not taken over.") if problems else None
 
@@ -396,7 +395,7 @@ def warn_of_later_records(plan: PartsPlan, topics: Collection[RestoreTarget]) ->
         if (count := plan.latest_ends.get(f"{each.topic.name}-{log.partition}", 0) - log.log_end) > 0
     }
     if lacking:  # "up to": markers and aborted records have offsets, too
-        talk(
+        eprint(
             f"Warning: up to {counted(sum(lacking.values()), 'record')} of {some_of(sorted(lacking))} were left out: "
             "they are in the remote store, but were uploaded after the backup. To add them, run this command again "
             "with --latest, before any producer writes to these partitions."
@@ -417,7 +416,7 @@ async def warn_of_later_topics(location: StoreLocation, image: MetadataImage) ->
         # A folder that was taken over belongs to a restored topic.
         if size and (await read_owner(location.store, f"{folder}/")).folder == f"{folder}/":
             topic = deleted.get(f"{folder}/") or "a topic"
-            talk(
+            eprint(
                 f"Warning: {show_bytes(size)} of {topic}, which was deleted or created later, are not in the backup. "
                 f"To bring its uploaded records back: ottla remote undelete --as NAME -- {folder}"
             )
@@ -426,14 +425,14 @@ async def warn_of_later_topics(location: StoreLocation, image: MetadataImage) ->
 def describe_parts(topics: Collection[RestoreTarget], *, is_latest: bool, takes_over: bool) -> None:
     """Print what the restored topics read from the store, and what follows from that."""
     size = sum(log.remote.size_bytes for each in topics for log in each.logs if log.remote is not None)
-    talk(f"{show_bytes(size)} more are read from the remote store, where they were.")
+    eprint(f"{show_bytes(size)} more are read from the remote store, where they were.")
     if is_latest:
-        talk(
+        eprint(
             "Warning: with --latest, partitions end at different times, so later transactions may be incomplete. "
             "Groups, settings and the list of topics are those of the backup."
         )
     if not takes_over:
-        talk(
+        eprint(
             "These parts still belong to the old topics. If their cluster runs, it may delete them. This one never "
             "does, until: ottla remote take-over"
         )

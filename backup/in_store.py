@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, TypeVar
 
 from ottla.client.errors import OttlaError
 from ottla.common.clock import SystemClock
+from ottla.common.command_errors import NotFound, UsageProblem
+from ottla.common.messages import eprint, some_of
 from ottla.common.randomness import SystemRandomSource
 from ottla.log.environment.storage import Buffer, SystemStorage
 from ottla.log.remote.access import StoreThreads
@@ -29,9 +31,6 @@ from ottla.log.remote.store import (
 )
 from ottla.log.remote.watchdog import Watchdog
 
-from ..incomplete import some_of
-from ..output import talk
-from ..problems import NotFound, UsageProblem
 from .contents import BackupDamaged
 from .locations import BackupLocation, names_of
 from .log_copier import PART_BYTES
@@ -146,7 +145,7 @@ async def store_at(location: BackupLocation, cluster_id: str | None = None) -> R
             raise UsageProblem(f"{location} is not a remote store: {error}", hint="Leave --cluster out.") from error
         return None
     if cluster_id is None and await names_of(location):
-        talk(f"{location} has full backups, which are used. To use those of its remote store, add --cluster=ID.")
+        eprint(f"{location} has full backups, which are used. To use those of its remote store, add --cluster=ID.")
         return None
     if isinstance(location, BucketLocation):
         return RetryingStore(location.store, str(location))

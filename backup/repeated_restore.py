@@ -17,6 +17,8 @@ from typing import NamedTuple
 
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError, TopicExists
+from ottla.common.messages import counted, eprint, some_of
+from ottla.common.progress import progress
 from ottla.log.batch.batch_format import CRC_START
 from ottla.log.batch.records import batches_in
 from ottla.log.model import Offset, TopicIdPartition
@@ -26,22 +28,11 @@ from ottla.protocol.features import REPEATED_RESTORE_LEVEL
 from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from ottla.raft.metadata.image import MetadataImage
 
-from ..incomplete import some_of
-from ..output import counted, talk
-from ..progress import progress
 from .contents import LogManifest
 from .locations import BackupLocation, read_stored
 from .nodes import Nodes, bounded_gather
 from .restored_parts import restore_pointers
-from .restored_topics import (
-    CONCURRENCY,
-    REPEATED,
-    LogRestorer,
-    RestoreTarget,
-    chunks,
-    finish_topics,
-    pause_topics,
-)
+from .restored_topics import CONCURRENCY, REPEATED, LogRestorer, RestoreTarget, chunks, finish_topics, pause_topics
 
 BESIDE = "Restore beside the existing topics with --as PREFIX and without --take-over."
 
@@ -108,10 +99,12 @@ async def add_later_parts(
     await finish_topics(client, backup + REPEATED, names)
     if gaining:
         count = counted(sum(each.gain for each in gaining), "record")
-        talk(f"Added up to {count} to {some_of([each.name for each in gaining])}, uploaded after the backup {backup}.")
+        eprint(
+            f"Added up to {count} to {some_of([each.name for each in gaining])}, uploaded after the backup {backup}."
+        )
     else:
-        talk(f"The store has no later records for the topics that were restored from {backup}.")
-    talk("All other partitions, and groups, schemas and users, stay as they are in this cluster.")
+        eprint(f"The store has no later records for the topics that were restored from {backup}.")
+    eprint("All other partitions, and groups, schemas and users, stay as they are in this cluster.")
     return True
 
 

@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Protocol
 
 from ottla.client.errors import OttlaError
+from ottla.common.command_errors import NotFound
 from ottla.common.system import sync_file
 from ottla.log.environment.storage import Buffer
 
-from ..problems import NotFound
 from .contents import BACKUPS, DAMAGED, DATA, SUFFIX, Backup, BackupDamaged, StoredFile, decode_backup, name_in
 
 

@@ -5,6 +5,7 @@ second line has the store's error code, and the last line on standard error the 
 of a pipe, at whose end it exits.
 """
 
+import asyncio
 import os
 import sys
 import threading
@@ -22,6 +23,7 @@ from ottla.client.cluster.metadata import Cluster
 from ottla.client.cluster.tls import scheme_of
 from ottla.client.errors import OttlaError
 from ottla.common.clock import SystemClock
+from ottla.common.messages import eprint
 from ottla.common.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
 from ottla.log.remote.deletion_notes import NOTES, marker_of, set_diverged
@@ -30,8 +32,6 @@ from ottla.log.remote.store import StoreError, list_all
 from ottla.protocol.remote_storage import DIVERGED
 from ottla.protocol.security.scram import SECRET_OWNER, password_of_secret
 
-from ..output import talk
-from ..sdk import run_async
 from .contents import BACKUPS, DATA, SUFFIX, Backup, BackupDamaged
 from .create import BackupSelection, backup_with_retries
 from .in_store import RetryingStore, StoreLocation, own_location
@@ -100,7 +100,7 @@ async def _remove_manifests(location: StoreLocation, name: str, backup: Backup) 
             try:
                 needed |= (await read_backup(location, other))[1].files().keys()
             except BackupDamaged as error:
-                talk(f"Removing the backup {other}: {error}")
+                eprint(f"Removing the backup {other}: {error}")
             else:
                 kept += 1
                 continue
@@ -127,11 +127,11 @@ def main() -> int:
     """Run the job on standard input, and return the exit code."""
     threading.Thread(target=_exit_at_end_of, args=(int(sys.argv[1]),), daemon=True).start()
     try:
-        print(run_async(_run(msgspec.json.decode(sys.stdin.buffer.read(), type=BackupJob))))
+        print(asyncio.run(_run(msgspec.json.decode(sys.stdin.buffer.read(), type=BackupJob))))
     except (OttlaError, BackupFailed) as error:
         failure = error if isinstance(error, BackupFailed) else failure_of(error)
         print(failure.created, failure.code, sep="\n")
-        talk(str(failure))
+        eprint(str(failure))
         return 1
     return 0
 

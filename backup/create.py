@@ -37,6 +37,9 @@ from msgspec.structs import replace
 
 from ottla.client.errors import OttlaError
 from ottla.client.version import VERSION
+from ottla.common.command_errors import SUPER_USER_HINT, NotFound
+from ottla.common.messages import counted, eprint, show_bytes, some_of
+from ottla.common.progress import progress
 from ottla.log.model import ProducerId, TopicId, TopicIdPartition
 from ottla.protocol.backups import BackupMadeRequest, DescribedLog, HeldForBackup, HoldForBackupRequest, MadeNoted
 from ottla.protocol.error_codes import ErrorCode
@@ -44,11 +47,6 @@ from ottla.protocol.message import INTERNAL_TOPICS, SCHEMA_TOPIC
 from ottla.protocol.topic_patterns import matching
 from ottla.raft.metadata.image import NO_REMOTE_STORAGE, MetadataImage, RemoteStorage, Topic
 
-from ..incomplete import some_of
-from ..output import counted, show_bytes, talk
-from ..problems import NotFound
-from ..progress import progress
-from ..sdk import SUPER_USER_HINT
 from .contents import (
     BACKUPS,
     DATA,
@@ -224,9 +222,9 @@ async def create(client: "Client", location: BackupLocation, wanted: BackupSelec
     sys.stdout.write(f"{name}\n")
     topics = counted(len([topic for topic in backup.topics if topic.name not in INTERNAL_TOPICS]), "topic")
     what = topics if wanted.has_records else "the metadata"
-    talk(f"Backed up {what} in {clock.monotonic() - started_s:.1f} s. {show_bytes(copied)} were new.")
+    eprint(f"Backed up {what} in {clock.monotonic() - started_s:.1f} s. {show_bytes(copied)} were new.")
     if isinstance(location, StoreLocation):
-        talk("This is the cluster's remote store: uploaded records were not copied, and go with their topic.")
+        eprint("This is the cluster's remote store: uploaded records were not copied, and go with their topic.")
 
 
 async def backup_with_retries(
@@ -237,7 +235,7 @@ async def backup_with_retries(
         try:
             return await make_backup(client, location, wanted)
         except Interrupted as error:
-            talk(f"{error} The backup begins again.")
+            eprint(f"{error} The backup begins again.")
     return await make_backup(client, location, wanted)
 
 
@@ -291,7 +289,7 @@ async def make_backup(client: "Client", location: BackupLocation, wanted: Backup
     await location.settle()
     for file in sorted(damaged & manifest.files().keys()):
         await location.remove(marker_of(file))
-        talk(f"Replaced the damaged file {location}/{file}.")
+        eprint(f"Replaced the damaged file {location}/{file}.")
     if isinstance(location, StoreLocation):
         await _check_not_pruned(location, name, manifest)
     elif wanted.has_records and wanted.pattern is None:
@@ -343,7 +341,7 @@ async def _copy_topics(
     missing = [topic for topic in (*chosen, *internal) if topic.topic_id not in copied]
     await _check_deleted(nodes, missing)
     for topic in missing:
-        talk(f"{topic.name} was deleted meanwhile, so the backup lacks it.")
+        eprint(f"{topic.name} was deleted meanwhile, so the backup lacks it.")
     return copies, tuple(sorted(ending))
 
 
@@ -397,4 +395,4 @@ async def _notify_nodes(nodes: Nodes) -> None:
     try:
         await nodes.send_to_all(BackupMadeRequest(), MadeNoted)
     except OttlaError as error:
-        talk(f"Not all nodes know of the backup: {error}")
+        eprint(f"Not all nodes know of the backup: {error}")

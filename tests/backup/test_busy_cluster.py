@@ -9,11 +9,11 @@ import pytest
 from msgspec.structs import replace
 
 import ottla.client as ottla
-from ottla.cli.backup import create
-from ottla.cli.backup.create import BackupSelection, make_backup
-from ottla.cli.backup.locations import DirectoryLocation
-from ottla.cli.backup.nodes import Nodes
-from ottla.cli.backup.restored_groups import read_progress
+from ottla.backup import create
+from ottla.backup.create import BackupSelection, make_backup
+from ottla.backup.locations import DirectoryLocation
+from ottla.backup.nodes import Nodes
+from ottla.backup.restored_groups import read_progress
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.backups import DescribedLog

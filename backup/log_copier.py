@@ -9,6 +9,8 @@ from msgspec.structs import replace
 
 from ottla.client.errors import OttlaError
 from ottla.common.clock import Clock
+from ottla.common.messages import eprint
+from ottla.common.progress import Bar
 from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.environment.storage import Buffer
 from ottla.log.errors import CorruptBatch
@@ -17,8 +19,6 @@ from ottla.log.partition.leader_epochs import LeaderEpochCache
 from ottla.protocol.backups import AbortedListed, DescribedLog, ListAbortedRequest, LogRead, ReadLogRequest
 from ottla.raft.metadata.image import NO_REMOTE_STORAGE, RemoteStorage
 
-from ..output import talk
-from ..progress import Bar
 from .contents import LogManifest, LogPart
 from .locations import BackupLocation
 from .nodes import LEADER_TIMEOUT_S, PAUSE_S, Nodes
@@ -192,7 +192,7 @@ class LogCopier:
                 continue
             if start > log.start:
                 lost = f"offsets {log.start} to {start - 1} of {self._name(log)}"
-                talk(f"Warning: the backup lacks {lost}. Retention or a trim deleted them during the copy.")
+                eprint(f"Warning: the backup lacks {lost}. Retention or a trim deleted them during the copy.")
             return LogManifest(log.partition, start, log.end, log.has_gaps, uncommitted, tuple(parts))
 
     async def _uncommitted(self, log: DescribedLog, found: set[Uncommitted], offset: Offset) -> tuple[Uncommitted, ...]:

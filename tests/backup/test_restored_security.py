@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.cli.backup.restored_security import _acls_to_add, _quotas_to_add
+from ottla.backup.restored_security import _acls_to_add, _quotas_to_add
 from ottla.raft.metadata.image import AclEntry, Security, User
 
 ALL_READ = AclEntry("topic", "*", "literal", "User:*", "*", "read", "allow")

@@ -7,18 +7,17 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
+from ottla.client.administration.permissions import check_permission
 from ottla.client.errors import NotAuthorized, OttlaError
+from ottla.common.command_errors import NotFound, UsageProblem
+from ottla.common.messages import counted, eprint, show_bytes, some_of
+from ottla.common.progress import progress
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.protocol.message import INTERNAL_TOPICS, SCHEMA_TOPIC
 from ottla.protocol.topic_patterns import matching
 from ottla.raft.metadata.config_tables import REMOTE_ENABLE, RETENTION_GROUPS, groups_of
 from ottla.raft.metadata.image import MetadataImage, Topic
 
-from ..incomplete import some_of
-from ..output import counted, show_bytes, talk
-from ..problems import NotFound, UsageProblem
-from ..progress import progress
-from ..sdk import require_permission
 from .contents import DATA, Backup, BackupDamaged, image_in
 from .in_store import StoreLocation
 from .locations import BackupLocation, newest_complete, newest_with_records, read_backup, read_stored
@@ -119,7 +118,7 @@ async def _restore(
     registry = registry_in(backup, image)
     await _check_files(location, backup, chosen)
     nodes = Nodes(client)
-    await require_permission(client, "cluster-action", "cluster")  # before the first topic is created
+    await check_permission(client.cluster, "cluster-action", "cluster", "*")  # before the first topic is created
     plan = await _checked_plan(nodes, location, image, chosen, wanted)
     if isinstance(location, StoreLocation) and wanted.pattern is None:
         await warn_of_later_topics(location, image)
@@ -155,16 +154,16 @@ async def _restore(
     seconds = client.cluster.clock.monotonic() - started_s
     size = show_bytes(sum(part.size for each in topics for log in each.logs for part in log.parts))
     what = counted(len(chosen), "topic") + (" and all schemas" if has_schemas else "")
-    talk(f"Restored {what} with {size} from {name} in {seconds:.1f} s.")
+    eprint(f"Restored {what} with {size} from {name} in {seconds:.1f} s.")
     if tiered:
         describe_parts(tiered, is_latest=wanted.is_latest, takes_over=wanted.takes_over)
     machines = count_machines(client)
     if fewer := [each.name for each in topics if each.topic.replication_factor > machines]:
-        talk(f"The replication factor of {some_of(fewer)} is now {machines}: one replica for each machine.")
+        eprint(f"The replication factor of {some_of(fewer)} is now {machines}: one replica for each machine.")
     if pinned := [f"{each.name}-{n}" for each in topics for n, old in enumerate(each.topic.partitions) if old.pinned]:
-        talk(f"No longer pinned: {some_of(pinned)}. To pin a partition: ottla partition move TOPIC -p N --to NODES")
+        eprint(f"No longer pinned: {some_of(pinned)}. To pin a partition: ottla partition move TOPIC -p N --to NODES")
     if image.security.shown_mode == "on" and (mode := await _security_mode(client)) != "on":
-        talk(
+        eprint(
             f"Warning: this cluster is open (mode {mode}): every client may read and change everything. The backup is "
             "of a cluster in mode on, and the mode is not restored. To set it: ottla secure trial, then ottla secure on"
         )
@@ -197,7 +196,7 @@ async def _without_tiering(nodes: Nodes, chosen: list[RestoreTarget]) -> list[Re
     names = [each.name for each in chosen if each.topic.configs.get(REMOTE_ENABLE) == "true"]
     if not names or (await nodes.read_metadata())[1].remote.store_id:
         return chosen
-    talk(f"This cluster has no remote store, so {REMOTE_ENABLE}=true is not restored for {some_of(names)}.")
+    eprint(f"This cluster has no remote store, so {REMOTE_ENABLE}=true is not restored for {some_of(names)}.")
 
     def untiered(topic: Topic) -> Topic:
         return replace(topic, configs={name: value for name, value in topic.configs.items() if name != REMOTE_ENABLE})
@@ -241,7 +240,7 @@ async def _warn_if_partial(
         hint = f" The newest full backup is chosen by --backup {other}"
     elif not backup.has_records and (other := await newest_with_records(location)):
         hint = f" The newest one with records is chosen by --backup {other}"
-    talk(f"Warning: the backup {name} has {problem}.{hint}")
+    eprint(f"Warning: the backup {name} has {problem}.{hint}")
 
 
 async def _security_mode(client: "Client") -> str:
@@ -306,7 +305,7 @@ async def _restore_groups(
     if wanted.pattern is not None:  # only the groups that these topics name
         named = {group for each in topics for group in groups_of(each.topic.configs.get(RETENTION_GROUPS, ""))}
         if unrelated := sorted(others - named - stored.offsets.keys() - {group for group, _, _ in stored.queues}):
-            talk(f"With --topic, the settings of groups without progress are not restored: {some_of(unrelated)}.")
+            eprint(f"With --topic, the settings of groups without progress are not restored: {some_of(unrelated)}.")
         others &= named
     groups |= await groups_without_progress(client, nodes, image, others, prefix)
     await restore_group_settings(client, nodes, image, groups, prefix, ids.keys(), existing)

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from ottla.cli.backup.contents import encode_backup
+from ottla.backup.contents import encode_backup
 from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster

@@ -7,8 +7,8 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from ottla.cli.backup.contents import image_in
-from ottla.cli.backup.restored_settings import _inherited_values, _keeping_most
+from ottla.backup.contents import image_in
+from ottla.backup.restored_settings import _inherited_values, _keeping_most
 from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import cluster
@@ -106,7 +106,7 @@ def test_a_second_attempt_applies_its_settings_and_warns_of_retention(client, ba
         raise InterruptedError
 
     with monkeypatch.context() as patch:
-        patch.setattr("ottla.cli.backup.restore.finish_topics", interrupt)
+        patch.setattr("ottla.backup.restore.finish_topics", interrupt)
         with pytest.raises(InterruptedError):
             backup("restore", "--topic old --as c.")
     messages = backup("restore", "--topic old --as c. -c retention.ms=1d")
@@ -174,7 +174,7 @@ def test_a_whole_restore_leaves_the_topics_users_and_groups_of_the_cluster(backu
         new.admin.add_user("ci", "a-long-password", is_super=True)
         new.admin.set_queue("shared", attempts=4)
         with monkeypatch.context() as patch:  # the last attempt finds the ACLs of ann, but not the user
-            patch.setattr("ottla.cli.backup.restored_security.AlterUsersRequest", Mock(side_effect=InterruptedError))
+            patch.setattr("ottla.backup.restored_security.AlterUsersRequest", Mock(side_effect=InterruptedError))
             with pytest.raises(InterruptedError):
                 backup("restore", f"--servers {servers.servers[0]}", tmp_path / "b")
         new.admin.alter_broker_config(None, {"log.segment.bytes": None})

@@ -12,6 +12,8 @@ from typing import NamedTuple
 from ottla.client.client import Client
 from ottla.client.cluster.connection import ConnectionLost
 from ottla.client.errors import OttlaError, TopicExists
+from ottla.common.messages import eprint
+from ottla.common.progress import Bar
 from ottla.log.batch.rebuilding import restored
 from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.environment.storage import Buffer
@@ -22,8 +24,6 @@ from ottla.protocol.message import SCHEMA_TOPIC
 from ottla.raft.metadata.config_tables import RESTORE_BACKUP, RETENTION_GROUPS, groups_of
 from ottla.raft.metadata.image import Topic
 
-from ..output import talk
-from ..progress import Bar
 from .contents import BackupDamaged, LogManifest
 from .locations import BackupLocation, read_stored
 from .nodes import LEADER_TIMEOUT_S, PAUSE_S, Nodes, bounded_gather
@@ -252,7 +252,7 @@ class LogRestorer:
                     del left[location]
             if left and clock.monotonic() > report_s:
                 missing = sorted({node for location in left for node in behind[location]})
-                talk(f"Waiting for the replicas on {', '.join(f'n{node}' for node in missing)}: see ottla doctor")
+                eprint(f"Waiting for the replicas on {', '.join(f'n{node}' for node in missing)}: see ottla doctor")
                 report_s = clock.monotonic() + REPORT_S
             await asyncio.sleep(PAUSE_S if left else 0)
 

@@ -14,7 +14,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from ottla.cli.backup.object_store import PART_BYTES, StoreAccess, open_store
+from ottla.backup.object_store import PART_BYTES, StoreAccess, open_store
 from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import cluster
@@ -95,7 +95,7 @@ def network(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[BadNetwork, str]]
 
     for name, value in LOGIN.items():
         monkeypatch.setenv(name, value)
-    monkeypatch.setattr("ottla.cli.backup.object_store.PAUSE_S", 0.01)
+    monkeypatch.setattr("ottla.backup.object_store.PAUSE_S", 0.01)
     server = moto_server.ThreadedMotoServer("127.0.0.1", 0, verbose=False)
     server.start()
     host, port = server.get_host_and_port()

@@ -8,6 +8,7 @@ import msgspec
 from ottla.broker.security.authorizer import ANY, EVERYBODY, ROLE
 from ottla.client.client import Client
 from ottla.client.errors import error_for
+from ottla.common.messages import counted, eprint, some_of
 from ottla.common.randomness import new_id
 from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.message import INTERNAL_TOPICS
@@ -25,8 +26,6 @@ from ottla.protocol.security.requests import (
 )
 from ottla.raft.metadata.image import ANY as DEFAULT, AclEntry, MetadataImage, QuotaEntity, Quotas, Security, User
 
-from ..incomplete import some_of
-from ..output import counted, talk
 from .nodes import Nodes
 from .restored_settings import send_change
 
@@ -61,7 +60,7 @@ async def restore_security(client: Client, nodes: Nodes, image: MetadataImage, r
             await send_change(client, added, ConfigsAltered)
     principals = {entry.principal for entry in present.security.acls - security.acls}
     if names := sorted(name for name in new if f"User:{name}" in principals):
-        talk(f"Warning: this cluster has ACLs of its own for these restored users: {some_of(names)}.")
+        eprint(f"Warning: this cluster has ACLs of its own for these restored users: {some_of(names)}.")
 
 
 def _name_existing_users(image: MetadataImage, present: MetadataImage, now_ms: int) -> None:
@@ -80,7 +79,7 @@ def _name_existing_users(image: MetadataImage, present: MetadataImage, now_ms: i
         stored = security.users.get(name, user)
         if skipped or (user.is_super, user.credentials) != (stored.is_super, stored.credentials):
             more = f" Skipped for this name: {skipped}." if skipped else ""
-            talk(f"Not restored, and left as it is: there already is a user {name}.{more}")
+            eprint(f"Not restored, and left as it is: there already is a user {name}.{more}")
 
 
 def _acls_to_add(stored: Security, present: Security, topics: Collection[str]) -> list[AclEntry]:
@@ -105,7 +104,7 @@ def _acls_to_add(stored: Security, present: Security, topics: Collection[str]) -
         (limited, "a denial that limits them is not restored"),
     ):
         if entries:
-            talk("\n  ".join((f"These ACLs are not restored, because {reason}:", *map(_shown, sorted(entries)))))
+            eprint("\n  ".join((f"These ACLs are not restored, because {reason}:", *map(_shown, sorted(entries)))))
     return sorted(wanted - limited, key=lambda entry: (entry.permission != "deny", entry))
 
 
@@ -148,7 +147,7 @@ def _quotas_to_add(stored: Quotas, present: Quotas, users: Collection[str]) -> l
         else:
             added.append(entity)
     if kept:
-        talk(f"These quotas are not restored, because they exist or would apply to existing users: {some_of(kept)}.")
+        eprint(f"These quotas are not restored, because they exist or would apply to existing users: {some_of(kept)}.")
     return added
 
 

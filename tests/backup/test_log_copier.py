@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from ottla.cli.backup.locations import DirectoryLocation
-from ottla.cli.backup.log_copier import LogCopier, ReadThrottle, TopicGone
-from ottla.cli.progress import Bar
+from ottla.backup.locations import DirectoryLocation
+from ottla.backup.log_copier import LogCopier, ReadThrottle, TopicGone
 from ottla.client.errors import RequestFailed
+from ottla.common.progress import Bar
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.records import stamp
 from ottla.log.model import TopicIdPartition
@@ -139,7 +139,7 @@ async def test_a_limit_spreads_the_reads(monkeypatch: pytest.MonkeyPatch) -> Non
     async def sleep(seconds: float) -> None:
         waits.append(seconds)
 
-    monkeypatch.setattr("ottla.cli.backup.log_copier.asyncio.sleep", sleep)
+    monkeypatch.setattr("ottla.backup.log_copier.asyncio.sleep", sleep)
     pace = ReadThrottle(clock, 1000)
     for size in (500, 1000):
         await pace.read(size)

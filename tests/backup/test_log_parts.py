@@ -4,9 +4,9 @@ from dataclasses import dataclass
 
 import pytest
 
-from ottla.cli.backup import log_copier
-from ottla.cli.backup.contents import LogManifest, LogPart
-from ottla.cli.backup.log_copier import LogSplitter, parts_to_keep
+from ottla.backup import log_copier
+from ottla.backup.contents import LogManifest, LogPart
+from ottla.backup.log_copier import LogSplitter, parts_to_keep
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.records import RecordBatch, stamp
 from ottla.protocol.backups import DescribedLog

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from ottla.cli.backup.contents import BackupDamaged
-from ottla.cli.backup.locations import DirectoryLocation
+from ottla.backup.contents import BackupDamaged
+from ottla.backup.locations import DirectoryLocation
 from ottla.client.errors import OttlaError
 
 

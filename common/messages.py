@@ -1,0 +1,38 @@
+"""Messages for the user of a command: counts, sizes and lists in words, and printing them safely."""
+
+import sys
+from collections.abc import Sequence
+
+NAMES_MAX = 3
+
+
+def visible(text: str) -> str:
+    """Return the text with control characters escaped, because a terminal would obey them."""
+    if text.isprintable():
+        return text
+    return "".join(each if each.isprintable() else each.encode("unicode_escape").decode() for each in text)
+
+
+def eprint(line: str) -> None:
+    """Print a message for the user to standard error, apart from the data on standard output."""
+    print("\n".join(map(visible, line.split("\n"))), file=sys.stderr, flush=True)
+
+
+def counted(count: int, noun: str) -> str:
+    """Return a count with its noun in singular or plural: ``1 member``, ``1,234 members``."""
+    return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"
+
+
+def show_bytes(size: float) -> str:
+    """Return a number of bytes with a unit: ``1.5 KiB`` for 1536."""
+    for unit in ("B", "KiB", "MiB", "GiB"):
+        if size < 1024:
+            return f"{size:.0f} {unit}" if unit == "B" else f"{size:.1f} {unit}"
+        size /= 1024
+    return f"{size:.1f} TiB"
+
+
+def some_of(names: Sequence[str]) -> str:
+    """Return the first names, and the number of the others."""
+    more = f" and {len(names) - NAMES_MAX:,} more" if len(names) > NAMES_MAX else ""
+    return ", ".join(names[:NAMES_MAX]) + more
