@@ -12,7 +12,7 @@ from itertools import count
 from typing import Any
 
 from ottla.client import ConfigError
-from ottla.client.records import TopicPartitionKey
+from ottla.client.spi.records import TopicPartitionKey
 
 from .connector import Sink, Source
 from .model import Bad, Batch, Record, Records

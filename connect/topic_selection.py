@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from ottla.client import Client, ConfigError, TopicNotFound
 from ottla.client.captured_tables import TABLES_TOPIC
-from ottla.client.cluster.metadata import matching
+from ottla.client.spi.cluster import matching
 
 from .tasks.offset_store import OFFSETS, dead_letter_topic
 

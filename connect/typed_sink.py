@@ -6,8 +6,7 @@ from copy import copy
 from dataclasses import replace
 
 from ottla.client import Client, OttlaError
-from ottla.client.schemas.codec import SchemaCache
-from ottla.client.schemas.readable import ReadableCodec
+from ottla.client.spi.schemas import ReadableCodec, SchemaCache
 
 from .connector import Sink
 from .model import Bad, Batch, DestinationError, Record

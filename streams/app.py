@@ -245,7 +245,7 @@ class App(Queries):
         ``http`` is an address for its metrics. In the directory ``data`` a worker keeps its stores and its identity.
         The other arguments are the options of `ottla streams run`. Raises StepFailed, and errors of the client.
         """
-        from ottla.client.cluster.worker_port import tls_options
+        from ottla.client.spi.http import tls_options
 
         from .runtime.worker import ApplicationWorker
 

@@ -6,7 +6,7 @@ from itertools import compress
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from ottla.client import ConsumerRecord
-from ottla.client.records import TopicPartitionKey
+from ottla.client.spi.records import TopicPartitionKey
 from ottla.common.durations import Duration
 
 from .arguments import duration_or_zero_ms

@@ -87,3 +87,9 @@ def test_the_folders_of_the_tests_follow_the_packages():
         str(folder) for folder in folders if set(folder.parts[:1]) & set(PACKAGES) and not (ROOT / folder).is_dir()
     }
     assert others <= {"connect/debezium", "streams/differential", "wire/both_loops"}  # each has a harness of its own
+
+
+def test_nodes_start_no_module_of_the_command_line():
+    """The layer check sees imports, but not the arguments of a process."""
+    sources = [path for package in ("broker", "backup") for path in (ROOT / package).rglob("*.py")]
+    assert [path for path in sources if re.search(r"ottla\.cli\b", path.read_text())] == []

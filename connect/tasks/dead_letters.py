@@ -4,8 +4,7 @@ from contextlib import suppress
 from typing import Any
 
 from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, Producer, RecordTooLarge
-from ottla.client.produce.appender import header_list
-from ottla.client.records import timestamp_error
+from ottla.client.spi.records import header_list, timestamp_error
 
 from ..model import Bad, Headers, Record
 from ..secrets import hide

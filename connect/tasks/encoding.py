@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ottla.client import Client, ConfigError, OttlaError, UnencodableRecord
-from ottla.client.produce.appender import header_list, header_size
-from ottla.client.schemas.from_json import JsonWriter, newest_writer
+from ottla.client.spi.records import header_list, header_size
+from ottla.client.spi.schemas import JsonWriter, newest_writer
 from ottla.common.non_finite import encode_json
 
 from ..model import Bad, Headers, Position, Record, Records

@@ -10,11 +10,10 @@ from itertools import accumulate
 
 import msgspec
 
-from ottla.client import Client, GroupConsumer, OttlaError, TopicNotFound
-from ottla.client.cluster.tasks import CallbackFailed
-from ottla.client.group_consumer import hand_records_on, has_backlog, has_unfinished, stable_offsets
-from ottla.client.records import TopicPartitionKey
-from ottla.client.schemas.readable import JsonRow, Readable, ReadableCodec
+from ottla.client import CallbackFailed, Client, GroupConsumer, OttlaError, TopicNotFound
+from ottla.client.spi.cluster import hand_records_on, has_backlog, has_unfinished, stable_offsets
+from ottla.client.spi.records import TopicPartitionKey
+from ottla.client.spi.schemas import JsonRow, Readable, ReadableCodec
 from ottla.client.table_headers import BLOBS, QUOTED, UNSET
 
 from ..connector import Sink

@@ -42,9 +42,7 @@ from ottla.client import (
     TopicNotFound,
     Transaction,
 )
-from ottla.client.produce.accumulator import smallest_batch_bytes
-from ottla.client.produce.appender import header_list, header_size
-from ottla.client.records import timestamp_error
+from ottla.client.spi.records import header_list, header_size, smallest_batch_bytes, timestamp_error
 
 from ..model import Bad, Headers, Record, Records
 from .encoding import encoded, headers_error, position_of, position_value, unit_key

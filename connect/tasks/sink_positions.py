@@ -15,14 +15,14 @@ from typing import NamedTuple
 import msgspec
 
 from ottla.client import Client, ConfigError, GroupConsumer, OttlaError, TopicNotFound
-from ottla.client.group_consumer import (
+from ottla.client.spi.cluster import (
     commit_with_metadata,
     fetch_commits,
     fetch_topic_metadata,
     finished_offsets,
     topic_id_of,
 )
-from ottla.client.records import TopicPartitionKey
+from ottla.client.spi.records import TopicPartitionKey
 
 from ..connector import Sink
 from ..model import Bad, Record

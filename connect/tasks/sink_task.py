@@ -31,7 +31,7 @@ from copy import copy
 from typing import Protocol, cast, runtime_checkable
 
 from ottla.client import ConfigError
-from ottla.client.records import TopicPartitionKey
+from ottla.client.spi.records import TopicPartitionKey
 from ottla.client.table_headers import TRUNCATE, header
 
 from ..connector import Sink

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from enum import StrEnum
 
 from ottla.client import ConfigError
-from ottla.client.cluster.backoff import Backoff
+from ottla.common.backoff import Backoff
 
 from ..model import DestinationError
 from ..secrets import hide

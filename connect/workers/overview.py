@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ottla.client import Client, Fenced, OttlaError, TopicNotFound, TransactionAborted, connect
-from ottla.client.administration.permissions import check_permission
+from ottla.client.spi.cluster import check_permission
 from ottla.client.version import VERSION
 
 from ..tasks.supervisor import ConnectorStatus

@@ -6,8 +6,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 from ottla.client import connect
-from ottla.client.cluster.worker_authentication import HttpAuthenticator, is_loopback
-from ottla.client.cluster.worker_port import TlsOptions, WorkerTls
+from ottla.client.spi.http import HttpAuthenticator, TlsOptions, WorkerTls, is_loopback
 
 from .groups import WorkerGroup
 from .rest.access import read_secret

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar, Unpack, overload
 
 from ottla.client import Codec, ConfigError
-from ottla.client.serializers import codec_for
+from ottla.client.spi.records import codec_for
 from ottla.common.durations import Duration
 
 from ..arguments import check_name, duration_ms, duration_or_zero_ms

@@ -10,9 +10,8 @@ from contextlib import suppress
 from typing import Any, TypeVar
 
 from ottla.client import Client, Codec, OttlaError
-from ottla.client.schemas.codec import BoundCodec
-from ottla.client.serializers import ClusterCodec, JsonCodec, NeedsCluster, codec_for
-from ottla.client.typed.annotations import TypeExpression, union_classes
+from ottla.client.spi.records import ClusterCodec, JsonCodec, NeedsCluster, TypeExpression, codec_for, union_classes
+from ottla.client.spi.schemas import BoundCodec
 
 from ..rows import InputBatch
 from ..state.codecs import exact

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from ottla.client import Codec, ConfigError, OttlaError
-from ottla.client.serializers import codec_for
+from ottla.client.spi.records import codec_for
 from ottla.common.durations import Duration
 
 from ..arguments import check_name, duration_ms

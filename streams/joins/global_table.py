@@ -5,7 +5,7 @@ from itertools import takewhile
 from typing import Any, NamedTuple
 
 from ottla.client import Codec
-from ottla.client.serializers import codec_for
+from ottla.client.spi.records import codec_for
 
 from ..dsl.topic_codecs import for_stores
 from ..errors import StateRefused, StepFailed

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ottla.client import Codec
-from ottla.client.serializers import FunctionCodec
+from ottla.client.spi.records import FunctionCodec
 
 from ..errors import MissingKey, OnError
 from ..rows import END, START, Headers, InputRecordOrigin, Record, Rows, Window, synthetic_rows

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple, Protocol
 import msgspec
 
 from ottla.client import Codec
-from ottla.client.serializers import FunctionCodec
+from ottla.client.spi.records import FunctionCodec
 
 from ..state.store import Store, StoreSpec
 from ..steps.step import Step, TaskContext

@@ -8,7 +8,7 @@ from typing import Any
 from aiohttp import web
 
 from ottla.client import Client, OttlaError
-from ottla.client.cluster.streamed_responses import write_while_read
+from ottla.client.spi.http import write_while_read
 
 from ..errors import StoreUnreadable
 from ..state.store import EntryChange, StoreSpec

@@ -5,7 +5,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from ottla.client import ConfigError, OttlaError
-from ottla.client.administration.times import parse_time
+from ottla.client.spi.records import parse_time
 
 from ..state.store import ALWAYS, StoreSpec
 

@@ -13,8 +13,8 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from ottla.client import OttlaError, partition_for_key
-from ottla.client.cluster.worker_port import Peer, WorkerTls
-from ottla.client.records import TopicPartitionKey
+from ottla.client.spi.http import Peer, WorkerTls
+from ottla.client.spi.records import TopicPartitionKey
 
 from ..dsl.topology import Topology
 from ..registry.entries import RUNNING, STANDBY, WorkerEntry, is_loopback, this_network

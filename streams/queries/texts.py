@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from ottla.client import Codec
-from ottla.client.serializers import codec_for
+from ottla.client.spi.records import codec_for
 from ottla.common.non_finite import encode_json
 
 from ..state.store import StoreSpec

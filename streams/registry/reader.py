@@ -6,9 +6,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from ottla.client import Client, ConsumerRecord, OttlaError
-from ottla.client.administration.group_descriptions import GroupDescription
-from ottla.client.administration.permissions import check_permission
+from ottla.client import Client, ConsumerRecord, GroupDescription, OttlaError
+from ottla.client.spi.cluster import check_permission
 
 from ..runtime.watermarks import InputProgress, MaxEventTime
 from ..steps.output_formats import combined

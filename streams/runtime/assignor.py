@@ -8,7 +8,7 @@ from typing import Protocol
 
 import msgspec
 
-from ottla.client.group.assignors import TopicPartition
+from ottla.client.spi.cluster import TopicPartition
 
 from ..registry.entries import SubtopologyEntry
 

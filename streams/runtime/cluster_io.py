@@ -16,8 +16,8 @@ from ottla.client import (
     Transaction,
     TransactionAborted,
 )
-from ottla.client.group_consumer import hand_records_on, is_at_end, uncommitted_offsets
-from ottla.client.records import TopicPartitionKey
+from ottla.client.spi.cluster import hand_records_on, is_at_end, uncommitted_offsets
+from ottla.client.spi.records import TopicPartitionKey
 
 from ..dsl.topic_codecs import TopicCodec, learn
 from ..registry.formats import FormatRecorder

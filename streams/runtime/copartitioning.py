@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from itertools import combinations
 
 from ottla.client import partition_for_key
-from ottla.client.produce.partitioner import Partitioner
+from ottla.client.spi.records import Partitioner
 
 from ..dsl.topology import Topology
 from ..rows import InputBatch

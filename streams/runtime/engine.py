@@ -8,7 +8,7 @@ from functools import partial
 from typing import Protocol
 
 from ottla.client import OttlaError
-from ottla.client.records import TopicPartitionKey
+from ottla.client.spi.records import TopicPartitionKey
 
 from ..outputs import Outputs
 from ..rows import InputBatch

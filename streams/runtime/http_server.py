@@ -13,7 +13,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from ottla.client import ConfigError, OttlaError
-from ottla.client.cluster.worker_port import WorkerTls, serving, while_authorized
+from ottla.client.spi.http import WorkerTls, serving, while_authorized
 
 from ..queries.texts import to_json
 from ..steps.failures import Counts

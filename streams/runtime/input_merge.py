@@ -36,7 +36,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ottla.client.records import TopicPartitionKey
+from ottla.client.spi.records import TopicPartitionKey
 
 from ..rows import InputBatch, TimedBatch
 from ..state.store import Store

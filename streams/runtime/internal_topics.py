@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Any, NamedTuple
 
 from ottla.client import Client, ConfigError, OttlaError, TopicExists
-from ottla.client.records import TopicPartitionKey
+from ottla.client.spi.records import TopicPartitionKey
 
 from ..dsl.topology import Topology
 from ..errors import START_OVER

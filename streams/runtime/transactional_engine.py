@@ -35,7 +35,7 @@ from math import inf
 from typing import Any, Protocol
 
 from ottla.client import OttlaError, TransactionAborted
-from ottla.client.records import TopicPartitionKey
+from ottla.client.spi.records import TopicPartitionKey
 
 from ..joins.global_table import GlobalTable
 from ..outputs import Outputs

@@ -15,10 +15,9 @@ from typing import Any
 from aiohttp import ClientSession, web
 
 from ottla.client import Client, ConfigError, GroupConsumer, OttlaError, connect
-from ottla.client.cluster.worker_authentication import HttpAuthenticator
-from ottla.client.cluster.worker_port import TlsOptions, WorkerTls
-from ottla.client.heartbeats import send_heartbeat
-from ottla.client.records import TopicPartitionKey
+from ottla.client.spi.cluster import send_heartbeat
+from ottla.client.spi.http import HttpAuthenticator, TlsOptions, WorkerTls
+from ottla.client.spi.records import TopicPartitionKey
 
 from ..dsl.topic_codecs import opened as opened_codecs
 from ..queries.events import Events

@@ -14,7 +14,7 @@ from contextlib import AsyncExitStack, contextmanager
 from typing import Any
 
 from ottla.client import OttlaError
-from ottla.client.records import TopicPartitionKey
+from ottla.client.spi.records import TopicPartitionKey
 
 from ..dsl.topology import Resource
 from ..queries.in_process import Queries

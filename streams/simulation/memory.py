@@ -16,10 +16,13 @@ from ottla.client import (
     TopicNotFound,
     partition_for_key,
 )
-from ottla.client.produce.accumulator import smallest_batch_bytes
-from ottla.client.produce.appender import header_list
-from ottla.client.produce.encoding import OutgoingColumns, encode_columns
-from ottla.client.records import TopicPartitionKey
+from ottla.client.spi.records import (
+    OutgoingColumns,
+    TopicPartitionKey,
+    encode_columns,
+    header_list,
+    smallest_batch_bytes,
+)
 
 from ..arguments import check_name
 from ..rows import Headers, InputBatch, InputRecordOrigin, Rows, batches_of

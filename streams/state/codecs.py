@@ -19,7 +19,7 @@ from uuid import UUID
 import msgspec
 
 from ottla.client import Codec, ConfigError
-from ottla.client.serializers import FunctionCodec, JsonCodec, codec_for
+from ottla.client.spi.records import FunctionCodec, JsonCodec, codec_for
 
 from ..values import JSON_SCALARS, is_same
 from .tagged import INT_END, Tagged, fits, is_storable

@@ -13,8 +13,7 @@ import aiohttp
 from aiohttp import web
 
 from ottla.client import Client, OttlaError
-from ottla.client.cluster.streamed_responses import write_while_read
-from ottla.client.cluster.worker_port import Peer
+from ottla.client.spi.http import Peer, write_while_read
 
 from ..dsl.topology import Topology
 from ..registry.entries import RUNNING, STANDBY, WorkerEntry

@@ -6,7 +6,7 @@ from functools import reduce
 from typing import Any, NamedTuple
 
 from ottla.client import Codec
-from ottla.client.serializers import codec_for
+from ottla.client.spi.records import codec_for
 
 from ..awaitables import synchronous
 from ..errors import MissingKey, OnError

@@ -30,7 +30,7 @@ from heapq import heapify, heappop, heappush, merge
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from ottla.client import Codec
-from ottla.client.produce.accumulator import smallest_batch_bytes
+from ottla.client.spi.records import smallest_batch_bytes
 
 from ..errors import StateRefused, StateTooLarge, StoreUnreadable
 from ..runtime.watermarks import NEVER

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ottla.client import Codec
-from ottla.client.serializers import FunctionCodec
+from ottla.client.spi.records import FunctionCodec
 
 from ..errors import OnError
 from ..rows import Record, Rows, Timer, synthetic_rows

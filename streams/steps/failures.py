@@ -12,7 +12,7 @@ from enum import Enum, auto
 from math import inf
 
 from ottla.client import RecordTooLarge
-from ottla.client.serializers import codec_for
+from ottla.client.spi.records import codec_for
 
 from ..awaitables import refuse_awaitables
 from ..errors import ACTIONS, MissingKey, OnError, ProgramError, StepFailed

@@ -7,8 +7,7 @@ from types import NoneType
 from typing import Any
 
 from ottla.client import Codec
-from ottla.client.produce.appender import header_list
-from ottla.client.serializers import encoder_for
+from ottla.client.spi.records import encoder_for, header_list
 
 from ..rows import Headers, InputRecordOrigin, Rows, TimedBatch
 from ..runtime.repartition import ORDER, ORDER_TIMES

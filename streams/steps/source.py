@@ -7,8 +7,7 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 from ottla.client import Codec
-from ottla.client.records import timestamp_error
-from ottla.client.serializers import JsonCodec
+from ottla.client.spi.records import JsonCodec, timestamp_error
 
 from ..awaitables import refuse_awaitables, synchronous
 from ..rows import InputBatch, Rows, TimedBatch

@@ -15,11 +15,16 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 
 from ottla.client import Client, OttlaError, RecordTooLarge, TopicNotFound, TransactionAborted
-from ottla.client.produce.accumulator import smallest_batch_bytes
-from ottla.client.produce.appender import content_size, header_list, header_size
-from ottla.client.produce.record_placement import MAX_MESSAGE_BYTES
-from ottla.client.records import TEN_DIGITS, timestamp_error
-from ottla.client.serializers import Unframed
+from ottla.client.spi.records import (
+    MAX_MESSAGE_BYTES,
+    TEN_DIGITS,
+    Unframed,
+    content_size,
+    header_list,
+    header_size,
+    smallest_batch_bytes,
+    timestamp_error,
+)
 
 from ..rows import Headers, InputBatch, Rows
 from .output_formats import OutputFormats

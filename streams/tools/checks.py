@@ -13,7 +13,7 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 
 from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, TopicExists, TopicNotFound
-from ottla.client.administration.permissions import check_permission
+from ottla.client.spi.cluster import check_permission
 
 from ..dsl.topology import REPARTITION_SUFFIX, Topology
 from ..errors import START_OVER

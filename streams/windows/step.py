@@ -16,7 +16,7 @@ from functools import cached_property
 from typing import Any, NamedTuple
 
 from ottla.client import Codec
-from ottla.client.serializers import FunctionCodec
+from ottla.client.spi.records import FunctionCodec
 
 from ..errors import MissingKey, OnError, StateRefused, StoreUnreadable
 from ..rows import Headers, Rows, Window, synthetic_rows

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from ottla.client import Codec
-from ottla.client.serializers import FunctionCodec
+from ottla.client.spi.records import FunctionCodec
 
 from ..dsl.aggregates import Top
 from ..state.steps import Fold

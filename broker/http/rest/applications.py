@@ -7,8 +7,7 @@ import msgspec
 from ottla.client.administration.group_descriptions import GroupDescription
 from ottla.client.errors import OttlaError, RequestFailed
 from ottla.protocol.error_codes import ErrorCode
-from ottla.streams.registry.entries import LOADING, SUFFIX, WorkerEntry
-from ottla.streams.registry.reader import WorkerRegistry
+from ottla.streams.management import WorkerEntry, WorkerRegistry, application_names, is_restoring, registry_topic
 
 from .cluster import Nothing
 from .context import PartQuery, RestContext, part_of
@@ -74,14 +73,8 @@ class ApplicationState(msgspec.Struct, kw_only=True):
     parts: list[StreamsPart]
 
 
-def _load() -> None:
-    """Import the code that reads worker registries. A node does not need it before the first request."""
-
-
 async def list_applications(context: RestContext, query: PartQuery) -> ApplicationList:
     """List the streams applications that have run on the cluster."""
-    await asyncio.to_thread(_load)
-
     rows = [
         ApplicationRow(
             application=each.application,
@@ -98,8 +91,6 @@ async def list_applications(context: RestContext, query: PartQuery) -> Applicati
 
 async def show_application(context: RestContext, query: Nothing, *, application: str) -> ApplicationState:
     """Return a streams application with its workers, their tasks, and its topology."""
-    await asyncio.to_thread(_load)
-
     return await one_application(context, application)
 
 
@@ -111,9 +102,11 @@ CONCURRENCY = 8
 
 async def all_applications(context: RestContext) -> list[ApplicationState]:
     """Return all applications that the caller may see. A topic with such a name may be something else."""
-    names = [name.removesuffix(SUFFIX) for name in context.around.image().topics if name.endswith(SUFFIX)]
+    names = application_names(context.around.image().topics)
     visible = [
-        name for name in names if context.may_see("topic", name + SUFFIX, "read") and context.may_see("group", name)
+        name
+        for name in names
+        if context.may_see("topic", registry_topic(name), "read") and context.may_see("group", name)
     ]
     slots = asyncio.Semaphore(CONCURRENCY)
 
@@ -136,7 +129,7 @@ async def one_application(context: RestContext, name: str) -> ApplicationState:
 
 
 async def _describe(context: RestContext, name: str) -> ApplicationState | None:
-    registry = await context.follow(name + SUFFIX, WorkerRegistry, WorkerRegistry.take)
+    registry = await context.follow(registry_topic(name), WorkerRegistry, WorkerRegistry.take)
     if not registry.program and not registry.entries:
         return None
     group, now = await _group(context, name), await context.around.metrics.now()
@@ -144,7 +137,7 @@ async def _describe(context: RestContext, name: str) -> ApplicationState | None:
     running = [
         entry for entry in registry.entries.values() if entry.member in members
     ]  # a killed one has left its entry
-    is_loading = any(task.state == LOADING for entry in running for task in entry.tasks)
+    is_loading = any(map(is_restoring, running))
     return ApplicationState(
         application=name,
         state="stopped" if not running else "loading" if is_loading else "running",

@@ -1,20 +1,12 @@
 """Connectors of the workers: state, tasks, lag and positions, and the changes of `ottla connect`."""
 
-import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any
 
 import msgspec
 
-from ottla.client.errors import RequestFailed, TopicNotFound
-from ottla.connect.tasks.dead_letters import dead_letter_topic
-from ottla.connect.tasks.offset_store import read_positions
-from ottla.connect.workers.configs import ConfigRecords, Configs, TargetState, removed, restarted, targeted
-from ottla.connect.workers.groups import group_of
-from ottla.connect.workers.overview import ConnectorOverview, Overview, change_through, count_workers, overview_of
-from ottla.connect.workers.properties import CLASS, SECRET_NAME, Properties, is_sink
-from ottla.connect.workers.statuses import Status, Statuses
-from ottla.connect.workers.topic_reader import replay
+from ottla.client.errors import RequestFailed
+from ottla.connect import management
+from ottla.connect.management import ConnectorOverview, Overview
 from ottla.protocol.error_codes import ErrorCode
 
 from .cluster_metrics import ClusterSample
@@ -115,14 +107,8 @@ def no_connector(name: str) -> RequestFailed:
     return error
 
 
-def _load() -> None:
-    """Import the code that reads the workers' topics. A node does not need it before the first request."""
-
-
 async def list_connectors(context: RestContext, query: ConnectorQuery) -> ConnectorList:
     """List the connectors of a group of workers."""
-    await asyncio.to_thread(_load)
-
     rows, workers = await rows_of(context, query.group)
     part = part_of(rows, query, lambda row: row.connector, ConnectorRow.__struct_fields__)
     return ConnectorList(*part, workers, groups_of(context))
@@ -130,16 +116,13 @@ async def list_connectors(context: RestContext, query: ConnectorQuery) -> Connec
 
 async def show_connector(context: RestContext, query: OfWorkers, *, connector: str) -> ConnectorState:
     """Return a connector with its tasks and settings."""
-    await asyncio.to_thread(_load)
-
     return await state_of(context, query.group, connector)
 
 
 async def list_positions(context: RestContext, query: ConnectorQuery, *, connector: str) -> SourcePositions:
     """List the offsets of a source. A sink has the offsets of its group, connect-NAME."""
-    await asyncio.to_thread(_load)
-
-    rows = await positions_of(context, query.group, connector)
+    positions = await management.source_positions(await context.client(), query.group, connector)
+    rows = [SourcePosition(unit, position) for unit, position in positions]
     return SourcePositions(*part_of(rows, query, lambda row: row.unit, SourcePosition.__struct_fields__))
 
 
@@ -147,9 +130,7 @@ def _changing(verb: str, summary: str) -> Callable[..., Awaitable[Done]]:
     """Return the handler that does ``verb`` with a connector."""
 
     async def handle(context: RestContext, query: OfWorkers, *, connector: str) -> Done:
-        await asyncio.to_thread(_load)
-
-        await change_connector(context, query.group, connector, verb)
+        await management.change_connector(context.new_client, query.group, connector, verb, no_connector(connector))
         return Done(True)
 
     handle.__name__, handle.__doc__ = f"{verb}_connector", summary
@@ -163,26 +144,13 @@ restart = _changing("restart", "Restart all tasks of a connector.")
 remove = _changing("remove", "Remove a connector. What it has written stays. A replication slot is dropped.")
 
 
-# --- The workers' internal topics -------------------------------------------------------------------------------------
-# Reads and changes connectors through the topics of their workers, which need not be reachable from here.
-
-WORK = "-work"
-HIDDEN = "[hidden]"
-TARGETS = {"pause": TargetState.PAUSED, "resume": TargetState.STARTED, "stop": TargetState.STOPPED}
-
-
 async def _read_overview(context: RestContext, group: str) -> Overview:
-    topics = group_of(group)
-    configs = await context.follow(topics.configs, Configs, lambda state, record: replay(state.replay, record))
-    statuses = await context.follow(topics.status, Statuses, lambda state, record: replay(state.replay, record))
-    return overview_of(configs, statuses, await count_workers(await context.client(), topics) if configs.end else 0)
+    return await management.follow_overview(context.follow, context.client, group)
 
 
 def groups_of(context: RestContext) -> list[str]:
     """Return the groups of workers whose topics have the default names."""
-    topics = context.around.image().topics
-    names = (name.removesuffix(WORK) for name in topics if name.endswith(WORK))
-    return sorted(name for name in names if f"{name}-configs" in topics and context.may_see("group", name))
+    return [name for name in management.worker_groups(context.around.image().topics) if context.may_see("group", name)]
 
 
 async def rows_of(context: RestContext, group: str) -> tuple[list[ConnectorRow], int]:
@@ -191,14 +159,14 @@ async def rows_of(context: RestContext, group: str) -> tuple[list[ConnectorRow],
     rows = [
         ConnectorRow(
             connector=each.name,
-            type=_type(each.properties),
-            use=_use(each.properties),
+            type=management.type_of(each),
+            use=management.class_of(each),
             state=str(each.state),
             tasks=len(each.tasks),
             workers=_workers(each),
             lag=_lag(now, each),
             dead_letters=await _dead_letters(context, now, each.name),
-            error=next((error for task in each.tasks.values() if (error := _error(task))), ""),
+            error=next((task.summary for task in each.tasks.values() if task.summary), ""),
         )
         for each in found.connectors.values()
     ]
@@ -213,20 +181,20 @@ async def state_of(context: RestContext, group: str, name: str) -> ConnectorStat
     now = await context.around.metrics.now()
     return ConnectorState(
         connector=name,
-        type=_type(each.properties),
-        use=_use(each.properties),
+        type=management.type_of(each),
+        use=management.class_of(each),
         state=str(each.state),
         workers=_workers(each),
         lag=_lag(now, each),
         dead_letters=await _dead_letters(context, now, name),
         topics=list(each.topics),
-        config={key: _shown(key, value) for key, value in each.properties.items()},
+        config=management.shown_config(each),
         tasks=[
             ConnectorTask(
                 task=number,
                 state=str(task.state),
                 worker=task.worker_id,
-                error=_error(task),
+                error=task.summary,
                 trace=task.trace,
                 waiting=task.waiting,
             )
@@ -235,62 +203,15 @@ async def state_of(context: RestContext, group: str, name: str) -> ConnectorStat
     )
 
 
-def _type(properties: Properties) -> str:
-    return "sink" if is_sink(properties) else "source"
-
-
-def _use(properties: Properties) -> str:
-    return properties.get(CLASS) or properties.get("use") or ""
-
-
 def _workers(each: ConnectorOverview) -> list[str]:
     return sorted({task.worker_id for task in each.tasks.values() if task.worker_id})
 
 
-def _error(task: Status) -> str:
-    return task.summary
-
-
 def _lag(now: ClusterSample, each: ConnectorOverview) -> int | None:
     """Return what a sink has still to write, if that is known."""
-    return now.lag_of(f"connect-{each.name}") if is_sink(each.properties) else None
+    return now.lag_of(f"connect-{each.name}") if management.type_of(each) == "sink" else None
 
 
 async def _dead_letters(context: RestContext, now: ClusterSample, name: str) -> int:
-    topic = dead_letter_topic(name)
+    topic = management.dead_letter_topic(name)
     return await waiting_dead_letters(context, now, topic, f"{topic}-retried")
-
-
-def _shown(name: str, value: str) -> str:
-    """Return a setting with secrets hidden. Ottla stores only references to secrets, but Kafka Connect may not."""
-    return HIDDEN if value and SECRET_NAME.search(name) and "${" not in value else value
-
-
-async def positions_of(context: RestContext, group: str, name: str) -> list[SourcePosition]:
-    """Return each unit of a source with its position, as `ottla connect offsets` shows them."""
-    try:
-        found = await read_positions(await context.client(), name, group_of(group).offsets, waits=False)
-    except TopicNotFound:
-        return []
-    return [SourcePosition(_text(unit), _text(position)) for unit, position in found]
-
-
-def _text(given: Any) -> str:
-    if isinstance(given, dict) and given.keys() == {"unit"}:
-        given = given["unit"]
-    return given if isinstance(given, str) else msgspec.json.encode(given).decode()
-
-
-async def change_connector(context: RestContext, group: str, name: str, verb: str) -> None:
-    """Pause, resume, stop, restart or remove a connector. Raises RequestFailed if there is none."""
-
-    def decide(configs: Configs) -> ConfigRecords:
-        if name not in configs.connectors:
-            raise no_connector(name)
-        if verb in TARGETS:
-            return targeted(name, TARGETS[verb])
-        if verb == "restart":
-            return restarted(name, include_tasks=True, only_failed=False)
-        return removed(name, configs.connectors[name])
-
-    await change_through(context.new_client, group_of(group), decide)

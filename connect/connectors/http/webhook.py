@@ -14,7 +14,7 @@ from urllib.parse import parse_qsl
 from aiohttp import web
 
 from ottla.client import Client, ConfigError
-from ottla.client.produce.record_placement import MAX_MESSAGE_BYTES
+from ottla.client.spi.records import MAX_MESSAGE_BYTES
 
 from ...connector import Source
 from ...model import CaughtUp, Headers, Record

@@ -17,7 +17,7 @@ import obstore
 from obstore.exceptions import AlreadyExistsError
 
 from ottla.client import ConfigError
-from ottla.client.records import TopicPartitionKey
+from ottla.client.spi.records import TopicPartitionKey
 from ottla.log.remote.access import BadAccess
 from ottla.log.remote.bucket_store import EXAMPLES, LIBRARY_ERRORS, Bucket, kind_of
 from ottla.log.remote.store import AccessDenied

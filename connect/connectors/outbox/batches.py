@@ -3,7 +3,7 @@
 from abc import ABC, abstractmethod
 from typing import Any, NamedTuple
 
-from ottla.client.outbox.table import RECORD_COLUMNS, quoted
+from ottla.client.spi.outbox import RECORD_COLUMNS, quoted
 
 BATCH_ROWS, BATCH_BYTES = 5_000, 8 << 20
 """A batch ends with the row that reaches one of these limits. They bound the relay's memory."""

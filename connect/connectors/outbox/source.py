@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from ottla.client import ConfigError
-from ottla.client.outbox.table import TABLE, Row, decode_headers, quoted, topic_error
+from ottla.client.spi.outbox import TABLE, Row, decode_headers, quoted, topic_error
 from ottla.common.extras import install_command
 
 from ...connector import Source

@@ -20,12 +20,18 @@ from typing import Any
 from msgspec.structs import replace
 
 from ottla.client.number_types import NOT_FINITE
-from ottla.client.tables import field_types as types
-from ottla.client.tables.cells import all_fit
-from ottla.client.tables.field_types import FieldType
-from ottla.client.tables.formats import Row
-from ottla.client.tables.layout import COLUMNS_MAX, RECORD_COLUMNS, TableColumn, TableLayout, free_name
-from ottla.client.tables.values import JsonFraction
+from ottla.client.spi.tables import (
+    COLUMNS_MAX,
+    RECORD_COLUMNS,
+    FieldType,
+    JsonFraction,
+    Row,
+    TableColumn,
+    TableLayout,
+    all_fit,
+    field_types as types,
+    free_name,
+)
 
 _CONTAINERS = {"struct": dict, "map": dict, "list": list}
 _STORED_AS_DECIMALS = {"uint64", "int128"}

@@ -14,15 +14,23 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from ottla.client import ConfigError, NotAuthorized
-from ottla.client.administration.schemas import SchemaNotFound
-from ottla.client.schemas.codec import SchemaCache
-from ottla.client.tables import field_types as types
-from ottla.client.tables.conversion import ConvertedBatch, RowConverter
-from ottla.client.tables.field_types import FieldType, arrow_type
-from ottla.client.tables.formats import VALUE, FormatDecoder, one_of_each_schema, schema_ids
-from ottla.client.tables.given_types import given_types
-from ottla.client.tables.layout import KeyKind, TableLayout, text_fields
+from ottla.client import ConfigError, NotAuthorized, SchemaNotFound
+from ottla.client.spi.schemas import SchemaCache
+from ottla.client.spi.tables import (
+    VALUE,
+    ConvertedBatch,
+    FieldType,
+    FormatDecoder,
+    KeyKind,
+    RowConverter,
+    TableLayout,
+    arrow_type,
+    field_types as types,
+    given_types,
+    one_of_each_schema,
+    schema_ids,
+    text_fields,
+)
 
 from ...model import Columns, DestinationError
 from ...tasks.calls import call

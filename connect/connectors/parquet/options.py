@@ -7,7 +7,7 @@ from typing import Any, Literal, NamedTuple
 from urllib.parse import quote
 
 from ottla.client import ConfigError
-from ottla.client.tables import require_arrow
+from ottla.client.spi.records import require_arrow
 
 from ...connector import Sink
 

@@ -20,9 +20,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from msgspec.structs import replace
 
 from ottla.client import Client, ConfigError
-from ottla.client.records import TopicPartitionKey
-from ottla.client.tables.conversion import ConvertedBatch
-from ottla.client.tables.formats import schema_ids
+from ottla.client.spi.records import TopicPartitionKey
+from ottla.client.spi.tables import ConvertedBatch, schema_ids
 
 from ...model import Bad, Batch, Columns
 from ...tasks.calls import call

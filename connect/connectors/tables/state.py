@@ -19,7 +19,7 @@ from typing import Any
 
 import msgspec
 
-from ottla.client.records import TopicPartitionKey
+from ottla.client.spi.records import TopicPartitionKey
 
 from ...model import Columns
 from .destination import Database, KeyChange, TableError, TableName

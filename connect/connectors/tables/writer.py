@@ -23,7 +23,7 @@ import msgspec
 
 from ottla.client import ConfigError
 from ottla.client.captured_tables import CapturedTable
-from ottla.client.records import TopicPartitionKey
+from ottla.client.spi.records import TopicPartitionKey
 from ottla.client.table_headers import KEY
 
 from ...connector import Sink

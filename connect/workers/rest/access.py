@@ -15,8 +15,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
 from ottla.client import AuthenticationFailed, ConfigError, NotAuthorized, OttlaError
-from ottla.client.cluster.worker_authentication import TLS_REQUIRED, HttpAuthenticator, is_loopback
-from ottla.client.cluster.worker_port import while_authorized
+from ottla.client.spi.http import TLS_REQUIRED, HttpAuthenticator, is_loopback, while_authorized
 
 from ...configuration import installed_connectors
 from ...secrets import REFERENCE

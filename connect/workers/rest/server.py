@@ -13,8 +13,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import GaugeMetricFamily, Metric
 
 from ottla.client import ConfigError, OttlaError
-from ottla.client.cluster.worker_authentication import HttpAuthenticator
-from ottla.client.cluster.worker_port import WorkerTls, serving
+from ottla.client.spi.http import HttpAuthenticator, WorkerTls, serving
 from ottla.client.version import VERSION
 
 from ...metrics import LABELS, TaskSample, task_metrics

@@ -1,0 +1,37 @@
+"""What a runtime needs beyond a program: a group consumer's offsets and backlog, heartbeats, and permissions."""
+
+from ..administration.permissions import check_permission
+from ..cluster.metadata import matching
+from ..group.assignors import TopicPartition
+from ..group_consumer import (
+    commit_with_metadata,
+    fetch_commits,
+    fetch_topic_metadata,
+    finished_offsets,
+    hand_records_on,
+    has_backlog,
+    has_unfinished,
+    is_at_end,
+    stable_offsets,
+    topic_id_of,
+    uncommitted_offsets,
+)
+from ..heartbeats import send_heartbeat
+
+__all__ = [
+    "TopicPartition",
+    "check_permission",
+    "commit_with_metadata",
+    "fetch_commits",
+    "fetch_topic_metadata",
+    "finished_offsets",
+    "hand_records_on",
+    "has_backlog",
+    "has_unfinished",
+    "is_at_end",
+    "matching",
+    "send_heartbeat",
+    "stable_offsets",
+    "topic_id_of",
+    "uncommitted_offsets",
+]

@@ -1,0 +1,18 @@
+"""The HTTP port of a worker, with the cluster's logins and TLS. It imports aiohttp's server."""
+
+from ..cluster.streamed_responses import write_while_read
+from ..cluster.worker_authentication import TLS_REQUIRED, HttpAuthenticator, is_loopback
+from ..cluster.worker_port import Peer, TlsOptions, WorkerTls, serving, tls_options, while_authorized
+
+__all__ = [
+    "HttpAuthenticator",
+    "Peer",
+    "TLS_REQUIRED",
+    "TlsOptions",
+    "WorkerTls",
+    "is_loopback",
+    "serving",
+    "tls_options",
+    "while_authorized",
+    "write_while_read",
+]

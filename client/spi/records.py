@@ -1,0 +1,37 @@
+"""Encoding records as a producer does: codecs, sizes and limits, timestamps and partitioners."""
+
+from ..administration.times import parse_time
+from ..produce.accumulator import smallest_batch_bytes
+from ..produce.appender import content_size, header_list, header_size
+from ..produce.encoding import OutgoingColumns, encode_columns
+from ..produce.partitioner import Partitioner
+from ..produce.record_placement import MAX_MESSAGE_BYTES
+from ..records import TEN_DIGITS, TopicPartitionKey, timestamp_error
+from ..serializers import ClusterCodec, FunctionCodec, JsonCodec, NeedsCluster, Unframed, codec_for, encoder_for
+from ..tables import require_arrow
+from ..typed.annotations import TypeExpression, union_classes
+
+__all__ = [
+    "ClusterCodec",
+    "FunctionCodec",
+    "JsonCodec",
+    "MAX_MESSAGE_BYTES",
+    "NeedsCluster",
+    "OutgoingColumns",
+    "Partitioner",
+    "TEN_DIGITS",
+    "TopicPartitionKey",
+    "TypeExpression",
+    "Unframed",
+    "codec_for",
+    "content_size",
+    "encode_columns",
+    "encoder_for",
+    "header_list",
+    "header_size",
+    "parse_time",
+    "require_arrow",
+    "smallest_batch_bytes",
+    "timestamp_error",
+    "union_classes",
+]

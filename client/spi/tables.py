@@ -1,0 +1,33 @@
+"""The conversion of records to Arrow. It imports pyarrow, so call ``records.require_arrow`` first."""
+
+from ..tables import field_types
+from ..tables.cells import all_fit
+from ..tables.conversion import ConvertedBatch, RowConverter
+from ..tables.field_types import FieldType, arrow_type
+from ..tables.formats import VALUE, FormatDecoder, Row, one_of_each_schema, schema_ids
+from ..tables.given_types import given_types
+from ..tables.layout import COLUMNS_MAX, RECORD_COLUMNS, KeyKind, TableColumn, TableLayout, free_name, text_fields
+from ..tables.values import JsonFraction
+
+__all__ = [
+    "COLUMNS_MAX",
+    "ConvertedBatch",
+    "FieldType",
+    "FormatDecoder",
+    "JsonFraction",
+    "KeyKind",
+    "RECORD_COLUMNS",
+    "Row",
+    "RowConverter",
+    "TableColumn",
+    "TableLayout",
+    "VALUE",
+    "all_fit",
+    "arrow_type",
+    "field_types",
+    "free_name",
+    "given_types",
+    "one_of_each_schema",
+    "schema_ids",
+    "text_fields",
+]

@@ -1,0 +1,97 @@
+"""The interface through which nodes show and change connectors, for their REST API and the console.
+
+It works through the topics of the workers, which need not be reachable from a node.
+"""
+
+from collections.abc import Awaitable, Callable, Collection
+from typing import Any
+
+import msgspec
+
+from ottla.client import Client, TopicNotFound
+
+from .tasks.dead_letters import dead_letter_topic as dead_letter_topic
+from .tasks.offset_store import read_positions
+from .workers.configs import ConfigRecords, Configs, TargetState, removed, restarted, targeted
+from .workers.groups import group_of
+from .workers.overview import (
+    ConnectorOverview as ConnectorOverview,
+    Overview as Overview,
+    change_through,
+    count_workers,
+    overview_of,
+)
+from .workers.properties import CLASS, SECRET_NAME, is_sink
+from .workers.statuses import Statuses
+from .workers.topic_reader import replay
+
+WORK = "-work"
+HIDDEN = "[hidden]"
+TARGETS = {"pause": TargetState.PAUSED, "resume": TargetState.STARTED, "stop": TargetState.STOPPED}
+
+FollowTopic = Callable[[str, Callable[[], Any], Callable[[Any, Any], None]], Awaitable[Any]]
+"""Returns the current state of a topic, given functions that create an empty state and apply a record to it."""
+
+
+async def follow_overview(follow: FollowTopic, client: Callable[[], Awaitable[Client]], group: str) -> Overview:
+    """Return the connectors of a group of workers."""
+    topics = group_of(group)
+    configs = await follow(topics.configs, Configs, lambda state, record: replay(state.replay, record))
+    statuses = await follow(topics.status, Statuses, lambda state, record: replay(state.replay, record))
+    return overview_of(configs, statuses, await count_workers(await client(), topics) if configs.end else 0)
+
+
+def worker_groups(topics: Collection[str]) -> list[str]:
+    """Return the groups of workers whose topics have the default names."""
+    names = (name.removesuffix(WORK) for name in topics if name.endswith(WORK))
+    return sorted(name for name in names if f"{name}-configs" in topics)
+
+
+def type_of(connector: ConnectorOverview) -> str:
+    """Return "sink" or "source"."""
+    return "sink" if is_sink(connector.properties) else "source"
+
+
+def class_of(connector: ConnectorOverview) -> str:
+    """Return the name of a connector's class, such as ``files-sink``."""
+    return connector.properties.get(CLASS) or connector.properties.get("use") or ""
+
+
+def shown_config(connector: ConnectorOverview) -> dict[str, str]:
+    """Return the settings with secrets hidden. Ottla stores only references to secrets, but Kafka Connect may not."""
+    return {
+        name: HIDDEN if value and SECRET_NAME.search(name) and "${" not in value else value
+        for name, value in connector.properties.items()
+    }
+
+
+async def source_positions(client: Client, group: str, name: str) -> list[tuple[str, str]]:
+    """Return each unit of a source with its position, as `ottla connect offsets` shows them."""
+    try:
+        positions = await read_positions(client, name, group_of(group).offsets, waits=False)
+    except TopicNotFound:
+        return []
+    return [(_text(unit), _text(position)) for unit, position in positions]
+
+
+def _text(given: Any) -> str:
+    if isinstance(given, dict) and given.keys() == {"unit"}:
+        given = given["unit"]
+    return given if isinstance(given, str) else msgspec.json.encode(given).decode()
+
+
+async def change_connector(
+    new_client: Callable[[], Client], group: str, name: str, verb: str, not_found: Exception
+) -> None:
+    """Pause, resume, stop, restart or remove a connector. Raises ``not_found`` if there is none."""
+
+    def decide(configs: Configs) -> ConfigRecords:
+        if name not in configs.connectors:
+            raise not_found
+        if verb in TARGETS:
+            return targeted(name, TARGETS[verb])
+        if verb == "restart":
+            return restarted(name, include_tasks=True, only_failed=False)
+        return removed(name, configs.connectors[name])
+
+    await change_through(new_client, group_of(group), decide)
