@@ -125,21 +125,19 @@ async def _restore(
     chosen = await _without_tiering(nodes, plan.topics)
     await nodes.refresh()
     if wanted.is_latest and await add_later_parts(client, nodes, location, name, image, chosen, wanted.configs):
-        if tiered := with_parts(chosen):
-            describe_parts(tiered, is_latest=True, takes_over=wanted.takes_over)
-        if wanted.takes_over and (refused := await take_over(nodes, [each.name for each in tiered])):
-            raise refused
+        await _finish_repeated(nodes, with_parts(chosen), wanted)
         return
-    has_schemas = registry is not None and not has_registry(nodes)
-    topics = [*chosen, registry] if registry is not None and has_schemas else chosen
+    # Records name their schemas by id, so two registries cannot be merged. An existing one is only compared.
+    new_registry = [] if registry is None or has_registry(nodes) else [registry]
+    topics = [*chosen, *new_registry]
     schema_error = await _check_schemas(nodes, location, image, registry, chosen, wanted)
     ids = await begin_topics(client, name, topics, wanted.configs, wanted.prefix)
     if ids is not None:
         applied = await restore_cluster_settings(client, nodes, image, ids.keys()) if wanted.is_whole else None
         effective = await keep_inherited(client, image, topics, applied)
         await nodes.refresh()
-        if registry is not None and registry in topics:  # first, so that damage in another topic leaves it complete
-            await _restore_records(nodes, location, [registry], ids)
+        if new_registry:  # first, so that damage in another topic leaves it complete
+            await _restore_records(nodes, location, new_registry, ids)
             await finish_topics(client, name, [SCHEMA_TOPIC])
         if isinstance(location, StoreLocation):
             chosen = await restore_pointers(nodes, image, chosen, ids)
@@ -149,27 +147,49 @@ async def _restore(
         if wanted.is_whole:
             await restore_security(client, nodes, image, ids.keys())
     tiered = with_parts(chosen)
-    owner_error = await take_over(nodes, [each.name for each in tiered]) if wanted.takes_over else None
-    await finish_topics(client, name, [*(each.name for each in chosen), *([SCHEMA_TOPIC] if registry else [])])
+    owner_error = await take_over(nodes, _names(tiered)) if wanted.takes_over else None
+    await finish_topics(client, name, _names(chosen) + ([SCHEMA_TOPIC] if registry else []))
     seconds = client.cluster.clock.monotonic() - started_s
-    size = show_bytes(sum(part.size for each in topics for log in each.logs for part in log.parts))
-    what = counted(len(chosen), "topic") + (" and all schemas" if has_schemas else "")
-    eprint(f"Restored {what} with {size} from {name} in {seconds:.1f} s.")
+    eprint(f"Restored {_summary(chosen, new_registry)} from {name} in {seconds:.1f} s.")
     if tiered:
         describe_parts(tiered, is_latest=wanted.is_latest, takes_over=wanted.takes_over)
+    await _warn_of_differences(client, image, topics)
+    warn_of_later_records(plan, chosen)
+    if error := schema_error or owner_error:  # raised last, because the records are worth restoring in any case
+        raise error
+
+
+def _names(targets: Iterable[RestoreTarget]) -> list[str]:
+    return [target.name for target in targets]
+
+
+async def _finish_repeated(nodes: Nodes, tiered: list[RestoreTarget], wanted: RestoreSelection) -> None:
+    """End a restore that has only added later parts to the topics of an earlier one."""
+    if tiered:
+        describe_parts(tiered, is_latest=True, takes_over=wanted.takes_over)
+    if wanted.takes_over and (refused := await take_over(nodes, _names(tiered))):
+        raise refused
+
+
+def _summary(topics: list[RestoreTarget], registry: list[RestoreTarget]) -> str:
+    size = sum(part.size for target in (*topics, *registry) for log in target.logs for part in log.parts)
+    return f"{counted(len(topics), 'topic')}{' and all schemas' if registry else ''} with {show_bytes(size)}"
+
+
+async def _warn_of_differences(client: "Client", image: MetadataImage, topics: Sequence[RestoreTarget]) -> None:
+    """Report the placement and the security mode, which depend on the new cluster and so are not restored."""
     machines = count_machines(client)
-    if fewer := [each.name for each in topics if each.topic.replication_factor > machines]:
+    if fewer := [target.name for target in topics if target.topic.replication_factor > machines]:
         eprint(f"The replication factor of {some_of(fewer)} is now {machines}: one replica for each machine.")
-    if pinned := [f"{each.name}-{n}" for each in topics for n, old in enumerate(each.topic.partitions) if old.pinned]:
+    if pinned := [
+        f"{target.name}-{n}" for target in topics for n, old in enumerate(target.topic.partitions) if old.pinned
+    ]:
         eprint(f"No longer pinned: {some_of(pinned)}. To pin a partition: ottla partition move TOPIC -p N --to NODES")
     if image.security.shown_mode == "on" and (mode := await _security_mode(client)) != "on":
         eprint(
             f"Warning: this cluster is open (mode {mode}): every client may read and change everything. The backup is "
             "of a cluster in mode on, and the mode is not restored. To set it: ottla secure trial, then ottla secure on"
         )
-    warn_of_later_records(plan, chosen)
-    if error := schema_error or owner_error:
-        raise error
 
 
 async def _checked_plan(
@@ -193,7 +213,7 @@ async def _checked_plan(
 
 async def _without_tiering(nodes: Nodes, chosen: list[RestoreTarget]) -> list[RestoreTarget]:
     """Return the topics without ``remote.storage.enable=true`` if the cluster has no store, and would refuse that."""
-    names = [each.name for each in chosen if each.topic.configs.get(REMOTE_ENABLE) == "true"]
+    names = [target.name for target in chosen if target.topic.configs.get(REMOTE_ENABLE) == "true"]
     if not names or (await nodes.read_metadata())[1].remote.store_id:
         return chosen
     eprint(f"This cluster has no remote store, so {REMOTE_ENABLE}=true is not restored for {some_of(names)}.")
@@ -201,7 +221,7 @@ async def _without_tiering(nodes: Nodes, chosen: list[RestoreTarget]) -> list[Re
     def untiered(topic: Topic) -> Topic:
         return replace(topic, configs={name: value for name, value in topic.configs.items() if name != REMOTE_ENABLE})
 
-    return [each._replace(topic=untiered(each.topic)) if each.name in names else each for each in chosen]
+    return [target._replace(topic=untiered(target.topic)) if target.name in names else target for target in chosen]
 
 
 async def _check_schemas(
@@ -264,7 +284,7 @@ async def _check_files(location: BackupLocation, backup: Backup, topics: Iterabl
     """Raise BackupDamaged if a file is missing or has another size. Its content is checked when it is read."""
     sizes = await location.sizes(DATA)
     internal_logs = (log for topic in backup.topics if topic.name in INTERNAL_TOPICS for log in topic.logs)
-    for log in (*internal_logs, *(log for each in topics for log in each.logs)):
+    for log in (*internal_logs, *(log for target in topics for log in target.logs)):
         for part in log.parts:
             if part.name not in sizes:
                 raise BackupDamaged(f"{location}/{part.name} is missing, so nothing was restored.")
@@ -275,11 +295,11 @@ async def _check_files(location: BackupLocation, backup: Backup, topics: Iterabl
 async def _restore_records(
     nodes: Nodes, location: BackupLocation, topics: Iterable[RestoreTarget], ids: Mapping[str, TopicId]
 ) -> LogRestorer:
-    logs = [(TopicIdPartition(ids[each.name], log.partition), log) for each in topics for log in each.logs]
+    logs = [(TopicIdPartition(ids[target.name], log.partition), log) for target in topics for log in target.logs]
     size = sum(part.size for _, log in logs for part in log.parts)
     with progress("Restoring", size, in_bytes=True) as bar:
         restorer = LogRestorer(nodes, location, bar)
-        await bounded_gather(CONCURRENCY, (partial(restorer.restore, *each) for each in logs))
+        await bounded_gather(CONCURRENCY, (partial(restorer.restore, partition, log) for partition, log in logs))
     await restorer.until_whole(logs)
     return restorer
 
@@ -296,14 +316,14 @@ async def _restore_groups(
 ) -> None:
     prefix = wanted.prefix
     stored = await read_progress(location, backup)
-    names = {(each.topic.name, each.topic.topic_id): each.name for each in topics}
+    names = {(target.topic.name, target.topic.topic_id): target.name for target in topics}
     new = {topic_id: (name, ids[name]) for (_, topic_id), name in names.items()}
     existing = {group.group_id for group in (await client.admin.list_groups()).groups}
     groups = await restore_offsets(client, stored, names, prefix)
     groups |= await restore_queues(client, nodes, stored, new, prefix)
     others = image.group_configs.keys() - groups
     if wanted.pattern is not None:  # only the groups that these topics name
-        named = {group for each in topics for group in groups_of(each.topic.configs.get(RETENTION_GROUPS, ""))}
+        named = {group for target in topics for group in groups_of(target.topic.configs.get(RETENTION_GROUPS, ""))}
         if unrelated := sorted(others - named - stored.offsets.keys() - {group for group, _, _ in stored.queues}):
             eprint(f"With --topic, the settings of groups without progress are not restored: {some_of(unrelated)}.")
         others &= named

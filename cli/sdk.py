@@ -152,21 +152,8 @@ def advised(servers: str, is_removal: bool = False) -> Iterator[None]:
 
 def advise(error: OttlaError, servers: str, is_removal: bool = False) -> str | None:
     """Return a hint that names the command to type next, or None if the SDK's own hint is as good."""
-    if isinstance(error, ConnectFailed) and any("not ready" in problem for _, problem in error.attempts):
-        return (
-            "The node runs, but is not ready yet. Its log names the reason. "
-            f"See when it is ready: ottla health --servers {servers}"
-        )
-    if isinstance(error, ConnectFailed) and (hint := _saved_login_hint(error)):
-        return hint
-    for address, problem in error.attempts if isinstance(error, ConnectFailed) else ():
-        if found := KAFKA_PORT.search(problem):
-            return f"Use --servers {address.rpartition(':')[0]}:{found[1]}"
-        for part, hint in TLS_HINTS.items():
-            if part in problem:
-                return hint.format(server=address)
     if isinstance(error, ConnectFailed):
-        return "Start the cluster, or name one of its nodes with --servers HOST:PORT."
+        return _connection_hint(error, servers)
     if isinstance(error, AuthenticationFailed) and os.environ.get("OTTLA_CERT"):
         return (
             "Nodes ask HTTP clients for a certificate only with --set tls.client.auth=optional. "
@@ -191,6 +178,23 @@ def advise(error: OttlaError, servers: str, is_removal: bool = False) -> str | N
             return "List all topics: ottla topic ls"
         return f"Create it: ottla topic create {missing[1]}, or list all topics: ottla topic ls"
     return None
+
+
+def _connection_hint(error: ConnectFailed, servers: str) -> str:
+    if any("not ready" in problem for _, problem in error.attempts):
+        return (
+            "The node runs, but is not ready yet. Its log names the reason. "
+            f"See when it is ready: ottla health --servers {servers}"
+        )
+    if hint := _saved_login_hint(error):
+        return hint
+    for address, problem in error.attempts:
+        if found := KAFKA_PORT.search(problem):
+            return f"Use --servers {address.rpartition(':')[0]}:{found[1]}"
+        for part, hint in TLS_HINTS.items():
+            if part in problem:
+                return hint.format(server=address)
+    return "Start the cluster, or name one of its nodes with --servers HOST:PORT."
 
 
 def _saved_login_hint(error: ConnectFailed) -> str | None:

@@ -5,7 +5,7 @@
 
 import asyncio
 import ipaddress
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from shlex import quote
 from typing import TYPE_CHECKING, NamedTuple
@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from ottla.client.administration.queues import QueueDescription
     from ottla.client.client import Client
     from ottla.protocol.metadata import BrokerEndpoint, PartitionMetadata, TopicMetadata
+    from ottla.protocol.nodes import DescribeNodeResponse
     from ottla.protocol.transactions import HangingTransaction, ListedTransaction
 
 
@@ -477,29 +478,33 @@ def _node(
         if details.founds_alone and any(each.endpoint.host != endpoint.host for each in cluster.nodes):
             what = f"{name} has no other nodes in --join. Without its disk, it could found a second cluster."
             yield DoctorFinding(ADVICE, what, "Name the other nodes in its setting join, for its next start.")
-        for path in details.replaced_directories:
-            what = f"{name} found {path} empty in the last day, and copies its replicas there."
-            yield DoctorFinding(ADVICE, what, "Unless that is a new disk, mount the old one and restart the node.")
-        if details.dropped:
-            what = f"{name} has dropped committed records that a new leader lacked: {_few(list(details.dropped))}."
-            then = (
-                "These directories may have the last copy. Print their files with ottla log dump -r, write the "
-                "records again, and then move the directories out of log.dirs."
-            )
-            yield DoctorFinding(WARNING, what, then)
-        if details.quarantined:
-            what = f"{name} has quarantined damaged logs: {_few(list(details.quarantined))}."
-            then = "Check the disk. Keep them unless another replica has their records: an unclean election loses some."
-            yield DoctorFinding(ADVICE, what, then)
-        if details.files_problem:
-            then = "Raise its hard limit (ulimit -Hn, or LimitNOFILE of systemd) and restart it, or add nodes."
-            yield DoctorFinding(ERROR, f"{name}: {details.files_problem}.", then)
-        if details.differing:
-            what = f"{name} has other records than another replica of {_few(list(details.differing))}."
-            yield DoctorFinding(ERROR, what, "See how they differ: ottla topic scrub TOPIC")
-        if count := details.offline_replicas:
-            what = f"{name} has {count:,} offline replica{'s' * (count > 1)}: {details.offline_reason.rstrip('.')}."
-            yield DoctorFinding(ERROR, what, "Its log names each of them with partition.offline.")
+        yield from _replica_problems(name, details)
+
+
+def _replica_problems(name: str, details: "DescribeNodeResponse") -> Iterator[DoctorFinding]:
+    for path in details.replaced_directories:
+        what = f"{name} found {path} empty in the last day, and copies its replicas there."
+        yield DoctorFinding(ADVICE, what, "Unless that is a new disk, mount the old one and restart the node.")
+    if details.dropped:
+        what = f"{name} has dropped committed records that a new leader lacked: {_few(list(details.dropped))}."
+        then = (
+            "These directories may have the last copy. Print their files with ottla log dump -r, write the "
+            "records again, and then move the directories out of log.dirs."
+        )
+        yield DoctorFinding(WARNING, what, then)
+    if details.quarantined:
+        what = f"{name} has quarantined damaged logs: {_few(list(details.quarantined))}."
+        then = "Check the disk. Keep them unless another replica has their records: an unclean election loses some."
+        yield DoctorFinding(ADVICE, what, then)
+    if details.files_problem:
+        then = "Raise its hard limit (ulimit -Hn, or LimitNOFILE of systemd) and restart it, or add nodes."
+        yield DoctorFinding(ERROR, f"{name}: {details.files_problem}.", then)
+    if details.differing:
+        what = f"{name} has other records than another replica of {_few(list(details.differing))}."
+        yield DoctorFinding(ERROR, what, "See how they differ: ottla topic scrub TOPIC")
+    if count := details.offline_replicas:
+        what = f"{name} has {count:,} offline replica{'s' * (count > 1)}: {details.offline_reason.rstrip('.')}."
+        yield DoctorFinding(ERROR, what, "Its log names each of them with partition.offline.")
 
 
 def _disk(name: str, free_bytes: int) -> Iterator[DoctorFinding]:
@@ -538,8 +543,22 @@ def _quorum(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
 
 def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[DoctorFinding]:
     partitions = [(f"{topic.name}-{p.partition}", topic, p) for topic in topics for p in topic.partitions]
+    yield from _leaderless(cluster, {name: p.replicas for name, _, p in partitions if p.leader is None})
+    starved = [name for name, topic, p in partitions if p.leader is not None and len(p.isr) < _min_insync(topic, p)]
+    if starved:
+        then = "Writes with acks=all fail there. Start the nodes that are down, or lower min.insync.replicas."
+        yield DoctorFinding(ERROR, f"{_few_have(starved)} fewer in-sync replicas than min.insync.replicas.", then)
+    behind = [name for name, _, p in partitions if p.leader is not None and is_behind(p) and name not in starved]
+    if behind:
+        then = _remedy_for_missing(cluster, [p for _, _, p in partitions if p.leader is not None])
+        yield DoctorFinding(WARNING, f"{_few_have(behind)} replicas that are not in sync (under-replicated).", then)
+    if not behind and not starved:  # leaders cannot move back before their replicas have caught up
+        yield from _leader_imbalance(cluster, topics)
+
+
+def _leaderless(cluster: "ClusterDescription", replicas: Mapping[str, Sequence[int]]) -> Iterator[DoctorFinding]:
     running = {node.endpoint.broker_id for node in cluster.nodes if node.details and not node.endpoint.fenced}
-    lost = [name for name, _, p in partitions if p.leader is None and running.issuperset(p.replicas)]
+    lost = [name for name, nodes in replicas.items() if running.issuperset(nodes)]
     if lost:
         what = f"{_few_have(lost)} no leader. The nodes of all replicas run, but their logs are missing or damaged."
         then = (
@@ -551,7 +570,7 @@ def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
             "lose the rest: ottla partition elect TOPIC --unclean"
         )
         yield DoctorFinding(ERROR, what, then)
-    leaderless = [name for name, _, p in partitions if p.leader is None and not running.issuperset(p.replicas)]
+    leaderless = [name for name, nodes in replicas.items() if not running.issuperset(nodes)]
     if leaderless:
         then = (
             "Start the nodes of the replicas, and check their mounts and their network. If these disks are lost for "
@@ -559,21 +578,17 @@ def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
             "But after a recovery of the quorum, wait 30 s first: the most complete replicas are elected automatically."
         )
         yield DoctorFinding(ERROR, f"{_few_have(leaderless)} no leader.", then)
-    starved = [name for name, topic, p in partitions if p.leader is not None and len(p.isr) < _min_insync(topic, p)]
-    if starved:
-        then = "Writes with acks=all fail there. Start the nodes that are down, or lower min.insync.replicas."
-        yield DoctorFinding(ERROR, f"{_few_have(starved)} fewer in-sync replicas than min.insync.replicas.", then)
-    behind = [name for name, _, p in partitions if p.leader is not None and is_behind(p) and name not in starved]
-    if behind:
-        then = _remedy_for_missing(cluster, [p for _, _, p in partitions if p.leader is not None])
-        yield DoctorFinding(WARNING, f"{_few_have(behind)} replicas that are not in sync (under-replicated).", then)
+
+
+def _leader_imbalance(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[DoctorFinding]:
+    partitions = [partition for topic in topics for partition in topic.partitions]
     drained = {node.endpoint.broker_id for node in cluster.nodes if node.endpoint.drained}
     moved = sum(
         p.leader is not None and p.leader != p.replicas[0] and p.replicas[0] not in drained
-        for _, _, p in partitions
+        for p in partitions
         if p.replicas
     )
-    if moved and moved * 4 > len(partitions) and not behind and not starved:
+    if moved and moved * 4 > len(partitions):
         what = f"The preferred replica does not lead {moved} of {counted(len(partitions), 'partition')}."
         yield DoctorFinding(
             ADVICE, what, "It soon takes over automatically, or at once with: ottla partition elect TOPIC"

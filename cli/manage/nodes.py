@@ -255,9 +255,7 @@ async def _plan(client: "Client", where: str, by: int | None) -> DecommissionPla
     if by is not None:
         await _choose(client, str(by))
         if by not in racks:
-            cause = "it is the same node" if by in nodes else "it is drained, or does not run"
-            hint = "" if by in nodes else f"Start it, or bring it back: ottla node undrain {by}"
-            raise OttlaError(f"n{by} cannot take over from {name}: {cause}.", code="OTTLA-NODE-AWAY", hint=hint)
+            raise _no_successor(name, by, is_same=by in nodes)
     await require_permission(client, "describe", "topic")
     topics = await client.admin.list_topics(current=True)
     partitions = replicas_of(topics)
@@ -279,6 +277,12 @@ async def _plan(client: "Client", where: str, by: int | None) -> DecommissionPla
         if state.move and {*state.removing} & {*nodes}
     }
     return DecommissionPlan(chosen, moves, under_way, leaderless, adopted)
+
+
+def _no_successor(name: str, by: int, *, is_same: bool) -> OttlaError:
+    cause = "it is the same node" if is_same else "it is drained, or does not run"
+    hint = "" if is_same else f"Start it, or bring it back: ottla node undrain {by}"
+    return OttlaError(f"n{by} cannot take over from {name}: {cause}.", code="OTTLA-NODE-AWAY", hint=hint)
 
 
 async def _validate(client: "Client", plan: DecommissionPlan) -> None:

@@ -410,12 +410,8 @@ async def _watch_moves(
                     ended[key] = {*state.replicas} - {*state.adding}
         if not pending:
             return ended
-        states = await client.admin.replica_states(topics)
-        known = [
-            r.lag_bytes for topic_partition, state in pending.items() for r in _added(state, states[topic_partition])
-        ]
-        left = sum(size for size in known if size is not None)
-        more = "" if None not in known else " and more"
+        left, is_known = await _bytes_to_copy(client, topics, pending)
+        more = "" if is_known else " and more"
         moving = f"{len(pending)} of {counted(len(moves), 'partition')} still moving"
         line = f"{moving}; about {show_bytes(left)}{more} left to copy." if left or not more else f"{moving}."
         most = max(most, left)
@@ -425,6 +421,15 @@ async def _watch_moves(
             eprint(line)
             last_report = line
         await asyncio.sleep(POLL_S)
+
+
+async def _bytes_to_copy(
+    client: "Client", topics: "Sequence[TopicMetadata]", moving: "Mapping[TopicPartitionKey, PartitionMetadata]"
+) -> tuple[int, bool]:
+    """Return the lag of the new replicas, and whether it is known for all of them."""
+    states = await client.admin.replica_states(topics)
+    lags = [replica.lag_bytes for key, partition in moving.items() for replica in _added(partition, states[key])]
+    return sum(filter(None, lags)), None not in lags
 
 
 def parse_nodes(text: str) -> list[int]:

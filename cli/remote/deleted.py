@@ -300,14 +300,9 @@ def _has_parts(note: DeletionNote) -> bool:
 async def _plan(
     nodes: Nodes, image: MetadataImage, notes: Sequence[DeletionNote]
 ) -> tuple[int, dict[int, RemotePointer], list[str]]:
-    """Return the number of partitions, their pointers, and a sentence for each loss. Raises NotFound."""
+    """Return the number of partitions, their pointers, and a sentence for parts loss. Raises NotFound."""
     store, note = StoreThroughNodes(nodes, image), notes[-1]
-    known = {partition: pointer for each in notes for partition, pointer in each.pointers.items()}
-    if not note.topic:  # only the listing tells the partitions
-        folders = {each.name.split("/")[2] async for each in list_all(store, note.folder)}
-        known = {int(each): NO_POINTER for each in folders if each.isdecimal()}
-    if note.reason == "deleted" and note.topic:
-        known = {partition: pointer for partition, pointer in known.items() if pointer.has_records}
+    noted = await _noted_pointers(store, notes)
     calls = (
         partial(
             latest_parts,
@@ -316,15 +311,27 @@ async def _plan(
             note.configs,
             nodes.clock.now_ms(),
         )
-        for partition, pointer in known.items()
+        for partition, pointer in noted.items()
     )
-    found = dict(zip(known, await bounded_gather(CONCURRENCY, calls), strict=True))
-    pointers = {partition: each.pointer for partition, each in found.items() if each.pointer is not None}
+    latest = dict(zip(noted, await bounded_gather(CONCURRENCY, calls), strict=True))
+    pointers = {partition: parts.pointer for partition, parts in latest.items() if parts.pointer is not None}
     if not pointers:
         raise NotFound(f"no part of {note.topic or _id_of(note)} can be brought back.")
-    problems = [line for each in found.values() for line in each.problems]
-    problems += [f"Partition {n} has no usable part." for n in sorted(known.keys() - pointers.keys())]
-    return note.partitions or max(known) + 1, pointers, problems
+    problems = [line for parts in latest.values() for line in parts.problems]
+    problems += [f"Partition {n} has no usable part." for n in sorted(noted.keys() - pointers.keys())]
+    return note.partitions or max(noted) + 1, pointers, problems
+
+
+async def _noted_pointers(store: StoreThroughNodes, notes: Sequence[DeletionNote]) -> dict[int, RemotePointer]:
+    """Return the newest pointer of each partition that may have parts."""
+    newest = notes[-1]
+    if not newest.topic:  # only the listing tells the partitions
+        folders = {stored.name.split("/")[2] async for stored in list_all(store, newest.folder)}
+        return {int(folder): NO_POINTER for folder in folders if folder.isdecimal()}
+    pointers = {partition: pointer for note in notes for partition, pointer in note.pointers.items()}
+    if newest.reason == "deleted":
+        return {partition: pointer for partition, pointer in pointers.items() if pointer.has_records}
+    return pointers
 
 
 async def _attach(nodes: Nodes, topic_id: TopicId, pointers: Mapping[int, RemotePointer]) -> None:
