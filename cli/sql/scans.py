@@ -12,6 +12,8 @@ from ottla.client import sync
 from ottla.client.errors import OttlaError
 from ottla.common.messages import eprint
 
+from .history import HistoryCheck
+
 _SDK_ADVICE, _ADVICE = "give types or a larger sample", "use --type FIELD=TYPE or --sample all"
 
 
@@ -28,6 +30,7 @@ class ScannedTopic:
         self.done = self.total = 0
         self._on_progress = on_progress
         self._first_skipped: OttlaError | None = None
+        self._is_latest, self._has_history = bool(arguments.get("latest")), False
         self._lock = threading.Lock()  # the scans of a self-join run in several threads, and share the table's counts
         self._scans: list[Generator[pa.RecordBatch, None, None]] = []
         self._table = client.table(
@@ -51,7 +54,11 @@ class ScannedTopic:
         return reader.__arrow_c_stream__(requested_schema)
 
     def _scan(self) -> Generator[pa.RecordBatch, None, None]:
-        yield from self._table.batches()
+        check = HistoryCheck()
+        for batch in self._table.batches():
+            if not self._is_latest and not self._has_history:
+                self._has_history = check.has_old_rows(batch)
+            yield batch
 
     def _next(self, scan: Iterator[pa.RecordBatch]) -> pa.RecordBatch | None:
         with self._lock:
@@ -67,12 +74,16 @@ class ScannedTopic:
             for scan in self._scans:
                 scan.close()
 
-    def skipped_warning(self) -> str | None:
-        """Return the warning about skipped records, if there are any."""
-        if self._first_skipped is None:
-            return None
-        count = self._table.skipped_records
-        return f"Records of {self._table.topic} that were skipped: {count}. The first: {self._first_skipped.args[0]}"
+    def warnings(self) -> Iterator[str]:
+        """Yield the warnings about superseded rows and skipped records."""
+        topic, count = self._table.topic, self._table.skipped_records
+        if self._has_history:
+            yield (
+                f"{topic} has the changes of a table, so the result may include superseded and deleted rows. "
+                f"For its current rows, add --latest-of {topic}"
+            )
+        if self._first_skipped is not None:
+            yield f"Records of {topic} that were skipped: {count}. The first: {self._first_skipped.args[0]}"
 
 
 class _LastWarnings(logging.Handler):
@@ -96,5 +107,5 @@ def warnings_at_end(topics: list[ScannedTopic]) -> Iterator[None]:
         yield
     finally:
         log.removeHandler(handler)
-        for message in filter(None, (*(each.skipped_warning() for each in topics), *handler.messages.values())):
+        for message in (*(warning for topic in topics for warning in topic.warnings()), *handler.messages.values()):
             eprint(f"Warning: {message}")

@@ -357,3 +357,18 @@ def test_other_formats_on_a_terminal(sql: Sql, monkeypatch: Any) -> None:
     assert sql("from orders", "-o", "parquet")[:2] == (2, b"")
     assert not {"\x1b", "\x9b"} & set(sql("from texts", "-o", "csv").out + sql("from texts", "-o", "json").out)
     assert rows(sql, "select #1 from texts") == [[text] for text in TEXTS]
+
+
+@pytest.mark.parametrize(("topic", "key", "value"), [("updated", b"1", b'{"id":1}'), ("deleted", b"2", None)])
+def test_the_history_of_a_captured_table_is_reported(
+    sql: Sql, servers: str, topic: str, key: bytes, value: bytes | None
+) -> None:
+    headers = [("ottla.table", b'{"source":"shop","schema":"public","table":"t"}')]
+    with sync.connect(servers) as client:
+        with client.producer() as producer:
+            producer.send(topic, b'{"id":1}', key=b"1", headers=headers)
+        assert sql(f"from {topic} a, {topic} b").err == ""
+        with client.producer() as producer:
+            producer.send(topic, value, key=key, headers=headers)
+    assert f"--latest-of {topic}" in sql(f"select count(*) from {topic}").err
+    assert sql(f"from {topic}", "--latest").err == sql("from orders").err == ""

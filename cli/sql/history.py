@@ -1,0 +1,24 @@
+"""Notices that a scan returns the history of a captured table, whose sums and counts are not those of the table."""
+
+import pyarrow as pa
+
+from ottla.client.table_headers import TABLE
+
+KEYS_MAX = 100_000
+"""A table with more keys is assumed to have superseded rows."""
+
+
+class HistoryCheck:
+    """Compares the keys of one scan."""
+
+    def __init__(self) -> None:
+        self._keys: set[int] = set()  # their hashes
+
+    def has_old_rows(self, batch: pa.RecordBatch) -> bool:
+        """Add a batch that is not empty. Returns whether it may replace or delete rows of a captured table."""
+        if not any(header["key"] == TABLE for header in batch["_headers"][0].as_py() or ()):
+            return False
+        keys = batch["_key"].drop_null().to_pylist()
+        expected = len(self._keys) + len(keys)
+        self._keys.update(hash(repr(key)) for key in keys)
+        return len(self._keys) < expected or expected > KEYS_MAX or any(batch["_deleted"].to_pylist())
