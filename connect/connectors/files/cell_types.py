@@ -6,6 +6,7 @@ is text in later ones. A column without values gets its type from its first valu
 Once a column has had numbers, a cell without digits, such as ``N/A``, is sent as text and does not change the type.
 """
 
+import logging
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -20,6 +21,8 @@ from ottla.client.number_types import TYPES
 
 from ...model import Headers
 
+log = logging.getLogger("ottla.connect")
+
 INTEGER, FRACTION, TEXT = WIDENING = ("integer", "fraction", "text")
 ROWS_AT_ONCE = 2000
 _NUMBER = re.compile(
@@ -27,6 +30,8 @@ _NUMBER = re.compile(
     r"|[+-]?(?=.*[.eE])(?:(?:0|[1-9][0-9]*)(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]{1,3})?"
 )
 """Leading zeros, and a plus before a whole number, belong to postcodes and telephone numbers."""
+_CODE = re.compile(r"[0-9]+[eE][0-9]+")
+"""A cell such as 12E3 is a number only in a column with fractions. Programs print a point or a sign: 1.2E4, 4e+05."""
 _NOT_FINITE = frozenset(sign + name for sign in ("", "+", "-") for name in ("NaN", "nan", "inf", "Inf", "Infinity"))
 _DIGIT = re.compile(r"\d")
 _MISSORTED = re.compile(r"[+-]?[.,]?\d[\d.,]*(?:[eE][+-]?\d+)?|\d\d?[/.-]\d\d?[/.-]\d{2,4}(?: .*)?")
@@ -85,18 +90,30 @@ class CellTypes:
         """Return the type of each column that has values."""
         types: dict[str, str] = {}
         examples: dict[str, str] = {}
+        codes: dict[str, str] = {}
         surplus: Counter[str] = Counter()  # of values that look like numbers, over the others
         for column, values in self._values(iter(rows)):
             surplus[column] += 2 * len(list(filter(_MISSORTED.fullmatch, values))) - len(values)
             if values and column not in examples:
                 deciding = self._deciding(column, values)
-                types[column] = _widest(types.get(column, INTEGER), *set(map(type_of, deciding)))
+                if ambiguous := {value for value in filter(_CODE.fullmatch, deciding) if type_of(value) != TEXT}:
+                    codes.setdefault(column, min(ambiguous))
+                types[column] = _widest(types.get(column, INTEGER), *set(map(type_of, deciding - ambiguous)))
                 if types[column] == TEXT:
                     examples[column] = min(value for value in deciding if type_of(value) == TEXT)
+        for column, code in codes.items():
+            if types[column] == INTEGER and self._known.get(column) != FRACTION:
+                types[column], examples[column] = TEXT, code
+        self._log_numbers(file, types)
         for column, example in examples.items():
             if surplus[column] >= 0:
                 self._report(file, column, f"is text and sorts as text, because it has {example[:40]!r}")
         return {column: self._agreed(file, column, kind, examples.get(column, "")) for column, kind in types.items()}
+
+    def _log_numbers(self, file: str, types: Mapping[str, str]) -> None:
+        if names := [column for column, kind in types.items() if kind != TEXT and column not in self._known]:
+            remedy = "Add those with codes or versions to text_columns."
+            log.info("%s: these columns are read as numbers: %s. %s", file, ", ".join(names), remedy)
 
     def _agreed(self, file: str, column: str, kind: str, example: str) -> str:
         """Return a column's type in view of the other files."""
@@ -130,7 +147,7 @@ class CellTypes:
             types |= self.infer(file, [{column: cell}])
         if types[column] == TEXT:
             return cell
-        if kind == TEXT:
+        if kind == TEXT or (kind == FRACTION != types[column] and _CODE.fullmatch(value)):
             self._report(file, column, f"has numbers, and now {cell[:40]!r}, which is sent as text")
             return cell
         if kind == FRACTION:

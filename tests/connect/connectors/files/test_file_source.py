@@ -592,3 +592,10 @@ async def test_a_space_may_precede_a_quoted_cell(header, tmp_path, caplog):
     assert "A quote after a space" in caplog.text
     (dead_letter,) = await Restarts(tmp_path, infer_types=False, header_line=1)()
     assert "Set trim = true" in dead_letter
+
+
+async def test_codes_stay_text_and_numeric_columns_are_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO", "ottla.connect")
+    (tmp_path / "a.csv").write_text("code,count,ratio\n12E3,4e+05,1e3\n5,7,0.5\n")
+    assert [list(row.values()) for row in await rows(tmp_path)] == [["12E3", 400_000, 1000], ["5", 7, 0.5]]
+    assert "a.csv: these columns are read as numbers: count, ratio." in caplog.text
