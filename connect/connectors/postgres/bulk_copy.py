@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 import msgspec
 import psycopg
 
-from ..tables.column_types import JSONS, TIMES, WITHOUT_ZONE, ZERO_PADDED, can_round, holds, is_rounded, parse_type
+from ..tables.column_types import JSONS, NUMERIC_CODE, TIMES, WITHOUT_ZONE, can_round, holds, is_rounded, parse_type
 from ..tables.destination import Column, DestinationTable, TableName, quoted
 from ..tables.records import RecordRun, RecordShape, decode_row, spelling, text_of
 
@@ -192,7 +192,7 @@ def _lines(values: Sequence[Any], columns: Sequence[Column], is_typed: bool) -> 
                 if kind is None or any(is_rounded(text_of(row[index]), kind) for row in rows):
                     raise NotCopyable
         lines = _joined(rows)
-        if not is_typed and ZERO_PADDED.search(lines) and _drops_zeros(rows, columns):
+        if not is_typed and NUMERIC_CODE.search(lines) and _drops_zeros(rows, columns):
             raise NotCopyable
         if any(are_jsonb) or any(each in lines for each in UNLIKE_CSV):
             lines = _joined(map(_cell, row, are_jsonb) for row in rows)
@@ -205,7 +205,7 @@ def _lines(values: Sequence[Any], columns: Sequence[Column], is_typed: bool) -> 
 
 def _drops_zeros(rows: Sequence[Sequence[Any]], columns: Sequence[Column]) -> bool:
     numeric = (index for index, column in enumerate(columns) if column.type == "numeric")
-    return any(ZERO_PADDED.search(b",".join([row[index] for row in rows])) for index in numeric)
+    return any(NUMERIC_CODE.search(b",".join([row[index] for row in rows])) for index in numeric)
 
 
 def _present(values: list[Any]) -> list[Any]:

@@ -1,12 +1,24 @@
 """Turns records into one change for each row of a table."""
 
+import re
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 import msgspec
 
 from ...model import Columns
-from .column_types import FLOATS, INTEGER_DIGITS, JSONS, TEXTS, ZERO_PADDED, is_empty_null, parse_type
+from .column_types import (
+    FLOATS,
+    INTEGER_DIGITS,
+    JSONS,
+    NUMBERS,
+    NUMERIC_CODE,
+    TEXTS,
+    affinity,
+    is_empty_null,
+    parse_type,
+    postgres_type,
+)
 from .destination import (
     Cells,
     Column,
@@ -17,6 +29,7 @@ from .destination import (
     Origins,
     RoundedError,
     TableError,
+    quoted,
 )
 from .records import RawRow, RecordError, RecordRun, RecordShape, key_value, listed_key, named_key, row_at, text_of
 
@@ -25,6 +38,8 @@ NEVER_OMITTED = frozenset((*INTEGER_DIGITS, *FLOATS, "boolean", "date", "uuid"))
 HAVE_EMPTY_TEXT = frozenset((*TEXTS, *JSONS, "bytea", "citext", "name"))
 """For other types, such as ``uuid``, a string that Protobuf has not set is NULL."""
 EMPTY = msgspec.Raw(b'""')
+_NO_NUMBER = re.compile(rb'"(?!(?:-?[0-9]+(?:\.[0-9]+)?)?")')
+"""The start of a JSON string that is neither empty nor a plain number."""
 
 
 class Keying(NamedTuple):
@@ -40,6 +55,10 @@ class NeedsColumnsError(Exception):
     def __init__(self, values: dict[str, bytes]) -> None:
         self.values = values
         self.index = 0  # of the record in its run
+
+
+class NeedsTextError(NeedsColumnsError):
+    """Columns that were inferred as numeric cannot keep the texts in ``values``."""
 
 
 class UnknownOrderError(Exception):
@@ -61,6 +80,7 @@ class Decoder:
         self._fields: dict[str, tuple[Column, Converter] | None] = {}
         self._layouts: dict[tuple[str, ...], tuple[tuple[str, ...], dict[str, str]]] = {}
         self.adds_columns = self.is_transformed = False
+        self.inferred: Sequence[str] = ()  # see inferred_numbers
         matched = {column.name: name for name in keying.names if (column := table.column(name))}
         self._key = {name: matched[name] for name in table.columns if name in matched}  # the field of each column
         identities = (name for name in self._key if table.columns[name].is_identity)
@@ -71,6 +91,33 @@ class Decoder:
             (column := table.column(name)) and column.type != database.column_type(declared, shape.dialect)
             for name, declared in shape.types.items()
         )
+
+    def warn_of_numbers_as_text(self) -> None:
+        """Name the text columns that have numbers in the source. Types never narrow, so a migration leaves them."""
+        is_sqlite = self._database.dialect == "sqlite"
+        for name, declared in self._shape.types.items():
+            column = self._table.column(name)
+            if column is None or affinity(column.type) != "TEXT":
+                continue
+            wanted = postgres_type(declared, self._shape.dialect) or ""
+            kind = parse_type(wanted)
+            if kind is None or kind.is_array or kind.name not in NUMBERS:
+                continue
+            problem = f"{self._table.name}.{column.name} is {declared} in the source, but sorts as text in the copy."
+            identifier = quoted(column.name)
+            if not is_sqlite:
+                table = ".".join(map(quoted, self._table.name))
+                alter = f"ALTER TABLE {table} ALTER {identifier} TYPE {wanted} USING {identifier}::{wanted}"
+                self._warn(f"{problem} Once the sink has no lag, run: {alter}")
+            elif kind.name != "numeric":  # decimal_storage decides about that warning
+                self._warn(f"{problem} Use CAST({identifier} AS NUMERIC) in queries")
+
+    def _check_inferred(self, row: RawRow) -> None:
+        """Raise NeedsTextError for a code, or for any text in a key. A stray N/A must not turn amounts into text."""
+        for name in filter(row.__contains__, self.inferred):
+            value = bytes(row[name])
+            if NUMERIC_CODE.match(value) or (self.adds_columns and name in self._key and _NO_NUMBER.match(value)):
+                raise NeedsTextError({name: value})
 
     def _field(self, name: str) -> tuple[Column, Converter] | None:
         if name not in self._fields:
@@ -99,9 +146,9 @@ class Decoder:
                 continue
             if column.name in cells:
                 raise TableError(f"{name} and another field both belong to {self._table.name}.{column.name}.")
-            if column.type == "numeric" and ZERO_PADDED.match(memoryview(value)):
+            if column.type == "numeric" and NUMERIC_CODE.match(memoryview(value)):
                 self._warn(
-                    f"{self._table.name}.{column.name} is numeric, which drops the leading zeros of text. "
+                    f"{self._table.name}.{column.name} is numeric, which drops the leading zeros and notation of text. "
                     "If they matter, change its type to text, and refill the table"
                 )
             try:
@@ -176,6 +223,7 @@ class Decoder:
         if len(key_fields) < len(self._key) and (self._shape.key or named_key(key).keys() >= {*self._keying.names}):
             row = self._key_row(key) | row
             lacks, key_fields = self._layout(row)
+        self._check_inferred(row)
         cells = self._cells(row)
         if self._rowid is not None and cells.get(self._rowid) is None:  # SQLite would generate it
             key_fields = {}

@@ -39,8 +39,8 @@ _UNIT = "(?:year|month|day|hour|minute|second)"
 _INTERVAL = re.compile(rf"interval {_UNIT}(?: to {_UNIT})?")
 _TYPE = re.compile(r'([a-z0-9_ "]+)(?:\(([0-9]{1,8})(?:,(-?[0-9]{1,4}))?\))?( with(?:out)? time zone)?((?:\[\])*)')
 _FRACTION = re.compile(r"\.([0-9]*[1-9])")
-ZERO_PADDED = re.compile(rb'"0[0-9]+"')
-"""A JSON string such as a postcode, which ``numeric`` accepts without its leading zeros."""
+NUMERIC_CODE = re.compile(rb'"(?:-?0|\+|[0-9]+[eE])[0-9]+"')
+"""A JSON string such as 01067, +4930 or 12E3, which a numeric column accepts, and returns as another text."""
 WITHOUT_ZONE = (TIMESTAMP, "time without time zone")
 _OFFSET = re.compile(r":[0-9.]+ ?[+-][0:]*[1-9]")
 _TIME_OF_DAY = re.compile(r"[T ](?!00:00:00(?![.0-9]))[0-9]{2}:")

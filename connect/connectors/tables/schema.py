@@ -1,9 +1,9 @@
 """Creates a destination table, and evolves its schema with that of the source. No column is ever dropped."""
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import takewhile
 
-from .destination import Database, DestinationTable, TableError, TableName
+from .destination import Column, Database, DestinationTable, TableError, TableName
 from .records import RecordError, RecordRun, named_key, row_at
 from .state import Facts
 
@@ -76,9 +76,12 @@ class TableDefinition:
             elif not column.is_generated and (
                 kind := self._database.changed_type(self.table, column, declared, run.shape.dialect)
             ):
-                self._altering(f"changes the type of {self.table.name}.{name} from {column.type} to {kind}")
-                await self._database.set_type(self.table, column.name, kind)
-                await self._reload()
+                await self._set_type(column, kind)
+
+    async def _set_type(self, column: Column, kind: str) -> None:
+        self._altering(f"changes the type of {self.table.name}.{column.name} from {column.type} to {kind}")
+        await self._database.set_type(self.table, column.name, kind)
+        await self._reload()
 
     async def _add(self, name: str, kind: str) -> None:
         self._altering(f"adds the column {name} {kind} to {self.table.name}")
@@ -93,6 +96,18 @@ class TableDefinition:
         for name, value in values.items():
             _check_name(run, name)
             await self._add(name, _inferred_type(self._database, run, name, value, is_key=False))
+
+    async def widen_to_text(self, values: Mapping[str, bytes], warn: Callable[[str], None]) -> None:
+        """Let numeric columns keep these JSON strings. Raises TableError if that is not allowed."""
+        kind = self._database.inferred_type(b'""', is_key=True)
+        for name, value in values.items():
+            problem = (
+                f"{self.table.name}.{name} is numeric, and cannot keep the text {value.decode(errors='replace'):.60}."
+            )
+            if not self._may_alter:
+                raise TableError(problem, hint=f"Change its type to text, {ADD_COLUMNS}")
+            await self._set_type(self.table.columns[name], kind)
+            warn(f"{problem} It becomes text, and sorts as text")
 
     async def allow_null(self, name: str) -> None:
         """Let a column be NULL, for which the source has no value. Raises TableError if that is not allowed."""
@@ -118,6 +133,13 @@ def _inferred_type(database: Database, run: RecordRun, name: str, value: bytes, 
     """Return the type for a field that ``ottla.table`` does not declare."""
     kind = run.shape.schema_type(name)
     return (kind and database.column_type(kind, "postgresql")) or database.inferred_type(value, is_key=is_key)
+
+
+def inferred_numbers(database: Database, table: DestinationTable, run: RecordRun, names: Iterable[str]) -> list[str]:
+    """Return those columns that have the type that is inferred for numbers, and for which a run declares none."""
+    numeric = database.inferred_type(b"0", is_key=True)
+    undeclared = (name for name in names if name not in run.shape.types and not run.shape.schema_type(name))
+    return [name for name in undeclared if name in table.columns and table.columns[name].type == numeric]
 
 
 def _check_name(run: RecordRun, name: str) -> None:

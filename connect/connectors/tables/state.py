@@ -45,6 +45,7 @@ class Fact(IntEnum):
     KEY = -5  # topic, and the columns of its keys in their order: a counter, which is highest for the current ones
     PENDING = -6  # nothing: the number of pending changes
     ORIGIN = -7  # source, schema, table, topic: 1 if the topic has had records of this origin
+    INFERRED = -8  # column: 1 if the sink has made it numeric only because its first value was a number
 
 
 def _listed(*parts: str) -> str:
@@ -84,6 +85,10 @@ class Facts:
     def all(self, kind: Fact) -> dict[tuple[str, ...], int]:
         """Return the facts of one kind."""
         return {about: value for (each, about), value in self.known.items() if each == kind}
+
+    def inferred(self) -> list[str]:
+        """Return the columns whose numeric type the sink has inferred from a value."""
+        return [name for (name,), is_inferred in self.all(Fact.INFERRED).items() if is_inferred]
 
     def key(self, topic: str) -> tuple[str, ...]:
         """Return the columns that the keys of a topic had last."""

@@ -30,7 +30,7 @@ from ...connector import Sink
 from ...model import Bad, Batch, Columns, Record
 from ..rows import described
 from .applying import Applier, ChangeError
-from .changes import Decoder, Keying, NeedsColumnsError, TableChanges, UnknownOrderError
+from .changes import Decoder, Keying, NeedsColumnsError, NeedsTextError, TableChanges, UnknownOrderError
 from .column_types import NUMBERS, parse_type
 from .destination import ConflictError, Database, DestinationTable, KeyChange, TableError, TableName, folded
 from .records import (
@@ -45,7 +45,7 @@ from .records import (
     runs_of,
     unwrapped,
 )
-from .schema import ADD_COLUMNS, TableDefinition, declared_type, definition, null_columns
+from .schema import ADD_COLUMNS, TableDefinition, declared_type, definition, inferred_numbers, null_columns
 from .state import (
     OFFSETS,
     OFFSETS_COLUMNS,
@@ -170,6 +170,8 @@ class DatabaseWriter:
                         self.warn(f"{name} was dropped, so {topic} is written again from its beginning")
                         await self.positions.rewind(self.database, topic, topic_id)
                         facts.put(Fact.TABLE_ID, (topic, *self.positions.owner), 0)
+                        for column in facts.inferred():
+                            facts.put(Fact.INFERRED, (column,), 0)
                         pending = PendingChanges(self.database, facts)
                         await pending.load()
                         await pending.store({})
@@ -404,9 +406,15 @@ class _TableWrite:
                 types, key = found
                 await self._database.create(self.name, self._with_null_columns(types, runs), key)
                 table = await self._database.describe(self.name)
+                assert table is not None
+                self._note_inferred(table, runs[-1], table.columns)
         if table is not None and table.name != self.name and PLACEHOLDER.search(self._sink.table):
             raise TableError(f"SQLite takes {self.name} for the table {table.name}.", hint="Use a sink for each.")
         return table
+
+    def _note_inferred(self, table: DestinationTable, run: RecordRun, created: Iterable[str]) -> None:
+        for name in inferred_numbers(self._database, table, run, created):
+            self._facts.put(Fact.INFERRED, (name,), 1)
 
     def _with_null_columns(self, types: dict[str, str], runs: Sequence[RecordRun]) -> dict[str, str]:
         """Add the fields that are null in the first row, if they cannot get their columns later."""
@@ -525,6 +533,8 @@ class _TableWrite:
     def _decoder(self, run: RecordRun, keying: Keying) -> Decoder:
         decoder = Decoder(self._database, self._schema.table, run.shape, keying, self._writer.warn)
         decoder.adds_columns, decoder.is_transformed = self._sink.add_columns, bool(self._routes)
+        decoder.inferred = inferred_numbers(self._database, self._schema.table, run, self._facts.inferred())
+        decoder.warn_of_numbers_as_text()
         return decoder
 
     async def _copy(self, runs: Sequence[RecordRun], keyings: Mapping[str, Keying]) -> bool:
@@ -545,7 +555,13 @@ class _TableWrite:
                 return changes.add(run, self._decoder(run, keying), is_empty=is_empty)
             except NeedsColumnsError as error:
                 run = RecordRun(run.shape, run.records.part(slice(error.index, None)))
-                await self._schema.add_fields(run, error.values)
+                if isinstance(error, NeedsTextError):
+                    await self._schema.widen_to_text(error.values, self._writer.warn)
+                    for name in error.values:  # if the user makes it numeric again, that stays
+                        self._facts.put(Fact.INFERRED, (name,), 0)
+                else:
+                    await self._schema.add_fields(run, error.values)
+                    self._note_inferred(self._schema.table, run, error.values)
             except UnknownOrderError:
                 raise TableError(
                     f"a key of {run.records.topic} lists {', '.join(keying.names)} in an order that is not known.",

@@ -332,10 +332,10 @@ async def test_a_narrow_column_holds_the_sink_or_is_widened(pg, narrow, declared
 
 @limited
 async def test_the_loss_of_leading_zeros_is_logged(pg, caplog):
-    await pg.write(record(1, {"id": 1, "zip": 10115}), create=True, key_columns="id")
+    await pg.sql("CREATE TABLE things (id int PRIMARY KEY, zip numeric)")
     await pg.write(record(2, {"id": 2, "zip": "0.5"}))
     assert "leading zeros" not in caplog.text
-    await pg.write(*(record(n, {"id": n, "zip": "01067"}) for n in range(3, 300)))
+    await pg.write(*(record(n, {"id": n, "zip": "01067"}) for n in range(3, 300)), add_columns=True)
     assert "things.zip is numeric, which drops the leading zeros" in caplog.text
 
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from ottla.connect.model import DestinationError
 from ottla.connect.testing import read_source
 from tests.client.time_limit import limited
 from tests.connect.connectors.files.test_file_source import source
@@ -101,3 +102,29 @@ async def test_a_csv_file_gives_the_results_of_duckdb(copy, tmp_path, caplog):
     with pytest.importorskip("duckdb").connect() as judge:
         assert await copy.rows(figures) == judge.execute(f"SELECT {figures} FROM read_csv(?)", [str(path)]).fetchall()
     assert ("only nulls in void," in caplog.text) != copy.is_sqlite
+
+
+@pytest.mark.parametrize(("first", "code"), [(1, "01234"), (None, "12E3"), (1, "+4930")])
+@limited
+async def test_a_code_widens_an_inferred_column_or_holds_the_sink(pg, first, code):
+    await pg.write(*plain(first, 2), **FOLLOWS)
+    with pytest.raises(DestinationError, match="add_columns"):
+        await pg.write(*plain(1, *[code] * 300))
+    await pg.write(*plain(1, code, 3), **FOLLOWS)
+    assert await pg.rows() == [(0, "1"), (1, code), (2, "3")]
+
+
+@pytest.mark.parametrize("code", ["01", "A7"])
+@limited
+async def test_a_code_in_an_inferred_key_is_a_row_of_its_own(copy, code):
+    await copy.write(*plain("a", "b"), **FOLLOWS)
+    await copy.write(record(0, None), record(code, {"id": code, "v": "c"}), **FOLLOWS)
+    assert dict(await copy.rows()) == {"1": "b", code: "c"}
+
+
+@limited
+async def test_numbers_in_a_column_that_stays_text_are_reported(copy, caplog):
+    await copy.write(*amounts("text", '"9"'), **FOLLOWS)
+    assert "sorts as text" not in caplog.text
+    await copy.write(*amounts("integer", 9, 10), **FOLLOWS)
+    assert "things.v is integer in the source, but sorts as text" in caplog.text
