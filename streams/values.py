@@ -113,6 +113,7 @@ def is_same(one: Any, other: Any, fields_set: bool = True) -> bool:
 
     With ``fields_set``, pydantic models must also agree in which of their fields were set.
     """
+    # Complexity: a flat table with one case for each kind of value.
     kind: Any = type(one)
     if type(other) is not type(one):
         return False

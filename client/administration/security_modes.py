@@ -3,7 +3,7 @@
 import re
 import shlex
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
@@ -78,25 +78,28 @@ def remedy(client: UnauthorizedClient, refusals: Sequence[Refusal]) -> str:
     if client.principal == ANONYMOUS:
         who = _suggested_name(client.program)
         commands.append(f"ottla user add {who}")
+    commands += [shlex.join(["ottla", "acl", "grant", who, *words]) for words in _grants(refusals)]
+    return "; ".join(commands)
+
+
+def _grants(refusals: Sequence[Refusal]) -> Iterator[list[str]]:
+    """Yield the arguments of the grants that end these refusals. Consume and produce come first, being shorter."""
     lacking: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
-    for each in filter(_is_acl, refusals):
-        lacking[each.resource_type, each.name].add(each.operation)
-    read = [name for (kind, name), operations in lacking.items() if kind == "topic" and "read" in operations]
-    written = [name for (kind, name), operations in lacking.items() if kind == "topic" and "write" in operations]
+    for refusal in filter(_is_acl, refusals):
+        lacking[refusal.resource_type, refusal.name].add(refusal.operation)
+    topics = {name: operations for (kind, name), operations in lacking.items() if kind == "topic"}
+    read, written = ([name for name in topics if operation in topics[name]] for operation in ("read", "write"))
     groups = [name for (kind, name), operations in lacking.items() if kind == "group" and operations <= _CONSUME]
     if read or groups:
-        members = [word for group in groups for word in ("-g", group)]
-        commands.append(shlex.join(["ottla", "acl", "grant", who, "consume", *read, *members]))
+        yield ["consume", *read, *(word for group in groups for word in ("-g", group))]
     if written:
-        commands.append(shlex.join(["ottla", "acl", "grant", who, "produce", *written]))
+        yield ["produce", *written]
+    for kind, names, granted in (("topic", read, _CONSUME), ("group", groups, _CONSUME), ("topic", written, _PRODUCE)):
+        for name in names:
+            lacking[kind, name] -= granted
     for (kind, name), operations in lacking.items():
-        covered = (_CONSUME if name in (read if kind == "topic" else groups) else frozenset()) | (
-            _PRODUCE if kind == "topic" and name in written else frozenset()
-        )
-        if rest := operations - covered:
-            resource = resource_text(kind, name)
-            commands.append(shlex.join(["ottla", "acl", "grant", who, ",".join(sorted(rest)), resource]))
-    return "; ".join(commands)
+        if operations:
+            yield [",".join(sorted(operations)), resource_text(kind, name)]
 
 
 def _suggested_name(program: str) -> str:

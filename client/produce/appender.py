@@ -289,6 +289,7 @@ class Appender:
         self, topic: str, value: Any, key: Any, headers: HeadersLike, partition: int | None, timestamp_ms: int | None
     ) -> "asyncio.Future[Any]":
         """Buffer a record and return its future. Raises as ``Producer.send_nowait`` does."""
+        # Complexity: it runs for each record (bench_clients), and in the interpreter each helper would cost a call.
         loop = asyncio._get_running_loop()
         if loop is None or loop is not self._loop:
             loop = self._loop = self._start()

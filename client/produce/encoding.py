@@ -126,18 +126,23 @@ def encode_columns(
             values, keys, fields, times = _intercepted(encoding, given, values, keys, fields, times)
         values = _encoded(encoding.value, values, "value", topic)
         keys = None if keys is None else _encoded(encoding.key, keys, "key", topic)
-    sizes = _sizes(values, "value")
-    if keys is not None:
-        sizes = list(map(add, sizes, _sizes(keys, "key")))
-    if fields is not None and _is_shared(fields):
-        shared = sum(header_size(*one) for one in fields[0])
-        sizes = [size + shared for size in sizes]
-    elif fields is not None:
-        sizes = [size + sum(header_size(*one) for one in some) for size, some in zip(sizes, fields, strict=True)]
+    sizes = _record_sizes(values, keys, fields)
     largest = max(sizes, default=0)
     is_framed = Unframed not in set(map(type, values)) | set(map(type, keys or ()))
     bounds = _checked_bounds(times)
     return EncodedColumns(topic, partition, values, keys, fields, times, sizes, largest, bounds, is_framed)
+
+
+def _record_sizes(values: list[Any], keys: list[Any] | None, fields: list[Any] | None) -> list[int]:
+    sizes = _sizes(values, "value")
+    if keys is not None:
+        sizes = list(map(add, sizes, _sizes(keys, "key")))
+    if fields is not None and _is_shared(fields):
+        shared = sum(header_size(*pair) for pair in fields[0])
+        sizes = [size + shared for size in sizes]
+    elif fields is not None:
+        sizes = [size + sum(header_size(*pair) for pair in pairs) for size, pairs in zip(sizes, fields, strict=True)]
+    return sizes
 
 
 def _same_length(what: str, column: Iterable[T], values: list[Any]) -> list[T]:

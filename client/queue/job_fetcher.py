@@ -467,18 +467,7 @@ class JobFetcher:
         want = wanted - self._requested
         with_backlog = [leader for leader in present if leader.has_backlog]
         if with_backlog:
-            first = min(leader.source.rank for leader in with_backlog)
-            with_backlog = [leader for leader in with_backlog if leader.source.rank == first]
-            free = [leader for leader in with_backlog if not leader.is_fetching]
-            part = -(
-                -wanted // len(with_backlog)
-            )  # more would leave few for the next leader, and cost it as much as many
-            for leader, count in _shared(min(want, part * len(free)), free):
-                self._begin_take(leader, count, waits=False)
-            if want <= 0 and free:  # slots that wait elsewhere could get jobs here
-                for other in self._leaders.values():
-                    if other.wait_id:
-                        self._tasks.start("stop-waiting", self._stop_waiting(other))
+            self._take_backlog(with_backlog, wanted)
         else:
             self._turn += 1
             idle = sorted((leader for leader in present if not leader.is_fetching), key=lambda leader: leader.source)
@@ -490,6 +479,21 @@ class JobFetcher:
                 if not (leader.is_fetching or leader.watch_id or leader.has_backlog):
                     leader.watch_id = self._new_wait_id()
                     self._tasks.start("watch-jobs", self._watch(leader))
+
+    def _take_backlog(self, with_backlog: list[_Leader], wanted: int) -> None:
+        """Request jobs from the leaders of the highest priority that have some."""
+        unrequested = wanted - self._requested
+        first_rank = min(leader.source.rank for leader in with_backlog)
+        preferred = [leader for leader in with_backlog if leader.source.rank == first_rank]
+        free = [leader for leader in preferred if not leader.is_fetching]
+        # More would leave few jobs for the next leader, whose request costs as much as one for many.
+        per_leader = -(-wanted // len(preferred))
+        for leader, count in _shared(min(unrequested, per_leader * len(free)), free):
+            self._begin_take(leader, count, waits=False)
+        if unrequested <= 0 and free:  # slots that wait elsewhere could get jobs here
+            for other in self._leaders.values():
+                if other.wait_id:
+                    self._tasks.start("stop-waiting", self._stop_waiting(other))
 
     # --- requests -----------------------------------------------------------------------------------------------------
 

@@ -22,6 +22,7 @@ def check_of(record: Any) -> Check | None:
 
 def _build(kind: inspect.Type, where: str, classes: dict[Any, Check]) -> Check | None:
     """``classes`` has the checks of the classes so far."""
+    # Complexity: a flat table with one case for each kind of type.
     match kind:
         case inspect.Metadata():
             return _build(kind.type, where, classes)

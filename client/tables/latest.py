@@ -109,18 +109,7 @@ class NewestRecords:
         if table and before and table.generation != before.generation:
             return later
         try:
-            row = parse_json(later.value)
-            if type(row) is not dict or is_change_event(row, table):
-                return later
-            if table and table.columns and row.keys() >= table.columns.keys():
-                return later
-            old: Any = parse_json(earlier.value)
-            kept = old.keys() - row.keys() if type(old) is dict else set()
-            kept &= table.columns.keys() if table and table.columns else kept
-            if not kept:
-                return later
-            value = json_text({name: each for name, each in old.items() if name in kept or name in row} | row).encode()
-            return later._replace(value=value, headers=_with_names(later.headers, earlier.headers, kept))
+            return _merged(earlier, later, table)
         except (msgspec.MsgspecError, ValueError):  # it has a schema and so all fields, or the conversion reports it
             return later
 
@@ -146,6 +135,24 @@ class NewestRecords:
         if (table := _table(record.headers) if record.headers else None) is not None:
             return table.generation == self._generations[table.source, table.schema, table.table]
         return truncated_ms is None or record.timestamp_ms > truncated_ms
+
+
+def _merged(earlier: _Record, later: _Record, table: TableHeader | None) -> _Record:
+    """Add the earlier fields that the later row lacks, except those that the table has dropped."""
+    assert earlier.value
+    assert later.value
+    row = parse_json(later.value)
+    if type(row) is not dict or is_change_event(row, table):
+        return later
+    if table and table.columns and row.keys() >= table.columns.keys():
+        return later
+    old: Any = parse_json(earlier.value)
+    kept = old.keys() - row.keys() if type(old) is dict else set()
+    kept &= table.columns.keys() if table and table.columns else kept
+    if not kept:
+        return later
+    value = json_text({name: cell for name, cell in old.items() if name in kept or name in row} | row).encode()
+    return later._replace(value=value, headers=_with_names(later.headers, earlier.headers, kept))
 
 
 def _with_available_values(earlier: _Record, later: _Record) -> _Record:

@@ -352,11 +352,16 @@ def fits(value: Any, declared: Any) -> bool:
         return all(
             fits(getattr(value, name), each) for name, each in _annotations(kind).items() if hasattr(value, name)
         )
-    if arguments and isinstance(value, Mapping):
+    return not arguments or _items_fit(value, kind, arguments)
+
+
+def _items_fit(value: Any, kind: type, arguments: tuple[Any, ...]) -> bool:
+    """Return whether the items of a container fit the arguments of its generic type."""
+    if isinstance(value, Mapping):
         of_values = arguments[1] if len(arguments) > 1 else Any
         return all(fits(key, arguments[0]) and fits(each, of_values) for key, each in value.items())
-    if arguments and isinstance(value, tuple) and kind is tuple and arguments[-1] is not Ellipsis:
+    if isinstance(value, tuple) and kind is tuple and arguments[-1] is not Ellipsis:
         return len(value) == len(arguments) and all(map(fits, value, arguments))
-    if arguments and isinstance(value, list | tuple | set | frozenset | deque):
+    if isinstance(value, list | tuple | set | frozenset | deque):
         return all(fits(each, arguments[0]) for each in value)
     return True
