@@ -48,6 +48,19 @@ def check(settings: Settings) -> None:
         )
     if len(settings.join_addresses) > 7:
         raise ConfigError("join names more than 7 voters.", hint="Use 1, 3 or 5 voters.")
+    _check_listeners(settings, host)
+    if settings.secret_file_previous and not settings.secret_file:
+        raise ConfigError("secret.file.previous is set, but secret.file is not.", hint="Set both, or none.")
+    for field in ("tls_key", "tls_ca"):
+        if getattr(settings, field) and not settings.tls_cert:
+            raise ConfigError(f"{setting_name(field)} is set, but tls.cert is not.", hint="Set both, or none.")
+    _check_issuer(settings)
+    _check_remote(settings)
+    _check_protection(settings)
+
+
+def _check_listeners(settings: Settings, host: str) -> None:
+    """Check that each listener has its own port, and an address to advertise. ``host`` is that of ``http``."""
     if host in WILDCARDS and not settings.advertise:
         raise ConfigError(
             f"http {settings.http} listens on all addresses of this machine, and other nodes must know one.",
@@ -65,14 +78,6 @@ def check(settings: Settings) -> None:
                 f"{listener} and schemas.http are both {settings.schemas_http}.",
                 hint="Give each listener its own port.",
             )
-    if settings.secret_file_previous and not settings.secret_file:
-        raise ConfigError("secret.file.previous is set, but secret.file is not.", hint="Set both, or none.")
-    for field in ("tls_key", "tls_ca"):
-        if getattr(settings, field) and not settings.tls_cert:
-            raise ConfigError(f"{setting_name(field)} is set, but tls.cert is not.", hint="Set both, or none.")
-    _check_issuer(settings)
-    _check_remote(settings)
-    _check_protection(settings)
 
 
 def _check_intervals(settings: Settings) -> None:

@@ -223,6 +223,7 @@ class Api:
         return await self._plain(request), []
 
     async def _plain(self, request: Request) -> Response:
+        # Complexity: a flat table with one case for each type of request.
         match request:
             case ListOffsetsRequest():
                 return await list_offsets_when_open(self._manager, request, self.new_partitions)

@@ -196,25 +196,33 @@ class AuthMiddleware:
             return _unauthorized(request, str(failed))
         if (timing := current_timing()) is not None:
             timing.client = caller
-        if caller.must_log_in and SDK_HEADER not in request.headers and resource.canonical == STREAM_PATH:
-            pass  # the stream is opened to report the error
-        elif caller.must_log_in:
-            return _unauthorized(request, NOT_LOGGED_IN)
-        elif not caller.is_checked:
-            unknown = refuse_other_names(request, self._host)
-            if unknown is not None:
-                return unknown
-        if not isinstance(rule, RouteProtection):
-            operation = "all" if rule is None else rule.operation
-            if caller.mode == "trial":
-                caller.note_login()
-            if not caller.is_permitted(operation, "cluster", CLUSTER):
-                code = ErrorCode.CLUSTER_AUTHORIZATION_FAILED.stable_code
-                return problem(403, code, refusal_text(caller.principal, operation, "cluster", CLUSTER))
+        refusal = self._refuse_unauthenticated(request, caller, resource.canonical)
+        if refusal is None and not isinstance(rule, RouteProtection):
+            refusal = self._refuse_unauthorized(caller, "all" if rule is None else rule.operation)
+        if refusal is not None:
+            return refusal
         _caller.set(caller)
         if resources := DELIVERING.get((method, resource.canonical)):
             handler = partial(_deliver, handler, caller, resources)
         return await self._handle(request, caller, handler)
+
+    def _refuse_unauthenticated(self, request: web.Request, caller: Caller, route: str) -> web.StreamResponse | None:
+        """Return the refusal of a caller who must log in, or who is not checked and uses an unknown host name."""
+        if not caller.must_log_in:
+            return None if caller.is_checked else refuse_other_names(request, self._host)
+        if SDK_HEADER not in request.headers and route == STREAM_PATH:
+            return None  # the stream is opened to report the error
+        return _unauthorized(request, NOT_LOGGED_IN)
+
+    @staticmethod
+    def _refuse_unauthorized(caller: Caller, operation: Operation) -> web.StreamResponse | None:
+        """Return the refusal of a caller who lacks this permission on the cluster."""
+        if caller.mode == "trial":
+            caller.note_login()
+        if caller.is_permitted(operation, "cluster", CLUSTER):
+            return None
+        code = ErrorCode.CLUSTER_AUTHORIZATION_FAILED.stable_code
+        return problem(403, code, refusal_text(caller.principal, operation, "cluster", CLUSTER))
 
     async def _handle_node(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Handle a request that must come from another node, which the handler makes sure of."""

@@ -289,30 +289,46 @@ async def open_consumer(
     reading = {"isolation": options.isolation, "skip_unreadable": options.skip_unreadable, **codecs, **reading}
     async with client.consumer(topic, start=first, partitions=partitions, **reading) as consumer:
         consumer.limit_memory(memory)
-        if isinstance(start, StartTimestamp):
-            await consumer.seek_to_time(start.timestamp_ms)
-        elif isinstance(start, LastRecords):
-            await consumer.seek_to_last(start.records)
-        elif first == LATEST:  # determined now, so that a reader that reconnects misses no record
-            for number, end in (await consumer.end_offsets()).items():
-                await consumer.seek(topic, number, end)
-        positions = {}
-        if start != EARLIEST and not isinstance(start, int):
-            found = ((number, consumer.position(number)) for number in consumer.partitions)
-            positions = {number: EventPosition(offset) for number, offset in found if offset is not None}
+        positions = await _seek_to_start(consumer, topic, start)
         named = dict.fromkeys(consumer.partitions, start) if isinstance(start, int) else {}
         named |= {number: committed[number] for number in consumer.partitions if number in committed}
         wanted = resumed or {number: EventPosition(offset, waits=True) for number, offset in named.items()}
-        gaps = []
-        begins = await consumer.beginning_offsets() if wanted else {}
-        for number, position in wanted.items():
-            positions[number] = position
-            if position.offset < begins[number]:
-                gaps.append({"partition": number, "from": position.offset, "to": begins[number]})
-                positions[number] = EventPosition(begins[number])
+        readable, gaps = await _skip_deleted(consumer, wanted)
+        positions |= readable
         for number, position in positions.items():
             consumer.continue_at(number, position.offset, position.epoch, waits=position.waits)
         yield OpenConsumer(consumer, positions, gaps)
+
+
+async def _seek_to_start(
+    consumer: Consumer[Any, Any], topic: str, start: StartTimestamp | LastRecords | int | str
+) -> dict[int, EventPosition]:
+    """Resolve a start that depends on the log's content. Returns its positions, which are empty for other starts."""
+    if start == EARLIEST or isinstance(start, int):
+        return {}
+    if isinstance(start, StartTimestamp):
+        await consumer.seek_to_time(start.timestamp_ms)
+    elif isinstance(start, LastRecords):
+        await consumer.seek_to_last(start.records)
+    elif start == LATEST:  # determined now, so that a reader that reconnects misses no record
+        for number, end in (await consumer.end_offsets()).items():
+            await consumer.seek(topic, number, end)
+    offsets = ((number, consumer.position(number)) for number in consumer.partitions)
+    return {number: EventPosition(offset) for number, offset in offsets if offset is not None}
+
+
+async def _skip_deleted(
+    consumer: Consumer[Any, Any], wanted: Mapping[int, EventPosition]
+) -> tuple[dict[int, EventPosition], list[dict[str, int]]]:
+    """Return the positions, raised to the log start offsets, and the ranges of offsets that this skips."""
+    positions = dict(wanted)
+    gaps = []
+    log_starts = await consumer.beginning_offsets() if wanted else {}
+    for number, position in wanted.items():
+        if position.offset < log_starts[number]:
+            gaps.append({"partition": number, "from": position.offset, "to": log_starts[number]})
+            positions[number] = EventPosition(log_starts[number])
+    return positions, gaps
 
 
 async def _committed(client: Client, group: str, topic: str) -> dict[int, int]:

@@ -30,6 +30,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
+from typing import NamedTuple
 
 import structlog
 from msgspec.structs import replace
@@ -87,6 +88,20 @@ _Slot = tuple[Replica, bool]
 """A replica, and whether the job is its deletion."""
 
 
+class _DelayedSweep(NamedTuple):
+    """The repetition of a sweep. It finds the uploads that had timed out, and completed after that sweep."""
+
+    due_s: float
+    first_number: int
+
+
+class _ExpiredParts(NamedTuple):
+    """The parts below a number, which retention has removed from the log, and when they may be deleted."""
+
+    below_number: int
+    due_s: float
+
+
 class _Leadership:
     """What the leader of a partition remembers in one epoch."""
 
@@ -107,11 +122,17 @@ class _Leadership:
         self.is_swept = False
         self.is_resumed = False  # the next sweep gives up the parts of another history
         self.sweep_from = 0  # uploads that fail from now on have this number or a higher one
-        self.second_looks: list[tuple[float, int]] = []  # at most two: when each is due, and its first number
-        self.expired: tuple[int, float] | None = None  # the parts below this number may be deleted at this time
+        self.second_looks: list[_DelayedSweep] = []  # at most two, in the order of their times
+        self.expired: _ExpiredParts | None = None
         self.retained_s = -float("inf")  # when retention was last checked
         self.wanted_start = Offset(0)  # that was last sent to the quorum
         self.waiting_s: float | None = None  # since when records wait for their upload
+
+    def is_sweep_due(self, now_s: float) -> bool:
+        """Return whether the store must be searched for parts that the pointer does not have."""
+        if not self.is_swept or self.is_resumed:
+            return True
+        return bool(self.second_looks) and now_s >= self.second_looks[0].due_s
 
 
 def _lacks_epochs(replica: Replica) -> bool:
@@ -305,12 +326,7 @@ class RemoteLogManager:
 
     def _check_leader(self, replica: Replica, state: _Leadership, pointer: RemotePointer) -> None:
         now_s, local = self._now_s(), replica.log
-        offset = max(pointer.uploaded_end, local.log_start_offset)
-        uploads = local.config.uploads and has_source(local, offset, self._context.part_bytes)
-        if not uploads or not self._is_ready(replica, offset):
-            state.waiting_s = None
-        elif state.waiting_s is None:
-            state.waiting_s = now_s
+        self._note_backlog(replica, state, pointer, now_s)
         if now_s - state.retained_s >= self._retention_check_s:
             self._retain(replica, state, pointer)
         # A node that starts on a snapshot of its disk begins a new epoch.
@@ -321,15 +337,25 @@ class RemoteLogManager:
         if is_turned_off:
             state.expired = None
         elif has_expired and state.expired is None:
-            state.expired = pointer.kept_number, now_s + local.config.file_delete_delay_ms / 1000
-        if not state.is_swept or state.is_resumed or (state.second_looks and now_s >= state.second_looks[0][0]):
+            state.expired = _ExpiredParts(pointer.kept_number, now_s + local.config.file_delete_delay_ms / 1000)
+        if state.is_sweep_due(now_s):
             self._start(replica, "sweep", partial(self._sweep, state))
         elif is_turned_off:
             self._start(replica, "give up", state.jobs.give_up_parts)
         elif state.waiting_s is not None and not _lacks_epochs(replica) and not state.jobs.is_out_of_date:
             self._start(replica, "upload", partial(self._upload, state))
-        if state.expired is not None and now_s >= state.expired[1] and state.jobs.may_delete:
-            self._start(replica, "delete", partial(self._delete, state, state.expired[0]))
+        if state.expired is not None and now_s >= state.expired.due_s and state.jobs.may_delete:
+            self._start(replica, "delete", partial(self._delete, state, state.expired.below_number))
+
+    def _note_backlog(self, replica: Replica, state: _Leadership, pointer: RemotePointer, now_s: float) -> None:
+        """Note since when enough records for a part have been waiting for their upload."""
+        local = replica.log
+        offset = max(pointer.uploaded_end, local.log_start_offset)
+        uploads = local.config.uploads and has_source(local, offset, self._context.part_bytes)
+        if not uploads or not self._is_ready(replica, offset):
+            state.waiting_s = None
+        elif state.waiting_s is None:
+            state.waiting_s = now_s
 
     def _is_ready(self, replica: Replica, offset: Offset) -> bool:
         """Return whether a part could be uploaded, were it not for an open transaction or a failure."""
@@ -389,7 +415,7 @@ class RemoteLogManager:
 
     async def _upload(self, state: _Leadership) -> None:
         is_swept, state.is_swept = state.is_swept, False
-        swept_max = 0 if not is_swept else state.second_looks[0][1] if state.second_looks else None
+        swept_max = 0 if not is_swept else state.second_looks[0].first_number if state.second_looks else None
         with self._memory.reservation("remote") as reserved:
             reserved.hold(self._context.part_bytes)
             # A later leader sweeps from the pointer's number, so that must not pass a second look which is still due.
@@ -402,19 +428,21 @@ class RemoteLogManager:
             await asyncio.sleep(PASS_S)  # a transaction is open, or the records are not committed yet
 
     async def _sweep(self, state: _Leadership) -> None:
-        looks = state.second_looks
+        delayed = state.second_looks
         if state.is_resumed:
             await state.jobs.sweep(0, gives_up_foreign=True)  # a copy may have written among the swept parts
             state.is_resumed = False
             return
         if state.is_swept:
-            await state.jobs.sweep(looks[0][1])
-            del looks[0]
+            await state.jobs.sweep(delayed[0].first_number)
+            del delayed[0]
             return
         number = max(state.sweep_from, state.jobs.pointer.swept_number)
         await state.jobs.sweep(number)
         # Further failures postpone only the last look, so that the first one takes place however many there are.
-        looks[1:] = [(self._now_s() + SECOND_LOOK_S, looks[1][1] if len(looks) > 1 else number)]
+        delayed[1:] = [
+            _DelayedSweep(self._now_s() + SECOND_LOOK_S, delayed[1].first_number if len(delayed) > 1 else number)
+        ]
         state.is_swept = True
 
     async def _delete(self, state: _Leadership, number: int) -> None:

@@ -62,6 +62,7 @@ def _one_by_one(
 
     Returns the position of the next record and the last offset delta.
     """
+    # Complexity: the hot loop of consumers. Its branches are the inlined varints of each field.
     base_offset, base_timestamp, last = batch.base_offset, batch.base_timestamp, batch.last_offset_delta
     offsets, timestamps, keys, values = columns.offsets, columns.timestamps, columns.keys, columns.values
     all_headers = columns.headers

@@ -136,6 +136,7 @@ def _walk(data: bytes, start: int, batch: RecordBatch, rules: BatchRules, now_ms
 
     batch_format.py describes the layout. Varints of one and two bytes are inlined, because calls cost most.
     """
+    # Complexity: the hot loop of produce requests. Most of its branches are the inlined varints of each field.
     largest_ms, last_time, time_error = NO_TIMESTAMP, -1, None
     needs_keys = rules.needs_keys
     length_max = 2 * (rules.max_decompressed_message_bytes if batch.attributes & CODEC_MASK else len(data))

@@ -177,7 +177,18 @@ class BalanceManager:
                 for number, partition in enumerate(topic.partitions)
                 if partition.move
             }
-        self._image, self._polled_s, brokers = image, now, image.brokers.values()
+        self._image, self._polled_s = image, now
+        self._note_brokers(image, now)
+        self._proposed_s = {key: at for key, at in self._proposed_s.items() if now - at < PROPOSED_S}
+        self._running = {
+            key: size
+            for key, size in self._running.items()
+            if key in self._proposed_s or ((partition := image.partition(*key)) is not None and partition.move)
+        }
+
+    def _note_brokers(self, image: MetadataImage, now: float) -> None:
+        """Note which brokers have come or gone, and drop the disk reports of those that are away."""
+        brokers = image.brokers.values()
         present = frozenset((each.broker_id, each.broker_epoch, each.drained) for each in brokers if each.active)
         if present != self._present:
             self._present, self._changed_s = present, now
@@ -187,12 +198,6 @@ class BalanceManager:
         self._disks = {each: disk for each, disk in self._disks.items() if each not in self._away_since}
         active = {number for number, _, _ in present}
         self._directories = {each: status for each, status in self._directories.items() if each in active}
-        self._proposed_s = {key: at for key, at in self._proposed_s.items() if now - at < PROPOSED_S}
-        self._running = {
-            key: size
-            for key, size in self._running.items()
-            if key in self._proposed_s or ((partition := image.partition(*key)) is not None and partition.move)
-        }
 
     def _drop_plan_unless(self, conditions: object) -> None:
         if conditions != self._conditions:

@@ -224,11 +224,8 @@ def _choose(
     no others. Then come unfenced members of the ELR. If both are empty, it is the last known leader, unless the topic
     forbids that.
     """
-    in_sync = [member for member in old.replicas if member in isr]
-    staying = [member for member in in_sync if brokers[member].willing]
-    staying = staying or [member for member in in_sync if brokers[member].active] or in_sync
-    if staying:
-        return _Choice(old.leader if old.leader in staying else staying[0], "isr")
+    if candidates := _best_in_sync(old, isr, brokers):
+        return _Choice(old.leader if old.leader in candidates else candidates[0], "isr")
     for member in sorted(old.replicas, key=lambda member: brokers[member].drained):
         if member in elr and brokers[member].active:
             return _Choice(member, "elr")
@@ -237,6 +234,13 @@ def _choose(
     if rules.last_known and not elr and last is not None and able and brokers[last].active:
         return _Choice(last, "last_known_leader")
     return _Choice(None, "isr")
+
+
+def _best_in_sync(partition: Partition, isr: Collection[BrokerId], brokers: Brokers) -> list[BrokerId]:
+    """Return the willing members of the ISR, else the active ones, else all, in assignment order."""
+    in_sync = [member for member in partition.replicas if member in isr]
+    willing = [member for member in in_sync if brokers[member].willing]
+    return willing or [member for member in in_sync if brokers[member].active] or in_sync
 
 
 def _ordered(partition: Partition, members: Iterable[BrokerId | None]) -> tuple[BrokerId, ...]:

@@ -145,12 +145,7 @@ def _format_for(image: MetadataImage) -> int:
         return 14
     if image.remote.store_id or image.remote.reports:
         return 13
-    if image.feature_level >= AUTO_BALANCE_LEVEL and (
-        image.successors
-        or any(
-            each.pinned or each.move or each.original for topic in image.topics.values() for each in topic.partitions
-        )
-    ):
+    if _has_balancing_state(image):
         return 12
     if any(broker.machine or not broker.eligible for broker in image.brokers.values()):
         return 11
@@ -166,14 +161,27 @@ def _format_for(image: MetadataImage) -> int:
         return 6
     if any(broker.listeners or broker.disk_epochs for broker in image.brokers.values()):
         return 5
-    partitions = (partition for topic in image.topics.values() for partition in topic.partitions)
-    if any(broker.drained for broker in image.brokers.values()) or any(
-        partition.adding or partition.removing or partition.offline for partition in partitions
-    ):
+    if _has_maintenance_state(image):
         return 4
     if image.broker_configs:
         return 3
     return 2 if image.node_ids or image.changes else 1
+
+
+def _has_balancing_state(image: MetadataImage) -> bool:
+    if image.feature_level < AUTO_BALANCE_LEVEL:
+        return False
+    partitions = (partition for topic in image.topics.values() for partition in topic.partitions)
+    return bool(image.successors) or any(
+        partition.pinned or partition.move or partition.original for partition in partitions
+    )
+
+
+def _has_maintenance_state(image: MetadataImage) -> bool:
+    partitions = (partition for topic in image.topics.values() for partition in topic.partitions)
+    return any(broker.drained for broker in image.brokers.values()) or any(
+        partition.adding or partition.removing or partition.offline for partition in partitions
+    )
 
 
 def _array_header(length: int) -> bytes:

@@ -96,20 +96,27 @@ def _caution_error(
 ) -> str | None:
     """Return why the controller may not start this move by itself, or None."""
     leaving = [image.brokers[replica] for replica in partition.replicas if replica not in target]
-    coming = [image.brokers.get(replica) for replica in target if replica not in partition.replicas]
     if not reason or image.broker_configs.get(ALL_BROKERS, {}).get(AUTO_BALANCE) == "off":
         return f"{AUTO_BALANCE} is off"
     if partition.leader is None or len(target) < len(partition.replicas):
         return "it could lose its last copy"
-    if partition.pinned and (
-        reason != "replace" or any(image.successors.get(broker.broker_id) not in target for broker in leaving)
-    ):
+    if partition.pinned and not (reason == "replace" and _go_to_successors(image, leaving, target)):
         return "an operator has chosen its replicas"
-    if any(broker.drained for broker in leaving) or not all(broker and broker.willing for broker in coming):
+    if any(broker.drained for broker in leaving) or not _new_brokers_are_willing(image, partition, target):
         return "a broker is drained or fenced"
     if reason in REPAIRS:
         return None if all(broker.fenced for broker in leaving) else "the broker is back"
     return None if len(partition.isr) == len(partition.replicas) else "not all replicas are in sync"
+
+
+def _go_to_successors(image: MetadataImage, leaving: Iterable[Broker], target: tuple[BrokerId, ...]) -> bool:
+    """Return whether the target has the successor of each leaving broker, which preserves an operator's placement."""
+    return all(image.successors.get(broker.broker_id) in target for broker in leaving)
+
+
+def _new_brokers_are_willing(image: MetadataImage, partition: Partition, target: tuple[BrokerId, ...]) -> bool:
+    coming = (image.brokers.get(replica) for replica in target if replica not in partition.replicas)
+    return all(broker and broker.willing for broker in coming)
 
 
 def elect_leaders(context: DecisionContext, body: ElectLeaders) -> Decision:

@@ -95,6 +95,7 @@ class _Delta:
 
     def replay(self, event: Event) -> None:
         """Apply one event, except a PartitionChanged."""
+        # Complexity: a flat table with one case for each type of event.
         match event:
             case BrokerRegistered(broker=broker):
                 self._writable_brokers()[broker.broker_id] = broker

@@ -193,6 +193,7 @@ def _cached_decision(image: MetadataImage, requester: Requester) -> Decision | N
 
 
 def _decide_body(context: DecisionContext, command: Command) -> Decision:
+    # Complexity: a flat table with one case for each type of command.
     if isinstance(command.body, SecurityCommand):
         return decide_security(context, command.body, command.proposed_at_ms)
     match command.body:

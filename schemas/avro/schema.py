@@ -241,6 +241,7 @@ def _is_number_as_text(value: Any, kind: Type) -> bool:
 
 def _fits(value: Any, kind: Type) -> bool:
     """Return whether a default has the right type. That of a union may be of any branch."""
+    # Complexity: a flat table with one case for each of Avro's types.
     check_deadline()
     match kind.kind:
         case "null":

@@ -69,19 +69,22 @@ def _children(one: SchemaNode, other: SchemaNode) -> list[NodePair] | None:
         mine, theirs = left[name], right[name]
         if name == "$ref" and isinstance(mine, str) and isinstance(theirs, str):
             targets.append((_target(one), _target(other)))
-        elif name in OF_SCHEMAS and isinstance(mine, dict) and isinstance(theirs, dict):
-            if mine.keys() != theirs.keys():
-                return None
-            inner += [(mine[each], theirs[each]) for each in mine]
-        elif name in APPLICATORS and isinstance(mine, list) and isinstance(theirs, list):
-            if len(mine) != len(theirs):
-                return None
-            inner += zip(mine, theirs, strict=True)
-        elif name in APPLICATORS:
-            inner.append((mine, theirs))
-        elif not _is_same_value(mine, theirs):
+        elif (pairs := _subschemas(name, mine, theirs)) is not None:
+            inner += pairs
+        else:
             return None
     return targets + [(SchemaNode(mine, one.document), SchemaNode(theirs, other.document)) for mine, theirs in inner]
+
+
+def _subschemas(keyword: str, mine: Any, theirs: Any) -> list[tuple[Any, Any]] | None:
+    """Return the pairs of subschemas in two values of a keyword, or None if the values differ already."""
+    if keyword in OF_SCHEMAS and isinstance(mine, dict) and isinstance(theirs, dict):
+        return [(mine[name], theirs[name]) for name in mine] if mine.keys() == theirs.keys() else None
+    if keyword not in APPLICATORS:
+        return [] if _is_same_value(mine, theirs) else None
+    if isinstance(mine, list) and isinstance(theirs, list):
+        return list(zip(mine, theirs, strict=True)) if len(mine) == len(theirs) else None
+    return [(mine, theirs)]
 
 
 def _target(node: SchemaNode) -> SchemaNode:

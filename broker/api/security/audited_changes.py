@@ -130,15 +130,17 @@ def _of_security(body: Body, result: CommandResult) -> Iterator[AuditedChange]:
             yield from (AuditedChange("delete", f"token:{digest.hex()[:12]}") for digest in digests)
         case SetMode(mode=mode), _:
             yield AuditedChange("alter", "cluster", _MODES.get(mode, f"mode={mode}"))
-        case AlterQuotas(changes=quotas), QuotasAltered(failed=problems):
-            numbers = {each.number for each in problems}
-            for number, quota in enumerate(quotas):
-                if number not in numbers:
-                    entity = ",".join(f"{kind}={name or '*'}" for kind, name in quota.entity)
-                    limits = " ".join(
-                        f"{name}={'' if limit is None else limit}" for name, limit in quota.limits.items()
-                    )
-                    yield AuditedChange("alter", f"quota:{entity}", limits)
+        case AlterQuotas() as command, QuotasAltered() as altered:
+            yield from _of_quotas(command, altered)
+
+
+def _of_quotas(command: AlterQuotas, result: QuotasAltered) -> Iterator[AuditedChange]:
+    refused = {failure.number for failure in result.failed}
+    for number, quota in enumerate(command.changes):
+        if number not in refused:
+            entity = ",".join(f"{kind}={name or '*'}" for kind, name in quota.entity)
+            limits = " ".join(f"{name}={'' if limit is None else limit}" for name, limit in quota.limits.items())
+            yield AuditedChange("alter", f"quota:{entity}", limits)
 
 
 def _user(change: UserChange) -> str:

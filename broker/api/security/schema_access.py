@@ -114,16 +114,23 @@ class SchemaAccess:
         if lists_subjects:
             schema = _within_context(schema)
         owners, is_visible = await self._find(schema, self._may_use)
-        if owners and not is_visible:  # for the audit log, and in mode trial for the list of refusals
-            is_visible = self._caller.is_permitted(
-                "describe", "topic", self._topic_of(owners[0].subject) or SCHEMA_TOPIC
-            )
-        if not is_visible and (owners or self._caller.is_checked):
+        if not is_visible and self._hides(owners):
             what = "id" if path[1] == "ids" else "GUID"
             missing = {"error_code": NO_SCHEMA, "message": f"no schema has the {what} {path[2][:40]}", "hint": ""}
             return SchemasResponse(404, msgspec.json.encode(missing))
         if not lists_subjects or not isinstance(response, SchemasResponse) or response.status != 200:
             return response
+        return self._visible_page(request, response, owners)
+
+    def _hides(self, owners: list[SchemaOwner]) -> bool:
+        """Return whether to hide a schema of which the caller may use no owner."""
+        if not owners:
+            return self._caller.is_checked
+        # This check reaches the audit log. In mode trial it notes the refusal, and permits the request.
+        return not self._caller.is_permitted("describe", "topic", self._topic_of(owners[0].subject) or SCHEMA_TOPIC)
+
+    def _visible_page(self, request: SchemasRequest, response: SchemasResponse, owners: list[SchemaOwner]) -> Response:
+        """Return the requested page of a schema's subjects or versions, after the hidden ones are removed."""
         from ...coordinator.schemas.reads import page_of  # the registry is loaded at its first use
         from ...coordinator.schemas.requests import parse_request
 

@@ -144,25 +144,38 @@ class GroupTable:
         when it has neither members nor offsets. While a transaction may still commit some, nothing expires. A share
         group keeps its share state in all topics that exist.
         """
-        group, held = self.groups.get(group_id), self.offsets.of(group_id)
+        group, committed = self.groups.get(group_id), self.offsets.of(group_id)
         if isinstance(group, ShareGroupState):
             return expired_progress(group, self.find_topic) or ([] if group.in_use else self.forget_group(group))
-        pending = self.offsets.pending.of(group_id)
-        empty = group is None or not group.members
-        since_ms = group.empty_since_ms if isinstance(group, ClassicGroup) or (group is not None and empty) else 0
-        gone = {w for w, value in held.items() if w not in pending and self._is_gone(w[0], value.topic_id)}
-        gone |= {w for w, values in pending.items() if all(self._is_gone(w[0], v.topic_id) for v in values.values())}
-        records = list(offsets.tombstones(group_id, sorted(gone)))
-        if pending.keys() - gone:
+        orphaned = self._of_deleted_topics(group_id)
+        records = list(offsets.tombstones(group_id, sorted(orphaned)))
+        if self.offsets.pending.of(group_id).keys() - orphaned:
             return records
         read = self.read_topics(group)
         if read is not None:
-            unread = {where for where in held if where[0] not in read} - gone
+            unread = {partition for partition in committed if partition[0] not in read} - orphaned
+            since_ms = _retention_start_ms(group)
             records += offsets.expired(self.offsets, group_id, unread, since_ms, now_ms, self.limits.retention_ms)
-        waits = isinstance(group, ClassicGroup) and (group.pending or group.state != "Empty")
-        if group is not None and empty and len(records) == len(held.keys() | gone) and not waits:
+        # There is one tombstone for each removed offset, so equal numbers mean that no offset is left.
+        if group is not None and _is_unused(group) and len(records) == len(committed.keys() | orphaned):
             records += self.forget_group(group)
         return records
+
+    def _of_deleted_topics(self, group_id: str) -> set[tuple[str, int]]:
+        """Return the partitions whose offsets belong to a deleted topic.
+
+        Pending offsets take precedence over the committed one: they may belong to a new topic with the same name.
+        """
+        pending = self.offsets.pending.of(group_id)
+        return {
+            partition
+            for partition, commit in self.offsets.of(group_id).items()
+            if partition not in pending and self._is_gone(partition[0], commit.topic_id)
+        } | {
+            partition
+            for partition, commits in pending.items()
+            if all(self._is_gone(partition[0], commit.topic_id) for commit in commits.values())
+        }
 
     def read_topics(self, group: AnyGroup | None) -> set[str] | None:
         """Return the topics that the members read, or None if only the members know.
@@ -208,6 +221,17 @@ class GroupTable:
         if group is None:
             return ListedGroup(group_id, "", "Empty", CLASSIC)
         return ListedGroup(group_id, group.protocol_type, str(group.state), CLASSIC, len(group.members))
+
+
+def _retention_start_ms(group: ClassicGroup | ConsumerGroupState | StreamsGroupState | None) -> int:
+    """Return the time before which the retention period of a group's offsets does not begin."""
+    return group.empty_since_ms if group is not None and (isinstance(group, ClassicGroup) or not group.members) else 0
+
+
+def _is_unused(group: AnyGroup) -> bool:
+    """Return whether a group has no members, and none that are about to join."""
+    is_forming = isinstance(group, ClassicGroup) and (group.pending or group.state != "Empty")
+    return not group.members and not is_forming
 
 
 # --- regex subscriptions ----------------------------------------------------------------------------------------------

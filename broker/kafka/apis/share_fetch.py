@@ -57,14 +57,8 @@ async def share_fetch(
 ) -> responses.ShareFetch:
     """Handle ShareFetch."""
     group, member, epoch = request.group_id or "", request.member_id or "", request.share_session_epoch
-    renews = field(request, "is_renew_ack", False)
     try:
-        _check(group, member)
-        if renews and (milliseconds(request.max_wait) or request.min_bytes or request.max_bytes or request.max_records):
-            raise ApiError(ErrorCode.INVALID_REQUEST, "a request that renews locks fetches nothing")
-        acks = _acks(group, member, request.topics, renews=renews)
-        if epoch == FIRST and acks:
-            raise ApiError(ErrorCode.INVALID_REQUEST, "a first request has nothing to acknowledge")
+        acks = _checked_acks(request, group, member)
         session = _session(view, caller, (group, member), epoch)
     except ApiError as refused:
         return _refusal(refused)
@@ -77,16 +71,7 @@ async def share_fetch(
         errors = await view.api.queues.acknowledge(acknowledgements)
         await view.api.queues.release(keys, member)
         return _fetch_response(view, caller, group, {}, {}, _ack_errors(acks, errors))
-    only_acknowledges = renews or charge(view, caller, CONSUME, 0) > 0  # a client above its quota gets no records
-    fetch = ShareFetch(
-        tuple(key for key in keys if key not in denied),
-        member,
-        0 if only_acknowledges else min(request.max_records, JOBS_MAX) if request.max_records > 0 else JOBS_MAX,
-        min(request.max_bytes, view.api.memory.response_bytes_max(), RESPONSE_BYTES_MAX),
-        0 if only_acknowledges or denied else milliseconds(request.max_wait) / 1000,
-        careful=True,
-        whole_batches=field(request, "share_acquire_mode", BATCHES) == BATCHES,
-    )
+    fetch = _plan_fetch(view, caller, request, keys, denied)
     try:
         fetched = await _acquire_while_authorized(view, caller, group, fetch, acknowledgements)
     except ApiError as refused:
@@ -99,6 +84,39 @@ async def share_fetch(
     charge(view, caller, CONSUME, sum(len(batches) for _, batches in records.values()))
     failed = {key: error for key, error in fetched.refused.items() if error.error not in _HIDDEN} | denied
     return _fetch_response(view, caller, group, records, failed, _ack_errors(acks, fetched.acknowledged))
+
+
+def _checked_acks(request: requests.ShareFetch, group: str, member: str) -> list[PartitionAcknowledgements]:
+    """Validate a ShareFetch, and return its acknowledgements. Raises ApiError."""
+    renews = field(request, "is_renew_ack", False)
+    _check(group, member)
+    if renews and (milliseconds(request.max_wait) or request.min_bytes or request.max_bytes or request.max_records):
+        raise ApiError(ErrorCode.INVALID_REQUEST, "a request that renews locks fetches nothing")
+    acks = _acks(group, member, request.topics, renews=renews)
+    if request.share_session_epoch == FIRST and acks:
+        raise ApiError(ErrorCode.INVALID_REQUEST, "a first request has nothing to acknowledge")
+    return acks
+
+
+def _plan_fetch(
+    view: BrokerView,
+    caller: KafkaClient,
+    request: requests.ShareFetch,
+    keys: Sequence[SharePartitionKey],
+    denied: Mapping[SharePartitionKey, ApiError],
+) -> ShareFetch:
+    """Return from which partitions to acquire records, how many, and how long to wait for them."""
+    renews = field(request, "is_renew_ack", False)
+    only_acknowledges = renews or charge(view, caller, CONSUME, 0) > 0  # a client above its quota gets no records
+    return ShareFetch(
+        tuple(key for key in keys if key not in denied),
+        request.member_id or "",
+        0 if only_acknowledges else min(request.max_records, JOBS_MAX) if request.max_records > 0 else JOBS_MAX,
+        min(request.max_bytes, view.api.memory.response_bytes_max(), RESPONSE_BYTES_MAX),
+        0 if only_acknowledges or denied else milliseconds(request.max_wait) / 1000,
+        careful=True,
+        whole_batches=field(request, "share_acquire_mode", BATCHES) == BATCHES,
+    )
 
 
 def _denied(
