@@ -15,7 +15,11 @@ RESTORING = "restoring:"
 
 
 class LogConfig(msgspec.Struct, frozen=True, dict=True):
-    """The settings of one log. Names are Kafka's with underscores for dots; Kafka's -1 ("no limit") is None."""
+    """The settings of one log. Names are Kafka's with underscores for dots; Kafka's -1 ("no limit") is None.
+
+    A topic config reaches the field with its name, in the type of its rule (broker/replication/log_configs.py). A
+    config that is not set leaves the field's default, so that must equal the rule's.
+    """
 
     segment_bytes: int = 1 << 30
     segment_ms: int = 7 * _DAY_MS  # a segment is rolled this long after its first append
@@ -59,9 +63,9 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
 
     restore_backup: str = ""  # the backup that is, or was, restored into the topic
 
-    confluent_key_schema_validation: str = "false"  # "true": every record names a registered schema
+    confluent_key_schema_validation: bool = False  # every record names a registered schema
     confluent_key_subject_name_strategy: str = "io.confluent.kafka.serializers.subject.TopicNameStrategy"
-    confluent_value_schema_validation: str = "false"
+    confluent_value_schema_validation: bool = False
     confluent_value_subject_name_strategy: str = "io.confluent.kafka.serializers.subject.TopicNameStrategy"
 
     @cached_property
@@ -104,11 +108,11 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
     @cached_property  # read for every produced batch
     def checks_schemas(self) -> bool:
         """Whether the topic refuses records without a registered schema."""
-        return "true" in (self.confluent_key_schema_validation, self.confluent_value_schema_validation)
+        return self.confluent_key_schema_validation or self.confluent_value_schema_validation
 
     def checks_schema_of(self, what: str) -> bool:
         """Return whether this applies to the "key" or the "value"."""
-        return bool(getattr(self, f"confluent_{what}_schema_validation") == "true")
+        return self.confluent_key_schema_validation if what == "key" else self.confluent_value_schema_validation
 
     @property
     def is_restoring(self) -> bool:

@@ -109,6 +109,8 @@ def _typed(name: str, text: str) -> object:
     if kind in ("int", "long"):
         number = int(text)
         return None if name in _NO_LIMIT and number in _NO_LIMIT[name] else number
+    if kind == "boolean":
+        return text == "true"
     if kind == "double":
         return float(text)
     return frozenset(elements(text)) if kind == "list" else text

@@ -44,6 +44,15 @@ def test_our_defaults_are_the_rules_defaults(level: int) -> None:
     assert log_config(quorum.image, quorum.image.topics["t"], A) == LogConfig()
 
 
+def test_a_boolean_config_reaches_the_log_as_a_bool() -> None:
+    quorum = SmallQuorum(A)
+    quorum.finalize(3)
+    create(quorum, confluent_key_schema_validation="false", confluent_value_schema_validation="true")
+    config = log_config(quorum.image, quorum.image.topics["t"], A)
+    assert config.confluent_key_schema_validation is False
+    assert config.confluent_value_schema_validation is True
+
+
 def test_the_state_of_queues_inherits_no_retention() -> None:
     quorum = SmallQuorum(A)
     create(quorum)
