@@ -1,7 +1,7 @@
 """The request Produce: the leader appends each batch at once, then waits for the requested acknowledgements.
 
-This corresponds to Kafka's ReplicaManager.appendRecords and DelayedProduce, and serves both protocols. There is no
-purgatory: a request registers with its replicas, which call ``committed`` or ``lost``, and has one deadline.
+This corresponds to Kafka's ReplicaManager.appendRecords and DelayedProduce, and serves both protocols. A request waits
+in the ``ProducePurgatory`` of each of its replicas, which call ``committed`` or ``lost``, and has one deadline.
 
 Each batch goes through these states:
 
