@@ -206,7 +206,7 @@ class HttpServer:
         app.router.add_post("/v1/queues/{topic}", through(lambda to: to.queues.put))
         app.router.add_get(queue, through(lambda to: to.queues.show))
         app.router.add_post(f"{queue}/leases", through(lambda to: to.queues.lease))
-        app.router.add_post(f"{queue}/leases/settle", through(lambda to: to.queues.settle))
+        app.router.add_post(f"{queue}/leases/settle", through(lambda to: to.queues.acknowledge))
         return app
 
     async def open(self, host: str, port: int) -> int:

@@ -69,7 +69,7 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger(__name__)
 
-SETTLE_S = 5.0
+APPLY_WAIT_S = 5.0
 """How long a stopping node waits for logs that are being opened or set aside."""
 FOUNDING_DELAY_S = 2.0
 """How long a node on a network waits before it founds a cluster. A leader queries silent members every second."""
@@ -209,7 +209,7 @@ class Node:
         recovery.look, recovery.begin = recovering.look, recovering.begin
         self._spawn(self._watch_generation(handler, components, self._session).run(), "generation")
         self._spawn(components.controller.run(), "controller")
-        self._spawn(downgrade_guard.run(), "seal")
+        self._spawn(downgrade_guard.run(), "downgrade-guard")
         self._spawn(
             components.watch_membership(), "quorum-seat"
         )  # the quorum may have removed this node while it was away
@@ -530,8 +530,8 @@ class Node:
         await self._hang_up(components)
         if components is not None:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(SETTLE_S):
-                    await components.manager.settled()
+                async with asyncio.timeout(APPLY_WAIT_S):
+                    await components.manager.wait_until_applied()
             if departure is not None:
                 await departure.finish()
             await self._workers.run_for_logs(components.logs.close)

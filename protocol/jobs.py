@@ -2,7 +2,7 @@
 
 A job is a record as one share group reads it. The field ``taking`` counts its acquisitions. Together with ``made_ms``,
 the creation time of the share partition's state, it identifies one lock permanently. So every process that knows both
-can settle the job.
+can acknowledge the job.
 """
 
 from typing import Annotated
@@ -22,7 +22,7 @@ DEAD_LETTER_HEADER = "__dlq.errors."
 ACQUISITION_HEADER = "ottla-taking"
 """A header of a dead letter: how often the job was acquired, whether that counts as an attempt or not."""
 JOBS_MAX = 10_000
-"""The most jobs that a request can take or settle."""
+"""The most jobs that a request can take or acknowledge."""
 Int64 = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 ACK, RETRY, REJECT, RENEW, GIVE_BACK = "ack", "retry", "reject", "renew", "give_back"
 How = Annotated[str, msgspec.Meta(pattern="^(ack|retry|reject|renew|give_back)$")]
@@ -46,7 +46,7 @@ class SettledJobs(Message):
 
 
 class SettleJobsRequest(Message, tag="settle_jobs"):
-    """Settle jobs of partitions that the receiving broker leads.
+    """Acknowledge jobs of partitions that the receiving broker leads.
 
     All locks of ``member_id`` in ``renewed_partitions`` are renewed, too. That includes those in a response which the
     worker has not read yet, because its event loop is blocked. A broker of level 2 ignores both fields.
@@ -70,7 +70,7 @@ class SettleJobsResponse(Message, tag="settle_jobs"):
 
 
 class TakeJobsRequest(Message, tag="take_jobs"):
-    """Settle jobs, and take up to ``count`` others from partitions that the receiving broker leads.
+    """Acknowledge jobs, and take up to ``count`` others from partitions that the receiving broker leads.
 
     If nothing is settled, the response may wait for jobs, at most ``max_wait_ms``. With a ``count`` of 0 it only
     reports which partitions have some. StopWaitingRequest ends the wait with this ``wait_id``, a random number.

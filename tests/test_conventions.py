@@ -13,10 +13,23 @@ PACKAGES = sorted(path.parent.name for path in ROOT.glob("*/py.typed"))
 
 RETIRED = re.compile(
     r"doors?|keepers?|hosted|hosting|hungry|handfuls?|bury|buried|crews?|rosters?|upkeep|desk|entrance|visitors|"
-    r"seats?|wish|heir|ledger|patience|insist|chance|told|said|usual"
+    r"seats?|wish|heir|ledger|patience|insist|chance|told|said|usual|condemn(?:s|ed)?"
 )
 RELEASED = {"chance", "door", "ledger", "MemoryLedger"}
 """``chance=`` of ``connect``, ``ledger=`` of ``read_source`` and its type, and the field ``door`` of a node."""
+
+NODE_PACKAGES = {"broker", "log", "protocol", "raft", "schemas", "wire"}
+RETIRED_IN_NODES = re.compile(r"settl(e|ing)|promis|dying|may_be_forgotten|second_look", re.IGNORECASE)
+RELEASED_IN_NODES = {
+    "broker/http/queues.py": {"SettleBody"},
+    "broker/http/rest/cluster.py": {"unsettled"},
+    "broker/http/rest/documents.py": {"settled"},
+    "broker/http_server.py": {"_settled", "unsettled"},
+    "broker/server/readiness.py": {"unsettled"},
+    "protocol/jobs.py": {"SettleJobsRequest", "SettleJobsResponse", "SettledJobs", "dying", "settled"},
+    "protocol/nodes.py": {"Unsettled", "unsettled"},
+}
+"""Named after the routes ``/health/settled`` and ``leases/settle``, and after released messages and their fields."""
 
 NAMED_BY_KAFKA = {"broker/kafka/codec/requests.py", "broker/kafka/codec/responses.py"}
 """Their classes are named after Kafka's requests, and are used with the name of their module."""
@@ -61,6 +74,9 @@ def test_the_source_has_no_import_cycle_no_retired_word_and_no_class_name_twice(
         imports[name] = set(imports_of(name, tree, path.stem == "__init__"))
         for identifier in {path.stem, *identifiers_of(tree)} - RELEASED:
             if any(RETIRED.fullmatch(word.lower()) for word in re.findall(r"[A-Z]?[a-z]+|[A-Z]+", identifier)):
+                retired.add(f"{path}: {identifier}")
+            is_private_word = path.parts[0] in NODE_PACKAGES and RETIRED_IN_NODES.search(identifier)
+            if is_private_word and identifier not in RELEASED_IN_NODES.get(str(path), ()):
                 retired.add(f"{path}: {identifier}")
         for node in tree.body:
             if isinstance(node, ast.ClassDef) and not node.name.startswith("_") and str(path) not in NAMED_BY_KAFKA:

@@ -21,7 +21,7 @@ cdef class DelayedProduce:
     cdef public i64 refusals, deferred
     cdef readonly ProduceContext context
     cdef dict _named, _waiting
-    cdef bint _may_be_forgotten, _by_node, _has_waited, _is_over
+    cdef bint _allow_unknown_producer, _by_node, _has_waited, _is_over
     cdef object _request, _acks, _source, _now_ms, _on_done, _deadline
 
     @cython.locals(batch=RecordBatch, replica=Replica)

@@ -87,12 +87,12 @@ class ProduceContext:
 class DelayedProduce:
     """One Produce request. Call ``append`` or ``refuse`` for each of its partitions, and then ``when_done``.
 
-    Only the options of ``request`` are used, not its partitions. ``may_be_forgotten``: the producer cannot start again
+    Only the options of ``request`` are used, not its partitions. ``allow_unknown_producer``: the producer cannot start again
     if the broker no longer knows it (decision 18). A node may write the audit log (``by_node``).
     """
 
     __slots__ = (
-        *("_acks", "_by_node", "_deadline", "_has_waited", "_is_over", "_may_be_forgotten", "_named"),
+        *("_acks", "_by_node", "_deadline", "_has_waited", "_is_over", "_allow_unknown_producer", "_named"),
         *("_now_ms", "_on_done", "_request", "_source", "_waiting", "context", "deferred", "refusals", "results"),
     )
 
@@ -101,14 +101,14 @@ class DelayedProduce:
         context: ProduceContext,
         request: ProduceRequest,
         source: BatchSource,
-        may_be_forgotten: bool = False,
+        allow_unknown_producer: bool = False,
         by_node: bool = False,
     ) -> None:
         self.context = context
         self._request = request
         self._acks = request.acks
         self._source = source
-        self._may_be_forgotten = may_be_forgotten
+        self._allow_unknown_producer = allow_unknown_producer
         self._by_node = by_node
         self._now_ms = context.now_ms()
         self.results: list[ProduceResult] = []  # a deferred batch has that of a timeout until it has another one
@@ -186,7 +186,7 @@ class DelayedProduce:
                 self._authorize(replica, batch)
             need_all, in_transaction, by_coordinator = self._acks == ACKS_ALL, True, False
             stored = replica.append(
-                batch, need_all, self._may_be_forgotten, in_transaction, by_coordinator, self._now_ms
+                batch, need_all, self._allow_unknown_producer, in_transaction, by_coordinator, self._now_ms
             )
         except ApiError as reason:
             self._refuse_batch(index, replica, reason)

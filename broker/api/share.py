@@ -166,7 +166,7 @@ def _described(share_partition: SharePartition) -> DescribedJobs:
         waiting=jobs.count_waiting(share_partition.replica.high_watermark),
         held_count=jobs.held,
         delayed=jobs.delayed,
-        dying=len(jobs.dying),
+        dying=len(jobs.archiving),
         oldest_ms=share_partition.reader.timestamp_ms(jobs.start),
         held=tuple(sorted(held, key=lambda each: each.left_ms)[:HELD_SHOWN]),
     )

@@ -145,7 +145,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         self._commit_timeout_s = commit_timeout_s
         self._deadlines = Deadlines()  # of the responses that wait for the high watermark
         self._waiting: dict[Future, RequestT] = {}
-        self._promised: set[Future] = set()  # requests whose response is known and waits for the high watermark
+        self._awaiting_commit: set[Future] = set()  # requests whose response is known and waits for the high watermark
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = 0.0
         self._batch: CoordinatorBatch | None = None  # the current batch, which is never empty
@@ -240,7 +240,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         """
         reason = f"{self.what}'s coordinator is stopping"
         for future, request in list(self._waiting.items()):
-            if future not in self._promised:
+            if future not in self._awaiting_commit:
                 _respond(future, self.refusal(request, ErrorCode.NOT_COORDINATOR, reason))
 
     # --- requests ----------------------------------------------------------------------------------------------------
@@ -290,7 +290,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
     def release(self, future: Future) -> None:
         """Forget a request, because it has its response or its client has gone."""
         self._waiting.pop(future, None)
-        self._promised.discard(future)
+        self._awaiting_commit.discard(future)
         future.cancel()  # a group may still refer to it
 
     def apply_result(self, outcome: CoordinatorResult[RecordT, ResponseT]) -> None:
@@ -382,7 +382,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
     def _reply(self, replies: list[tuple[Future, ResponseT]]) -> None:
         for future, _ in replies:
             if not future.done():
-                self._promised.add(future)
+                self._awaiting_commit.add(future)
         if self._batch is None:
             self._defer(replies)
         else:

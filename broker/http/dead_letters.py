@@ -38,7 +38,7 @@ class DeadLetterWriter:
         while (
             share_partition.leads
             and share_partition.in_flight is not None
-            and (job := share_partition.in_flight.dying.get(offset)) is not None
+            and (job := share_partition.in_flight.archiving.get(offset)) is not None
         ):
             topic = share_partition.limits().dead_letter_topic
             if not topic:

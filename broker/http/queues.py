@@ -1,4 +1,4 @@
-"""Queues over HTTP: send jobs, lease some, and settle them from any process and at any node."""
+"""Queues over HTTP: send jobs, lease some, and acknowledge them from any process and at any node."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -131,7 +131,7 @@ class QueueHandlers:
         now_s = self._clock.monotonic()
         return _json({"jobs": [_show(job, now_s) for job in found]})
 
-    async def settle(self, request: web.Request) -> web.Response:
+    async def acknowledge(self, request: web.Request) -> web.Response:
         """Apply a worker's acknowledgements, and return the leases that had already ended."""
         if (refused := refuse_other_types(request)) is not None:
             return refused

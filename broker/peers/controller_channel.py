@@ -184,7 +184,7 @@ class ControllerChannel:
         clock: Clock,
         heartbeat_s: float,
         digest: Callable[[], ImageDigest | None] = lambda: None,
-        sealed_level: Callable[[], int] = lambda: 1,
+        guarded_level: Callable[[], int] = lambda: 1,
         level: Callable[[], int] = lambda: 1,
         on_response: Callable[[HeartbeatResult], None] = lambda response: None,
         disks: Callable[[], tuple[DiskUsage | None, ReplicaSizes | None]] = lambda: (None, None),
@@ -196,7 +196,7 @@ class ControllerChannel:
         self._clock = clock
         self._heartbeat_s = heartbeat_s
         self._digest = digest
-        self._sealed_level = sealed_level
+        self._guarded_level = guarded_level
         self._level = level  # whose messages may be sent
         self._on_response = on_response
         self._disks = disks
@@ -420,7 +420,7 @@ class ControllerChannel:
 
     def _make_beat(self, epoch: BrokerEpoch, applied_index: int) -> Heartbeat:
         storage = (*self._disks(), self._directories())
-        return Heartbeat(self._local, epoch, applied_index, self._digest(), KNOWN, self._sealed_level(), *storage)
+        return Heartbeat(self._local, epoch, applied_index, self._digest(), KNOWN, self._guarded_level(), *storage)
 
     async def close(self) -> None:
         """Cancel all unresolved commands and close the connection."""

@@ -28,7 +28,7 @@ class StoredState(IntEnum):
 
     AVAILABLE = 0
     DONE = 2
-    DYING = 3
+    ARCHIVING = 3
     DEAD = 4
 
 

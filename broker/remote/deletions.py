@@ -75,7 +75,7 @@ class DelayedDeletions:
         access: RemoteAccess,
         *,
         grace_ms: int | None,
-        second_look_s: float,
+        delayed_sweep_s: float,
         execute: Callable[[Body], Awaitable[CommandResult]],
         catch_up: Callable[[], Awaitable[object]],
         leads_quorum: Callable[[], bool],
@@ -85,7 +85,7 @@ class DelayedDeletions:
         self._store = store
         self._access = access
         self._grace_ms = grace_ms
-        self._second_look_ms = second_look_s * 1000
+        self._delayed_sweep_ms = delayed_sweep_s * 1000
         self._execute = execute
         self._catch_up = catch_up
         self._leads_quorum = leads_quorum
@@ -168,11 +168,11 @@ class DelayedDeletions:
         return any(self._is_own(each.note) and each.note.reason == "deleted" for each in notes)
 
     async def _note_deleted_topics(self) -> None:
-        """Note the folders of deleted topics. A second look, a day later, finds the writes that completed late."""
+        """Note the folders of deleted topics. A delayed sweep, a day later, finds the writes that completed late."""
         async with self._noting:
             remote = self._manager.image.remote
             for topic_id, looked_ms in remote.deleted_topics.items():
-                if looked_ms and self._now_ms() < looked_ms + self._second_look_ms:
+                if looked_ms and self._now_ms() < looked_ms + self._delayed_sweep_ms:
                     continue
                 own = self._folder(topic_id)
                 is_noted = looked_ms and any(n.note.reason == "deleted" for n in await read_notes(self._store, own))

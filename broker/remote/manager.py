@@ -75,7 +75,7 @@ log = structlog.get_logger(__name__)
 PASS_S, REPLICAS_PER_S = 0.5, 2_000
 """The pause between passes, which is a second longer for so many replicas."""
 COMMAND_S = 1.0
-SECOND_LOOK_S = 24 * 3600.0
+DELAYED_SWEEP_S = 24 * 3600.0
 """A write that has timed out may complete much later."""
 RETRY_S_MAX = 16.0
 JOBS_MAX = {"upload": 2, "rebuild": 8, "epochs": 8, "adopt": 8, "sweep": 8, "expire": 4, "give up": 4, "delete": 2}
@@ -106,12 +106,12 @@ class _Leadership:
     """What the leader of a partition remembers in one epoch."""
 
     __slots__ = (
+        "delayed_sweeps",
         "expired",
         "is_resumed",
         "is_swept",
         "jobs",
         "retained_s",
-        "second_looks",
         "sweep_from",
         "waiting_s",
         "wanted_start",
@@ -122,7 +122,7 @@ class _Leadership:
         self.is_swept = False
         self.is_resumed = False  # the next sweep gives up the parts of another history
         self.sweep_from = 0  # uploads that fail from now on have this number or a higher one
-        self.second_looks: list[_DelayedSweep] = []  # at most two, in the order of their times
+        self.delayed_sweeps: list[_DelayedSweep] = []  # at most two, in the order of their times
         self.expired: _ExpiredParts | None = None
         self.retained_s = -float("inf")  # when retention was last checked
         self.wanted_start = Offset(0)  # that was last sent to the quorum
@@ -132,7 +132,7 @@ class _Leadership:
         """Return whether the store must be searched for parts that the pointer does not have."""
         if not self.is_swept or self.is_resumed:
             return True
-        return bool(self.second_looks) and now_s >= self.second_looks[0].due_s
+        return bool(self.delayed_sweeps) and now_s >= self.delayed_sweeps[0].due_s
 
 
 def _lacks_epochs(replica: Replica) -> bool:
@@ -178,7 +178,7 @@ class RemoteLogManager:
             self.store,
             self._access,
             grace_ms=settings.remote_delete_grace_ms,
-            second_look_s=SECOND_LOOK_S,
+            delayed_sweep_s=DELAYED_SWEEP_S,
             execute=execute,
             catch_up=catch_up,
             leads_quorum=leads_quorum,
@@ -415,10 +415,10 @@ class RemoteLogManager:
 
     async def _upload(self, state: _Leadership) -> None:
         is_swept, state.is_swept = state.is_swept, False
-        swept_max = 0 if not is_swept else state.second_looks[0].first_number if state.second_looks else None
+        swept_max = 0 if not is_swept else state.delayed_sweeps[0].first_number if state.delayed_sweeps else None
         with self._memory.reservation("remote") as reserved:
             reserved.hold(self._context.part_bytes)
-            # A later leader sweeps from the pointer's number, so that must not pass a second look which is still due.
+            # A later leader sweeps from the pointer's number, so that must not pass a delayed sweep which is still due.
             has_uploaded = await state.jobs.upload(swept_max=swept_max)
         if is_swept:
             state.is_swept, state.sweep_from = True, state.jobs.pointer.next_number
@@ -428,7 +428,7 @@ class RemoteLogManager:
             await asyncio.sleep(PASS_S)  # a transaction is open, or the records are not committed yet
 
     async def _sweep(self, state: _Leadership) -> None:
-        delayed = state.second_looks
+        delayed = state.delayed_sweeps
         if state.is_resumed:
             await state.jobs.sweep(0, gives_up_foreign=True)  # a copy may have written among the swept parts
             state.is_resumed = False
@@ -439,9 +439,9 @@ class RemoteLogManager:
             return
         number = max(state.sweep_from, state.jobs.pointer.swept_number)
         await state.jobs.sweep(number)
-        # Further failures postpone only the last look, so that the first one takes place however many there are.
+        # Further failures postpone only the last delayed sweep, so that the first one takes place however many there are.
         delayed[1:] = [
-            _DelayedSweep(self._now_s() + SECOND_LOOK_S, delayed[1].first_number if len(delayed) > 1 else number)
+            _DelayedSweep(self._now_s() + DELAYED_SWEEP_S, delayed[1].first_number if len(delayed) > 1 else number)
         ]
         state.is_swept = True
 

@@ -42,7 +42,7 @@ class GroupSync:
             self._timers[replica] = loop.call_later(config.flush_ms / 1000, self._due, replica)
 
     def want(self, replica: Replica) -> None:
-        """Sync the replica's log as soon as possible, and settle its flush setting (``PartitionLog.settle_flush``)."""
+        """Sync the replica's log as soon as possible, and then call ``PartitionLog.store_flush_policy``."""
         if replica in self._wanted:
             self._wanted[replica] = True
             return
@@ -65,8 +65,8 @@ class GroupSync:
             while again:
                 self._wanted[replica] = False
                 await self._run_blocking(replica.log.sync)
-                if not replica.log.flush_is_settled:
-                    await self._run_blocking(replica.log.settle_flush)
+                if not replica.log.is_flush_policy_stored:
+                    await self._run_blocking(replica.log.store_flush_policy)
                 replica.synced()
                 again = self._wanted[replica]
         except LogError as error:  # the log directory has failed, and reports it everywhere

@@ -36,7 +36,7 @@ cdef class Replica:
 
     cpdef PartitionLeader require_leader(self)
     cpdef AppendResult append(
-        self, batch, bint need_all, bint may_be_forgotten=*, bint in_transaction=*, bint by_coordinator=*, now_ms=*
+        self, batch, bint need_all, bint allow_unknown_producer=*, bint in_transaction=*, bint by_coordinator=*, now_ms=*
     )
     cdef _note_growth(self, PartitionLeader leader)
     cpdef when_committed(self, required, waiter)

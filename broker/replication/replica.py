@@ -239,7 +239,7 @@ class Replica:
         self,
         batch: Buffer | RecordBatch,
         need_all: bool,
-        may_be_forgotten: bool = False,
+        allow_unknown_producer: bool = False,
         in_transaction: bool = False,
         by_coordinator: bool = False,
         now_ms: int | None = None,
@@ -264,7 +264,7 @@ class Replica:
         end_before = self.log.log_end_offset
         try:
             result = self.log.append_as_leader(
-                batch, leader.leader_epoch, may_be_forgotten, in_transaction, by_coordinator, now_ms
+                batch, leader.leader_epoch, allow_unknown_producer, in_transaction, by_coordinator, now_ms
             )
         except LogError as error:
             raise ApiError(ErrorCode.named(error.code), str(error)) from error

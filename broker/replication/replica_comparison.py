@@ -14,7 +14,7 @@ Replicas compact independently, but only below their own high watermarks, which 
 newest record of each key in that range. A log that is not compacted has the same batches. Besides, a replica must not
 await a marker that another one has got, nor lack old records that retention does not explain.
 
-A replica is condemned only if more than half of all replicas agree against it, and are still in the ISR. All steps
+A replica is marked corrupt only if a majority of all replicas agree against it, and are still in the ISR. All steps
 belong to one leader epoch, in which no committed record changes.
 """
 

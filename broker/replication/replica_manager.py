@@ -473,7 +473,7 @@ class ReplicaManager:
 
     def _configure(self, replica: Replica, config: LogConfig) -> None:
         replica.log.config = config
-        if not replica.log.flush_is_settled or replica.log.lacks_txn_crcs:
+        if not replica.log.is_flush_policy_stored or replica.log.lacks_txn_crcs:
             self._group_sync.want(replica)
 
     def _take_role(self, replica: Replica, state: Partition, min_insync: int) -> None:
@@ -584,7 +584,7 @@ class ReplicaManager:
     async def with_directory(self, name: TopicPartition, work: Callable[[], Awaitable[None]]) -> None:
         """Do ``work`` while the partition's log is neither set aside nor opened, and raise its errors.
 
-        If the caller is cancelled, ``work`` continues, and ``settled`` waits for it.
+        If the caller is cancelled, ``work`` continues, and ``wait_until_applied`` waits for it.
         """
         errors: list[Exception] = []
 
@@ -712,7 +712,7 @@ class ReplicaManager:
         if key in self._opening:
             await asyncio.wait([self._opening[key]])
 
-    async def settled(self) -> None:
+    async def wait_until_applied(self) -> None:
         """Wait until the newest image is applied, and no log is being opened or set aside."""
         while self._directories or self._applying is not None:
             await asyncio.wait([*self._directories.values(), *([] if self._applying is None else [self._applying])])

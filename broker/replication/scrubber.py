@@ -206,7 +206,7 @@ class Scrubber:
         self._fail(
             replica, error if isinstance(error, DivergentLog) else CorruptLog(f"{replica.log.directory}: {error}")
         )
-        await self._run_blocking(lambda: replica.log.condemn(str(error)))
+        await self._run_blocking(lambda: replica.log.mark_corrupt(str(error)))
 
     def _disk_failed(self, replica: Replica, error: OSError) -> None:
         if replica in self._replicas():

@@ -309,7 +309,7 @@ class QuorumComponents(ABC):
             clock=self._environment.clock,
             heartbeat_s=self._settings.broker_heartbeat_interval_ms / 1000,
             digest=lambda: self.machine.digest,
-            sealed_level=lambda: self.downgrade_guard.level,
+            guarded_level=lambda: self.downgrade_guard.level,
             level=lambda: level_to_use(self.machine.image),
             on_response=self._on_heartbeat_response,
             disks=lambda: self.disk_monitor.report(),
@@ -379,7 +379,7 @@ class QuorumComponents(ABC):
         self._take(image)
 
     def cluster_level(self) -> int:
-        """Return the cluster's feature level. After a restart the sealed directory knows it before the metadata do."""
+        """Return the cluster's feature level. After a restart the downgrade guard knows it before the metadata do."""
         return max(self.downgrade_guard.level, self.machine.image.feature_level)
 
     async def _apply_new_entry(self) -> None:

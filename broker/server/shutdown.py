@@ -115,9 +115,11 @@ class ControlledShutdown:
         logs = self._components.logs
         await checkpoint(self._components, self._run_blocking)
         try:
-            # Each log waits for the disk a few times, so they are settled in parallel. This leaves little to do for the
+            # Each log waits for the disk a few times, so they are synced in parallel. This leaves little to do for the
             # next step.
-            await asyncio.gather(*(self._run_blocking(each.settle) for each in logs.logs()))
+            await asyncio.gather(
+                *(self._run_blocking(partition_log.prepare_clean_stop) for partition_log in logs.logs())
+            )
             with_ids = level_to_use(self._components.machine.image) >= CLOSED_LOGS_LEVEL
             await self._run_blocking(lambda: logs.write_clean_shutdown(self._epoch, with_topic_ids=with_ids))
         except (LogError, OSError) as error:

@@ -1,28 +1,28 @@
 """The state machine of the jobs in one share partition (the in-flight records of Kafka's SharePartition). No I/O.
 
 Jobs below ``start``, the share-partition start offset, are finished. Those from ``start`` to ``end`` are in one of
-these states. Kafka calls held *acquired*, done *acknowledged*, dying *archiving*, and dead *archived*.
+these states. Kafka calls held *acquired*, done *acknowledged*, and dead *archived*.
 
 | state     | event                        | next state                                              |
 |-----------|------------------------------|---------------------------------------------------------|
 | available | acquire                      | held, with the next acquisition number                  |
 | delayed   | its time comes               | available                                               |
 | held      | ACK                          | done                                                    |
-| held      | RETRY, or the lock expires   | available or delayed; dying after the last attempt      |
-| held      | REJECT                       | dying                                                   |
+| held      | RETRY, or the lock expires   | available or delayed; archiving after the last attempt  |
+| held      | REJECT                       | archiving                                               |
 | held      | RENEW                        | held, with a new lock                                   |
 | held      | GIVE_BACK                    | available; the acquisition does not count as an attempt |
-| dying     | its dead letter is committed | dead (at once if the group has no dead letter topic)    |
+| archiving | its dead letter is committed | dead (at once if the group has no dead letter topic)    |
 | dead      | revive                       | available, with all its attempts                        |
 
-A job whose record is removed from the log is done, unless it is dying.
+A job whose record is removed from the log is done, unless it is archiving.
 
 Invariants:
 
 * Only the current acquisition, or the member that has it, can acknowledge a held job. A repeated ACK of a done job, or
-  REJECT of a dying or dead one, succeeds without effect, as does anything but RENEW below ``start``.
+  REJECT of an archiving or dead one, succeeds without effect, as does anything but RENEW below ``start``.
 * ``start`` passes only finished jobs, and only ``revive`` lowers it.
-* No job is acquired while ``locks_max`` jobs are held or dying.
+* No job is acquired while ``locks_max`` jobs are held or archiving.
 * An event changes this state at once, and ``write`` returns the changes for the share coordinator. ``SharePartition``
   responds only when they are committed.
 """
@@ -80,7 +80,7 @@ class InFlightRecords:
         self.number = 0  # of the last write
         self.held = 0
         self.delayed = 0
-        self.dying: dict[Offset, InFlightRecord] = {}
+        self.archiving: dict[Offset, InFlightRecord] = {}
         self.counts: Counter[str] = Counter() if counts is None else counts
         self._limits = limits
         self._jitter = jitter
@@ -144,19 +144,19 @@ class InFlightRecords:
         job.member = ""
 
     def _dead_letter(self, offset: Offset, job: InFlightRecord, reason: str) -> None:
-        """Dead-letter a job. It is dying until its dead letter is written."""
+        """Dead-letter a job. It is archiving until its dead letter is written."""
         self.counts["dead"] += 1
         self._change(offset)
         if self._limits().dead_letter_topic:
-            self._die(offset, job, reason)
+            self._begin_archiving(offset, job, reason)
             return
         self._jobs.pop(offset)
         self._finished.add(offset, offset, is_dead=True)
         self._advance()
 
-    def _die(self, offset: Offset, job: InFlightRecord, reason: str) -> None:
-        job.stage, job.reason = RecordState.DYING, reason
-        self.dying[offset] = job
+    def _begin_archiving(self, offset: Offset, job: InFlightRecord, reason: str) -> None:
+        job.stage, job.reason = RecordState.ARCHIVING, reason
+        self.archiving[offset] = job
 
     def _finish(self, offset: Offset, job: InFlightRecord | None) -> None:
         if job is not None:
@@ -213,8 +213,8 @@ class InFlightRecords:
             state = self._finished.state_of(first)
             end = Offset(min(last + 1, self._finished.end_of_range(first)))
             return None if state is None else StateBatch(first, Offset(end - 1), state, 1)
-        if job.stage is RecordState.DYING:
-            return StateBatch(first, first, StoredState.DYING, job.acquisition, False, 0, job.uncounted)
+        if job.stage is RecordState.ARCHIVING:
+            return StateBatch(first, first, StoredState.ARCHIVING, job.acquisition, False, 0, job.uncounted)
         is_held = job.stage is RecordState.HELD
         return StateBatch(
             first, first, StoredState.AVAILABLE, job.acquisition, is_held, job.not_before_ms, job.uncounted
@@ -245,8 +245,8 @@ class InFlightRecords:
     def _restore_one(self, offset: Offset, stored: StateBatch, now_s: float, now_ms: int) -> None:
         job = self._jobs[offset] = InFlightRecord(stored.taking, stored.uncounted)
         job.expiries = max(0, job.attempts - stored.held)  # how its attempts have ended is not known
-        if stored.state is StoredState.DYING:
-            self._die(offset, job, "")
+        if stored.state is StoredState.ARCHIVING:
+            self._begin_archiving(offset, job, "")
         elif stored.held:
             self.held += 1
             job.stage = RecordState.HELD
@@ -305,12 +305,12 @@ class InFlightRecords:
         if first < self._loaded_end:
             for offset in [offset for offset in self._jobs if first <= offset <= last]:
                 self.gone(offset)
-        self._finished.fill(first, last, keep=self.dying)
+        self._finished.fill(first, last, keep=self.archiving)
 
     def gone(self, offset: Offset) -> None:
         """Count a job as done, because its record was removed. Its dead letter is still written."""
         job = self._job(offset)
-        if job is None or job.stage is not RecordState.DYING:
+        if job is None or job.stage is not RecordState.ARCHIVING:
             self._finish(offset, job)
 
     def removed(self, offset: Offset) -> None:
@@ -323,21 +323,21 @@ class InFlightRecords:
         if log_start <= self.start:
             return
         waiting = log_start - self.start - self._finished.count_below(log_start)
-        gone = [offset for offset in self._jobs if offset < log_start and offset not in self.dying]
-        self.counts["expired"] += max(0, waiting - sum(offset < log_start for offset in self.dying))
+        gone = [offset for offset in self._jobs if offset < log_start and offset not in self.archiving]
+        self.counts["expired"] += max(0, waiting - sum(offset < log_start for offset in self.archiving))
         for offset in gone:
             self._finish(offset, self._jobs[offset])
         self.held -= self._runs.drop_below(log_start)
         self.new.drop_below(log_start)
         if self.start < log_start:
-            self._finished.fill(self.start, Offset(log_start - 1), keep=self.dying)
+            self._finished.fill(self.start, Offset(log_start - 1), keep=self.archiving)
             self._change(Offset(log_start - 1))
         self.end = max(self.end, log_start)
         self._advance()
 
     def count_waiting(self, log_end: Offset) -> int:
         """Return the number of jobs below ``log_end`` that can be acquired now. Later gaps in the log count too."""
-        return max(0, log_end - self.start - len(self._finished) - self.held - self.delayed - len(self.dying))
+        return max(0, log_end - self.start - len(self._finished) - self.held - self.delayed - len(self.archiving))
 
     # --- acquisition --------------------------------------------------------------------------------------------------
 
@@ -347,7 +347,7 @@ class InFlightRecords:
         heap = self._available
         while heap and not self._is_available(heap[0]):
             heappop(heap)
-        return bool(heap or self.new) and self.held + len(self.dying) < self._limits().locks_max
+        return bool(heap or self.new) and self.held + len(self.archiving) < self._limits().locks_max
 
     def _is_available(self, offset: Offset) -> bool:
         job = self._jobs.get(offset)
@@ -406,7 +406,7 @@ class InFlightRecords:
         self, member: str, count: int, limits: ShareLimits, batch_end: Callable[[Offset], Offset] | None
     ) -> AcquiredRange:
         """Acquire jobs that were never delivered, from the lowest one on. ``locks_max`` allows at least one."""
-        new, capacity = self.new.next, limits.locks_max - self.held - len(self.dying)
+        new, capacity = self.new.next, limits.locks_max - self.held - len(self.archiving)
         first, end = Offset(new.start), min(new.stop, new.start + min(count, capacity))
         if batch_end is not None and end < new.stop:
             whole = batch_end(Offset(end - 1))
@@ -486,7 +486,7 @@ class InFlightRecords:
             return (state is StoredState.DONE and how is AcknowledgeType.ACK) or (
                 state is StoredState.DEAD and how is AcknowledgeType.REJECT
             )
-        if job.stage is RecordState.DYING:
+        if job.stage is RecordState.ARCHIVING:
             return how is AcknowledgeType.REJECT
         if job.stage is not RecordState.HELD or (acquisition is not None and acquisition != job.acquisition):
             return False
@@ -598,8 +598,8 @@ class InFlightRecords:
     # --- dead letters ------------------------------------------------------------------------------------------------
 
     def dead_lettered(self, offset: Offset) -> None:
-        """End a dying job, because its dead letter is committed."""
-        job = self.dying.pop(offset, None)
+        """End an archiving job, because its dead letter is committed."""
+        job = self.archiving.pop(offset, None)
         if job is not None:
             self._jobs.pop(offset)
             self._change(offset)

@@ -17,7 +17,7 @@ class RecordState(Enum):
 
     AVAILABLE = "available"
     HELD = "held"
-    DYING = "dying"
+    ARCHIVING = "archiving"
 
 
 class AcknowledgeType(Enum):

@@ -19,7 +19,7 @@ Invariants:
 * At most one write is in flight. All changes made meanwhile share the next one (group commit).
 * Jobs are delivered, and acknowledgements confirmed, only after their write is committed. So a deposed leader does
   neither. Kafka does not store acquisitions; here locks and attempt counts survive a failover.
-* A dead letter is written only after the job's dying state is committed, and the job is dead only after that.
+* A dead letter is written only after the job's archiving state is committed, and the job is dead only after that.
 """
 
 import asyncio
@@ -77,7 +77,7 @@ class AcquiredRecords(NamedTuple):
 class SharePartitionContext(NamedTuple):
     """The dependencies that all share partitions of a broker have in common.
 
-    ``execute`` sends an operation to the share coordinator. ``dead_letter`` writes the dead letter of a job whose dying
+    ``execute`` sends an operation to the share coordinator. ``dead_letter`` writes the dead letter of a job whose archiving
     state is committed.
     """
 
@@ -116,7 +116,7 @@ class SharePartition:
         self._counts = counts
         self.clock = context.clock
         self.state_epoch = 0
-        self._promises: deque[tuple[int, asyncio.Future[None]]] = deque()
+        self._commit_waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
         self._awaits_load = False  # the records of the next jobs are not cached
         self._writing = False
         self._pending_write = 0  # number of the write that is not committed yet
@@ -135,8 +135,8 @@ class SharePartition:
     @property
     def is_idle(self) -> bool:
         """Whether this can be unloaded, and loaded again later, without any loss."""
-        return not (self._waiters or self._promises or self._writing or self._dead_lettering) and (
-            self.in_flight is None or not (self.in_flight.held or self.in_flight.dying or self.in_flight.is_changed)
+        return not (self._waiters or self._commit_waiters or self._writing or self._dead_lettering) and (
+            self.in_flight is None or not (self.in_flight.held or self.in_flight.archiving or self.in_flight.is_changed)
         )
 
     # --- loading -----------------------------------------------------------------------------------------------------
@@ -164,7 +164,7 @@ class SharePartition:
             held=in_flight.held,
         )
         self._loaded.set()
-        self._dead_letter(list(in_flight.dying))
+        self._dead_letter(list(in_flight.archiving))
         self.state_changed()
 
     async def loaded(self) -> InFlightRecords:
@@ -214,8 +214,8 @@ class SharePartition:
         for waiter in list(self._waiters):
             waiter.ended(self, refused)
         self._waiters.clear()
-        while self._promises:
-            _, future = self._promises.popleft()
+        while self._commit_waiters:
+            _, future = self._commit_waiters.popleft()
             if not future.done():
                 future.set_exception(refused)
                 future.exception()  # its request may have been cancelled
@@ -342,11 +342,11 @@ class SharePartition:
 
     async def committed(self) -> None:
         """Return when everything that was decided until now is committed. Raises ApiError."""
-        promise = self.promise()
-        if promise is not None:
-            await promise
+        commit = self.commit_future()
+        if commit is not None:
+            await commit
 
-    def promise(self) -> "asyncio.Future[None] | None":
+    def commit_future(self) -> "asyncio.Future[None] | None":
         """Return a future for ``committed``, or None if nothing is pending. Raises ApiError, as the future does."""
         if self.closed is not None:
             raise self.closed
@@ -355,7 +355,7 @@ class SharePartition:
         if not number:
             return None
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._promises.append((number, future))
+        self._commit_waiters.append((number, future))
         self._write_soon()
         return future
 
@@ -370,16 +370,16 @@ class SharePartition:
         assert in_flight is not None
         try:
             while self.leads and in_flight.is_changed:
-                dying = [offset for offset in in_flight.dying if offset not in self._dead_lettering]
+                archiving = [offset for offset in in_flight.archiving if offset not in self._dead_lettering]
                 change = in_flight.write()
                 self._pending_write = change.number
                 if await self._retry_forever(WriteState(self.key, self.state_epoch, self.epoch, *change)) is None:
                     return
                 self._pending_write = 0
                 self.committed_start = change.start
-                self._dead_letter(dying)
-                while self._promises and self._promises[0][0] <= change.number:
-                    _, future = self._promises.popleft()
+                self._dead_letter(archiving)
+                while self._commit_waiters and self._commit_waiters[0][0] <= change.number:
+                    _, future = self._commit_waiters.popleft()
                     if not future.done():
                         future.set_result(None)
         finally:

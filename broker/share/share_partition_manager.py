@@ -195,17 +195,17 @@ async def committed(decided: Iterable[SharePartition]) -> dict[SharePartition, E
 
     This needs no task for each partition, since all futures are created first.
     """
-    promises: dict[SharePartition, asyncio.Future[None] | None] = {}
+    commits: dict[SharePartition, asyncio.Future[None] | None] = {}
     errors: dict[SharePartition, ErrorCode] = {}
     for share_partition in decided:
         try:
-            promises[share_partition] = share_partition.promise()
+            commits[share_partition] = share_partition.commit_future()
         except ApiError as refused:
             errors[share_partition] = refused.error
-    for share_partition, promise in promises.items():
-        if promise is not None:
+    for share_partition, commit in commits.items():
+        if commit is not None:
             try:
-                await promise
+                await commit
             except ApiError as refused:
                 errors[share_partition] = refused.error
     return errors
@@ -228,7 +228,7 @@ def confirmed(
 QUEUES_MAX = 1_000
 """Queues beyond this number, in the order of their first use, have no metrics."""
 LABELS = ["topic", "group"]
-SETTLED = ("ack", "retry", "reject", "give_back")
+ACKNOWLEDGE_TYPES = ("ack", "retry", "reject", "give_back")
 
 Totals = dict[tuple[str, str], Counter[str]]
 """By topic and group, what has happened since the node started. See ``InFlightRecords.counts``."""
@@ -246,7 +246,7 @@ class QueueMetrics:
         """Yield the metrics. The registry calls this at every scrape."""
         yield from self._gauges()
         acquired = CounterMetricFamily("ottla_queue_taken", "Jobs delivered to workers", labels=LABELS)
-        settled = CounterMetricFamily(
+        acknowledged = CounterMetricFamily(
             "ottla_queue_settled", "Acknowledgements of jobs, by type", labels=[*LABELS, "how"]
         )
         others = {
@@ -260,12 +260,12 @@ class QueueMetrics:
         }
         for name, counts in list(self._totals.items())[:QUEUES_MAX]:
             acquired.add_metric(name, counts["taken"])
-            for how in SETTLED:
-                settled.add_metric([*name, how], counts[how])
+            for how in ACKNOWLEDGE_TYPES:
+                acknowledged.add_metric([*name, how], counts[how])
             for what, family in others.items():
                 family.add_metric(name, counts[what])
         yield acquired
-        yield settled
+        yield acknowledged
         yield from others.values()
 
     def _gauges(self) -> Iterable[Metric]:

@@ -236,7 +236,7 @@ class LogDirectories:
         kept = {directory_id: path for directory_id, path in known.items() if path in unopened}
         moves = InterruptedMoves(storage, managers, any_broken=bool(broken), any_lost=bool(lost))
         try:
-            moves.settle()
+            moves.resolve()
         except OSError as error:
             raise StorageFailed(f"a move between log directories cannot be finished: {error}") from error
 

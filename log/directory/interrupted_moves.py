@@ -113,7 +113,7 @@ class _Copy(NamedTuple):
 class InterruptedMoves:
     """The directories that moves have left.
 
-    After ``settle``, ``unused`` has those that may be deleted. ``doubtful`` has the copies that replace lost logs. They
+    After ``resolve``, ``unused`` has those that may be deleted. ``doubtful`` has the copies that replace lost logs. They
     keep their notes until the loss is reported, so that each start until then reports it.
     """
 
@@ -129,7 +129,7 @@ class InterruptedMoves:
         self._moved: dict[str, tuple[LogManager, Path]] = {}  # by the id of the move
         self._given_up: set[str] = set()  # moves whose source was quarantined while the target was lost
 
-    def settle(self) -> None:
+    def resolve(self) -> None:
         """Leave a partition's own name only to directories that count. Blocks. Raises OSError and CorruptCheckpoint.
 
         It may be repeated after a crash.
@@ -141,9 +141,9 @@ class InterruptedMoves:
             for manager in self._managers:  # a killed process may have left renames that a power failure would undo
                 self._storage.sync_directory(manager.path)
         for copy in self._copies:
-            self._settle_copy(copy)
+            self._resolve_copy(copy)
         for move_id, (manager, path) in self._moved.items():
-            self._settle_source(manager, path, move_id)
+            self._resolve_source(manager, path, move_id)
 
     def losses_reported(self) -> None:
         """Let the ``doubtful`` copies count by themselves. Blocks. Raises OSError."""
@@ -172,7 +172,7 @@ class InterruptedMoves:
         except ValueError as error:
             raise CorruptCheckpoint(path / NOTE_FILE, f"the note of a move is damaged ({error})") from error
 
-    def _settle_copy(self, copy: _Copy) -> None:
+    def _resolve_copy(self, copy: _Copy) -> None:
         manager, note, name = copy.manager, copy.note, copy.note.topic_partition
         home = self._homes.get(name)
         if note.move_id in self._moved and home is not manager:
@@ -196,7 +196,7 @@ class InterruptedMoves:
         self._homes.setdefault(copy.note.topic_partition, copy.manager)
         return self._rename(copy.path, str(copy.note.topic_partition))
 
-    def _settle_source(self, manager: LogManager, path: Path, move_id: str) -> None:
+    def _resolve_source(self, manager: LogManager, path: Path, move_id: str) -> None:
         if self._any_broken:
             return  # a copy there may need this name to count
         names = [name for name in self._homes if move_name(name, move_id, MOVED) == path.name]

@@ -585,7 +585,7 @@ class LogManager:
         If the directory has failed, this raises StorageFailed and writes no file.
         """
         for log in self.logs():
-            log.settle()
+            log.prepare_clean_stop()
         if self.failed is not None:
             raise StorageFailed(f"{self.path}: this stop is not clean, because the directory has failed: {self.failed}")
         self._checkpoints.write_recovery_points()

@@ -104,16 +104,16 @@ def restore_topic_id(storage: Storage, directory: Path, topic_id: TopicId, *, co
 # Opening a log does not read again what was synced, so a log with bytes that the disk has damaged would open normally.
 # With the mark it does not open (CorruptLog): it is quarantined and copied from the leader again.
 
-CONDEMNED_FILE = "condemned"
+CORRUPT_MARKER_FILE = "condemned"
 
 
-def condemn(storage: Storage, directory: Path, reason: str) -> None:
+def mark_corrupt(storage: Storage, directory: Path, reason: str) -> None:
     """Mark a log as damaged, durably. Blocks. Raises OSError, also if the directory is gone."""
-    write_atomically(storage, directory / CONDEMNED_FILE, f"{reason}\n".encode())
+    write_atomically(storage, directory / CORRUPT_MARKER_FILE, f"{reason}\n".encode())
 
 
-def refuse_condemned(storage: Storage, directory: Path) -> None:
+def refuse_if_marked_corrupt(storage: Storage, directory: Path) -> None:
     """Raise CorruptLog if the directory has a damage mark, whatever its content is."""
-    if storage.exists(directory / CONDEMNED_FILE):
-        reason = storage.read_bytes(directory / CONDEMNED_FILE).decode("utf-8", "replace").strip()
+    if storage.exists(directory / CORRUPT_MARKER_FILE):
+        reason = storage.read_bytes(directory / CORRUPT_MARKER_FILE).decode("utf-8", "replace").strip()
         raise CorruptLog(f"{directory}: this log was found damaged in an earlier run: {reason}")

@@ -1,4 +1,4 @@
-"""Making a log durable: background syncs, the clean stop, and the flush promise."""
+"""Making a log durable: background syncs, the clean stop, and the flush marker."""
 
 import threading
 from collections.abc import Callable
@@ -14,42 +14,42 @@ from .data_directory import NO_SPACE, DataDirectory, SyncPoint
 from .epoch_file import EpochFile
 from .producer_state import ProducerStateManager
 
-# --- flush promise ----------------------------------------------------------------------------------------------------
-# The flush promise: a file in a partition's directory which guarantees that every acknowledged record was durable.
+# --- flush marker -----------------------------------------------------------------------------------------------------
+# The flush marker: a file in a partition's directory which guarantees that every acknowledged record was durable.
 #
-# A replica with the promise has lost nothing after a power failure, so an unclean stop does not remove it from the ISR.
+# A replica with the marker has lost nothing after a power failure, so an unclean stop does not remove it from the ISR.
 # (KIP-966 counts on the page cache instead; see docs/reference/guarantees.md.) The file is written after a sync,
 # and removed durably before the first acknowledgement that does not wait for one.
 
-PROMISE_FILE = "flush.ack"
+FLUSH_MARKER_FILE = "flush.ack"
 
 
-class FlushPromise:
-    """The promise file of one partition. ``given`` is true from when it is durable until its removal is durable."""
+class FlushMarker:
+    """The marker file of one partition. ``exists`` is true from when it is durable until its removal is durable."""
 
     def __init__(self, storage: Storage, directory: Path) -> None:
         self._storage = storage
         self._directory = directory
-        self.given = storage.exists(directory / PROMISE_FILE)
+        self.exists = storage.exists(directory / FLUSH_MARKER_FILE)
 
     def continue_in(self, directory: Path) -> None:
-        """Use ``directory`` from now on, which has a durable copy of the promise if it is given."""
+        """Use ``directory`` from now on, which has a durable copy of the marker if it exists."""
         self._directory = directory
 
-    def give(self) -> None:
-        """Write the promise, after all records that were appended before acknowledgements waited are synced.
+    def write(self) -> None:
+        """Write the marker, after all records that were appended before acknowledgements waited are synced.
 
         Blocks. Raises OSError.
         """
-        self._storage.open(self._directory / PROMISE_FILE, create=True).close()
+        self._storage.open(self._directory / FLUSH_MARKER_FILE, create=True).close()
         self._storage.sync_directory(self._directory)
-        self.given = True
+        self.exists = True
 
-    def take_back(self) -> None:
-        """Remove the promise durably. Blocks. Raises OSError."""
-        self._storage.remove(self._directory / PROMISE_FILE)
+    def remove(self) -> None:
+        """Remove the marker durably. Blocks. Raises OSError."""
+        self._storage.remove(self._directory / FLUSH_MARKER_FILE)
         self._storage.sync_directory(self._directory)
-        self.given = False
+        self.exists = False
 
 
 # --- syncing a log ----------------------------------------------------------------------------------------------------
@@ -67,7 +67,7 @@ class Durability:
     """Syncs one log.
 
     Invariant: the recovery point never passes records whose epochs, producer snapshots and indexes recovery would miss.
-    ``sync``, ``settle_promise`` and ``wait_for_syncs`` run in executors, everything else on the event loop.
+    ``sync``, ``store_flush_policy`` and ``wait_for_syncs`` run in executors, everything else on the event loop.
     """
 
     def __init__(
@@ -86,12 +86,12 @@ class Durability:
         self._epochs = epochs
         self._snapshots = snapshots
         self._sync_point = sync_point
-        self.promise = FlushPromise(storage, directory)
-        self._promise_from = self._end  # records below may have been acknowledged without a sync
+        self.flush_marker = FlushMarker(storage, directory)
+        self._synced_acks_from = self._end  # records below may have been acknowledged without a sync
         self._sync_lock = threading.Lock()  # the background flush and acknowledgements sync from two executors
         self.closed = False
         self.checkpoint_limit: CheckpointLimit | None = None
-        self.held = False  # syncs and changes of the promise do nothing while this is true
+        self.held = False  # syncs and changes of the marker do nothing while this is true
 
     @property
     def _end(self) -> Offset:
@@ -140,7 +140,7 @@ class Durability:
             self._segments.note_names_changed()
 
     def wait_for_syncs(self) -> None:
-        """Return when the sync or the change of the promise that is running has ended."""
+        """Return when the sync or the change of the marker that is running has ended."""
         with self._sync_lock:
             pass
 
@@ -150,7 +150,7 @@ class Durability:
         self.checkpoint_limit = None
         self._directory = directory
         self._shared = shared
-        self.promise.continue_in(directory)
+        self.flush_marker.continue_in(directory)
 
     def lower_recovery_point(self, offset: Offset) -> None:
         """Lower the checkpointed recovery point before synced records are truncated.
@@ -180,8 +180,8 @@ class Durability:
 
         return write
 
-    def settle(self, producers: ProducerStateManager) -> None:
-        """Prepare the log for a clean stop. See ``PartitionLog.settle``."""
+    def prepare_clean_stop(self, producers: ProducerStateManager) -> None:
+        """Prepare the log for a clean stop. See ``PartitionLog.prepare_clean_stop``."""
         with self._shared.guarded():
             self._epochs.try_to_save()
             active = self._segments.active
@@ -197,19 +197,19 @@ class Durability:
         self._snapshots.write_now(offset, producers)
         self._epochs.sync()
 
-    def promise_from_now(self) -> None:
+    def begin_synced_acks(self) -> None:
         """Note that acknowledgements wait for syncs from here on."""
-        self._promise_from = self._end
+        self._synced_acks_from = self._end
 
-    def settle_promise(self, wanted: bool) -> None:
-        """Write or remove the flush promise.
+    def store_flush_policy(self, wanted: bool) -> None:
+        """Write or remove the flush marker.
 
         It is written only once all records acknowledged without a sync are durable.
         """
         with self._sync_lock, self._shared.guarded():
-            if self.closed or self.held or self.promise.given == wanted:
+            if self.closed or self.held or self.flush_marker.exists == wanted:
                 return
             if not wanted:
-                self.promise.take_back()
-            elif self._sync_point.recovery_point >= min(self._promise_from, self._end):
-                self.promise.give()
+                self.flush_marker.remove()
+            elif self._sync_point.recovery_point >= min(self._synced_acks_from, self._end):
+                self.flush_marker.write()

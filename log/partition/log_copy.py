@@ -17,14 +17,14 @@ from ..segment.producer_snapshot import is_snapshot_name
 from ..segment.segment import Segment
 from ..segment.segment_names import LOG_SUFFIX
 from .checkpoint import METADATA_FILE, write_epochs
-from .durability import PROMISE_FILE
+from .durability import FLUSH_MARKER_FILE
 from .leader_epochs import EpochStart
 from .partition_log import PartitionLog
 from .swap import COMPACTED_FILE
 
 PIECE_BYTES = 8 << 20
 """Bytes that are copied before a sync. This limits the unsynced data for which other logs of the disk may wait."""
-_SMALL_FILES = (METADATA_FILE, COMPACTED_FILE, PROMISE_FILE)
+_SMALL_FILES = (METADATA_FILE, COMPACTED_FILE, FLUSH_MARKER_FILE)
 
 
 class SegmentFile(NamedTuple):

@@ -22,7 +22,7 @@ cdef class AppendResult:
 @cython.final
 cdef class PartitionLog:
     cdef public i64 log_start_offset, log_end_offset, written_log_start, empty_batches_end
-    cdef public bint may_need_syncs, stores_as_sent, is_restoring, has_aborted, _is_settled, _flushes_before_ack
+    cdef public bint may_need_syncs, stores_as_sent, is_restoring, has_aborted, _is_clean, _flushes_before_ack
     cdef public SegmentList _segments
     cdef public ProducerStateManager _producers
     cdef public DataDirectory _shared
@@ -41,7 +41,7 @@ cdef class PartitionLog:
 
     @cython.locals(batch=RecordBatch, result=AppendResult)
     cpdef AppendResult append_as_leader(
-        self, data, leader_epoch, bint may_be_forgotten=*, bint in_transaction=*, bint by_coordinator=*, now_ms=*
+        self, data, leader_epoch, bint allow_unknown_producer=*, bint in_transaction=*, bint by_coordinator=*, now_ms=*
     )
     cdef _append_stamped(self, RecordBatch batch, leader_epoch, time_ms, i64 now_ms)
     cpdef i64 append_as_follower(self, data, now_ms=*)

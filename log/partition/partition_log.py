@@ -12,7 +12,7 @@ Four offsets describe the log::
     local_start_offset  the first offset in the segments; in a tiered log, ``remote`` has the records below it
     log_end_offset      the next offset to be assigned; appends raise it, truncation lowers it
 
-Life cycle: ``open`` runs recovery (recovery.py), and ``close`` ends it. If ``settle`` has run before, the stop is
+Life cycle: ``open`` runs recovery (recovery.py), and ``close`` ends it. If ``prepare_clean_stop`` has run before, the stop is
 clean, and the next ``open`` need not scan the records. Compaction replaces segments in two steps, ``prepare_swap`` and
 ``swap`` (swap.py). ``continue_in`` switches to a copy of the log in another data directory.
 
@@ -53,7 +53,7 @@ from ..segment.segment import PIECE_BYTES_MIN, Segment, SegmentFacts, offset_aft
 from ..segment.segments import SegmentList
 from ..segment.txn_index import AbortedTransaction
 from .checkpoint import bind_to_topic
-from .damage import condemn, refuse_condemned
+from .damage import mark_corrupt, refuse_if_marked_corrupt
 from .data_directory import DataDirectory, SyncPoint
 from .durability import Durability
 from .leader_epochs import EpochStart, LeaderEpochCache
@@ -152,13 +152,13 @@ class PartitionLog:
         self.moves = 0  # number of moves to another directory, for the same purpose
         self._producers.expiration_ms = data_directory.producer_expiration_ms
         self._snapshots = recovered.snapshots
-        self._is_settled = recovered.is_settled  # nothing has changed since the last clean stop
+        self._is_clean = recovered.is_clean  # nothing has changed since the last clean stop
         self._swap = PendingSwap(storage, directory, data_directory, segments)
         self._durability = Durability(
             storage, directory, data_directory, segments, self._epochs, self._snapshots, self._sync_point
         )
-        # False as long as the log has had neither a flush setting nor a promise since it was opened.
-        self.may_need_syncs = self._durability.promise.given
+        # False as long as the log has had neither a flush setting nor a marker since it was opened.
+        self.may_need_syncs = self._durability.flush_marker.exists
         self._derive_from(config)
 
     @classmethod
@@ -188,7 +188,7 @@ class PartitionLog:
         damaged. In both cases no record has changed.
         """
         bind_to_topic(storage, directory, topic_id)
-        refuse_condemned(storage, directory)
+        refuse_if_marked_corrupt(storage, directory)
         was_deleting = not clean and not config.is_tiered and is_deleting(storage, directory, log_start_offset)
         finish_swaps(storage, directory, index_interval_bytes=config.index_interval_bytes)
         has_gaps = is_compacted(storage, directory)
@@ -504,7 +504,7 @@ class PartitionLog:
     @config.setter
     def config(self, config: LogConfig) -> None:
         if config.flushes_before_ack and not self.config.flushes_before_ack:
-            self._durability.promise_from_now()
+            self._durability.begin_synced_acks()
         self._segments.configure(config)
         self._derive_from(config)
 
@@ -521,14 +521,14 @@ class PartitionLog:
         self,
         data: Buffer | RecordBatch,
         leader_epoch: LeaderEpoch,
-        may_be_forgotten: bool = False,
+        allow_unknown_producer: bool = False,
         in_transaction: bool = False,
         by_coordinator: bool = False,
         now_ms: int | None = None,
     ) -> AppendResult:
         """Append one batch, given as bytes or parsed, at the log end offset with ``leader_epoch``.
 
-        ``may_be_forgotten`` and ``in_transaction`` are explained at ``ProducerStateManager.check``, ``by_coordinator``
+        ``allow_unknown_producer`` and ``in_transaction`` are explained at ``ProducerStateManager.check``, ``by_coordinator``
         at ``validated``. Raises CorruptBatch, InvalidBatch, BatchTooLarge, OutOfOrderSequence, InvalidProducerEpoch,
         UnknownProducerId, InvalidTransactionState, StorageFull or StorageFailed; the log is then unchanged.
 
@@ -538,7 +538,7 @@ class PartitionLog:
         if now_ms is None:
             now_ms = self._clock.now_ms()
         batch = validated(data, self.rules, now_ms, by_coordinator)
-        first, result = self._producers.check(batch, may_be_forgotten, in_transaction), AppendResult()
+        first, result = self._producers.check(batch, allow_unknown_producer, in_transaction), AppendResult()
         result.is_duplicate = first is not None
         if first is None:
             result.log_append_time_ms = now_ms if self.rules.is_stamped else None
@@ -804,7 +804,7 @@ class PartitionLog:
                 self._epochs_changed()
             raise self._shared.translate_error(error) from error
         self.log_end_offset = last.next_offset
-        self._is_settled = False
+        self._is_clean = False
         if active.first_append_ms is None:
             active.first_append_ms = now_ms
         for batch in run:
@@ -824,12 +824,12 @@ class PartitionLog:
     @failpoint("log.epoch")
     def _assign_epochs(self, starts: Iterable[tuple[LeaderEpoch | None, Offset]]) -> None:
         """Write new epochs to their file before a batch of theirs is in the log. Copy, persist, publish."""
-        self._is_settled = False
+        self._is_clean = False
         self._epochs.assign((epoch, start) for epoch, start in starts if epoch is not None)
         self._epochs_changed()
 
     def _epochs_changed(self) -> None:
-        self.latest_epoch, self._saved_epoch, self._is_settled = self._epochs.cache.latest, -1, False
+        self.latest_epoch, self._saved_epoch, self._is_clean = self._epochs.cache.latest, -1, False
 
     def _begin_cut(self) -> None:
         """Forget what a truncation invalidates: the recent batches, and a swap that is being prepared."""
@@ -862,14 +862,14 @@ class PartitionLog:
     def counts_once_durable(self) -> bool:
         """Whether records may be acknowledged only below the recovery point.
 
-        This is so while the topic requires it, and afterwards until the flush promise is durably removed.
+        This is so while the topic requires it, and afterwards until the flush marker is durably removed.
         """
-        return self._flushes_before_ack or self._durability.promise.given
+        return self._flushes_before_ack or self._durability.flush_marker.exists
 
     @property
-    def flush_is_settled(self) -> bool:
-        """Whether the flush promise in the directory agrees with the topic's settings."""
-        return self._durability.promise.given == self.config.flushes_before_ack
+    def is_flush_policy_stored(self) -> bool:
+        """Whether the flush marker in the directory agrees with the topic's settings."""
+        return self._durability.flush_marker.exists == self.config.flushes_before_ack
 
     @property
     def lacks_txn_crcs(self) -> bool:
@@ -879,16 +879,16 @@ class PartitionLog:
     @property
     def survives_power_loss(self) -> bool:
         """Whether every record that this log ever acknowledged is durable."""
-        return self._durability.promise.given
+        return self._durability.flush_marker.exists
 
-    def condemn(self, reason: str) -> None:
+    def mark_corrupt(self, reason: str) -> None:
         """Mark the log as damaged, so that it is not opened again. Blocks.
 
         Nothing happens if the disk is full, or if the log is closed and its directory renamed.
         """
         if not self._durability.closed:
             with suppress(OSError):
-                condemn(self._storage, self.directory, reason)
+                mark_corrupt(self._storage, self.directory, reason)
 
     @failpoint("log.delete_segments")
     def detach_first(self, count: int) -> list[Segment]:
@@ -923,7 +923,7 @@ class PartitionLog:
                 active.sync()  # see SegmentList.roll_if_needed
             self._segments.roll()
             self._note_rolled()
-        self._is_settled = False
+        self._is_clean = False
         return True
 
     def _awaits_upload(self, now_ms: int) -> bool:
@@ -965,7 +965,7 @@ class PartitionLog:
 
     @contextmanager
     def syncs_held(self) -> Iterator[None]:
-        """Let ``sync`` and ``settle_flush`` do nothing meanwhile. Afterwards, their callers must call them again.
+        """Let ``sync`` and ``store_flush_policy`` do nothing meanwhile. Afterwards, their callers must call them again.
 
         Once ``wait_for_syncs`` has returned, the recovery point does not rise, and no sync uses the log's files.
         """
@@ -990,7 +990,7 @@ class PartitionLog:
         self.moves += 1
         self.written_log_start = self.log_start_to_checkpoint
         self._shared = shared
-        self._is_settled = False
+        self._is_clean = False
         self._segments.continue_in(directory, files)
         self._epochs.continue_in(directory)
         self._snapshots.continue_in(directory)
@@ -1022,28 +1022,28 @@ class PartitionLog:
         """
         return self._durability.sync()
 
-    def settle(self) -> None:
+    def prepare_clean_stop(self) -> None:
         """Write and sync all files that allow the log to be opened without reading it. Call it before a clean stop.
 
         Nothing may be appended any more. Blocks. Raises StorageFull or StorageFailed; then the stop is not clean. If
         the disk is full, indexes or the snapshot may be missing, and the next opening reads the records instead.
         """
-        if self._is_settled:
+        if self._is_clean:
             return
-        self._durability.settle(self._producers)
-        self._is_settled = True
+        self._durability.prepare_clean_stop(self._producers)
+        self._is_clean = True
 
-    @failpoint("log.settle_flush")
-    def settle_flush(self) -> None:
-        """Write or remove the flush promise, as the topic's settings now require.
+    @failpoint("log.store_flush_policy")
+    def store_flush_policy(self) -> None:
+        """Write or remove the flush marker, as the topic's settings now require.
 
         It is written only once all records acknowledged without a sync are durable. Blocks: call it from an executor.
         Raises StorageFailed or StorageFull.
         """
-        self._durability.settle_promise(self.config.flushes_before_ack)
+        self._durability.store_flush_policy(self.config.flushes_before_ack)
 
     def close(self) -> None:
-        """Write the indexes and close all files. Nothing is synced; call ``settle`` first for a clean stop."""
+        """Write the indexes and close all files. Nothing is synced; call ``prepare_clean_stop`` first for a clean stop."""
         # Set this first: a sync in progress now fails, which must not count as a disk failure.
         self._durability.closed = True
         for segment in self._segments:

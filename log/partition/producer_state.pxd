@@ -29,7 +29,7 @@ cdef class ProducerStateManager:
     cdef public OpenTransactions transactions
 
     @cython.locals(producer=_Producer)
-    cpdef check(self, RecordBatch batch, bint may_be_forgotten=*, bint in_transaction=*)
+    cpdef check(self, RecordBatch batch, bint allow_unknown_producer=*, bint in_transaction=*)
 
     @cython.locals(producer=_Producer)
     cpdef update(self, RecordBatch batch, i64 now_ms)

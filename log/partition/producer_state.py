@@ -7,7 +7,7 @@ After a restart or a truncation it is rebuilt from a producer snapshot and the b
 Each batch has a producer id, a producer epoch and a base sequence. Sequences continue from batch to batch within an
 epoch, and wrap from 2^31-1 to 0. The last five batches are cached, because a producer may have as many in flight::
 
-    unknown producer      the sequence must be 0 (unless ``may_be_forgotten``), or else UnknownProducerId
+    unknown producer      the sequence must be 0 (unless ``allow_unknown_producer``), or else UnknownProducerId
     lower epoch           InvalidProducerEpoch
     higher epoch          the sequence must be 0, or else OutOfOrderSequence; likewise if no batch is cached
     same epoch, cached    a duplicate: the offsets of the first copy are returned
@@ -191,12 +191,12 @@ class ProducerStateManager:
         return len(self._producers)
 
     def check(
-        self, batch: RecordBatch, may_be_forgotten: bool = False, in_transaction: bool = False
+        self, batch: RecordBatch, allow_unknown_producer: bool = False, in_transaction: bool = False
     ) -> DuplicateBatch | None:
         """Return where ``batch`` is already stored, or None if it may be appended.
 
         Raises InvalidProducerEpoch, OutOfOrderSequence, UnknownProducerId or InvalidTransactionState if it may not.
-        ``may_be_forgotten`` lets an unknown producer continue at any sequence, because such a client does not know how
+        ``allow_unknown_producer`` lets an unknown producer continue at any sequence, because such a client does not know how
         to start again (decision 18). ``in_transaction`` means that the coordinator has this partition in the producer's
         transaction.
         """
@@ -205,7 +205,7 @@ class ProducerStateManager:
         assert batch.producer_epoch is not None
         producer = self._producers.get(batch.producer_id)
         if producer is None:
-            if not may_be_forgotten and batch.base_sequence is not None:
+            if not allow_unknown_producer and batch.base_sequence is not None:
                 _check_first(batch)
         elif batch.producer_epoch != producer.epoch or producer.next_sequence < 0:
             _check_epoch(batch.producer_id, batch.producer_epoch, producer)

@@ -50,7 +50,7 @@ class RecoveredLog:
     producers: ProducerStateManager
     snapshots: ProducerSnapshots
     cut_bytes: int  # size of a torn tail that was cut off
-    is_settled: bool  # the last run stopped cleanly, and no file was missing
+    is_clean: bool  # the last run stopped cleanly, and no file was missing
     missing_from: Offset | None  # the stored log start offset, if that is below the first segment
 
 
@@ -95,8 +95,8 @@ def recover(
         cut_bytes = recovery.run()
         file = EpochFile(storage, directory, recovery.epochs, saved=(saved or ()) == recovery.epochs.entries)
         file.try_to_save()
-        settled = clean and file.is_saved and recovery.is_settled
-        return RecoveredLog(segments, file, recovery.producers, snapshots, cut_bytes, settled, missing_from)
+        is_clean = clean and file.is_saved and recovery.is_clean
+        return RecoveredLog(segments, file, recovery.producers, snapshots, cut_bytes, is_clean, missing_from)
 
     try:
         try:
@@ -193,14 +193,14 @@ class _Recovery:
                 cut_bytes = self._judge(number, *damage)
                 break
         self._check_end(self._segments[-1].next_offset)
-        self._settle()
+        self._trim_state()
         for offset, entries in lost.items():  # they are needed once the segments before them are deleted
             if offset <= self._segments[-1].base_offset:
                 self._snapshots.take(offset, entries)
         return cut_bytes
 
     @property
-    def is_settled(self) -> bool:
+    def is_clean(self) -> bool:
         """Whether all files of a clean stop were there."""
         last = self._segments[-1]
         are_synced = not any(segment.indexes_unsynced for segment in self._segments)
@@ -229,7 +229,7 @@ class _Recovery:
                 f"{durable}; restore the file, or {REFETCH}"
             )
 
-    def _settle(self) -> None:
+    def _trim_state(self) -> None:
         """Drop epochs and producer snapshots that describe more than the log has."""
         end = self._segments[-1].next_offset
         self.epochs.truncate_from_end(Offset(end + 1))

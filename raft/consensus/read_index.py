@@ -82,7 +82,7 @@ class ReadIndexRounds(VoterChanges):
                 self._barrier.send(node, present.request)
 
     def _on_confirm_term(self, node: Node, message: ConfirmTerm) -> None:
-        # This needs no sync: the durable term is never higher. AppendEntries settles a difference of the terms.
+        # This needs no sync: the durable term is never higher. AppendEntries resolves a difference of the terms.
         if message.term == self.term:
             self._barrier.send(node, TermConfirmed(message.term, message.round))
 

@@ -50,7 +50,7 @@ from .sessions import BalanceStatus, DirectoryStatus, DiskUsage, Heartbeat, Paus
 
 log = structlog.get_logger(__name__)
 
-SETTLE_S = 10.0
+STABLE_S = 10.0
 """Balancing waits until no broker has come or gone for this long."""
 POLL_S = 1.0
 """The time between two checks while nothing moves."""
@@ -153,8 +153,8 @@ class BalanceManager:
             self._away_since = dict.fromkeys(self._away_since, now)  # they all get their full time to return
             paused = paused or "nodes_away"
         away_s = {broker: now - since for broker, since in self._away_since.items()}
-        facts = ClusterFacts(away_s, now - self._changed_s >= SETTLE_S, dict(self._disks), {}, self._grown_topics)
-        conditions = (self._present, policy, paused, facts.is_settled)
+        facts = ClusterFacts(away_s, now - self._changed_s >= STABLE_S, dict(self._disks), {}, self._grown_topics)
+        conditions = (self._present, policy, paused, facts.is_stable)
         self._drop_plan_unless((*conditions, lost_brokers(image, facts, policy), full_brokers(facts, policy)))
         is_on = policy.mode != "off" and not paused
         if policy.mode != "off" and paused in ("", "upgrade") and self._is_plan_due(image, index, now):

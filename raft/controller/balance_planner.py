@@ -89,7 +89,7 @@ class ClusterFacts(NamedTuple):
     """What the controller knows besides the image."""
 
     away_s: Mapping[BrokerId, float]  # for how long each fenced broker has been away
-    is_settled: bool = True  # no broker has come or gone recently
+    is_stable: bool = True  # no broker has come or gone recently
     disks: Mapping[BrokerId, DiskUsage] = {}
     sizes: Mapping[TopicIdPartition, int] = {}  # in bytes; unknown ones count as 0
     grown_topics: Collection[str] = ()  # the internal topics whose number of replicas the operator has not chosen
@@ -185,7 +185,7 @@ def _is_pointless(image: MetadataImage, partition: Partition, facts: ClusterFact
             return True
     if any(brokers[each].drained or (is_repair and not brokers[each].fenced) for each in partition.removing):
         return True
-    return not is_repair and any(brokers[each].fenced for each in partition.settled)
+    return not is_repair and any(brokers[each].fenced for each in partition.original_replicas)
 
 
 def next_moves(
@@ -246,7 +246,7 @@ def plan(image: MetadataImage, facts: ClusterFacts, policy: BalancePolicy, limit
     """Return the next moves, at most ``limit``, by the rules in the module's docstring. Each partition has one."""
     layout = _ClusterLayout(image, facts, policy)
     steps = [layout.repairs]
-    if policy.mode == "balance" and facts.is_settled and not layout.is_repairing:
+    if policy.mode == "balance" and facts.is_stable and not layout.is_repairing:
         steps.append(layout.disk_moves)
         if not any(each.broker_id not in layout.lost for each in absent_brokers(image, layout.held)):
             steps += layout.rack_moves, layout.balancing_moves, layout.leader_moves

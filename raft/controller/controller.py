@@ -141,7 +141,7 @@ class Controller:
             wants_sizes = self._moves is not None and self._moves.note(beat)
             self._sessions.renew(beat, now)
             self._levels.note(beat, now)
-            self._settle(broker)
+            self._update_fencing(broker)
         if self._last_pass is not None and now - self._last_pass >= self._settings.tick_s:
             self._wake.set()  # this process is awake now; a timer of its own would wake it five times a second
         return HeartbeatResult(
@@ -246,7 +246,7 @@ class Controller:
         self._sessions.keep_only(image.brokers)
         for broker in image.brokers.values():
             self._sessions.expect(broker, now)
-            self._settle(broker)
+            self._update_fencing(broker)
             if self._needs_probe(broker, now):
                 self._probed_at[broker.broker_id] = now
                 self._start(self._probing, broker.broker_id, partial(self._probe_one, broker))
@@ -278,7 +278,7 @@ class Controller:
         self._on_balanced(change)
 
     def _open_level(self, image: MetadataImage) -> None:
-        """Propose to enable the feature level once all members are sealed, with one proposal at a time."""
+        """Propose to enable the feature level once all members have the downgrade guard, with one proposal at a time."""
         body = self._levels.opening(image)
         if body is not None and _CLUSTER not in self._proposing:
             self._start(self._proposing, _CLUSTER, partial(self._propose, body))
@@ -337,7 +337,7 @@ class Controller:
             self._active_since = now
         self._last_pass = now
 
-    def _settle(self, broker: Broker) -> None:
+    def _update_fencing(self, broker: Broker) -> None:
         """Propose to fence or unfence a broker if its session requires that and no such proposal is in progress."""
         if broker.broker_id in self._proposing:
             return

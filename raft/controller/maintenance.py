@@ -17,7 +17,7 @@ from ..metadata.election import prefers_another
 from ..metadata.image import MetadataImage
 from ..metadata.placement import count_machines
 
-SETTLE_S = 10.0
+STABLE_S = 10.0
 """Seconds after its return before a broker gets leaderships back."""
 ELECTIONS_AT_ONCE = 50
 """Most leaderships that one round moves. The next round comes ``ROUND_S`` seconds later."""
@@ -64,7 +64,7 @@ class Balancer:
         self._note(image, now_s)
         if self._next_s is None or now_s < self._next_s:
             return None
-        stayed = frozenset(broker for broker, (_, since_s) in self._came.items() if now_s - since_s >= SETTLE_S)
+        stayed = frozenset(broker for broker, (_, since_s) in self._came.items() if now_s - since_s >= STABLE_S)
         elections = imbalance(image, stayed, ELECTIONS_AT_ONCE)
         self._next_s = now_s + (ROUND_S if elections else self._pause_s(now_s))
         return ElectLeaders(elections) if elections else None
@@ -76,14 +76,14 @@ class Balancer:
                 known = self._came.get(broker.broker_id)
                 if known is None or known[0] != broker.broker_epoch:
                     known = (broker.broker_epoch, now_s)
-                    self._next_s = min(self._next_s or now_s + SETTLE_S, now_s + SETTLE_S)
+                    self._next_s = min(self._next_s or now_s + STABLE_S, now_s + STABLE_S)
                 came[broker.broker_id] = known
         self._came = came
 
     def _pause_s(self, now_s: float) -> float:
         ages = [now_s - since_s for _, since_s in self._came.values()]
-        pauses = [SETTLE_S - age for age in ages if age < SETTLE_S]
-        pauses += [SETTLE_S] if any(age < self._interval_s for age in ages) else []
+        pauses = [STABLE_S - age for age in ages if age < STABLE_S]
+        pauses += [STABLE_S] if any(age < self._interval_s for age in ages) else []
         return min([*pauses, self._interval_s])
 
 

@@ -16,7 +16,7 @@ class _Report(NamedTuple):
     broker_epoch: BrokerEpoch
     at: float
     levels: SupportedLevels
-    sealed_level: int
+    guarded_level: int
 
 
 class MemberLevels:
@@ -48,11 +48,11 @@ class MemberLevels:
         if level_of(body) <= image.open_level:
             return None
         without = [body.broker_id] if isinstance(body, RetireNode) else []
-        if isinstance(body, OpenLevel | RetireNode) and self.all_sealed(image, without):
+        if isinstance(body, OpenLevel | RetireNode) and self.all_guarded(image, without):
             return feature_level_error(body, image.feature_level)
-        unsealed = ", ".join(f"n{member}" for member in sorted(image.brokers) if not self.is_sealed(image, member))
+        unguarded = ", ".join(f"n{member}" for member in sorted(image.brokers) if not self.is_guarded(image, member))
         return feature_level_error(body, image.feature_level) or (
-            f"this needs level {level_of(body)}, for which {unsealed} must seal the data directory first. Start these "
+            f"this needs level {level_of(body)}, for which {unguarded} must seal the data directory first. Start these "
             "nodes, or remove those that are gone for good: ottla node decommission N"
         )
 
@@ -62,8 +62,8 @@ class MemberLevels:
         return any(report is not None and report.levels.newest > image.open_level for report in reports)
 
     def opening(self, image: MetadataImage) -> OpenLevel | None:
-        """Return the command that enables the feature level, once all members are sealed against downgrades."""
-        is_due = image.open_level < image.feature_level and self.all_sealed(image)
+        """Return the command that enables the feature level, once all members have their downgrade guard."""
+        is_due = image.open_level < image.feature_level and self.all_guarded(image)
         return OpenLevel(image.feature_level) if is_due else None
 
     def who_prevents(
@@ -79,23 +79,23 @@ class MemberLevels:
                 reasons[member] = f"runs a release that knows only level {report.levels}"
         return reasons
 
-    def all_sealed(self, image: MetadataImage, without: Collection[BrokerId] = ()) -> bool:
-        """Return whether all members, and a majority of the voters, have sealed their directories for this feature
+    def all_guarded(self, image: MetadataImage, without: Collection[BrokerId] = ()) -> bool:
+        """Return whether all members, and a majority of the voters, have the downgrade guard for this feature
         level.
 
         The voters of an older release could otherwise elect one of them.
         """
         members, voters = {*image.brokers} - {*without}, self._voters()
         enough = 2 * sum(member in voters for member in members) > len(voters)
-        return enough and all(self.is_sealed(image, member) for member in members)
+        return enough and all(self.is_guarded(image, member) for member in members)
 
-    def is_sealed(self, image: MetadataImage, member: BrokerId) -> bool:
+    def is_guarded(self, image: MetadataImage, member: BrokerId) -> bool:
         """Return whether older releases cannot start on a member's directory any more, and none runs there.
 
-        A release of level 2 that was started again just as the feature level rose seals its directory for any level.
+        A release of level 2 that was started again just as the feature level rose sets its guard for any level.
         """
         report = self._current(image, member)
-        return report is not None and min(report.sealed_level, report.levels.newest) >= image.feature_level
+        return report is not None and min(report.guarded_level, report.levels.newest) >= image.feature_level
 
     def _current(self, image: MetadataImage, member: BrokerId) -> _Report | None:
         """Return the report of the member's current run. Another run may be of another release."""

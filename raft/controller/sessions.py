@@ -98,7 +98,7 @@ class _Session:
     broker_epoch: BrokerEpoch
     since: float  # time of its last heartbeat, or when the session began
     applied_index: int | None = None  # from the last heartbeat; None before the first
-    condemned: bool = False  # its port refused connections, so it is dead before the session ends
+    is_unreachable: bool = False  # its port refused connections, so it is dead before the session ends
 
 
 class BrokerSessions:
@@ -133,26 +133,26 @@ class BrokerSessions:
         if session is None or session.broker_epoch != broker.broker_epoch:
             return 0.0
         silence_s = now - session.since
-        return silence_s if session.condemned or silence_s >= self._session_s else 0.0
+        return silence_s if session.is_unreachable or silence_s >= self._session_s else 0.0
 
     def mark_unreachable(self, broker: Broker) -> None:
         """End the broker's session, because its port refused connections. A session of another run is kept."""
         session = self._sessions.get(broker.broker_id)
         if session is not None and session.broker_epoch == broker.broker_epoch:
-            session.condemned = True
+            session.is_unreachable = True
 
     def mark_reachable(self, broker_id: BrokerId) -> None:
         """Undo ``mark_unreachable``, because the broker has connected again."""
         session = self._sessions.get(broker_id)
         if session is not None:
-            session.condemned = False
+            session.is_unreachable = False
 
     def verdict(self, broker: Broker, now: float) -> FenceBroker | UnfenceBroker | None:
         """Return the fencing or unfencing to propose for this broker; None if its state fits its session."""
         session = self._sessions.get(broker.broker_id)
         if session is None or session.broker_epoch != broker.broker_epoch:
             return None
-        alive = not session.condemned and now - session.since < self._session_s
+        alive = not session.is_unreachable and now - session.since < self._session_s
         if not alive:
             return None if broker.fenced else FenceBroker(broker.broker_id, broker.broker_epoch)
         if not broker.fenced or broker.draining or session.applied_index is None:

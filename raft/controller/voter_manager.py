@@ -116,7 +116,7 @@ class VoterManager:
         members: dict[int, QuorumMember] = {
             number: _member(image, broker)._replace(
                 silent_s=sessions.silence_s(broker, now),
-                may_vote=broker.willing and levels.is_sealed(image, number),
+                may_vote=broker.willing and levels.is_guarded(image, number),
                 behind=self._quorum.behind(number),
                 is_responsive=self._quorum.is_responsive(number),
             )

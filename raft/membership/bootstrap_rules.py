@@ -149,7 +149,7 @@ def decide_bootstrap(local: LocalState, responses: Mapping[str, BootstrapRespons
         return Wait(waiting)
     if not local.is_listed(peer):
         return Wait(tuple(f"{address} (not a cluster yet)" for address in local.join))
-    return _settle(local, peer)
+    return _choose_voters(local, peer)
 
 
 def _join_formed(local: LocalState, formed: Mapping[str, BootstrapResponse]) -> BootstrapDecision:
@@ -228,7 +228,7 @@ def _waiting_phrase(local: LocalState, address: str, response: BootstrapResponse
     return None
 
 
-def _settle(local: LocalState, responses: Mapping[str, BootstrapResponse]) -> BootstrapDecision:
+def _choose_voters(local: LocalState, responses: Mapping[str, BootstrapResponse]) -> BootstrapDecision:
     first = local.join[0]
     if responses[first].node_nonce != local.node_nonce:
         return Wait((f"{first} (it decides)",))

@@ -67,7 +67,7 @@ class Voter(msgspec.Struct, frozen=True, array_like=True):
 class DirectoryIdentity(msgspec.Struct, frozen=True, kw_only=True):
     """The content of identity.json. Only the directory id is known until the cluster is formed."""
 
-    format_version: int = 1  # the feature level for which the directory is sealed (see DowngradeGuard)
+    format_version: int = 1  # the feature level for which the directory is guarded (see DowngradeGuard)
     directory_id: str
     state: Literal["forming", "formed"] = "forming"
     node_id: int | None = None
@@ -266,7 +266,7 @@ def save_known_voters(
 
 
 # --- downgrade guard --------------------------------------------------------------------------------------------------
-# When the cluster's feature level rises, each member seals its data directory: no older release starts there any more.
+# When the cluster's feature level rises, each member guards its data directory: no older release starts there any more.
 #
 # Without it, voters that are put back to an older release could elect a leader that knows nothing of the new level.
 
@@ -275,9 +275,9 @@ RETRY_S = 5.0
 
 
 class DowngradeGuard:
-    """A guard that seals one data directory against older releases. Run ``run`` as a task.
+    """Guards one data directory against older releases. Run ``run`` as a task.
 
-    A node that ends before its directory is sealed applies the feature level again at its next start, and seals it
+    A node that ends before its directory is guarded applies the feature level again at its next start, and guards it
     then.
     """
 
@@ -295,7 +295,7 @@ class DowngradeGuard:
 
     @property
     def level(self) -> int:
-        """The level for which the directory is sealed, durably. 1 means that every release starts on it."""
+        """The level for which the directory is guarded, durably. 1 means that every release starts on it."""
         return self._directory.identity.format_version
 
     def follow(self, level: int) -> None:
@@ -305,7 +305,7 @@ class DowngradeGuard:
             self._risen.set()
 
     async def run(self) -> None:
-        """Seal the directory whenever the feature level rises, until cancelled. Raises OSError if the disk fails."""
+        """Guard the directory whenever the feature level rises, until cancelled. Raises OSError if the disk fails."""
         while True:
             await self._risen.wait()
             self._risen.clear()

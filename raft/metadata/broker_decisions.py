@@ -114,7 +114,7 @@ def _machine_error(context: DecisionContext, broker: Broker, brokers: Brokers) -
     """Return why a broker cannot be on its new machine, or None if no partition would have two replicas there."""
     for topic in context.replicas.topics_of(broker.broker_id):
         for number, partition in enumerate(topic.partitions):
-            for replicas in (partition.target, partition.settled):
+            for replicas in (partition.target, partition.original_replicas):
                 if broker.broker_id in replicas and (together := colocation_error(replicas, brokers)) is not None:
                     return f"partition {number} of topic {topic.name!a} needs different machines, but {together}"
     return None
@@ -335,7 +335,7 @@ def set_level(context: DecisionContext, body: SetLevel) -> Decision:
 
 
 def open_level(context: DecisionContext, body: OpenLevel) -> Decision:
-    """Note that all members are sealed.
+    """Note that all members have the downgrade guard.
 
     From now on commands of this feature level are proposed, even if a member is unreachable.
     """

@@ -8,7 +8,7 @@ from .commands import AlterConfigs, AlterConfigs2, ConfigChange
 from .config_rules import CLUSTER_ONLY, ConfigRule, canonical, canonical_configs, elements, validation_error
 from .config_tables import BALANCE_CONFIGS, tables_at
 from .decision import Decision, DecisionContext, ordered_topics, refuse
-from .election import settle
+from .election import next_state
 from .events import ConfigsChanged, Event, PartitionChanged
 from .feature_levels import level_of
 from .image import ALL_BROKERS, MIN_INSYNC_REPLICAS, UNCLEAN_RECOVERY, MetadataImage, Topic, rules_of
@@ -99,7 +99,7 @@ def _alter_topic(image: MetadataImage, body: AlterConfigs | AlterConfigs2) -> De
     defaults = image.broker_configs.get(ALL_BROKERS, {})
     if level >= REMOTE_STORAGE_LEVEL and (reason := remote_configs_error(image, topic, configs)) is not None:
         raise IllegalConfigs(reason)
-    events = _resettled(image, topic, configs, defaults) + disabled_pointers(image, topic, configs)
+    events = _reelected(image, topic, configs, defaults) + disabled_pointers(image, topic, configs)
     return Decision([ConfigsChanged(topic.topic_id, "", configs), *events], Done())
 
 
@@ -117,7 +117,7 @@ def _alter_broker(image: MetadataImage, body: AlterConfigs | AlterConfigs2) -> D
     events: list[Event] = []
     if not body.broker and any(configs.get(key) != present.get(key) for key in (MIN_INSYNC_REPLICAS, UNCLEAN_RECOVERY)):
         for topic in ordered_topics(image):
-            events += _resettled(image, topic, topic.configs, configs)
+            events += _reelected(image, topic, topic.configs, configs)
     return Decision([ConfigsChanged(None, name, configs), *events], Done())
 
 
@@ -127,7 +127,7 @@ def _refuse_cluster_only(changes: Sequence[ConfigChange], level: int) -> None:
             raise IllegalConfigs(f"broker config {change.key} is the same for all brokers: set it for the cluster")
 
 
-def _resettled(
+def _reelected(
     image: MetadataImage, topic: Topic, configs: Mapping[str, str], defaults: Mapping[str, str]
 ) -> list[Event]:
     """Return the partition changes that follow from a topic's new configs.
@@ -140,7 +140,7 @@ def _resettled(
         rules = rules_of(partition, configs, defaults)
         if rules == image.rules(topic, partition):
             continue
-        state, elected_from = settle(partition, partition.isr, partition.elr, image.brokers, rules)
+        state, elected_from = next_state(partition, partition.isr, partition.elr, image.brokers, rules)
         if state != partition:
             events.append(PartitionChanged(topic.topic_id, number, state, elected_from))
     return events

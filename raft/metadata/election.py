@@ -1,6 +1,6 @@
 """Leader election and the ISR and ELR of a partition (Kafka's PartitionChangeBuilder; KIP-966, KIP-841, KIP-455).
 
-The functions are pure. Most compute the ISR and ELR after one event and call ``settle``, which completes a
+The functions are pure. Most compute the ISR and ELR after one event and call ``next_state``, which completes a
 reassignment, elects a leader and raises the epochs. A replica is in one of three groups::
 
     ISR       in sync with the leader
@@ -16,7 +16,7 @@ The leader is the first of:
 
 Otherwise the partition has no leader until a replica returns or an operator requests an ``unclean`` election.
 
-Invariants of the result of ``settle``:
+Invariants of the result of ``next_state``:
 
 - The leader is in the ISR. A leader elected from outside the ISR is its only member.
 - ISR and ELR are disjoint and in assignment order. The ELR is empty if the ISR has its minimum size.
@@ -56,7 +56,7 @@ def without(partition: Partition, leaving: Collection[BrokerId], brokers: Broker
     """
     isr = [member for member in partition.isr if member not in leaving]
     left = [member for member in partition.isr if member in leaving]
-    return settle(partition, isr, [*partition.elr, *left], brokers, rules)
+    return next_state(partition, isr, [*partition.elr, *left], brokers, rules)
 
 
 def without_unclean(
@@ -69,7 +69,7 @@ def without_unclean(
     """
     isr = [member for member in partition.isr if member != broker]
     others_left_below = [member for member in partition.elr if member != broker]
-    step = settle(partition, isr, others_left_below, brokers, rules)
+    step = next_state(partition, isr, others_left_below, brokers, rules)
     if keeps_last_known or step.state.last_known_leader != broker:
         return step
     epoch = PartitionEpoch(partition.partition_epoch + 1)
@@ -84,7 +84,7 @@ def taken_offline(partition: Partition, broker: BrokerId, brokers: Brokers, rule
     marked = replace(partition, offline=_ordered(partition, {*partition.offline, broker}))
     isr = [member for member in partition.isr if member != broker]
     elr = [member for member in partition.elr if member != broker]
-    return settle(marked, isr, elr, brokers, rules, before=partition)
+    return next_state(marked, isr, elr, brokers, rules, before=partition)
 
 
 def returned(partition: Partition, broker: BrokerId) -> Partition:
@@ -107,18 +107,18 @@ def drained(partition: Partition, broker: BrokerId, brokers: Brokers, rules: Rul
     """
     rest = [member for member in partition.isr if member != broker]
     spared = len(rest) >= max(1, rules.minimum)
-    return settle(partition, rest if spared else partition.isr, partition.elr, brokers, rules)
+    return next_state(partition, rest if spared else partition.isr, partition.elr, brokers, rules)
 
 
 def with_isr(partition: Partition, isr: Collection[BrokerId], brokers: Brokers, rules: Rules) -> ElectionResult:
     """Set the ISR that the leader asks for. Members that it leaves out are treated as in ``without``."""
     left = [member for member in partition.isr if member not in isr]
-    return settle(partition, isr, [*partition.elr, *left], brokers, rules)
+    return next_state(partition, isr, [*partition.elr, *left], brokers, rules)
 
 
 def elected(partition: Partition, brokers: Brokers, rules: Rules) -> ElectionResult:
     """Elect a leader, after a broker has come back, if any replica is eligible."""
-    return settle(partition, partition.isr, partition.elr, brokers, rules)
+    return next_state(partition, partition.isr, partition.elr, brokers, rules)
 
 
 def prefers_another(partition: Partition, willing: Collection[BrokerId]) -> bool:
@@ -134,7 +134,7 @@ def preferred(partition: Partition, brokers: Brokers, rules: Rules) -> ElectionR
     """
     if not prefers_another(partition, {member for member in partition.replicas if brokers[member].willing}):
         return None
-    return settle(
+    return next_state(
         replace(partition, leader=partition.replicas[0]), partition.isr, partition.elr, brokers, rules, before=partition
     )
 
@@ -152,11 +152,11 @@ def unclean(partition: Partition, brokers: Brokers, rules: Rules, wanted: Broker
     live = [member for member in able if brokers[member].active]
     if not live:
         return None
-    step = settle(replace(partition, leader=live[0]), live[:1], (), brokers, rules, before=partition)
+    step = next_state(replace(partition, leader=live[0]), live[:1], (), brokers, rules, before=partition)
     return ElectionResult(step.state, "unclean")
 
 
-def settle(
+def next_state(
     old: Partition,
     isr: Collection[BrokerId],
     elr: Collection[BrokerId],
@@ -195,7 +195,7 @@ def settle(
     source = choice.source if changed and choice.leader is not None else None
     # the election may have completed the reassignment, because a single leader may be all that is required
     if _is_reassigned(new, new.isr, rules):
-        return ElectionResult(settle(new, new.isr, new.elr, brokers, rules, before=before).state, source)
+        return ElectionResult(next_state(new, new.isr, new.elr, brokers, rules, before=before).state, source)
     if new == before:
         return ElectionResult(before, None)
     new = replace(new, partition_epoch=PartitionEpoch(before.partition_epoch + 1))

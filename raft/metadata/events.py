@@ -111,7 +111,7 @@ class LevelSet(msgspec.Struct, frozen=True, tag="LevelSet/1"):
 
 
 class LevelOpened(msgspec.Struct, frozen=True, tag="LevelOpened/1"):
-    """All members are sealed for this feature level."""
+    """All members have the downgrade guard for this feature level."""
 
     level: int
 

@@ -402,7 +402,7 @@ class Partition(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache
         return tuple(replica for replica in self.replicas if replica not in self.removing)
 
     @property
-    def settled(self) -> tuple[BrokerId, ...]:
+    def original_replicas(self) -> tuple[BrokerId, ...]:
         """The replicas without the reassignment in progress, if any."""
         return self.original or tuple(replica for replica in self.replicas if replica not in self.adding)
 
@@ -505,7 +505,7 @@ class MetadataImage(msgspec.Struct, frozen=True):
     broker_configs: Mapping[str, dict[str, str]] = MappingProxyType({})
     retired: frozenset[DirectoryId] = frozenset()  # data directories of decommissioned nodes, from feature level 2 on
     group_configs: Mapping[str, dict[str, str]] = MappingProxyType({})  # by group id; only explicitly set ones
-    # the feature level whose commands may be proposed; below feature_level until all members are sealed
+    # the feature level whose commands may be proposed; below feature_level until all members have the downgrade guard
     open_level: int = 1
     security: Security = NO_SECURITY
     quotas: Quotas = NO_QUOTAS
@@ -560,7 +560,7 @@ def rules_of(partition: Partition, configs: Mapping[str, str], defaults: Mapping
     stops writes to the current ones.
     """
     goal = min_insync(configs, len(partition.target), defaults)
-    factor = min(len(partition.target), len(partition.settled)) if partition.reassigning else 0
+    factor = min(len(partition.target), len(partition.original_replicas)) if partition.reassigning else 0
     minimum = min_insync(configs, factor, defaults) if factor else goal
     return Rules(minimum, goal, configs.get(UNCLEAN_RECOVERY, defaults.get(UNCLEAN_RECOVERY)) != "manual")
 

@@ -1,7 +1,7 @@
 """Decisions on operators' requests: reassignment (KIP-455), leader elections (KIP-460) and drained brokers.
 
 A reassignment adds replicas, lets them catch up, and then removes the old ones. Until then a partition's replicas are
-the target, followed by those that will be removed. The election rules (``election.settle``) complete the reassignment
+the target, followed by those that will be removed. The election rules (``election.next_state``) complete the reassignment
 in the step in which all new replicas, and enough of the target, are in sync. The same step moves the leadership, so
 that no leader is removed before another one leads. From level 3, a cancellation also restores the order of the
 replicas, and with it the preferred leader.
@@ -30,7 +30,7 @@ from .commands import (
 )
 from .config_tables import AUTO_BALANCE
 from .decision import Decision, DecisionContext, moved, refuse
-from .election import ElectionResult, preferred, settle, unclean
+from .election import ElectionResult, next_state, preferred, unclean
 from .events import BrokerChanged, Event, PartitionChanged
 from .image import ALL_BROKERS, ANY_REPLICA, REPAIRS, Broker, MetadataImage, MoveReason, Partition, Rules, Topic
 from .placement import colocation_error
@@ -147,7 +147,7 @@ def _handed_over(context: DecisionContext, broker: Broker) -> list[Event]:
     brokers = {**context.image.brokers, broker.broker_id: broker}
 
     def step(partition: Partition, rules: Rules) -> ElectionResult:
-        return settle(partition, partition.isr, partition.elr, brokers, rules)
+        return next_state(partition, partition.isr, partition.elr, brokers, rules)
 
     return moved(context, broker.broker_id, step)
 
@@ -204,24 +204,24 @@ def _reassigned(
     if target is None:
         if not partition.reassigning:
             return _Refused("NO_REASSIGNMENT_IN_PROGRESS", "nothing moves there")
-        requested = replace(partition, replicas=partition.settled, adding=(), removing=(), original=())
+        requested = replace(partition, replicas=partition.original_replicas, adding=(), removing=(), original=())
     else:
         if (reason := _target_error(image, partition, target)) is not None:
             return _Refused("INVALID_REPLICA_ASSIGNMENT", reason)
-        adding = tuple(replica for replica in target if replica not in partition.settled)
-        removing = tuple(replica for replica in partition.settled if replica not in target)
+        adding = tuple(replica for replica in target if replica not in partition.original_replicas)
+        removing = tuple(replica for replica in partition.original_replicas if replica not in target)
         requested = replace(partition, replicas=(*target, *removing), adding=adding, removing=removing, original=())
         if (
             image.feature_level >= AUTO_BALANCE_LEVEL
             and requested.reassigning
-            and requested.settled != partition.settled
+            and requested.original_replicas != partition.original_replicas
         ):
-            requested = replace(requested, original=partition.settled)
+            requested = replace(requested, original=partition.original_replicas)
     requested = replace(requested, pinned=partition.pinned or pins, move=move if requested.reassigning else "")
     rules = image.rules(topic, requested)
     if (reason := _removal_error(partition, requested, rules)) is not None:
         return _Refused("INVALID_REPLICA_ASSIGNMENT", reason)
-    return settle(requested, partition.isr, partition.elr, image.brokers, rules, before=partition)
+    return next_state(requested, partition.isr, partition.elr, image.brokers, rules, before=partition)
 
 
 def _target_error(image: MetadataImage, partition: Partition, target: tuple[BrokerId, ...]) -> str | None:

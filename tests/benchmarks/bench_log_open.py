@@ -77,7 +77,7 @@ def make_log(directory: Path, data: bytes) -> None:
             storage.kind = CountingFile
             log._segments.active._file.__class__ = CountingFile
         log.append_as_leader(data, EPOCH)
-    log.settle()
+    log.prepare_clean_stop()
     log.close()
 
 

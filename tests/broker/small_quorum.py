@@ -176,7 +176,7 @@ class OneBroker:
     async def see(self) -> None:
         """Apply the newest image, and let logs open."""
         self.manager.apply_image(self.quorum.image)
-        await self.manager.settled()
+        await self.manager.wait_until_applied()
 
     async def release(self) -> None:
         """Let the executor continue, once all calls that have begun wait for it."""

@@ -27,11 +27,11 @@ TICK_S = 0.1
 
 
 def scaled_down() -> AbstractContextManager[Any]:
-    """Let short runs have several blocks in a part, an index of several levels, and the second look for leftovers."""
+    """Let short runs have several blocks in a part, an index of several levels, and the delayed sweep for leftovers."""
     return together(
         put_at("ottla.log.remote.part.BLOCK_BYTES", 160),
         put_at("ottla.log.remote.part.BASE", 3),
-        put_at("ottla.broker.remote.manager.SECOND_LOOK_S", 3 * LATE_S),
+        put_at("ottla.broker.remote.manager.DELAYED_SWEEP_S", 3 * LATE_S),
     )()
 
 

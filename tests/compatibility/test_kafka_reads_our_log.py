@@ -63,7 +63,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
         log.append_as_leader(data, LeaderEpoch(number // 40))
         sequences[producer] += count
     assert log.segment_count > 2
-    log.settle()
+    log.prepare_clean_stop()
     log.close()
     return directory
 
@@ -123,7 +123,7 @@ def test_kafka_finds_the_same_transactions(tmp_path: Path) -> None:
             sequences[producer] += 2
     assert log.segment_count > 2
     aborted = log.aborted_transactions(Offset(0), log.log_end_offset)
-    log.settle()
+    log.prepare_clean_stop()
     log.close()
     printed = java(str(Path(__file__).with_name("KafkaLog.java")), "transactions", str(log.directory)).splitlines()
     from_files, from_records = printed[: (middle := printed.index("from the records:"))], printed[middle + 1 :]

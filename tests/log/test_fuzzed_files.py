@@ -37,7 +37,7 @@ def stopped(how: str) -> tuple[CrashingStorage, bytes, int]:
     content = whole(log)
     assert log.segment_count > 3
     if how == "clean":
-        log.settle()
+        log.prepare_clean_stop()
         log.close()
     return storage.kill(), content, log.recovery_point
 
@@ -89,7 +89,7 @@ def test_damage_beside_the_records_costs_no_record(how: str, first: int) -> None
         log = opened(storage, recovery_point, clean=how == "clean")
         assert whole(log) == content, seed
         check_consistent(log)
-        log.settle()
+        log.prepare_clean_stop()
         log.close()
         check_consistent(opened(storage, log.recovery_point, clean=True))
 

@@ -46,7 +46,7 @@ def test_we_write_what_kafka_writes() -> None:
     log.truncate_fully_and_start_at(BASE)
     for one in batches_in(golden(f"{BASE:020}.log")):
         log.append_as_follower(one.buffer)
-    log.settle()
+    log.prepare_clean_stop()
     log.close()
     for name in (f"{BASE:020}.log", f"{BASE:020}.index", f"{BASE:020}.timeindex", "leader-epoch-checkpoint"):
         assert storage.read_bytes(DIRECTORY / name) == golden(name)

@@ -93,10 +93,14 @@ class BalanceRules:
                 continue
             if state.move and not was.move:
                 self._started(before, was, state, new)
-            gone = set(was.settled) - set(state.replicas)
-            if gone or (was.move and not state.reassigning and state.replicas != was.settled):
-                is_copied = state.leader is not None and set(state.replicas) - set(was.settled) <= set(state.isr)
-                self._hold(is_copied and len(state.replicas) >= len(was.settled), "the last copy stays", (was, state))
+            gone = set(was.original_replicas) - set(state.replicas)
+            if gone or (was.move and not state.reassigning and state.replicas != was.original_replicas):
+                is_copied = state.leader is not None and set(state.replicas) - set(was.original_replicas) <= set(
+                    state.isr
+                )
+                self._hold(
+                    is_copied and len(state.replicas) >= len(was.original_replicas), "the last copy stays", (was, state)
+                )
             elif was.move and not state.reassigning:
                 self.seen["cancelled"] += 1
 

@@ -60,7 +60,7 @@ SCENES = (
     "upgrade",
 )
 TOPIC = "events"
-AWAY_S, SESSION_S, SETTLE_S, MEASURE_S = 4.0, 3.0, 2.0, 2.0
+AWAY_S, SESSION_S, STABLE_S, MEASURE_S = 4.0, 3.0, 2.0, 2.0
 QUIET_S = 6.0
 """Moves have ended if the controller proposes none for this long. It exceeds each of the controller's waits."""
 END_S = 120.0
@@ -222,7 +222,7 @@ class Balancing:
         cluster.loop.network.hosts[address] = host
         cluster.start(host)
         await cluster.until_ready()
-        await asyncio.sleep(self.rng.uniform(0, SETTLE_S + 2))
+        await asyncio.sleep(self.rng.uniform(0, STABLE_S + 2))
         return member
 
     async def _filling(self) -> None:
@@ -336,7 +336,7 @@ class Balancing:
 def run_seed(seed: int, scenes: Sequence[str] = ()) -> Outcome:
     """Run one seed, with these scenes or with those that it chooses. The outcome contains any error."""
     with (
-        mock.patch.object(balance_manager, "SETTLE_S", SETTLE_S),
+        mock.patch.object(balance_manager, "STABLE_S", STABLE_S),
         mock.patch.object(disk_monitor, "MEASURE_S", MEASURE_S),
     ):
         return simulate(

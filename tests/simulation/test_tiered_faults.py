@@ -30,7 +30,7 @@ from .remote_store import StoreFaults
 from .store_invariants import StoreInvariants
 from .tiered import CONFIG, Tiered, run_tiered, value_of
 
-SECOND_LOOK_S = 10.0
+DELAYED_SWEEP_S = 10.0
 FLAKY = StoreFaults((0.001, 0.3), fail=0.03, lose=0.05, late=0.05, damage=0.03, late_s=5)
 
 
@@ -40,7 +40,7 @@ class Abort(Exception):
 
 @pytest.fixture(autouse=True)
 def _short_day(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ottla.broker.remote.manager.SECOND_LOOK_S", SECOND_LOOK_S)
+    monkeypatch.setattr("ottla.broker.remote.manager.DELAYED_SWEEP_S", DELAYED_SWEEP_S)
 
 
 def run_checked(story: Callable[[Tiered], Awaitable[None]], seed: int = 1, **options: Any) -> None:
@@ -114,7 +114,7 @@ def test_the_upload_of_a_deposed_leader_does_not_count() -> None:
 
 def test_a_write_that_completes_after_a_change_of_leader_is_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
     """The old leader has found nothing at its first look, and has not come to the second."""
-    monkeypatch.setattr("ottla.broker.remote.manager.SECOND_LOOK_S", 30.0)
+    monkeypatch.setattr("ottla.broker.remote.manager.DELAYED_SWEEP_S", 30.0)
 
     async def story(t: Tiered) -> None:
         t.store.faults = StoreFaults(late_s=25)
@@ -558,9 +558,9 @@ def test_idle_partitions_cause_no_request_and_a_failover_needs_no_store(partitio
             return [each for manager in managers for each in manager.replicas.values() if each.topic_id == topic_id]
 
         await t.cluster.until(lambda: all(each.pointer.end_offset == 2 for each in replicas()), "uploaded", 300)
-        await asyncio.sleep(SECOND_LOOK_S + 5)
+        await asyncio.sleep(DELAYED_SWEEP_S + 5)
         requests = t.store.requests.copy()
-        await asyncio.sleep(2 * SECOND_LOOK_S)
+        await asyncio.sleep(2 * DELAYED_SWEEP_S)
         assert t.store.requests == requests
         assert max(tiering_bytes(each.node.components) for each in t.cluster.running()) < 2_000 * partitions
         t.store.faults = StoreFaults(hang=1.0)

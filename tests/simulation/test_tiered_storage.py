@@ -315,7 +315,7 @@ def test_a_node_that_starts_without_the_store_loses_nothing() -> None:
 
 @pytest.mark.parametrize("fault", ["lose", "late"])
 def test_the_object_of_a_failed_upload_is_committed_or_deleted(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ottla.broker.remote.manager.SECOND_LOOK_S", 40.0)
+    monkeypatch.setattr("ottla.broker.remote.manager.DELAYED_SWEEP_S", 40.0)
 
     async def story(t: Tiered) -> None:
         t.store.plan("create", fault, "/000000000002-")

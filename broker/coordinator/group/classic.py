@@ -388,10 +388,10 @@ class ClassicProtocol:
         else:  # the leader counts as missing until its assignment is written
             given = {each.member_id: bytes(each.assignment) for each in request.assignments}
             out.records.append(group.record(now_ms, given))
-            out.accept = lambda: self._settle(group, now_s)
+            out.accept = lambda: self._send_assignments(group, now_s)
         return out
 
-    def _settle(self, group: ClassicGroup, now_s: float) -> list[GroupReply]:
+    def _send_assignments(self, group: ClassicGroup, now_s: float) -> list[GroupReply]:
         """Send the assignment, which has been written, to all members that wait for it.
 
         The others have the rest of the rebalance timeout to request it. After that they lose their partitions.

@@ -257,8 +257,8 @@ def state_of(group: ConsumerGroupState) -> str:
         return "Empty"
     if group.epoch > group.target_epoch:
         return "Assigning"
-    settled = all(m.current.epoch == group.target_epoch and m.current.state == 0 for m in group.members.values())
-    return "Stable" if settled else "Reconciling"
+    is_reconciled = all(m.current.epoch == group.target_epoch and m.current.state == 0 for m in group.members.values())
+    return "Stable" if is_reconciled else "Reconciling"
 
 
 def as_topics(partitions: AssignedPartitions) -> tuple[TopicPartitions, ...]:

@@ -414,7 +414,7 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         """
         super().sync_shards()
         for shard in self._shards.values():
-            for group_id in list(shard.state.unsettled) if shard.loaded else ():
+            for group_id in list(shard.state.pending_share_groups) if shard.loaded else ():
                 self.initializer.begin(shard, group_id)
 
     async def stop(self) -> None:

@@ -52,7 +52,9 @@ class GroupTable:
         self.offsets = OffsetMetadataManager()
         self.configs_of: Callable[[str], Mapping[str, str]] = lambda group_id: {}  # a group's own configs
         self.count_all: Callable[[], tuple[int, int]] = self._count  # counts the groups of all shards of the broker
-        self.unsettled: set[str] = set()  # share groups whose share state must still be initialized or deleted
+        self.pending_share_groups: set[str] = (
+            set()
+        )  # share groups whose share state must still be initialized or deleted
         self.seen_topics: dict[str, int] = {}  # version of the topics for which each group's target was computed
 
     def limits_of(self, group_id: str) -> GroupLimits:
@@ -84,7 +86,7 @@ class GroupTable:
             group = self.groups[key.group_id] = kind(key.group_id)
         group.replay(record)
         if key.kind == share.PROGRESS and isinstance(group, ShareGroupState):
-            (self.unsettled.discard if group.settled else self.unsettled.add)(key.group_id)
+            (self.pending_share_groups.discard if group.is_stored else self.pending_share_groups.add)(key.group_id)
         if key.kind in _LAST:
             if record.value is None:
                 del self.groups[key.group_id]

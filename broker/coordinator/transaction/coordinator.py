@@ -154,7 +154,7 @@ class TransactionCoordinatorContext(
 
     def _respond_concurrent(self, waiter: ResponseHandle) -> None:
         """Respond with CONCURRENT_TRANSACTIONS to a request on which nothing was decided."""
-        if not waiter.done() and waiter not in self._promised:
+        if not waiter.done() and waiter not in self._awaiting_commit:
             message = "the transaction before has not ended in all partitions yet"
             waiter.set_result(TransactionResponse(ErrorCode.CONCURRENT_TRANSACTIONS, message=message))
 

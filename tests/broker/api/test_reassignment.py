@@ -75,7 +75,7 @@ async def test_a_new_replica_catches_up_and_joins_and_the_old_leader_retires_its
     broker.quorum.alter_isr(TOPIC, A, B, C, D)
     assert broker.quorum.state().replicas == (D, B)
     await broker.see()
-    await broker.manager.settled()
+    await broker.manager.wait_until_applied()
     assert broker.manager.replicas == {}
     assert replica.leader is None
     assert any(name.endswith("-stray") for name in broker.directories()), "nothing is deleted unasked"

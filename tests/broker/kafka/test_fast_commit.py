@@ -63,7 +63,7 @@ class FastPath:
         stored = {
             (group, key): replace(value, timestamp_ms=0) for group in offsets for key, value in offsets[group].items()
         }
-        assert self.on_loop(lambda: (shard._waiting, shard._promised)) == ({}, set())
+        assert self.on_loop(lambda: (shard._waiting, shard._awaiting_commit)) == ({}, set())
         return response, stored, sum(counts_of("offset_commit")) - before
 
 

@@ -93,8 +93,8 @@ async def test_a_produce_honours_acks_and_timeout(
     view: Any = FakeView()
     view.api.produces, begin.return_value.context.manager.image = None, view.image
     KafkaProduce(view, KafkaClient("", ""), read_header(frame), frame, Mock())
-    _, request, _, may_be_forgotten = begin.call_args.args
-    assert (request.acks, request.timeout_ms, may_be_forgotten) == (acks, meant_ms, True)
+    _, request, _, allow_unknown_producer = begin.call_args.args
+    assert (request.acks, request.timeout_ms, allow_unknown_producer) == (acks, meant_ms, True)
     begin.return_value.append.assert_called_once_with(TOPIC_ID, -1, b"batch")
 
 

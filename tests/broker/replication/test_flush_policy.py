@@ -11,7 +11,7 @@ from ottla.broker.api.produce import DelayedProduce
 from ottla.broker.replication.replica_fetcher import ReplicaFetcher
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.model import LeaderEpoch
-from ottla.log.partition.durability import PROMISE_FILE
+from ottla.log.partition.durability import FLUSH_MARKER_FILE
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResult, ReplicaFetchRequest
 from ottla.protocol.produce import ProduceRequest
@@ -22,7 +22,7 @@ from ..producing import context_of, response_to
 from ..small_quorum import TOPIC, A, B, OneBroker, SmallQuorum, a_batch
 from .test_replica_fetcher import FakeLink, leaders_batch, named
 
-PROMISE = Path("/data/logs/t-0") / PROMISE_FILE
+FLUSH_MARKER = Path("/data/logs/t-0") / FLUSH_MARKER_FILE
 
 
 def set_config(broker: OneBroker, **configs: str | None) -> None:
@@ -181,7 +181,7 @@ async def test_the_flush_guarantee_of_an_earlier_run_holds_until_it_is_revoked()
     again.executor.free.clear()
     task = produce(again)
     await idle()
-    assert again.storage.exists(PROMISE)
+    assert again.storage.exists(FLUSH_MARKER)
     assert not task.done()
     await again.release()
     assert (await task).partitions[0].error is ErrorCode.NONE
@@ -190,15 +190,15 @@ async def test_the_flush_guarantee_of_an_earlier_run_holds_until_it_is_revoked()
 async def test_the_flush_guarantee_is_given_after_a_sync_and_revoked_before_it_is_broken() -> None:
     broker = await a_broker()
     await produce(broker)
-    assert not broker.storage.exists(PROMISE)
+    assert not broker.storage.exists(FLUSH_MARKER)
     broker.executor.free.clear()
     set_config(broker, flush="ack")
     await idle()
-    assert not broker.storage.exists(PROMISE), "the record from before is not durable"
+    assert not broker.storage.exists(FLUSH_MARKER), "the record from before is not durable"
     await broker.release()
     await idle()
     assert broker.replica().log.recovery_point == 1
-    assert broker.storage.exists(PROMISE)
+    assert broker.storage.exists(FLUSH_MARKER)
     broker.executor.free.clear()
     set_config(broker, flush="os")
     task = produce(broker)
@@ -207,7 +207,7 @@ async def test_the_flush_guarantee_is_given_after_a_sync_and_revoked_before_it_i
     await broker.release()
     assert (await task).partitions[0].error is ErrorCode.NONE
     await idle()
-    assert not broker.storage.exists(PROMISE)
+    assert not broker.storage.exists(FLUSH_MARKER)
 
 
 @pytest.mark.parametrize("seed", range(30))
@@ -273,8 +273,8 @@ async def test_a_sync_that_began_before_the_change_gives_no_guarantee() -> None:
     log.sync()
     await produce(broker)  # acknowledged, but not durable
     log.config = msgspec.structs.replace(log.config, flush="ack")
-    log.settle_flush()
+    log.store_flush_policy()
     assert not log.survives_power_loss
     log.sync()
-    log.settle_flush()
+    log.store_flush_policy()
     assert log.survives_power_loss

@@ -96,7 +96,7 @@ async def test_a_new_partition_does_not_wait_for_a_queue_of_deletions(topic, mon
     await broker.manager.opened(TopicIdPartition(NEW, 0))
     assert broker.replica(NEW).log.log_end_offset == 0
     assert len(broker.logs.strays()) < 15
-    await broker.manager.settled()
+    await broker.manager.wait_until_applied()
     assert len(broker.logs.strays()) == 61
 
 

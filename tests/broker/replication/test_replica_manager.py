@@ -107,7 +107,7 @@ async def test_images_that_come_while_a_log_opens_decide_its_role(quorum):
     quorum.decide(FenceBroker(A, quorum.epochs[A]))  # B leads before our log is open
     broker.manager.apply_image(quorum.image)
     await broker.release()
-    await broker.manager.settled()
+    await broker.manager.wait_until_applied()
     assert broker.replica().follower.leader == B
     assert broker.replica().leader_epoch == quorum.state().leader_epoch
 
@@ -121,7 +121,7 @@ async def test_a_topic_deleted_while_its_log_opens_is_retired(quorum):
     quorum.decide(DeleteTopic(TOPIC))
     broker.manager.apply_image(quorum.image)
     await broker.release()
-    await broker.manager.settled()
+    await broker.manager.wait_until_applied()
     assert broker.manager.replicas == {}
     assert [name for name in broker.directories() if not name.endswith("-stray")] == []
 
@@ -137,7 +137,7 @@ async def test_a_topic_made_again_under_its_name_while_the_old_log_opens(quorum)
     quorum.create("t", OTHER, A)
     broker.manager.apply_image(quorum.image)
     await broker.release()
-    await broker.manager.settled()
+    await broker.manager.wait_until_applied()
     assert broker.manager.offline == {}
     assert list(broker.manager.replicas) == [TopicIdPartition(OTHER, 0)]
     assert broker.replica(OTHER).log.topic_id == OTHER
@@ -165,7 +165,7 @@ async def test_a_topic_deleted_between_opening_and_registering_is_let_go(quorum)
     quorum.create("t", OTHER, A)
     broker.manager.apply_image(quorum.image)
     broker.manager.activate(quorum.epochs[A])
-    await broker.manager.settled()
+    await broker.manager.wait_until_applied()
     assert list(broker.manager.replicas) == [TopicIdPartition(OTHER, 0)]
     assert broker.manager.offline == {}
 
@@ -179,7 +179,7 @@ async def test_retiring_a_replica_does_not_wait_for_the_disk_where_images_are_ap
     broker.manager.apply_image(quorum.image)
     assert broker.storage.changes == changes
     assert broker.manager.replicas == {}
-    await broker.manager.settled()
+    await broker.manager.wait_until_applied()
     assert broker.storage.changes > changes
 
 
@@ -287,14 +287,14 @@ async def test_a_log_that_a_full_disk_kept_closed_opens_once_there_is_space(quor
     async with asyncio.timeout(120):
         while broker.manager.offline:
             await asyncio.sleep(0.001)
-            await broker.manager.settled()
+            await broker.manager.wait_until_applied()
     assert broker.replica().leader is not None
 
 
 async def leap(broker, quorum):
     """Apply an image as a restored snapshot does: it stands for many commands, and all its objects are new."""
     broker.manager.apply_image(decode_image(encode_image(quorum.image)))
-    await broker.manager.settled()
+    await broker.manager.wait_until_applied()
 
 
 async def test_a_leap_over_many_commands_ends_where_one_at_a_time_would(quorum):
@@ -369,6 +369,6 @@ async def test_a_leap_that_remakes_a_topic_while_its_log_opens(quorum):
     quorum.create("t", OTHER, A)
     broker.manager.apply_image(decode_image(encode_image(quorum.image)))
     await broker.release()
-    await broker.manager.settled()
+    await broker.manager.wait_until_applied()
     assert list(broker.manager.replicas) == [TopicIdPartition(OTHER, 0)]
     assert broker.replica(OTHER).leader is not None

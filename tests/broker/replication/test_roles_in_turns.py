@@ -24,7 +24,7 @@ async def after_the_death_of_b(partitions: int = PARTITIONS) -> tuple[OneBroker,
     quorum.create("t", TOPIC, B, A, C, partitions=partitions)
     broker = OneBroker(quorum)
     await broker.start()
-    await broker.manager.settled()
+    await broker.manager.wait_until_applied()
     quorum.decide(FenceBroker(B, quorum.epochs[B]))
     broker.manager.apply_image(quorum.image)
     return broker, quorum
@@ -45,7 +45,7 @@ async def test_a_later_image_applies_to_partitions_that_still_wait():
     broker, quorum = await after_the_death_of_b()
     quorum.decide(FenceBroker(C, quorum.epochs[C]))
     broker.manager.apply_image(quorum.image)
-    await broker.manager.settled()
+    await broker.manager.wait_until_applied()
     assert [list(replica.leader.isr.committed) for replica in broker.manager.led] == [[A]] * PARTITIONS
 
 
@@ -54,14 +54,14 @@ async def test_a_topic_deleted_meanwhile_gets_no_roles():
     quorum.decide(DeleteTopic(TOPIC))
     quorum.create("t", TopicId("N" * 22), C, partitions=1)
     broker.manager.apply_image(quorum.image)
-    await broker.manager.settled()
+    await broker.manager.wait_until_applied()
     assert broker.manager.replicas == {}
 
 
 async def test_a_node_that_lays_down_its_roles_takes_no_others():
     broker, _ = await after_the_death_of_b()
     broker.manager.deactivate()
-    await broker.manager.settled()
+    await broker.manager.wait_until_applied()
     assert broker.manager.led == []
 
 
@@ -72,7 +72,7 @@ async def test_an_isr_change_counts_once_its_outcome_is_known_though_its_partiti
     quorum.alter_isr(TOPIC, A, B)
     broker = OneBroker(quorum)
     await broker.start()
-    await broker.manager.settled()
+    await broker.manager.wait_until_applied()
     replica = broker.replica()
     leader = replica.leader
     leader.isr.propose(frozenset({A, B, C}))

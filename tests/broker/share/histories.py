@@ -166,12 +166,12 @@ class History:
         self.decide(leader, answered)
 
     def dead_letter(self, leader):
-        """Write the dead letters of dying jobs, once it is committed that they are dying."""
-        for offset in list(leader.jobs.dying):
+        """Write the dead letters of archiving jobs, once it is committed that they are archiving."""
+        for offset in list(leader.jobs.archiving):
             self.decide(leader, lambda offset=offset: leader.fenced or self.dead_lettered(leader, offset))
 
     def dead_lettered(self, leader, offset):
-        if offset in leader.jobs.dying:
+        if offset in leader.jobs.archiving:
             self.dead[offset] = self.dead.get(offset, 0) + 1
             assert offset not in self.done
             leader.jobs.dead_lettered(offset)
@@ -259,7 +259,7 @@ class History:
         lost = set(self.records) - self.acknowledged_done - set(self.dead)
         assert not lost, f"jobs {sorted(lost)} were lost"
         assert leader.jobs.start == self.end, f"the progress stops at {leader.jobs.start}"
-        assert (leader.jobs.held, leader.jobs.delayed, len(leader.jobs.dying)) == (0, 0, 0)
+        assert (leader.jobs.held, leader.jobs.delayed, len(leader.jobs.archiving)) == (0, 0, 0)
 
 
 def run(seed, **options):

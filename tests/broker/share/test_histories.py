@@ -97,7 +97,7 @@ def dying_forgotten(patch):
     real = in_flight_state.InFlightRecords._restore_one
 
     def restore(self, offset, stored, *now):
-        if stored.state is StoredState.DYING:
+        if stored.state is StoredState.ARCHIVING:
             self._finished.add(offset, offset, is_dead=True)
         else:
             real(self, offset, stored, *now)

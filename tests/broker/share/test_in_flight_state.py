@@ -98,12 +98,12 @@ def test_records_that_replaced_others_are_new_jobs() -> None:
     kept = (
         StateBatch(Offset(0), Offset(0), StoredState.AVAILABLE, 1, held=True),
         StateBatch(Offset(1), Offset(5), StoredState.DONE, 1),
-        StateBatch(Offset(6), Offset(6), StoredState.DYING, 2),
+        StateBatch(Offset(6), Offset(6), StoredState.ARCHIVING, 2),
     )
     jobs.restore(StateResult(ErrorCode.NONE, number=7, jobs=kept), Offset(3), 0.0, 0)
     jobs.found(Offset(8), [Offset(offset) for offset in range(jobs.next_scan_offset, 8)], {}, 0)
     assert offsets_of(jobs.acquire("worker", 10)) == [3, 4, 5, 6, 7]
-    assert not jobs.dying
+    assert not jobs.archiving
 
 
 def test_a_worker_may_get_a_few_more_jobs_that_complete_a_batch() -> None:

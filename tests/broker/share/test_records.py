@@ -45,7 +45,7 @@ def test_records_are_those_of_kafkas_classes(record, golden):
 def test_all_fields_survive():
     jobs = (
         StateBatch(5, 9, StoredState.AVAILABLE, 300, False, 1_700_000_000_000, 7),
-        StateBatch(12, 12, StoredState.DYING, 5),
+        StateBatch(12, 12, StoredState.ARCHIVING, 5),
     )
     for value in (ShareUpdate(3, 4, None, jobs, 0, 2**40), ShareSnapshot(3, 4, 5, 5, 1, 2, jobs, 1, 9, 4), None):
         assert decode_record(*encode_record(StateRecord(KEY, value))) == StateRecord(KEY, value)

@@ -80,13 +80,13 @@ def test_what_a_reader_was_given_is_checked(seed: int) -> None:
         check_read(log.read(segment.base_offset, 1 << 20, log.log_end_offset), segment.base_offset, log.epochs)
 
 
-def test_a_condemned_log_is_quarantined_at_the_next_start() -> None:
+def test_a_log_marked_corrupt_is_quarantined_at_the_next_start() -> None:
     storage = CrashingStorage()
     manager = LogManager(storage, DATA, HandClock(), SeededRandomSource(), reserve_bytes=0)
     manager.power_was_lost = False
     log = manager.get_or_create(PARTITION, TOPIC_ID)
     log.append_as_leader(batch(3), LeaderEpoch(0))
-    log.condemn("a CRC is wrong")
+    log.mark_corrupt("a CRC is wrong")
     manager.write_clean_shutdown(BrokerEpoch(1))
     manager = LogManager(storage.crash(), DATA, HandClock(), SeededRandomSource(), reserve_bytes=0)
     assert manager.read_clean_shutdown() == 1
@@ -95,11 +95,11 @@ def test_a_condemned_log_is_quarantined_at_the_next_start() -> None:
     assert "a CRC is wrong" in lost.reason
 
 
-def test_a_log_that_went_is_not_condemned() -> None:
+def test_a_log_that_went_is_not_marked_corrupt() -> None:
     storage = CrashingStorage()
     log = filled(storage)
     log.close()
-    log.condemn("too late")
+    log.mark_corrupt("too late")
     assert "condemned" not in storage.listdir(DIRECTORY)
 
 

@@ -168,11 +168,11 @@ class Moving:
         if self.log.segment_count > 1 and self.log.segments[1].base_offset <= self.synced_to:
             self.log.detach_first(1)
 
-    def promise(self) -> None:
+    def write_flush_marker(self) -> None:
         """Let the topic ask for ``flush=ack``."""
         self.log.config = self.config = replace(self.config, flush="ack")
         self._sync()
-        self.log.settle_flush()
+        self.log.store_flush_policy()
 
     # --- checks ------------------------------------------------------------------------------------------------------
 

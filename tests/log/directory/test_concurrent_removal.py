@@ -71,7 +71,7 @@ def interrupt_sync(path, removal, step):
 
         storage.before_call = before_call
         log.sync()
-        log.settle_flush()
+        log.store_flush_policy()
         storage.before_call = lambda: None
         for new_files in removals:
             assert new_files.result() == set(log.directory.glob("*"))

@@ -58,9 +58,9 @@ def test_the_log_may_change_before_any_call_of_the_switch(change: str) -> None:
         assert moving.check_start(moving.storage.crash(), power_was_lost=True) == TARGET
 
 
-def test_the_checkpoints_and_the_flush_promise_move_with_the_log() -> None:
+def test_the_checkpoints_and_the_flush_marker_move_with_the_log() -> None:
     moving = Moving()
-    moving.promise()
+    moving.write_flush_marker()
     moving.move()
     logs = started(moving.storage.crash())
     log = logs.get_or_create(PARTITION, TOPIC_ID, moving.config)

@@ -96,12 +96,12 @@ def test_silent_producers_are_forgotten() -> None:
 
 def test_a_producer_that_may_have_expired_continues_at_its_sequence() -> None:
     state = ProducerStateManager()
-    assert state.check(of(1, 5, 7), may_be_forgotten=True) is None
+    assert state.check(of(1, 5, 7), allow_unknown_producer=True) is None
     state.update(of(1, 5, 7), NOW_MS)
     with pytest.raises(OutOfOrderSequence):
-        state.check(of(1, 5, 9), may_be_forgotten=True)
+        state.check(of(1, 5, 9), allow_unknown_producer=True)
     with pytest.raises(OutOfOrderSequence):
-        state.check(of(1, 6, 1), may_be_forgotten=True)
+        state.check(of(1, 6, 1), allow_unknown_producer=True)
 
 
 def test_producers_are_bounded_and_the_longest_silent_goes() -> None:

@@ -332,7 +332,7 @@ def test_all_that_a_clean_stop_writes_is_durable() -> None:
         log = manager.get_or_create(PARTITION, TOPIC_ID, ONE_SEGMENT)
         log.append_as_leader(batch(1, producer=(1, 0, 0)), LeaderEpoch(0))
         log.sync()
-        log.settle()
+        log.prepare_clean_stop()
         before = {name: storage.read_bytes(DIRECTORY / name) for name in storage.listdir(DIRECTORY)}
         assert f"{1:020}.snapshot" in before
         after = storage.crash(seed)
@@ -389,7 +389,7 @@ def read_of_segments(storage: CountingStorage) -> list[int]:
 
 def test_after_a_clean_stop_only_the_tails_are_checked() -> None:
     storage, log = long_log()
-    log.settle()
+    log.prepare_clean_stop()
     log.close()
     storage.reads.clear()
     assert open_log(storage, segment_bytes=100_000, index_interval_bytes=4096, clean=True).log_end_offset == 200
@@ -414,14 +414,14 @@ def test_after_an_unclean_stop_only_what_is_above_the_recovery_point_is_read() -
 
 def test_an_idle_log_is_not_written_at_a_clean_stop() -> None:
     storage, log = long_log()
-    log.settle()
+    log.prepare_clean_stop()
     log.close()
     log = open_log(storage, segment_bytes=100_000, index_interval_bytes=4096, clean=True)
     changes = storage.changes
-    log.settle()
+    log.prepare_clean_stop()
     assert storage.changes == changes
     log.append_as_leader(batch(1), LeaderEpoch(9))
-    log.settle()
+    log.prepare_clean_stop()
     assert storage.changes > changes + 3
 
 

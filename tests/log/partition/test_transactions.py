@@ -73,7 +73,7 @@ def test_a_snapshot_has_the_open_transactions() -> None:
     log = open_log(storage)
     log.append_as_leader(batch(2), EPOCH)
     first = send(log, 1, 0, 0, first=True)
-    log.settle()
+    log.prepare_clean_stop()
     log.close()
     log = open_log(storage.kill(), recovery_point=log.recovery_point)
     assert log.last_stable_offset(log.log_end_offset) == first
@@ -128,7 +128,7 @@ def test_a_marker_without_records_keeps_late_batches_out() -> None:
     log = open_log(storage)
     end(log, marker(1, 4, commits=False, coordinator=2))
     assert log.aborted_transactions(Offset(0), Offset(1)) == []
-    log.settle()
+    log.prepare_clean_stop()
     log = open_log(storage.kill(), recovery_point=1, clean=True)
     with pytest.raises(InvalidProducerEpoch):
         send(log, 1, 3, 0, first=True)

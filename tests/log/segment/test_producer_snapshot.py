@@ -62,7 +62,7 @@ def test_all_five_batches_are_known_after_a_restart(stop: str, snapshots: str) -
     storage = CrashingStorage()
     log = filled(storage)
     if stop == "clean":
-        log.settle()
+        log.prepare_clean_stop()
         log.close()
     elif stop == "kill":
         log.sync()
@@ -113,7 +113,7 @@ def test_snapshots_are_kept_at_segments_only() -> None:
     for _ in range(3):
         log = open_log(storage, clean=True)
         log.append_as_leader(batch(1, producer=(1, 0, log.log_end_offset)), E0)
-        log.settle()
+        log.prepare_clean_stop()
         log.close()
     found = [name for name in storage.listdir(DIRECTORY) if name.endswith(".snapshot")]
     assert found == [f"{2:020}.snapshot", f"{3:020}.snapshot"]

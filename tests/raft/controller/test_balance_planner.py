@@ -119,7 +119,7 @@ class Cluster:
     def used(self):
         found = Counter(self.other_bytes)
         for key, each in self.partitions():
-            found.update(dict.fromkeys(each.settled, self.sizes.get(key, 0)))
+            found.update(dict.fromkeys(each.original_replicas, self.sizes.get(key, 0)))
         return found
 
     def facts(self):
@@ -145,7 +145,7 @@ class Cluster:
     def catch_up(self, moves=True):
         brokers = self.image.brokers
         for key, each in self.partitions():
-            isr = [broker for broker in (each.replicas if moves else each.settled) if brokers[broker].active]
+            isr = [broker for broker in (each.replicas if moves else each.original_replicas) if brokers[broker].active]
             if each.leader is not None and not set(isr) <= set(each.isr):
                 members = tuple((broker, brokers[broker].broker_epoch) for broker in isr)
                 self.decide(AlterPartition(*key, each.leader_epoch, each.partition_epoch, members), each.leader)
@@ -270,7 +270,7 @@ def test_an_operator_cancels_a_move_that_has_replaced_another(level, restored):
     assert cluster.replicas("t") == [restored]
     cluster.decide(AlterPartitionReassignments((Reassignment(topic, 0, (4, 1, 2)),)))
     cluster.catch_up()
-    assert cluster.image.partition(topic, 0).settled == (4, 1, 2)
+    assert cluster.image.partition(topic, 0).original_replicas == (4, 1, 2)
 
 
 def test_the_fewest_copies_go_first_and_few_at_once():
@@ -421,7 +421,7 @@ def test_balancing_waits_for_a_node_that_may_return():
     cluster.place("t", *[(1, 2)] * 10, (3, 1))
     cluster.stop(3)
     assert not cluster.plan().moves
-    assert not plan(cluster.image, cluster.facts()._replace(away_s={3: LONG}, is_settled=False), cluster.policy).moves[
+    assert not plan(cluster.image, cluster.facts()._replace(away_s={3: LONG}, is_stable=False), cluster.policy).moves[
         1:
     ]
 

@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from ottla.log.model import BrokerEpoch, BrokerId
 from ottla.raft.controller import maintenance
-from ottla.raft.controller.maintenance import ELECTIONS_AT_ONCE, ROUND_S, SETTLE_S, Balancer, imbalance
+from ottla.raft.controller.maintenance import ELECTIONS_AT_ONCE, ROUND_S, STABLE_S, Balancer, imbalance
 from ottla.raft.metadata.commands import CreateTopic, SetDrained
 from ottla.raft.metadata.image import MetadataImage
 
@@ -43,12 +43,12 @@ def test_who_has_just_come_is_not_led_to_and_who_is_not_in_sync_neither() -> Non
 def test_a_round_comes_once_who_came_has_settled_and_then_again_soon() -> None:
     cluster, balancer = unbalanced(), Balancer(300.0)
     assert balancer.round(cluster.image, 100.0) is None
-    assert balancer.round(cluster.image, 100.0 + SETTLE_S - 1) is None
-    body = balancer.round(cluster.image, 100.0 + SETTLE_S)
+    assert balancer.round(cluster.image, 100.0 + STABLE_S - 1) is None
+    body = balancer.round(cluster.image, 100.0 + STABLE_S)
     assert body is not None
     cluster(body)
     assert cluster.partition().leader == 1
-    assert balancer.round(cluster.image, 100.0 + SETTLE_S + ROUND_S) is None
+    assert balancer.round(cluster.image, 100.0 + STABLE_S + ROUND_S) is None
 
 
 def test_who_keeps_failing_never_settles() -> None:
@@ -61,12 +61,12 @@ def test_who_keeps_failing_never_settles() -> None:
 def test_a_round_moves_few_and_the_next_continues() -> None:
     cluster, balancer = unbalanced(ELECTIONS_AT_ONCE + 7), Balancer(300.0)
     balancer.round(cluster.image, 0.0)
-    first = balancer.round(cluster.image, SETTLE_S)
+    first = balancer.round(cluster.image, STABLE_S)
     assert first is not None
     assert len(first.elections) == ELECTIONS_AT_ONCE
     cluster(first)
-    assert balancer.round(cluster.image, SETTLE_S + ROUND_S / 2) is None
-    second = balancer.round(cluster.image, SETTLE_S + ROUND_S)
+    assert balancer.round(cluster.image, STABLE_S + ROUND_S / 2) is None
+    second = balancer.round(cluster.image, STABLE_S + ROUND_S)
     assert second is not None
     assert len(second.elections) == 7
 
@@ -96,8 +96,8 @@ def test_a_new_controller_lets_everybody_settle_first() -> None:
     cluster, balancer = unbalanced(), Balancer(300.0)
     balancer.round(cluster.image, 0.0)
     balancer.clear()
-    assert balancer.round(cluster.image, SETTLE_S) is None
-    assert balancer.round(cluster.image, 2 * SETTLE_S) is not None
+    assert balancer.round(cluster.image, STABLE_S) is None
+    assert balancer.round(cluster.image, 2 * STABLE_S) is not None
 
 
 def _incarnation(image: MetadataImage, epoch: int) -> MetadataImage:

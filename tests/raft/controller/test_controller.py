@@ -443,7 +443,7 @@ async def test_a_new_controller_knows_no_feature_levels_before_they_are_reported
     assert unfit() == {1, 2, 3}
 
 
-async def test_the_controller_opens_a_level_when_the_last_member_is_sealed(world: World) -> None:
+async def test_the_controller_opens_a_level_when_the_last_member_is_guarded(world: World) -> None:
     def beat(number: int, sealed: int) -> None:
         world.controller.heartbeat(Heartbeat(BrokerId(number), world.epoch(number), 0, None, KNOWN, sealed))
 

@@ -57,8 +57,8 @@ def test_a_level_is_sealed_by_all_members_and_a_majority_of_the_voters(
     sealed: tuple[int, ...], members: tuple[int, ...], without: tuple[int, ...], enough: bool
 ) -> None:
     heard = reported(*sealed, sealed=2)
-    assert heard.all_sealed(image(*members, level=2), [BrokerId(member) for member in without]) == enough
-    assert not reported(*sealed).all_sealed(image(*members, level=2), [BrokerId(member) for member in without])
+    assert heard.all_guarded(image(*members, level=2), [BrokerId(member) for member in without]) == enough
+    assert not reported(*sealed).all_guarded(image(*members, level=2), [BrokerId(member) for member in without])
 
 
 def why(heard: MemberLevels, body: Body, level: int = 2, opened: int = 1) -> str:

@@ -1,4 +1,4 @@
-"""A data directory is sealed for the cluster's level in spite of any interruption."""
+"""A data directory is guarded for the cluster's level in spite of any interruption."""
 
 import asyncio
 import errno
@@ -14,8 +14,8 @@ from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededR
 PATH = Path("/data")
 
 
-async def seal_for(storage: CrashingStorage, level: int) -> int:
-    """Start on the directory, at this level of the cluster. Returns the number of pauses until it is sealed."""
+async def guard_for(storage: CrashingStorage, level: int) -> int:
+    """Start on the directory, at this level of the cluster. Returns the number of pauses until it is guarded."""
     with open_directory(PATH, storage, SeededRandomSource(2)) as directory:
         pauses: list[float] = []
         saved = asyncio.Event()
@@ -27,18 +27,18 @@ async def seal_for(storage: CrashingStorage, level: int) -> int:
         async def pause(seconds: float) -> None:
             pauses.append(seconds)
 
-        seal = DowngradeGuard(directory, run_blocking, pause)
-        seal.follow(level)
-        running = asyncio.create_task(seal.run())
+        guard = DowngradeGuard(directory, run_blocking, pause)
+        guard.follow(level)
+        running = asyncio.create_task(guard.run())
         waiting = asyncio.create_task(saved.wait())
-        if seal.level < level:
+        if guard.level < level:
             await asyncio.wait([running, waiting], return_when=asyncio.FIRST_COMPLETED, timeout=10)
         running.cancel()
         waiting.cancel()
         ended, _ = await asyncio.gather(running, waiting, return_exceptions=True)
         if isinstance(ended, BaseException) and not isinstance(ended, asyncio.CancelledError):
             raise ended
-        assert seal.level == level
+        assert guard.level == level
         return len(pauses)
 
 
@@ -49,7 +49,7 @@ async def test_a_downgrade_guard_interrupted_by_power_loss_is_written_at_the_nex
             before = directory.identity
         storage.cut_power_at(change)
         try:
-            await seal_for(storage, 2)
+            await guard_for(storage, 2)
         except PowerCut:
             interrupted = True
         else:
@@ -58,7 +58,7 @@ async def test_a_downgrade_guard_interrupted_by_power_loss_is_written_at_the_nex
         with open_directory(PATH, storage, SeededRandomSource(3)) as directory:  # a new identity would have another id
             assert directory.identity.directory_id == before.directory_id
             assert interrupted or directory.identity.format_version == 2
-        await seal_for(storage, 2)
+        await guard_for(storage, 2)
         if not interrupted:
             assert change > 4
             return
@@ -70,7 +70,7 @@ async def test_a_full_disk_delays_the_downgrade_guard_and_a_broken_one_ends_the_
     with open_directory(PATH, full, SeededRandomSource()):
         pass
     full.fail("write", nth=1, error=errno.ENOSPC)
-    assert await seal_for(full, 2) == 1
+    assert await guard_for(full, 2) == 1
     full.fail("sync", nth=1, error=errno.EIO)
     with open_directory(PATH, full, SeededRandomSource()) as directory, pytest.raises(OSError):
         directory.save(directory.identity)

@@ -3,7 +3,7 @@
 import pytest
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, PartitionEpoch
-from ottla.raft.metadata.election import drained, elected, settle, with_isr, without, without_unclean
+from ottla.raft.metadata.election import drained, elected, next_state, with_isr, without, without_unclean
 from ottla.raft.metadata.image import Broker, Partition, Rules
 
 
@@ -69,7 +69,7 @@ def test_election_order(
     elr_after: str,
 ) -> None:
     before = partition("", elr, None, last)
-    step = settle(before, ids(isr), ids(elr), brokers(fenced, draining), Rules(2))
+    step = next_state(before, ids(isr), ids(elr), brokers(fenced, draining), Rules(2))
     assert (step.state.leader, step.elected_from) == (leader, source)
     assert (step.state.isr, step.state.elr) == (ids(isr_after), ids(elr_after))
     assert step.state.leader_epoch == 5 + (leader is not None)
@@ -101,7 +101,7 @@ def test_the_elr_empties_when_min_insync_is_reached() -> None:
 
 
 def test_min_insync_lowered_empties_the_elr_with_the_command_that_settles_it() -> None:
-    assert settle(partition("2", "1", 2), ids("2"), ids("1"), brokers(), Rules(1)).state == partition_after("2", 2)
+    assert next_state(partition("2", "1", 2), ids("2"), ids("1"), brokers(), Rules(1)).state == partition_after("2", 2)
 
 
 def partition_after(isr: str, leader: int) -> Partition:

@@ -356,7 +356,9 @@ def check_move(old: Partition, new: Partition, rules: Rules) -> None:
     if left & {*old.isr, *old.elr}:
         assert len(new.isr) >= max(1, rules.minimum), "too few hold what was committed"
     if left - set(old.adding):
-        assert set(new.replicas) - set(old.settled) <= set(new.isr), "removed before those that come had caught up"
+        assert set(new.replicas) - set(old.original_replicas) <= set(new.isr), (
+            "removed before those that come had caught up"
+        )
         assert len(new.isr) >= max(1, rules.goal), "removed while too few of those that stay were in sync"
 
 

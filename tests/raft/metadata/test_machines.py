@@ -102,7 +102,7 @@ class MachineHistory(History):
         super()._check(before, after)
         for topic in after.topics.values():
             for partition in topic.partitions:
-                for replicas in (partition.target, partition.settled):
+                for replicas in (partition.target, partition.original_replicas):
                     assert len({after.brokers[replica].failure_domain for replica in replicas}) == len(replicas)
 
 

@@ -72,7 +72,7 @@ def _previous_policy(voter_manager: Any, image: Any, *, read: Any = VoterManager
 def _most_are_sealed(levels: Any, image: Any, without: Any = ()) -> bool:
     """Wait for the seals of a majority of the voters only."""
     voters = levels._voters()
-    return 2 * sum(levels.is_sealed(image, voter) for voter in voters) > len(voters)
+    return 2 * sum(levels.is_guarded(image, voter) for voter in voters) > len(voters)
 
 
 def _prevented_except_by(reason: str) -> Any:
@@ -114,7 +114,8 @@ VOTER_PLANNER = {
         "All controllers follow the newest wish, so none undoes a step",
     ),
     "voters_change_before_all_seals": _upgrading(
-        put(MemberLevels, "all_sealed", _most_are_sealed), "No record of the voters exists until all members are sealed"
+        put(MemberLevels, "all_guarded", _most_are_sealed),
+        "No record of the voters exists until all members are sealed",
     ),
     "seal_told_before_written": _upgrading(
         put(

@@ -269,7 +269,7 @@ def run_plan(seed: int, plan: Plan) -> Outcome:
 
     snapshots = {"raft_snapshot_entries": 40, "raft_log_entries_kept": 5} if plan.has_snapshots else {}
     with (
-        mock.patch.object(balance_manager, "SETTLE_S", balancing.SETTLE_S),
+        mock.patch.object(balance_manager, "STABLE_S", balancing.STABLE_S),
         mock.patch.object(log_elections, "WAIT_S", ELECTION_WAIT_S),
         mock.patch.object(node, "FOUNDING_DELAY_S", FOUNDING_DELAY_S),
         contextlib.redirect_stderr(io.StringIO()),  # the commands talk there

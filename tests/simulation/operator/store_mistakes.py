@@ -50,7 +50,7 @@ WITHIN_GRACE_DAYS = (0, 1, 2.9)
 REVIEW_S = 1.5
 """After each step of the clocks, nodes have this long to do what has become due."""
 FAULTS = StoreFaults(fail=0.01, lose=0.01, late=0.01, late_s=3.0)
-SECOND_LOOK_S = 5.0
+DELAYED_SWEEP_S = 5.0
 """Leaders measure this on the monotonic clock. It is longer than a late write takes."""
 UPLOAD_S = 600.0
 """After a failed request, a leader repeats its whole sweep, with growing pauses."""
@@ -362,7 +362,7 @@ class StoreRun:
     async def _check_the_end(self) -> None:
         self.store.heal()
         await self._write_and_upload()
-        await asyncio.sleep(FAULTS.late_s + SECOND_LOOK_S)
+        await asyncio.sleep(FAULTS.late_s + DELAYED_SWEEP_S)
         await self._until_no_garbage()
         await self._check_topic("after the grace period")
         if self._choose("at the end", "kept", "deleted") == "deleted":
@@ -424,7 +424,7 @@ def run_scenes(seed: int, scenes: Sequence[str]) -> Outcome:
         return await cluster.loop.spawn(CLIENT, as_client(cluster))
 
     with (
-        mock.patch.object(manager, "SECOND_LOOK_S", SECOND_LOOK_S),
+        mock.patch.object(manager, "DELAYED_SWEEP_S", DELAYED_SWEEP_S),
         mock.patch.object(node, "FOUNDING_DELAY_S", FOUNDING_DELAY_S),
         contextlib.redirect_stderr(io.StringIO()),  # the commands talk there
     ):

@@ -21,7 +21,7 @@ def put(target: Any, name: str, replacement: Any) -> Callable[[], AbstractContex
 
 
 def put_at(path: str, replacement: Any) -> Callable[[], AbstractContextManager[Any]]:
-    """Replace a module's name while the bug is planted, as ``ottla.raft.metadata.election.settle``."""
+    """Replace a module's name while the bug is planted, as ``ottla.raft.metadata.election.next_state``."""
     return lambda: mock.patch(path, replacement)
 
 

@@ -152,7 +152,7 @@ CLEANING = {
         "docs/reference/guarantees.md",
     ),
     "damage_opens_again": Bug(
-        put_at("ottla.log.partition.partition_log.condemn", lambda *_: None),
+        put_at("ottla.log.partition.partition_log.mark_corrupt", lambda *_: None),
         "A damaged log does not open again",
         "docs/reference/guarantees.md",
     ),

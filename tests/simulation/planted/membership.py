@@ -38,11 +38,11 @@ def _as_if_clean(image: Any, old: Any, body: Any, brokers: Any) -> Any:
     return _COME_BACK(image, old, replace(body, unclean=False), brokers)
 
 
-_SETTLE = election.settle
+_NEXT_STATE = election.next_state
 
 
 def _no_elr(old: Any, isr: Any, elr: Any, brokers: Any, rules: Any, **how: Any) -> ElectionResult:
-    return _SETTLE(old, isr, (), brokers, rules, **how)
+    return _NEXT_STATE(old, isr, (), brokers, rules, **how)
 
 
 def _choose_anybody(old: Any, isr: Any, elr: Any, brokers: Any, rules: Any, *, choose: Any = election._choose) -> Any:
@@ -54,7 +54,7 @@ def _choose_anybody(old: Any, isr: Any, elr: Any, brokers: Any, rules: Any, *, c
 
 
 def _same_leader_epoch(old: Any, isr: Any, elr: Any, brokers: Any, rules: Any, **how: Any) -> ElectionResult:
-    step = _SETTLE(old, isr, elr, brokers, rules, **how)
+    step = _NEXT_STATE(old, isr, elr, brokers, rules, **how)
     return ElectionResult(replace(step.state, leader_epoch=max(old.leader_epoch, 0)), step.elected_from)
 
 
@@ -69,7 +69,12 @@ def _unfenced_at_once(
     session = sessions._sessions.get(broker.broker_id)
     if session is None or session.applied_index is None or session.broker_epoch != broker.broker_epoch:
         return verdict(sessions, broker, now)
-    if broker.fenced and not broker.draining and not session.condemned and now - session.since < sessions._session_s:
+    if (
+        broker.fenced
+        and not broker.draining
+        and not session.is_unreachable
+        and now - session.since < sessions._session_s
+    ):
         return UnfenceBroker(broker.broker_id, broker.broker_epoch)
     return verdict(sessions, broker, now)
 
@@ -99,7 +104,7 @@ MEMBERSHIP = {
         "KIP-966",
     ),
     "elr_not_kept": Bug(
-        put(election, "settle", _no_elr),
+        put(election, "next_state", _no_elr),
         "Only replicas that left the ISR below min.insync.replicas stay eligible",
         "KIP-966",
     ),
@@ -107,7 +112,7 @@ MEMBERSHIP = {
         put(election, "_choose", _choose_anybody), "A replica outside of ISR and ELR does not lead", "KIP-966"
     ),
     "leader_epoch_kept": Bug(
-        put(election, "settle", _same_leader_epoch), "A change of leader raises the leader epoch", "KIP-101"
+        put(election, "next_state", _same_leader_epoch), "A change of leader raises the leader epoch", "KIP-101"
     ),
     "incarnation_resumes": Bug(
         put_at("ottla.raft.metadata.state_machine.register", _resumes),

@@ -10,7 +10,7 @@ from ottla.raft.metadata.image import Broker, Partition
 
 from .base import Bug, put, put_at, together
 
-_SETTLE = election.settle
+_NEXT_STATE = election.next_state
 
 
 def _over_at_once(partition: Partition, isr: Any, rules: Any) -> bool:
@@ -19,12 +19,12 @@ def _over_at_once(partition: Partition, isr: Any, rules: Any) -> bool:
 
 def _in_sync_when_added(old: Any, isr: Any, elr: Any, brokers: Any, rules: Any, **how: Any) -> ElectionResult:
     live = [member for member in old.adding if brokers[member].active]
-    return _SETTLE(old, [*isr, *live], elr, brokers, rules, **how)
+    return _NEXT_STATE(old, [*isr, *live], elr, brokers, rules, **how)
 
 
 def _leader_stays(old: Any, isr: Any, elr: Any, brokers: Any, rules: Any, *, before: Any = None) -> ElectionResult:
     was = before or old
-    step = _SETTLE(old, isr, elr, brokers, rules, before=before)
+    step = _NEXT_STATE(old, isr, elr, brokers, rules, before=before)
     if was.leader is None or was.leader in step.state.replicas or step.state == was:
         return step
     kept = replace(step.state, leader=was.leader, leader_epoch=was.leader_epoch)
@@ -33,16 +33,16 @@ def _leader_stays(old: Any, isr: Any, elr: Any, brokers: Any, rules: Any, *, bef
 
 def _epoch_goes_on(old: Any, isr: Any, elr: Any, brokers: Any, rules: Any, *, before: Any = None) -> ElectionResult:
     was = before or old
-    step = _SETTLE(old, isr, elr, brokers, rules, before=before)
+    step = _NEXT_STATE(old, isr, elr, brokers, rules, before=before)
     return ElectionResult(replace(step.state, leader_epoch=was.leader_epoch + (step.state.leader != was.leader)), None)
 
 
-def _settled_by(replacement: Any) -> Any:
+def _with_next_state(replacement: Any) -> Any:
     """Replace the function for all its callers."""
     return together(
-        put(election, "settle", replacement),
-        put(reassignment, "settle", replacement),
-        put_at("ottla.raft.metadata.config_decisions.settle", replacement),
+        put(election, "next_state", replacement),
+        put(reassignment, "next_state", replacement),
+        put_at("ottla.raft.metadata.config_decisions.next_state", replacement),
     )
 
 
@@ -53,10 +53,10 @@ MOVES = {
         "KIP-455",
     ),
     "added_counts_at_once": Bug(
-        put(reassignment, "settle", _in_sync_when_added), "An added replica does not start in the ISR", "KIP-455"
+        put(reassignment, "next_state", _in_sync_when_added), "An added replica does not start in the ISR", "KIP-455"
     ),
     "leader_outside_target": Bug(
-        _settled_by(_leader_stays), "A leader that is moved away hands over in the same step", "KIP-455"
+        _with_next_state(_leader_stays), "A leader that is moved away hands over in the same step", "KIP-455"
     ),
     "drain_ignored": Bug(
         put(Broker, "willing", property(lambda broker: broker.active)),
@@ -64,7 +64,7 @@ MOVES = {
         "Ottla's own",
     ),
     "epoch_kept_when_a_replica_goes": Bug(
-        _settled_by(_epoch_goes_on),
+        _with_next_state(_epoch_goes_on),
         "Late fetches of a removed replica do not count",
         "Kafka's KRaft controller",
     ),

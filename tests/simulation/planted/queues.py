@@ -171,7 +171,7 @@ QUEUES: dict[str, Bug] = {
         put(
             InFlightRecords,
             "_restore_one",
-            _restores(lambda stored: None if stored.state is StoredState.DYING else stored),
+            _restores(lambda stored: None if stored.state is StoredState.ARCHIVING else stored),
         ),
         "Dying jobs go on after a change of leaders",
         "KIP-1191",

@@ -185,7 +185,7 @@ def _retarget(decision: ShareGroupDecision, find_topic: FindTopic, *, changed: b
 
 # --- protocol ---------------------------------------------------------------------------------------------------------
 
-NOT_SETTLED = ErrorCode.REQUEST_TIMED_OUT
+STATE_PENDING = ErrorCode.REQUEST_TIMED_OUT
 """The error while share state must still be initialized or deleted. The same request succeeds after that."""
 
 
@@ -270,7 +270,7 @@ class ShareProtocol:
     def open_queue(self, request: OpenQueueRequest, waiter: ResponseHandle, now_ms: int) -> GroupResult:
         """Decide on an OpenQueue request. Raises ApiError.
 
-        The error of the response is NOT_SETTLED while the share state in one of the topics is not stored.
+        The error of the response is STATE_PENDING while the share state in one of the topics is not stored.
         """
         start = request.start or self._table.configs_of(request.group_id).get("share.auto.offset.reset", EARLIEST)
         if not is_start(start):
@@ -284,7 +284,7 @@ class ShareProtocol:
             decision.write_group(GROUP, ShareGroupValue(1))
         begin(decision, topics, self._table.find_topic, start, now_ms)
         now = decision.group.progress
-        ready = all(now[topic[0]].settled for topic in topics.values() if topic is not None)
+        ready = all(now[topic[0]].is_stored for topic in topics.values() if topic is not None)
         return GroupResult(decision.records, [(waiter, _opened(ready=ready))])
 
     # --- administration ----------------------------------------------------------------------------------------------
@@ -301,7 +301,7 @@ class ShareProtocol:
     def delete(self, group_id: str, waiter: ResponseHandle) -> GroupResult:
         """Decide on the deletion of a group. Raises ApiError.
 
-        The error of the response is NOT_SETTLED while the group's share state is not removed.
+        The error of the response is STATE_PENDING while the group's share state is not removed.
         """
         group = self.existing(group_id, idle=True)
         if not group.progress:
@@ -309,19 +309,19 @@ class ShareProtocol:
         decision = ShareGroupDecision(group)
         remove(decision, [topic_id for topic_id, topic in group.progress.items() if not topic.deleting])
         reason = "the group's progress could not be removed in time"
-        return GroupResult(decision.records, [(waiter, OffsetDeleteResponse(NOT_SETTLED, message=reason))])
+        return GroupResult(decision.records, [(waiter, OffsetDeleteResponse(STATE_PENDING, message=reason))])
 
     def change_offsets(
         self, request: AlterShareOffsetsRequest | DeleteShareOffsetsRequest, waiter: ResponseHandle, now_ms: int
     ) -> GroupResult:
         """Decide on a request that alters or deletes offsets. Raises ApiError.
 
-        The response has the error NOT_SETTLED if nothing is decided, because an earlier change is still pending.
+        The response has the error STATE_PENDING if nothing is decided, because an earlier change is still pending.
         """
         group, find_topic = self.existing(request.group_id, idle=True), self._table.find_topic
-        if not group.settled:
+        if not group.is_stored:
             return GroupResult(
-                replies=[(waiter, refusal(request, NOT_SETTLED, "the group's progress is being changed"))]
+                replies=[(waiter, refusal(request, STATE_PENDING, "the group's progress is being changed"))]
             )
         decision = ShareGroupDecision(group)
         response: GroupResponse
@@ -352,7 +352,7 @@ class ShareProtocol:
 def _opened(*, ready: bool) -> OpenQueueResponse:
     if ready:
         return OpenQueueResponse(ErrorCode.NONE)
-    return OpenQueueResponse(NOT_SETTLED, "the group's progress could not be stored in time")
+    return OpenQueueResponse(STATE_PENDING, "the group's progress could not be stored in time")
 
 
 # --- describe ---------------------------------------------------------------------------------------------------------

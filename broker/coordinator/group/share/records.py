@@ -76,7 +76,7 @@ class TopicProgress(msgspec.Struct, frozen=True):
         return 0 if self.deleting else min(self.making, default=len(self.state_epochs))
 
     @property
-    def settled(self) -> bool:
+    def is_stored(self) -> bool:
         """Whether no initialization or deletion is pending."""
         return not self.making and not self.deleting
 

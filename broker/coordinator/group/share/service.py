@@ -32,7 +32,7 @@ from ...share.interface import SharePartitionKey
 from ..coordinator import GroupCoordinator, GroupCoordinatorContext
 from ..decision import GroupResult, OneGroupRequest, ShareGroupRequest, refusal
 from .offsets import requested_partitions
-from .protocol import NOT_SETTLED, check_request
+from .protocol import STATE_PENDING, check_request
 
 ResponseT = TypeVar(
     "ResponseT", OpenQueueResponse, OffsetDeleteResponse, AlterShareOffsetsResponse, DeleteShareOffsetsResponse
@@ -41,7 +41,7 @@ ResponseT = TypeVar(
 
 JOIN_S = 2.0
 """How long a heartbeat waits for the group's share state. The next heartbeat gets the partitions in any case."""
-SETTLE_S = 10.0
+STATE_WAIT_S = 10.0
 """How long a request waits for the group's share state. The work continues after that."""
 DecideShareRequest = Callable[[GroupCoordinatorContext, Any], GroupResult]
 """Decides on a request with a shard, for a waiter."""
@@ -98,7 +98,7 @@ class ShareService:
             return response
 
         response = await decide(request)
-        waits = request.subscribed_topic_names is not None and request.group_id in shard.state.unsettled
+        waits = request.subscribed_topic_names is not None and request.group_id in shard.state.pending_share_groups
         if response.error is not ErrorCode.NONE or request.member_epoch == LEAVE_EPOCH or not waits:
             return response
         await self._initializer.wait(shard, request.group_id, JOIN_S)
@@ -109,10 +109,10 @@ class ShareService:
         def decide(shard: GroupCoordinatorContext, waiter: Any) -> GroupResult:
             return shard.state.share.open_queue(request, waiter, self._coordinator.clock.now_ms())
 
-        response = await self._settled(request, decide, OpenQueueResponse)
+        response = await self._decide_until_stored(request, decide, OpenQueueResponse)
         if response.error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:  # another broker may have just created it
             await self._confirm()
-            response = await self._settled(request, decide, OpenQueueResponse)
+            response = await self._decide_until_stored(request, decide, OpenQueueResponse)
         return response
 
     async def delete(self, group_id: str) -> ErrorCode:
@@ -121,7 +121,7 @@ class ShareService:
         def decide(shard: GroupCoordinatorContext, waiter: Any) -> GroupResult:
             return shard.state.share.delete(group_id, waiter)
 
-        return (await self._settled(OffsetDeleteRequest(group_id, ()), decide, OffsetDeleteResponse)).error
+        return (await self._decide_until_stored(OffsetDeleteRequest(group_id, ()), decide, OffsetDeleteResponse)).error
 
     # --- offsets -----------------------------------------------------------------------------------------------------
 
@@ -131,13 +131,13 @@ class ShareService:
 
         response: GroupResponse
         if isinstance(request, DeleteShareOffsetsRequest):
-            response = await self._settled(request, decide, DeleteShareOffsetsResponse)
+            response = await self._decide_until_stored(request, decide, DeleteShareOffsetsResponse)
         else:
-            response = await self._settled(request, decide, AlterShareOffsetsResponse)
+            response = await self._decide_until_stored(request, decide, AlterShareOffsetsResponse)
         if response.error is ErrorCode.NONE:
             shard = self._coordinator.shard_of(request.group_id)
-            if not await self._initializer.wait(shard, request.group_id, SETTLE_S):
-                return refusal(request, NOT_SETTLED, "the group's progress will be changed later")
+            if not await self._initializer.wait(shard, request.group_id, STATE_WAIT_S):
+                return refusal(request, STATE_PENDING, "the group's progress will be changed later")
         return response
 
     async def _describe_offsets(self, request: DescribeShareOffsetsRequest) -> GroupResponse:
@@ -176,15 +176,17 @@ class ShareService:
 
     # --- share state --------------------------------------------------------------------------------------------------
 
-    async def _settled(self, request: OneGroupRequest, decide: DecideShareRequest, reply: type[ResponseT]) -> ResponseT:
+    async def _decide_until_stored(
+        self, request: OneGroupRequest, decide: DecideShareRequest, reply: type[ResponseT]
+    ) -> ResponseT:
         """Retry a request until the group's pending state changes are complete, or until the timeout."""
         clock = self._coordinator.clock
-        until_s = clock.monotonic() + SETTLE_S
+        until_s = clock.monotonic() + STATE_WAIT_S
         while True:
             shard = self._coordinator.shard_of(request.group_id)
             response = await shard.handle(request, partial(decide, shard))
             assert isinstance(response, reply)
             left_s = until_s - clock.monotonic()
-            if response.error is not NOT_SETTLED or left_s <= 0:
+            if response.error is not STATE_PENDING or left_s <= 0:
                 return response
             await self._initializer.wait(shard, request.group_id, left_s)

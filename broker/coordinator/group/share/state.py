@@ -108,9 +108,9 @@ class ShareGroupState:
         return bool(self.members or self.progress)
 
     @property
-    def settled(self) -> bool:
+    def is_stored(self) -> bool:
         """Whether no initialization or deletion of share state is pending."""
-        return all(topic.settled for topic in self.progress.values())
+        return all(topic.is_stored for topic in self.progress.values())
 
 
 class ShareGroupDecision(DecisionBuilder[ShareGroupState]):

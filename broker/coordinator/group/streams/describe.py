@@ -30,11 +30,11 @@ def state_of(group: StreamsGroupState) -> str:
         return "NotReady"
     if group.epoch > group.target_epoch:
         return "Assigning"
-    settled = all(
+    is_reconciled = all(
         member.current.epoch == group.target_epoch and member.current.state == STABLE
         for member in group.members.values()
     )
-    return "Stable" if settled else "Reconciling"
+    return "Stable" if is_reconciled else "Reconciling"
 
 
 def describe(group: StreamsGroupState, plan: ConfiguredTopology | None, find_topic: FindTopic) -> DescribedStreamsGroup:

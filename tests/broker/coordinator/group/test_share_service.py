@@ -82,7 +82,7 @@ async def test_storing_is_repeated_until_it_succeeds(here: Sharing) -> None:
 
 
 async def test_a_request_does_not_wait_for_ever(here: Sharing, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service, "SETTLE_S", 0.0)
+    monkeypatch.setattr(service, "STATE_WAIT_S", 0.0)
     here.progress.open.clear()
     assert (await here.ask(OPEN)).error is ErrorCode.REQUEST_TIMED_OUT
 
@@ -199,7 +199,7 @@ async def test_a_member_joins_even_if_progress_cannot_be_stored(here: Sharing, m
     joined = await here.ask(JOIN)
     assert (joined.error, joined.assignment) == (ErrorCode.NONE, ())
     here.progress.problem = None
-    await until(lambda: "workers" not in here.coordinator.shard_of("workers").state.unsettled)
+    await until(lambda: "workers" not in here.coordinator.shard_of("workers").state.pending_share_groups)
     later = await here.ask(ShareGroupHeartbeatRequest("workers", "m", joined.member_epoch))
     assert later.assignment == (TopicPartitions(JOBS, (0, 1, 2)),)
 
