@@ -87,8 +87,8 @@ class ProduceContext:
 class DelayedProduce:
     """One Produce request. Call ``append`` or ``refuse`` for each of its partitions, and then ``when_done``.
 
-    Only the options of ``request`` are used, not its partitions. ``allow_unknown_producer``: the producer cannot start again
-    if the broker no longer knows it (decision 18). A node may write the audit log (``by_node``).
+    Only the options of ``request`` are used, not its partitions. ``allow_unknown_producer``: the producer cannot start
+    again if the broker no longer knows it (decision 18). A node may write the audit log (``by_node``).
     """
 
     __slots__ = (
@@ -114,10 +114,16 @@ class DelayedProduce:
         self.results: list[ProduceResult] = []  # a deferred batch has that of a timeout until it has another one
         self.refusals = 0  # the number of batches that were refused
         self.deferred = 0  # and of those that wait for validation or transaction verification
-        self._named: dict[Replica, int] = {}  # with its index in the request
-        self._waiting: dict[Replica, int] = {}  # with the index of a result that holds only once it is committed
+        # Each replica's index in the request. A partition that is named twice is refused, so ``_waiting`` needs only
+        # one entry for a replica.
+        self._named: dict[Replica, int] = {}
+        # The replicas whose acknowledgement is missing, with their indexes in ``results``. These results already show
+        # success, so a leader change or a timeout must replace them.
+        self._waiting: dict[Replica, int] = {}
         self._has_waited = False  # since the request was authorized
         self._is_over = False
+        # None until ``when_done``, so that a batch which commits at once cannot complete a request whose other
+        # partitions are not appended yet.
         self._on_done: Callable[[ProduceResponse], None] | None = None
         self._deadline = 0
 
@@ -198,6 +204,7 @@ class DelayedProduce:
             result.log_append_time_ms = stored.log_append_time_ms
         if self._is_over or self._acks == ACKS_NONE:
             return
+        # Set first, because the replica may call ``committed`` before it returns.
         self._waiting[replica] = index
         if need_all:
             replica.when_committed(Offset(stored.last_offset + 1), self)

@@ -144,8 +144,11 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         self._clock = clock
         self._commit_timeout_s = commit_timeout_s
         self._deadlines = Deadlines()  # of the responses that wait for the high watermark
+        # All requests from ``submit`` until ``release``. The request is kept because it determines the type of an error
+        # response.
         self._waiting: dict[Future, RequestT] = {}
-        self._awaiting_commit: set[Future] = set()  # requests whose response is known and waits for the high watermark
+        # Those of ``_waiting`` whose response is decided, and waits only for the high watermark.
+        self._awaiting_commit: set[Future] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = 0.0
         self._batch: CoordinatorBatch | None = None  # the current batch, which is never empty
@@ -195,6 +198,8 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         started_s = self._clock.monotonic()
         offset = self.replica.log.log_start_offset
         records = 0
+        # To the log's end, not to the high watermark: a leader never truncates, so the records between them will be
+        # committed before any that it appends.
         while self.leads and offset < self.replica.log.log_end_offset:
             data = await self.replica.loader.read(self._read, offset)
             if not data:
@@ -314,7 +319,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         now_ms = self._clock.now_ms()
         encoded, producer = list(map(self.encode, records)), self.producer_of(records[0])
         if producer is not None or not self._accumulate(encoded, now_ms):
-            self.flush()
+            self.flush()  # the log must have the records in the order in which they are replayed
             batch = CoordinatorBatch(inf)
             batch.add(encoded, now_ms)
             self._write(batch.build(producer), need_all=True)
@@ -419,6 +424,8 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
 
     def _arm(self) -> None:
         next_s = self.state.timers.next_s
+        # A timer that is too early stays, because ``_tick`` sets the next one. So a heartbeat that only extends a
+        # session needs no new timer.
         if next_s is None or self.closed or (self._timer is not None and self._timer_s <= next_s):
             return
         if self._timer is not None:
@@ -521,6 +528,7 @@ class CoordinatorRuntime(ABC, Generic[ContextT]):
         if self.topic is None:
             if self._creating is None or self._creating.done():
                 self._creating = asyncio.create_task(self._create_topic(), name=f"create-{self.topic_name}")
+            # All requests share this task, so the cancellation of one must not cancel it.
             await asyncio.shield(self._creating)
         topic = self.topic
         assert topic is not None, "an admin request is answered when this node shows the change"
@@ -565,8 +573,8 @@ class CoordinatorRuntime(ABC, Generic[ContextT]):
         topic = self.topic
         if topic is None:
             return []
-        found = (self._shard(topic.topic_id, number) for number in range(len(topic.partitions)))
-        return [shard for shard in found if shard is not None]
+        contexts = (self._shard(topic.topic_id, number) for number in range(len(topic.partitions)))
+        return [shard for shard in contexts if shard is not None]
 
     def _shard(self, topic_id: TopicId, number: int) -> ContextT | None:
         """Return the shard for the current leader epoch. A new one starts to load, and an outdated one is closed."""
@@ -667,7 +675,7 @@ def read_records(
     ``parse`` returns None for records of later releases, which are skipped. A bad record is logged as the event ``bad``
     and skipped, too: a coordinator that did not start because of it would stop everything that it has.
     """
-    found: list[tuple[T, Offset, int]] = []
+    records: list[tuple[T, Offset, int]] = []
     end = Offset(0)
     for batch in batches_in(data):
         end = batch.next_offset
@@ -678,8 +686,8 @@ def read_records(
                 log.error(bad, offset=record.offset, problem=str(error))
                 continue
             if parsed is not None:
-                found.append((parsed, Offset(record.offset), record.timestamp_ms))
-    return found, end
+                records.append((parsed, Offset(record.offset), record.timestamp_ms))
+    return records, end
 
 
 # --- backup hold ------------------------------------------------------------------------------------------------------
@@ -714,7 +722,7 @@ class BackupHold:
         """
         now_s = self._clock.monotonic()
         keep_until_s, commit_from_s = self._holds.get(holder, (-inf, -inf))
-        self._holds = {each: times for each, times in self._holds.items() if max(times) > now_s}
+        self._holds = {name: times for name, times in self._holds.items() if max(times) > now_s}
         self._holds[holder] = now_s + min(keep_s, KEEP_S_MAX), now_s + min(commits_s, COMMITS_S_MAX)
         self._keep_until_s, self._commit_from_s = map(max, zip(*self._holds.values(), strict=True))
         self._changed.set()

@@ -76,7 +76,7 @@ PASS_S, REPLICAS_PER_S = 0.5, 2_000
 """The pause between passes, which is a second longer for so many replicas."""
 COMMAND_S = 1.0
 DELAYED_SWEEP_S = 24 * 3600.0
-"""A write that has timed out may complete much later."""
+"""A sweep is repeated after this time, because a write that has timed out may complete much later."""
 RETRY_S_MAX = 16.0
 JOBS_MAX = {"upload": 2, "rebuild": 8, "epochs": 8, "adopt": 8, "sweep": 8, "expire": 4, "give up": 4, "delete": 2}
 RESUME_S = 20.0
@@ -119,6 +119,8 @@ class _Leadership:
 
     def __init__(self, jobs: LeaderJobs) -> None:
         self.jobs = jobs
+        # False while the store may have parts that the pointer lacks, as after an election or a failed upload. No
+        # upload starts until a sweep has looked for them.
         self.is_swept = False
         self.is_resumed = False  # the next sweep gives up the parts of another history
         self.sweep_from = 0  # uploads that fail from now on have this number or a higher one
@@ -167,8 +169,8 @@ class RemoteLogManager:
         self._memory = memory = environment.budgets.memory
         size = min(CACHE_BYTES_MAX, memory.limit // CACHE_FRACTION)
         footers, blocks = (
-            BlockCache(each, self._now_s, memory.reservation("remote").hold)
-            for each in (size // FOOTERS_FRACTION, size - size // FOOTERS_FRACTION)
+            BlockCache(capacity, self._now_s, memory.reservation("remote").hold)
+            for capacity in (size // FOOTERS_FRACTION, size - size // FOOTERS_FRACTION)
         )
         self._access = RemoteAccess(
             self.store.read_for_reader, footers, blocks, self.store.note_damage, self.store.list_for_reader
@@ -213,7 +215,7 @@ class RemoteLogManager:
             self.store.recheck()
         for topic_id, pointers in image.remote.pointers.items():
             if (old := before.remote.pointers.get(topic_id, {})) is not pointers:
-                keys = (TopicIdPartition(topic_id, n) for n, each in pointers.items() if old.get(n) is not each)
+                keys = (TopicIdPartition(topic_id, n) for n, pointer in pointers.items() if old.get(n) is not pointer)
                 for replica in filter(None, map(self._manager.find, keys)):
                     self.attach(replica)
 
@@ -252,11 +254,11 @@ class RemoteLogManager:
         return partition_folder(self._manager.image.cluster_id or "", replica.topic_id, replica.partition)
 
     def _leadership(self, replica: Replica) -> _Leadership:
-        found = self._leaderships.get(replica)
-        if found is None or found.jobs.epoch != replica.leader_epoch:
+        leadership = self._leaderships.get(replica)
+        if leadership is None or leadership.jobs.epoch != replica.leader_epoch:
             jobs = LeaderJobs(self._context, replica, replica.leader_epoch, self._folder(replica))
-            found = self._leaderships[replica] = _Leadership(jobs)
-        return found
+            leadership = self._leaderships[replica] = _Leadership(jobs)
+        return leadership
 
     # --- passes ------------------------------------------------------------------------------------------------------
 
@@ -294,13 +296,15 @@ class RemoteLogManager:
             if replica in self._leaderships:
                 self._leaderships[replica].retained_s = -float("inf")
             await self._delete_local(replica)
-        self._leaderships = {each: state for each, state in self._leaderships.items() if each.leader is not None}
-        self._retries = {each: retry for each, retry in self._retries.items() if self._exists(each[0])}
-        self._elected = {each: epoch for each, epoch in self._elected.items() if self._is_elected(each, epoch)}
+        self._leaderships = {
+            replica: state for replica, state in self._leaderships.items() if replica.leader is not None
+        }
+        self._retries = {slot: retry for slot, retry in self._retries.items() if self._exists(slot[0])}
+        self._elected = {replica: epoch for replica, epoch in self._elected.items() if self._is_elected(replica, epoch)}
         # Those that have waited longest come first, so that a busy partition does not keep others from uploading.
-        waiting = sorted(self._leaderships, key=lambda each: self._leaderships[each].waiting_s or float("inf"))
-        async for some in in_turns({**self._elected, **dict.fromkeys((*waiting, *self._manager.replicas.values()))}):
-            for replica in some:
+        waiting = sorted(self._leaderships, key=lambda replica: self._leaderships[replica].waiting_s or float("inf"))
+        async for turn in in_turns({**self._elected, **dict.fromkeys((*waiting, *self._manager.replicas.values()))}):
+            for replica in turn:
                 if (replica.log.config.is_tiered or replica.pointer is not NO_POINTER) and self._exists(replica):
                     self._check(replica)
 
@@ -394,7 +398,7 @@ class RemoteLogManager:
         if slot in self._jobs or (needs_store and not self.store.is_healthy):
             return
         is_paused = slot in self._retries and self._now_s() < self._retries[slot][0]
-        if not is_paused and sum(each == kind for each in self._jobs.values()) < JOBS_MAX[kind]:
+        if not is_paused and sum(running == kind for running in self._jobs.values()) < JOBS_MAX[kind]:
             self._jobs[slot] = kind
             self._tasks.begin(self._run_job(slot, kind, job), f"remote-{kind}-{replica.name}")
 
@@ -414,11 +418,13 @@ class RemoteLogManager:
             self._wake.set()
 
     async def _upload(self, state: _Leadership) -> None:
+        # Cleared first, so that any failure of the upload causes a sweep.
         is_swept, state.is_swept = state.is_swept, False
+        # Delayed sweeps are only in this leader's memory, and the next leader sweeps from the pointer's
+        # ``swept_number``. So that number must not pass the first part that a delayed sweep must still check.
         swept_max = 0 if not is_swept else state.delayed_sweeps[0].first_number if state.delayed_sweeps else None
         with self._memory.reservation("remote") as reserved:
             reserved.hold(self._context.part_bytes)
-            # A later leader sweeps from the pointer's number, so that must not pass a delayed sweep which is still due.
             has_uploaded = await state.jobs.upload(swept_max=swept_max)
         if is_swept:
             state.is_swept, state.sweep_from = True, state.jobs.pointer.next_number
@@ -439,7 +445,7 @@ class RemoteLogManager:
             return
         number = max(state.sweep_from, state.jobs.pointer.swept_number)
         await state.jobs.sweep(number)
-        # Further failures postpone only the last delayed sweep, so that the first one takes place however many there are.
+        # Further failures postpone only the last delayed sweep, so the first one takes place however many there are.
         delayed[1:] = [
             _DelayedSweep(self._now_s() + DELAYED_SWEEP_S, delayed[1].first_number if len(delayed) > 1 else number)
         ]
@@ -456,6 +462,7 @@ class RemoteLogManager:
     async def _read_epochs(self, replica: Replica) -> None:
         cuts, remote = replica.log.cuts, RemoteLog(self._access, self._folder(replica), replica.pointer)
         footer = await replica.loader.read(remote.newest_footer)
+        # The log may have been removed or truncated while the footer was read.
         if self._exists(replica) and replica.log.cuts == cuts:
             replica.log.add_remote_epochs(decode_epochs(footer.epochs))
 
@@ -465,6 +472,7 @@ class RemoteLogManager:
         if pointer.newest is not None and pointer.has_records:
             footer = await replica.loader.read(RemoteLog(self._access, self._folder(replica), pointer).newest_footer)
             epochs, producers = footer.epochs, footer.producers
+        # The conditions are checked again, because the replica may have caught up or begun to lead during the read.
         if not self._exists(replica) or replica.leader is not None or replica.pointer.is_unverified:
             return
         is_stale = replica in self._elected and not continues_store(replica.log, pointer)
@@ -497,7 +505,7 @@ class RemoteLogManager:
             started_s = self._now_s()
             result = await self._execute(UpdateRemotePointers(tuple(update for update, _ in sent)))
             failed = result.failed if isinstance(result, PartitionsChanged) else ()
-            reasons = {(each.topic_id, each.partition): each.message for each in failed}
+            reasons = {(failure.topic_id, failure.partition): failure.message for failure in failed}
             default = "" if isinstance(result, PartitionsChanged) else str(result)
             for update, refusal in sent:
                 if not refusal.done():
@@ -508,7 +516,9 @@ class RemoteLogManager:
         """Report the store until tiering begins."""
         while not (image := self._manager.image).remote.store_id:
             store_id, reports = self.store.store_id, image.remote.reports
-            is_shared = all(reports.get(each) == store_id for each in image.brokers if each not in image.successors)
+            is_shared = all(
+                reports.get(broker) == store_id for broker in image.brokers if broker not in image.successors
+            )
             is_due = is_shared or reports.get(self._manager.local) != store_id
             if is_due and self.store.is_healthy and image.open_level >= REMOTE_STORAGE_LEVEL:
                 await self._execute(ReportRemoteStore(store_id))
@@ -517,7 +527,7 @@ class RemoteLogManager:
     # --- diverged partitions -----------------------------------------------------------------------------------------
 
     def _diverged(self) -> dict[Replica, _Leadership]:
-        return {each: state for each, state in self._leaderships.items() if each.leader and state.jobs.foreign}
+        return {replica: state for replica, state in self._leaderships.items() if replica.leader and state.jobs.foreign}
 
     def _is_lost(self, topic_id: TopicId) -> bool:
         return topic_folder(self._manager.image.cluster_id or "", topic_id) in self.store.lost_folders
@@ -534,14 +544,16 @@ class RemoteLogManager:
 
         Raises StoreError and LogError.
         """
-        led = (each for each in self._manager.replicas.values() if each.leader and each.topic_id == topic_id)
-        states = {each: self._leadership(each) for each in led}
+        led = (
+            replica for replica in self._manager.replicas.values() if replica.leader and replica.topic_id == topic_id
+        )
+        states = {replica: self._leadership(replica) for replica in led}
         for replica, state in states.items():
             state.is_resumed |= bool(state.jobs.foreign) or replica.pointer.has_records
         self._wake.set()
         until_s = self._now_s() + RESUME_S
-        while any(each.leader and self._leadership(each).is_resumed for each in states) or any(
-            each.topic_id == topic_id for each in self._diverged()
+        while any(replica.leader and self._leadership(replica).is_resumed for replica in states) or any(
+            replica.topic_id == topic_id for replica in self._diverged()
         ):
             if self._now_s() > until_s:
                 raise StoreError(f"not all partitions have resumed yet. The last error: {self.store.last_error}")
@@ -553,7 +565,7 @@ class RemoteLogManager:
     @property
     def upload_age_s(self) -> float:
         """For how long the oldest records have been waiting for their upload."""
-        since = [state.waiting_s for each, state in self._leaderships.items() if each.leader and state.waiting_s]
+        since = [state.waiting_s for replica, state in self._leaderships.items() if replica.leader and state.waiting_s]
         return self._now_s() - min(since) if since else 0.0
 
     def describe(self) -> RemoteStoreDescription:
@@ -568,10 +580,12 @@ class RemoteLogManager:
             len(self._elected),
             store.damaged,
             store.failures.current(),
-            tuple(sorted({(each.name.topic, state.jobs.is_out_of_date) for each, state in self._diverged().items()})),
+            tuple(
+                sorted({(replica.name.topic, state.jobs.is_out_of_date) for replica, state in self._diverged().items()})
+            ),
             tuple(sorted(self.deletions.held.items())),
             sum(map(self._is_unchecked, self._manager.replicas.values())),
-            tuple(sorted(name for each, name in image.topic_names.items() if self._is_lost(each)))
+            tuple(sorted(name for topic_id, name in image.topic_names.items() if self._is_lost(topic_id)))
             if store.lost_folders
             else (),
         )
@@ -579,7 +593,7 @@ class RemoteLogManager:
     def gauges(self) -> Iterable[tuple[str, str, float]]:
         """Return the gauges for `/metrics`."""
         store, footers, blocks = self.store, self._access.footers, self._access.blocks
-        led_bytes = sum(each.pointer.size_bytes for each in self._leaderships if each.leader is not None)
+        led_bytes = sum(replica.pointer.size_bytes for replica in self._leaderships if replica.leader is not None)
         yield "ottla_remote_available", "Whether the remote store has the cluster's id and responds", store.is_healthy
         yield "ottla_remote_upload_age_seconds", "Age of the oldest waiting upload", self.upload_age_s
         yield "ottla_remote_bytes", "Remote bytes of the partitions that this node leads", led_bytes

@@ -112,6 +112,7 @@ class AlterPartitionManager:
     def _check(self, replicas: Iterable[Replica]) -> bool:
         """Check these partitions. Returns whether the ISR of each has all replicas, and is not about to change."""
         now_s, is_whole = self._clock.monotonic(), True
+        # This comes first, or a leader that was paused would remove its healthy followers from the ISR.
         self._discount_stall(now_s)
         for replica in replicas:
             leader = replica.leader
@@ -121,6 +122,8 @@ class AlterPartitionManager:
             if members is not None:
                 # The command is created in this step, so its epochs are those in which the decision was made.
                 command = self._command(replica, leader, members)
+                # Before the command is sent: the high watermark must wait for a new member as soon as the quorum could
+                # elect it.
                 leader.isr.propose(members)
                 self._requests.begin(self._submit(replica, leader, command), f"isr-{replica.name}")
             if leader.isr.pending is not None or len(leader.isr.committed) <= len(leader.followers):

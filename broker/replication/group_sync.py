@@ -1,7 +1,7 @@
 """Syncs logs as their topics demand (``flush=ack``, ``flush.messages`` and ``flush.ms``).
 
-With ``flush=ack`` an append counts only once it is synced. A log has one sync at a time, and records appended meanwhile
-wait for the next one (group commit).
+With ``flush=ack`` an append is acknowledged only once it is synced. A log has one sync at a time, and records appended
+meanwhile wait for the next one (group commit).
 """
 
 import asyncio
@@ -44,6 +44,7 @@ class GroupSync:
     def want(self, replica: Replica) -> None:
         """Sync the replica's log as soon as possible, and then call ``PartitionLog.store_flush_policy``."""
         if replica in self._wanted:
+            # The running sync covers only what was appended before it began, so another one must follow.
             self._wanted[replica] = True
             return
         self._wanted[replica] = False
@@ -65,6 +66,7 @@ class GroupSync:
             while again:
                 self._wanted[replica] = False
                 await self._run_blocking(replica.log.sync)
+                # After the sync, because the flush marker asserts that all acknowledged records are durable.
                 if not replica.log.is_flush_policy_stored:
                     await self._run_blocking(replica.log.store_flush_policy)
                 replica.synced()

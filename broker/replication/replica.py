@@ -56,6 +56,8 @@ class ProducePurgatory:
     __slots__ = ("_offsets", "_waiters")
 
     def __init__(self) -> None:
+        # Invariant: ``_offsets`` is sorted, and ``_waiters[i]`` waits for ``_offsets[i]``. So a new high watermark
+        # releases a prefix, which a binary search finds.
         self._offsets: list[Offset] = []
         self._waiters: list[AckWaiter] = []
 
@@ -135,6 +137,7 @@ class Replica:
         self.topic_id = topic_id
         self.log = partition_log
         self.loader = _BLOCKING_READS  # every read of the log on the event loop is one of its attempts
+        # Invariant: at most one of ``leader`` and ``follower`` is set, and it belongs to ``leader_epoch``.
         self.leader: PartitionLeader | None = None
         self.follower: PartitionFollower | None = None
         self.known_leader: BrokerId | None = None
@@ -144,7 +147,10 @@ class Replica:
         self._is_current = is_current
         # The leaders that ``is_current`` has confirmed. Whoever sets this clears it with each new image.
         self.confirmed: set[PartitionLeader] | None = None
+        # Requests that wait for the high watermark. Both purgatories are drained when a role ends, because the next
+        # leader may have other records at the same offsets.
         self._acks = ProducePurgatory()
+        # Requests that wait only for this replica's sync: a produce with acks=1, or the follower's next fetch.
         self._durable = ProducePurgatory()
         self.on_growth: Callable[[Replica], None] = _nothing
         self.on_deletion: Callable[[Replica], None] = _nothing  # records were deleted, but not yet permanently
@@ -208,6 +214,7 @@ class Replica:
 
     def leave(self) -> None:
         """Neither lead nor follow, because this broker is fenced or stopping. Waiting requests fail."""
+        # While this broker leads, only ``leader`` has the current high watermark. The next role continues from it.
         self._high_watermark = self.high_watermark
         self.leader = self.follower = self.known_leader = None
         self.log.end_truncation()
@@ -337,7 +344,7 @@ class Replica:
             self._acks.add(required, waiter)
 
     def when_durable(self, required: Offset, waiter: AckWaiter) -> None:
-        """Call ``waiter.committed`` when everything below ``required`` counts here.
+        """Call ``waiter.committed`` when this replica may acknowledge everything below ``required``.
 
         That is now, unless the topic demands that records are durable (``flush=ack``).
         """
@@ -362,13 +369,13 @@ class Replica:
 
     @property
     def is_durable(self) -> bool:
-        """Whether the whole log counts: the topic does not demand durability, or everything is synced."""
+        """Whether the whole log may be acknowledged: it is synced, or the topic does not demand that."""
         log = self.log
         return not log.counts_once_durable or log.recovery_point >= log.log_end_offset
 
     @property
     def _held(self) -> Offset:
-        """The offset below which this copy of the log counts."""
+        """The offset up to which this replica may acknowledge: its recovery point with flush=ack, else its log end."""
         return self.log.recovery_point if self.log.counts_once_durable else self.log.log_end_offset
 
     def follower_fetched(
@@ -449,6 +456,8 @@ class Replica:
     def _committed(self) -> None:
         """Acknowledge everything below the high watermark, if this leader epoch is still valid in the newest image."""
         leader = self.require_leader() if self.leader is None else self.leader
+        # Roles are applied after the image changes, so ``leader`` may already be deposed. The result is cached until
+        # the next image, because this runs each time the high watermark rises.
         if self.confirmed is None or leader not in self.confirmed:
             if not self._is_current(self, leader.leader_epoch):
                 return  # the image is about to depose this leader, and waiting requests fail then
@@ -497,11 +506,14 @@ class Replica:
             own.append_as_follower(batches, now_ms)
             if own.may_need_syncs:
                 self.on_growth(self)
+        # A follower that is catching up gets a high watermark beyond its own log.
         if committed > own.log_end_offset:
             committed = own.log_end_offset
         if log_start is not None:
             if log_start > own.log_start_offset:
                 own.advance_log_start(min(log_start, committed))
+            # The follower reports a log start offset only once it is in the checkpoint, and DeleteRecords waits for
+            # that report.
             if own.written_log_start < own.log_start_offset:
                 self.on_deletion(self)
         self._high_watermark = committed if committed > own.log_start_offset else own.log_start_offset
@@ -548,6 +560,7 @@ class Replica:
         self._wake(self._log_readers)
 
     def _wake(self, readers: Iterable[DelayedFetch]) -> None:
+        # A copy, because a reader may call ``unwatch`` when it is woken.
         for reader in (*readers,):
             reader.readable(self)
 
@@ -603,7 +616,9 @@ def check_position(replica: Replica, fetch: FetchPartition) -> DivergingEpoch | 
     if is_in_newest_epoch(log, offset, epoch):
         return None
     if epoch is not None and (epoch != log.latest_epoch or offset > end_offset):
-        is_lost = log.lacks_remote_epochs and not [known for known, _ in log.epochs.entries if known <= epoch]
+        is_lost = log.lacks_remote_epochs and not [
+            local_epoch for local_epoch, _ in log.epochs.entries if local_epoch <= epoch
+        ]
         if is_lost and epoch != replica.pointer.end_epoch:
             raise ApiError(ErrorCode.REPLICA_NOT_AVAILABLE, f"{replica.name} needs leader epochs from the remote store")
         end = log.end_offset_for_epoch(epoch)
@@ -747,7 +762,7 @@ def read_replica(leader: PartitionLeader, image: MetadataImage, offset: Offset, 
             continue
         if follower.live and follower.log_end is not None and follower.log_end >= offset:
             near.append((follower.log_end, broker_id))
-    return max(near, key=lambda found: (found[0], -found[1]))[1] if near else None
+    return max(near, key=lambda candidate: (candidate[0], -candidate[1]))[1] if near else None
 
 
 def read_as_follower(

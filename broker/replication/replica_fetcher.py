@@ -153,13 +153,14 @@ class ReplicaFetcher:
         self._partition_bytes_max = partition_bytes_max
         self._replicas: dict[TopicIdPartition, Replica] = {}
         self._to_fetch: dict[TopicIdPartition, _Named | None] = {}  # for the next request; None: look it up in _named
+        # Partitions that the next request removes from the session. Invariant: none of them is in ``_to_fetch``.
         self._forget: dict[TopicIdPartition, None] = {}
         self._damaged: set[TopicIdPartition] = set()  # partitions whose last data could not be appended
         self._preparing: set[Replica] = set()  # they wait for a checkpoint or for their removals to be written
         self._numbers = PartitionNumbers()
         self._named: dict[int, _Named] = {}  # what the leader knows from this stream, by number
         self._link: ReplicaLink | None = None
-        self._outstanding = 0
+        self._outstanding = 0  # requests without a response on the current stream; at most 2
         self._got_response = False  # on the current stream
         self._watchdog: LazyTimeout | None = None
         self._send_scheduled = False  # a call of _send_changes is scheduled
@@ -218,6 +219,7 @@ class ReplicaFetcher:
                 log.exception("replica.stream.failed", leader=self.leader)
             finally:
                 await self._hang_up()
+            # Only a response resets the backoff, so a leader that accepts and then drops streams is not flooded.
             if self._got_response:
                 backoff.reset()
             await asyncio.sleep(backoff.next_s())
@@ -228,9 +230,8 @@ class ReplicaFetcher:
         self._forget.clear()
         self._named.clear()
         self._numbers = PartitionNumbers()
-        self._to_fetch = dict.fromkeys(
-            self._replicas
-        )  # a new stream is a new session, so all partitions are named again
+        # A new stream is a new session, so all partitions are named again.
+        self._to_fetch = dict.fromkeys(self._replicas)
         if link is not None:
             await link.close()
 
@@ -262,6 +263,8 @@ class ReplicaFetcher:
                 self._apply(frame.message, frame.body)
             else:
                 raise LinkLost(f"the leader responded with {frame.message}")
+            # The leader sends data only in response, so one request must always wait there. A second one is needed only
+            # to report new positions.
             if self._outstanding == 0 or (self._outstanding == 1 and self._to_fetch):
                 self._send(link)
         except LinkLost as lost:
@@ -317,6 +320,8 @@ class ReplicaFetcher:
             if named is None or (self._damaged and key in self._damaged) or not named.is_continued():
                 return None
             continued.append(named)
+        # Positions are noted only now that the compact form is certain. The long form notes them itself, and a position
+        # that is noted twice counts as a repeated fetch.
         for named in continued:
             log_end = named.replica.log.log_end_offset
             named.follower.note_position(log_end)
@@ -341,6 +346,7 @@ class ReplicaFetcher:
             self._numbers.forget(key)
         self._to_fetch.clear()
         self._forget.clear()
+        # A fetch would acknowledge their unsynced records, so they are named after their sync.
         for key in unsynced:
             self._acknowledge(key, self._replicas[key])
         self._outstanding += 1
@@ -455,7 +461,11 @@ class ReplicaFetcher:
     def _take_notice(
         self, key: TopicIdPartition, replica: Replica, follower: PartitionFollower, notice: RemovalNotice, start: Offset
     ) -> None:
-        """Take one step towards acknowledging a notice, and fetch again. The leader repeats it until then."""
+        """Handle the leader's notice that compaction has removed tombstones or markers, and fetch again.
+
+        The follower first stores the notice's offset. Then it accepts the notice, or drops a log that may have missed
+        the removed records. Each call does one step, and the leader repeats the notice until it is accepted.
+        """
         own = replica.log
         own.removals.raise_to(notice.below)
         log_end = own.log_end_offset

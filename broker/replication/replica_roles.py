@@ -93,8 +93,10 @@ class FollowerState:
         self.log_end: Offset | None = None  # it has everything below; None until its first fetch of this epoch
         self.log_start = Offset(0)  # start offset of its log
         self.session: SessionClock | None = None  # of its last fetch
-        self.seen_log_end = Offset(0)  # the leader's log end at that fetch ...
-        self.seen_at_s = caught_up_at_s  # ... and its time
+        # The leader's log end at that fetch, and its time. Under constant load a healthy follower may never fetch at
+        # the current log end. So it counts as caught up as of this time once it reaches this offset.
+        self.seen_log_end = Offset(0)
+        self.seen_at_s = caught_up_at_s
 
     @property
     def live(self) -> bool:
@@ -130,7 +132,9 @@ class PartitionLeader:
         self.min_insync = min_insync
         self.high_watermark = high_watermark  # first offset not yet on every replica of the maximal ISR
         self.log_end = log_end  # next offset to be assigned
-        self.held = log_end if held is None else held  # its own copy counts below this; with flush=ack, if durable
+        # The leader's own acknowledged offset, which limits the high watermark like that of a follower. With flush=ack
+        # it is the recovery point, else the log end. Invariant: held <= log_end.
+        self.held = log_end if held is None else held
         self.epoch_start = log_end  # first offset of this epoch
         # Every follower gets a full lag period from the start of the epoch before it counts as slow.
         self.followers = {replica: FollowerState(now_s) for replica in replicas if replica != local}
@@ -144,10 +148,12 @@ class PartitionLeader:
     def appended(self, log_end: Offset, held: Offset | None = None) -> bool:
         """Note that the local log now ends at ``log_end``. Returns whether the high watermark rose.
 
-        ``held`` is the offset below which the leader's own copy counts; None means ``log_end``. The high watermark can
+        ``held`` is the offset up to which the leader may acknowledge; None means ``log_end``. The high watermark can
         rise at once if the ISR has no other member.
         """
         assert log_end >= self.log_end
+        # A request does not name idle partitions, so only the session shows that a follower was caught up until now.
+        # Record that before the log end moves, or the whole idle time would count as lag.
         for follower in self.followers.values():
             session = follower.session
             if session is None or session.closed or follower.log_end != self.log_end:
@@ -163,7 +169,7 @@ class PartitionLeader:
         self.high_watermark = max(self.high_watermark, offset)
 
     def synced(self, held: Offset) -> bool:
-        """Note that the leader's own copy now counts below ``held``. Returns whether the high watermark rose."""
+        """Note that the leader may now acknowledge up to ``held``. Returns whether the high watermark rose."""
         self.held = held
         return self._advance()
 
@@ -282,6 +288,8 @@ class PartitionLeader:
         follower = self.followers[replica]
         if not follower.live or follower.log_end is None:
             return False
+        # A new leader's high watermark may be behind that of the previous leader. Any record below the start of this
+        # epoch may thus be committed, and a member of the ISR must have it.
         return follower.log_end >= max(self.high_watermark, self.epoch_start)
 
     def _advance(self) -> bool:
@@ -292,6 +300,7 @@ class PartitionLeader:
         candidate, before, isr = self.held, self.high_watermark, self.isr
         if candidate <= before or len(isr.committed) < self.min_insync:
             return False
+        # The quorum may already have committed the pending change, and may then elect a replica that it adds.
         members = isr.committed if isr.pending is None else isr.maximal
         for replica in members:
             if replica == self.local:

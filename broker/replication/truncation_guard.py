@@ -48,8 +48,10 @@ class TruncationGuard:
         """Return whether the follower must keep its records, and call ``depose``."""
         image = self._image()
         state = image.partition(replica.topic_id, replica.partition)
+        # With an empty ELR no other candidate is known to have all committed records, as after an unclean election.
         if state is None or not state.elr or level_to_use(image) < REPLICA_COMPARISON_LEVEL:
             return False
+        # A leader whose high watermark is higher has committed other records there. Deposing it would lose those.
         return committed_above(replica, truncate_to) > 0 and (leader_high_watermark or 0) <= truncate_to
 
     async def depose(self, replica: Replica, follower: PartitionFollower, truncate_to: Offset) -> None:
@@ -64,7 +66,7 @@ class TruncationGuard:
         name = replica.name
         if name in self._saved or level_to_use(self._image()) < REPLICA_COMPARISON_LEVEL:
             return None
-        segments = [each.path for each in replica.log.segments if each.next_offset > truncate_to]
+        segments = [segment.path for segment in replica.log.segments if segment.next_offset > truncate_to]
 
         def save() -> None:
             try:

@@ -56,7 +56,10 @@ DELAYED_MAX = 20_000
 ACQUISITIONS_MAX = 32_767
 """Kafka's delivery count has 16 bits. A job that reaches this is dead, even if most acquisitions did not count."""
 TOGETHER_MAX = 500
-"""Jobs that a careful worker gets together after some failures. The number halves with each further attempt."""
+"""With ``careful``, the most jobs in a response that has a redelivered one.
+
+It halves with each attempt beyond half of the limit, so that a failing job uses up the attempts of fewer others.
+"""
 
 
 class InFlightRecords:
@@ -77,20 +80,29 @@ class InFlightRecords:
     ) -> None:
         self.start = start
         self.end = start
-        self.number = 0  # of the last write
+        # The sequence number of the last write to the share coordinator. It continues from that of the previous leader.
+        self.number = 0
+        # Invariant: ``held`` counts the jobs in ``_runs`` and the held ones in ``_jobs``.
         self.held = 0
         self.delayed = 0
+        # These are in ``_jobs``, too. They count against ``locks_max``, so a dead letter topic that is unavailable
+        # stops the deliveries before they pile up.
         self.archiving: dict[Offset, InFlightRecord] = {}
         self.counts: Counter[str] = Counter() if counts is None else counts
         self._limits = limits
         self._jitter = jitter
         self._jobs: dict[Offset, InFlightRecord] = {}
         self._finished = FinishedRanges()
-        self._runs = AcquiredRuns()  # jobs that are in none of the others
+        # Ranges of jobs in their first acquisition, which need no object each. ``_job`` moves one to ``_jobs`` when its
+        # state begins to differ. Invariant: no offset is in more than one of ``_jobs``, ``_finished``, ``_runs`` and
+        # ``new``.
+        self._runs = AcquiredRuns()
         self.new = UndeliveredRanges()
-        self._available: list[Offset] = []  # other jobs that can be acquired
-        self._times: list[tuple[int, Offset]] = []  # of delayed jobs
-        self._locks: list[tuple[float, int, Sequence[int]]] = []  # jobs whose locks began together, and a number
+        # Three heaps: jobs of ``_jobs`` that can be acquired, the ends of delays, and the ends of locks. An entry stays
+        # when its job changes, so each use checks the job's state again.
+        self._available: list[Offset] = []
+        self._times: list[tuple[int, Offset]] = []
+        self._locks: list[tuple[float, int, Sequence[int]]] = []  # the end, a number that breaks ties, and the offsets
         self._locks_begun = 0
         self._changed: list[tuple[Offset, Offset]] = []
         self._also_changed: list[StateBatch] = []
@@ -102,8 +114,8 @@ class InFlightRecords:
             if job.stage is RecordState.HELD:
                 yield offset, job
         for run in self._runs:
-            for each in range(run.first, run.last + 1):
-                yield Offset(each), _job_of(run)
+            for number in range(run.first, run.last + 1):
+                yield Offset(number), _job_of(run)
 
     def _job(self, offset: Offset) -> InFlightRecord | None:
         """Return the job, with a state of its own from now on; None if it is finished or was never acquired."""
@@ -133,6 +145,7 @@ class InFlightRecords:
         heappush(self._locks, (until_s, self._locks_begun, offsets))
 
     def _lock(self, offset: Offset, job: InFlightRecord, now_s: float) -> None:
+        # A renewal adds no heap entry: ``expire`` finds the later time at the old entry, and queues the job again.
         queued = job.until_s is not None
         job.until_s = now_s + self._limits().lock_s + GRACE_S
         if not queued:
@@ -200,8 +213,7 @@ class InFlightRecords:
         return StateUpdate(self.number, self.start, tuple(jobs), len(self._finished))
 
     def _stored(self, first: Offset, last: Offset) -> StateBatch | None:
-        """Return what the share coordinator stores of the first of these jobs, and of those behind it that are in the
-        same state.
+        """Return the stored form of the job ``first``, and of following ones up to ``last`` that share its state.
 
         None stands for a job that was never acquired.
         """
@@ -267,7 +279,7 @@ class InFlightRecords:
         """Whether more records may be scanned now."""
         return self.delayed < DELAYED_MAX
 
-    def found(self, end: Offset, offsets: Sequence[Offset], delayed: dict[Offset, int], now_ms: int) -> None:
+    def add_scanned(self, end: Offset, offsets: Sequence[Offset], delayed: dict[Offset, int], now_ms: int) -> None:
         """Add the records from ``next_scan_offset`` to ``end``; offsets between them are no jobs.
 
         ``delayed`` has the time (ms) from which on some of them are available.
@@ -425,14 +437,14 @@ class InFlightRecords:
 
     def unacquire(self, jobs: Sequence[AcquiredRange]) -> None:
         """Undo acquisitions in the step in which they were decided, because these jobs do not fit into the response."""
-        for each in reversed(jobs):
-            run = self._runs.find(each.first)
+        for acquired in reversed(jobs):
+            run = self._runs.find(acquired.first)
             if run is not None:
-                self._runs.cut(run, each.first, each.last)
-                self.held -= each.size
-                self.new.put_back(each.first, each.last)
+                self._runs.cut(run, acquired.first, acquired.last)
+                self.held -= acquired.size
+                self.new.put_back(acquired.first, acquired.last)
                 continue
-            for offset in map(Offset, range(each.first, each.last + 1)):
+            for offset in map(Offset, range(acquired.first, acquired.last + 1)):
                 job = self._jobs[offset]
                 job.acquisition -= 1
                 job.stage = RecordState.AVAILABLE
@@ -442,17 +454,17 @@ class InFlightRecords:
     def begin_locks(self, jobs: Sequence[AcquiredRange], now_s: float) -> None:
         """Begin the locks of jobs whose response is being sent."""
         until_s = now_s + self._limits().lock_s + GRACE_S
-        for each in jobs:
-            self.counts["taken"] += each.size
-            at = each.first
-            while at <= each.last:
+        for acquired in jobs:
+            self.counts["taken"] += acquired.size
+            at = acquired.first
+            while at <= acquired.last:
                 held: AcquiredRun | InFlightRecord | None = self._runs.find(at)
                 last = at
                 if isinstance(held, AcquiredRun):
-                    last = min(held.last, each.last)
+                    last = min(held.last, acquired.last)
                 else:
                     held = self._jobs.get(at)
-                    if held is None or held.stage is not RecordState.HELD or held.acquisition != each.acquisition:
+                    if held is None or held.stage is not RecordState.HELD or held.acquisition != acquired.acquisition:
                         at = Offset(at + 1)
                         continue
                 if held.until_s is None:
@@ -614,6 +626,7 @@ class InFlightRecords:
         if offset >= self.end or offset in self._jobs:
             return False
         if offset < self.start:
+            # The jobs in between were finished only by being below ``start``. They must not be delivered again.
             if offset + 1 < self.start:
                 self._finished.add(Offset(offset + 1), Offset(self.start - 1))
                 self._also_changed.append(StateBatch(Offset(offset + 1), Offset(self.start - 1), StoredState.DONE, 1))

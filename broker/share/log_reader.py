@@ -146,12 +146,12 @@ class ShareLogReader:
                 for each in aborted
                 if batch.is_transactional
             ):
-                in_flight.found(batch.next_offset, (), {}, now_ms)
+                in_flight.add_scanned(batch.next_offset, (), {}, now_ms)
                 continue
             parsed = self._parse(batch)
             try:
                 columns = decode_records(batch, parsed.data, 0)  # no worker may get a batch that it cannot read
-                in_flight.found(batch.next_offset, parsed.offsets, _delayed(parsed, columns), now_ms)
+                in_flight.add_scanned(batch.next_offset, parsed.offsets, _delayed(parsed, columns), now_ms)
             except (CorruptBatch, IndexError) as error:
                 raise self._corrupt(batch, error) from error
 

@@ -77,8 +77,8 @@ class AcquiredRecords(NamedTuple):
 class SharePartitionContext(NamedTuple):
     """The dependencies that all share partitions of a broker have in common.
 
-    ``execute`` sends an operation to the share coordinator. ``dead_letter`` writes the dead letter of a job whose archiving
-    state is committed.
+    ``execute`` sends an operation to the share coordinator. ``dead_letter`` writes the dead letter of a job whose
+    archiving state is committed.
     """
 
     execute: Callable[[StateOperation], Awaitable[StateResult]]
@@ -116,6 +116,8 @@ class SharePartition:
         self._counts = counts
         self.clock = context.clock
         self.state_epoch = 0
+        # Each future with the number of the write that it waits for. Invariant: the numbers never fall, so a committed
+        # write completes a prefix.
         self._commit_waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
         self._awaits_load = False  # the records of the next jobs are not cached
         self._writing = False
@@ -147,6 +149,8 @@ class SharePartition:
             return
         now_s, now_ms = self.clock.monotonic(), self.clock.now_ms()
         cut = None
+        # After an unclean election, the state may describe records that this log never had. From the end of the
+        # writer's epoch on, the same offsets are other jobs, which must not count as done.
         if stored.written_epoch >= 0:
             end = self.replica.log.end_offset_for_epoch(stored.written_epoch)
             cut = None if end is None else end.offset
@@ -164,6 +168,7 @@ class SharePartition:
             held=in_flight.held,
         )
         self._loaded.set()
+        # The previous leader may have stopped before it wrote these dead letters.
         self._dead_letter(list(in_flight.archiving))
         self.state_changed()
 
@@ -325,10 +330,10 @@ class SharePartition:
         if self.in_flight is None or not self.leads:
             return
         now_s, now_ms = self.clock.monotonic(), self.clock.now_ms()
-        for each in acquired.acquired_ranges:
-            for offset in map(Offset, range(each.first, each.last + 1)):
+        for jobs in acquired.acquired_ranges:
+            for offset in map(Offset, range(jobs.first, jobs.last + 1)):
                 self.in_flight.acknowledge(
-                    offset, AcknowledgeType.GIVE_BACK, now_s, now_ms, acquisition=each.acquisition
+                    offset, AcknowledgeType.GIVE_BACK, now_s, now_ms, acquisition=jobs.acquisition
                 )
         self.state_changed()
 
@@ -351,6 +356,7 @@ class SharePartition:
         if self.closed is not None:
             raise self.closed
         assert self.in_flight is not None
+        # Unwritten changes go into the next write. Without any, the response may still rest on the write in flight.
         number = self.in_flight.number + 1 if self.in_flight.is_changed else self._pending_write
         if not number:
             return None
@@ -370,6 +376,7 @@ class SharePartition:
         assert in_flight is not None
         try:
             while self.leads and in_flight.is_changed:
+                # Collected before the write, because it does not cover jobs that begin archiving while it is in flight.
                 archiving = [offset for offset in in_flight.archiving if offset not in self._dead_lettering]
                 change = in_flight.write()
                 self._pending_write = change.number

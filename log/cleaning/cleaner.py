@@ -75,6 +75,7 @@ class SegmentRewriter:
         After an error (CorruptBatch, OSError) its files are deleted.
         """
         target = self._make_target()
+        # Merging several segments into one is a change even if no record is removed.
         changed = len(self.sources) > 1
         try:
             for source in self.sources:
@@ -82,6 +83,7 @@ class SegmentRewriter:
                     changed = changed or changed_here
                     yield
             if changed:
+                # The segment must be durable before the swap, which deletes the old copy of its records.
                 target.seal()
                 target.sync()
                 target.sync_indexes()
@@ -139,6 +141,7 @@ def batches_of(file: File, source: CleanableSegment) -> Iterator[RecordBatch | N
     while position < source.size_bytes:
         window = file.read(position, min(PIECE_BYTES, source.size_bytes - position))
         size = RecordBatch.parse_header(window).size_bytes
+        # A batch that is larger than a piece is read whole, or the loop could not advance.
         if size > len(window):
             window = file.read(position, size)
         start = 0
@@ -146,6 +149,7 @@ def batches_of(file: File, source: CleanableSegment) -> Iterator[RecordBatch | N
             if start + RecordBatch.parse_header(window, start).size_bytes > len(window):
                 break
             batch = RecordBatch.parse(window, start)
+            # A rewritten batch gets a new CRC, which would hide earlier damage.
             batch.verify_crc()
             start += batch.size_bytes
             yield batch

@@ -37,7 +37,7 @@ class FlushMarker:
         self._directory = directory
 
     def write(self) -> None:
-        """Write the marker, after all records that were appended before acknowledgements waited are synced.
+        """Write the marker durably. All records that were acknowledged without a sync must be synced by now.
 
         Blocks. Raises OSError.
         """
@@ -107,6 +107,8 @@ class Durability:
         point = self._sync_point
         if self.closed or self.held:
             return point.recovery_point
+        # Taken before the sync, because the event loop continues: later appends may not be covered, and a truncation
+        # gives the same offsets to other records.
         began = point.begin()
         end = self._end
         if not self._epochs.is_saved:  # the disk was full, and recovery must not trust the old file
@@ -119,6 +121,7 @@ class Durability:
         except OSError as error:
             if self.closed:  # by another thread, meanwhile
                 return point.recovery_point  # type: ignore[unreachable]
+            # A failed sync is not retried: the kernel may have dropped the pages, and would then report success.
             failure = StorageFailed(f"{self._directory}: sync failed: {error}")
             self._shared.fail(failure)
             raise failure from error

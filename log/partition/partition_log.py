@@ -12,9 +12,9 @@ Four offsets describe the log::
     local_start_offset  the first offset in the segments; in a tiered log, ``remote`` has the records below it
     log_end_offset      the next offset to be assigned; appends raise it, truncation lowers it
 
-Life cycle: ``open`` runs recovery (recovery.py), and ``close`` ends it. If ``prepare_clean_stop`` has run before, the stop is
-clean, and the next ``open`` need not scan the records. Compaction replaces segments in two steps, ``prepare_swap`` and
-``swap`` (swap.py). ``continue_in`` switches to a copy of the log in another data directory.
+Life cycle: ``open`` runs recovery (recovery.py), and ``close`` ends it. If ``prepare_clean_stop`` has run before, the
+stop is clean, and the next ``open`` need not scan the records. Compaction replaces segments in two steps,
+``prepare_swap`` and ``swap`` (swap.py). ``continue_in`` switches to a copy of the log in another data directory.
 
 Invariants:
 
@@ -138,7 +138,9 @@ class PartitionLog:
         self._saved_epoch: int | None = -1  # the latest epoch, once an append has found it in its file
         self.recent = RecentBatches(data_directory.recent_budget)
         self._producers: ProducerStateManager = recovered.producers
-        self.has_aborted = any(segment.aborted.may_have_entries for segment in recovered.segments)  # at any time
+        # False only if the log has no aborted transaction, so that reads can skip the transaction indexes. It is never
+        # reset.
+        self.has_aborted = any(segment.aborted.may_have_entries for segment in recovered.segments)
         unsynced = sum(s.size_bytes for s in recovered.segments if s.next_offset > recovery_point)
         self._sync_point = SyncPoint(max(recovery_point, self.log_start_offset), unsynced)
         self._clock = clock
@@ -190,6 +192,7 @@ class PartitionLog:
         bind_to_topic(storage, directory, topic_id)
         refuse_if_marked_corrupt(storage, directory)
         was_deleting = not clean and not config.is_tiered and is_deleting(storage, directory, log_start_offset)
+        # Before recovery, which must see either the old segments of an interrupted compaction or the new one.
         finish_swaps(storage, directory, index_interval_bytes=config.index_interval_bytes)
         has_gaps = is_compacted(storage, directory)
         recovered = recover(
@@ -345,17 +348,17 @@ class PartitionLog:
             for segment in self._segments.from_offset(offset)
             for _, batch in segment.scan(segment.position_of(max(offset, segment.base_offset)))
         )
-        found = offset
+        last_scanned = offset
         try:
             for batch in islice(headers, EMPTY_BATCHES_MAX):
                 if batch.last_offset >= upper_bound:
                     break
-                found = batch.last_offset
+                last_scanned = batch.last_offset
                 if batch.record_count:
                     break
         except CorruptBatch as error:
             raise CorruptLog(f"{error}; restart the node to check the log") from error
-        return found
+        return last_scanned
 
     def bytes_between(self, offset: Offset, upper_bound: Offset) -> int | None:
         """Return the size of the batches from the one with ``offset`` to below ``upper_bound``. Raises CorruptLog.
@@ -368,7 +371,7 @@ class PartitionLog:
     def bytes_from(self, offset: Offset) -> int:
         """Return the size of the local batches from the one with ``offset`` on. Raises CorruptLog."""
         segments = self._segments.from_offset(offset)
-        return sum(each.size_bytes - each.position_of(max(offset, each.base_offset)) for each in segments)
+        return sum(segment.size_bytes - segment.position_of(max(offset, segment.base_offset)) for segment in segments)
 
     def loading(self, offset: Offset, max_bytes: int) -> Callable[[], None]:
         """Return a function that prefetches this part of the log into the page cache, so that ``read`` is quick.
@@ -402,16 +405,16 @@ class PartitionLog:
             remote = self.remote.aborted_transactions(start, min(end, local))
             later = self.aborted_transactions(local, end) if local < end else []
             return sorted({*remote, *later}, key=_first_offset)
-        found: list[AbortedTransaction] = []
+        overlapping: list[AbortedTransaction] = []
         if not self.has_aborted:
-            return found
+            return overlapping
         for segment in self._segments.from_offset(start):
             for aborted in segment.aborted.ended_from(start):
                 if aborted.first_offset < end:
-                    found.append(aborted)
+                    overlapping.append(aborted)
                 if aborted.last_stable_offset >= end:  # all that began below ``end`` have ended here
-                    return sorted(found, key=_first_offset)
-        return sorted(found, key=_first_offset)
+                    return sorted(overlapping, key=_first_offset)
+        return sorted(overlapping, key=_first_offset)
 
     def aborted_in(self, start: Offset, data: Content) -> list[AbortedTransaction]:
         """Return the aborted transactions that matter to a reader of ``data``, which was read from ``start`` on.
@@ -434,9 +437,9 @@ class PartitionLog:
             if remote is not None and remote < self._segments.start_offset:
                 return remote
         for segment in self._segments:
-            found = segment.find_time(timestamp_ms) if segment.next_offset > self.log_start_offset else None
-            if found is not None:
-                return max(found.batch.base_offset, self.log_start_offset)
+            match = segment.find_time(timestamp_ms) if segment.next_offset > self.log_start_offset else None
+            if match is not None:
+                return max(match.batch.base_offset, self.log_start_offset)
         return None
 
     @property
@@ -528,9 +531,10 @@ class PartitionLog:
     ) -> AppendResult:
         """Append one batch, given as bytes or parsed, at the log end offset with ``leader_epoch``.
 
-        ``allow_unknown_producer`` and ``in_transaction`` are explained at ``ProducerStateManager.check``, ``by_coordinator``
-        at ``validated``. Raises CorruptBatch, InvalidBatch, BatchTooLarge, OutOfOrderSequence, InvalidProducerEpoch,
-        UnknownProducerId, InvalidTransactionState, StorageFull or StorageFailed; the log is then unchanged.
+        ``allow_unknown_producer`` and ``in_transaction`` are explained at ``ProducerStateManager.check``,
+        ``by_coordinator`` at ``validated``. Raises CorruptBatch, InvalidBatch, BatchTooLarge, OutOfOrderSequence,
+        InvalidProducerEpoch, UnknownProducerId, InvalidTransactionState, StorageFull or StorageFailed; the log is then
+        unchanged.
 
         A caller with many batches passes ``now_ms``, so that the clock is read once.
         """
@@ -651,6 +655,7 @@ class PartitionLog:
         with self._shared.guarded():
             offset = self._segments.batch_start(offset)
             self._begin_cut()
+            # Before the data is removed: after a crash, a log that ends below its recovery point counts as damaged.
             self._durability.lower_recovery_point(offset)
         self.first_dirty_offset = min(self.first_dirty_offset, offset)
         # the new end may be inside the batch in which the log starts
@@ -717,10 +722,10 @@ class PartitionLog:
 
     def add_remote_epochs(self, epochs: Sequence[EpochStart]) -> None:
         """Put the epochs of the newest remote part before those that the log knows."""
-        known = self._epochs.entries
-        if known:
-            epochs = [each for each in epochs if each[0] <= known[0][0] and each[1] < known[0][1]]
-        cache = LeaderEpochCache([*(each for each in epochs if each[1] < self.log_end_offset), *known])
+        local_epochs = self._epochs.entries
+        if local_epochs:
+            epochs = [entry for entry in epochs if entry[0] <= local_epochs[0][0] and entry[1] < local_epochs[0][1]]
+        cache = LeaderEpochCache([*(entry for entry in epochs if entry[1] < self.log_end_offset), *local_epochs])
         cache.truncate_from_start(self.log_start_offset)
         self._epochs.take_back(cache)
         self._epochs.try_to_save()
@@ -799,6 +804,7 @@ class PartitionLog:
             active = segments.active
             active.append(parts, run)
         except (OSError, CorruptLog) as error:
+            # The batch is not in the log, so its epoch must not be either: a follower's next fetch would name it.
             if epochs_before is not None:
                 self._epochs.take_back(epochs_before)
                 self._epochs_changed()
@@ -844,6 +850,7 @@ class PartitionLog:
         with self._shared.guarded(fatal=True):
             if self._snapshots.drop_above(end):
                 self._segments.note_names_changed()
+        # Otherwise the retry of a truncated batch would be acknowledged as a duplicate, and never stored.
         if self._producers.holds_from(end):
             self._rebuild_producers(end)
 
@@ -1043,7 +1050,7 @@ class PartitionLog:
         self._durability.store_flush_policy(self.config.flushes_before_ack)
 
     def close(self) -> None:
-        """Write the indexes and close all files. Nothing is synced; call ``prepare_clean_stop`` first for a clean stop."""
+        """Write the indexes and close all files. Nothing is synced; call ``prepare_clean_stop`` first."""
         # Set this first: a sync in progress now fails, which must not count as a disk failure.
         self._durability.closed = True
         for segment in self._segments:

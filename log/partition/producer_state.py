@@ -100,7 +100,7 @@ class OpenTransactions:
 
     def restore(self, open_from: Iterable[tuple[ProducerId, Offset]]) -> None:
         """Replace the state by the open transactions of a snapshot."""
-        self.open = dict(sorted(open_from, key=lambda each: each[1]))
+        self.open = dict(sorted(open_from, key=lambda entry: entry[1]))
         self._ended = None
 
 
@@ -196,9 +196,9 @@ class ProducerStateManager:
         """Return where ``batch`` is already stored, or None if it may be appended.
 
         Raises InvalidProducerEpoch, OutOfOrderSequence, UnknownProducerId or InvalidTransactionState if it may not.
-        ``allow_unknown_producer`` lets an unknown producer continue at any sequence, because such a client does not know how
-        to start again (decision 18). ``in_transaction`` means that the coordinator has this partition in the producer's
-        transaction.
+        ``allow_unknown_producer`` lets an unknown producer continue at any sequence, because such a client does not
+        know how to start again (decision 18). ``in_transaction`` means that the coordinator has this partition in the
+        producer's transaction.
         """
         if batch.producer_id is None:
             return None
@@ -263,10 +263,12 @@ class ProducerStateManager:
         producer_id, epoch, producers = batch.producer_id, batch.producer_epoch, self._producers
         if producer_id is None or epoch is None:
             return None
+        # Removing and inserting it keeps the dict ordered by activity, so ``expire`` needs to look only at its front.
         producer = producers.pop(producer_id, None)
         if producer is None:
             producer = _Producer(epoch, now_ms)
         elif producer.epoch != epoch:
+            # Sequences begin again in a new epoch. The coordinator's epoch stays, to fence a deposed coordinator.
             producer = _Producer(epoch, now_ms, producer.coordinator_epoch, producer.markers)
         producer.seen_ms = now_ms
         producers[producer_id] = producer
@@ -279,6 +281,7 @@ class ProducerStateManager:
                 producer.cache(sequence, batch.base_offset, batch.last_offset, batch.max_timestamp)
             if batch.attributes & TRANSACTIONAL_BIT and batch.record_count:  # compaction leaves empty batches
                 self.transactions.begin(producer_id, batch.base_offset)
+        # ``_oldest_seen_ms`` spares most appends this call. A negative age means that the clock was set back.
         if not 0 <= now_ms - self._oldest_seen_ms <= self.expiration_ms or len(producers) > self._producers_max:
             self.expire(now_ms)
         return aborted
@@ -292,6 +295,8 @@ class ProducerStateManager:
         first = self.transactions.end(marker.producer_id, batch.base_offset)
         if first is None or marker.commits:
             return None
+        # All transactions that began below this offset have ended, so a search of the index for earlier records can
+        # stop at this entry.
         stable = next(iter(self.transactions.open.values()), batch.next_offset)
         return AbortedTransaction(marker.producer_id, first, batch.base_offset, stable)
 
@@ -330,15 +335,15 @@ class ProducerStateManager:
 
     def open_transactions(self) -> list[OpenTransaction]:
         """Return the open transactions, oldest first."""
-        found = []
+        transactions = []
         for producer_id, first_offset in self.transactions.open.items():
             producer = self._producers[producer_id]
-            found.append(
+            transactions.append(
                 OpenTransaction(
                     producer_id, producer.epoch, producer.coordinator_epoch, first_offset, producer.next_offset
                 )
             )
-        return found
+        return transactions
 
     def markers_of(self, producer_id: ProducerId) -> int:
         """Return the number of transactions of a producer that ended here since the start. It never falls."""

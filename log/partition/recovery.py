@@ -102,11 +102,13 @@ def recover(
         try:
             recovered = run(saved)
         except _EpochsDisagree:
+            # Each batch has its leader epoch, so the file can be rebuilt from the headers.
             recovered = run(None)
     except BaseException:
         for segment in segments:
             segment.close()
         raise
+    # Only after a successful recovery, so that a damaged log keeps these files.
     _remove_leftovers(storage, directory, names, {segment.base_offset for segment in segments})
     return recovered
 
@@ -175,6 +177,8 @@ class _Recovery:
         self.epochs = LeaderEpochCache(epochs or ())
         self.epochs.truncate_from_end(self._verify_from)
         self.producers = ProducerStateManager()
+        # The offset of the loaded snapshot. Batches below it are already part of ``producers``, and are not applied
+        # again.
         self._producers_from = self._load_producers()
         self._headers_from = min(self._verify_from, self._producers_from) if self._epochs_are_known else Offset(0)
 
@@ -208,6 +212,7 @@ class _Recovery:
 
     def _load_producers(self) -> Offset:
         """Load the newest producer snapshot that can be trusted; return the offset from which batches must be read."""
+        # After a crash, a snapshot above the recovery point may describe records that did not reach the disk.
         newest = self._snapshots.newest(OFFSET_MAX if self._clean else self._recovery_point)
         if newest is None:
             return Offset(0)
@@ -232,6 +237,7 @@ class _Recovery:
     def _trim_state(self) -> None:
         """Drop epochs and producer snapshots that describe more than the log has."""
         end = self._segments[-1].next_offset
+        # An epoch that starts exactly at the end stays: a leader begins its epoch before it has a record.
         self.epochs.truncate_from_end(Offset(end + 1))
         if not self._clean:
             self._snapshots.drop_above(self._recovery_point)
@@ -291,12 +297,12 @@ class _Recovery:
         producers = ProducerStateManager()
         producers.restore(entries, self._now_ms, start)
         segment.aborted.reset()
-        for each in self._segments[: self._segments.index(segment) + 1]:
-            if each.next_offset <= start:
+        for scanned in self._segments[: self._segments.index(segment) + 1]:
+            if scanned.next_offset <= start:
                 continue
-            for _, batch in each.scan(each.position_of(max(start, each.base_offset))):
+            for _, batch in scanned.scan(scanned.position_of(max(start, scanned.base_offset))):
                 aborted = producers.update(batch, self._now_ms)
-                if aborted is not None and each is segment:
+                if aborted is not None and scanned is segment:
                     segment.aborted.append(aborted)
                 if batch.next_offset >= segment.next_offset:
                     break  # a torn tail may follow
@@ -363,6 +369,7 @@ class _Recovery:
                 f"{segment.next_offset}. Restore the file, or {REFETCH}"
             ) from error
         cut_bytes = segment.size_bytes - position + sum(other.size_bytes for other in later)
+        # Newest first, so that an interruption leaves no gap between these segments.
         for other in reversed(later):
             other.delete()
         del self._segments[number + 1 :]

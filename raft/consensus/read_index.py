@@ -71,6 +71,8 @@ class ReadIndexRounds(VoterChanges):
     def _end_round(self) -> None:
         if (present := self._round) is None:
             return
+        # The term is compared, too: this node may have lost the leadership and won it again, and the noted index would
+        # then miss the commits of the leader in between.
         still_leads = self.is_leader and self.term == present.request.term
         if not still_leads or self._is_majority(present.confirmed):
             self._round = None

@@ -57,10 +57,10 @@ def decide_append(
         return RejectEntries(log.last_index + 1)
     if prev_index < log.base_index:
         # Entries that a snapshot replaced are committed, so they equal the leader's and need no comparison.
-        known = min(log.base_index - prev_index, len(entries))
-        if known < log.base_index - prev_index:
-            return AcceptEntries(None, (), prev_index + known)
-        return decide_append(log, log.base_index, log.term_at(log.base_index), entries[known:])
+        in_snapshot = min(log.base_index - prev_index, len(entries))
+        if in_snapshot < log.base_index - prev_index:
+            return AcceptEntries(None, (), prev_index + in_snapshot)
+        return decide_append(log, log.base_index, log.term_at(log.base_index), entries[in_snapshot:])
     if log.term_at(prev_index) != prev_term:
         return RejectEntries(_start_of_term(log, prev_index))
     for position, (_, index, term) in enumerate(entries):
@@ -115,10 +115,12 @@ class Progress:
         """Note that a message with the entries up to ``through`` was sent."""
         if not self.waiting:
             self.moved_at = now
+        # A follower commits only up to the last entry that the message has matched, so it learns no more than that.
         self.commit_sent = min(commit, through)
         if self.probing:
             self.probe_sent = True
         else:
+            # The logs are known to match, so further entries are sent without waiting for the response.
             self.next = max(self.next, through + 1)
 
     def accepted(self, matched: int, now: float) -> None:
@@ -132,6 +134,7 @@ class Progress:
 
     def rejected(self, next_index: int, now: float) -> None:
         """Note that the follower cannot use the entries sent. Each retry starts lower, so retries end (D13)."""
+        # A late rejection must not go back to entries that were accepted since. Entry 1 is the same in all logs.
         self.next = max(min(self.next, next_index), self.match + 1, 2)
         self._start_over(now)
 

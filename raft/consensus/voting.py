@@ -65,6 +65,7 @@ class Elections(PySyncObjCore):
         self._leader = None
         self._set_role(Role.CANDIDATE)
         last = self._wal.last_index
+        # Its own vote must be durable first, or after a crash it could vote for another node in the same term.
         self._to_all_after_sync(RequestVote(self.term, last, self._wal.term_at(last), transfer))
 
     def _to_all(self, message: RaftMessage) -> None:
@@ -93,9 +94,13 @@ class Elections(PySyncObjCore):
 
     def _is_up_to_date(self, last_index: int, last_term: int) -> bool:
         mine = self._wal.last_index
+        # A committed entry is on a majority, and a winner needs a vote from one of these. So this comparison ensures
+        # that each leader has all committed entries (section 5.4.1).
         return (last_term, last_index) >= (self._wal.term_at(mine), mine)
 
     def _on_request_vote(self, node: Node, message: RequestVote, now: float) -> None:
+        # Checked before the term is taken over, so that a candidate cannot depose a live leader unless that leader has
+        # asked for the election.
         if self._leader_is_live(now) and not (message.transfer and node in self._others):
             return  # D14
         if message.term > self.term:
@@ -117,6 +122,7 @@ class Elections(PySyncObjCore):
             self._transfer, self._deadline = True, now
 
     def _on_pre_vote(self, node: Node, message: PreVote, now: float) -> None:
+        # A pre-vote changes neither the term nor the vote, so its response needs no sync.
         granted = (
             message.term > self.term
             and not self._leader_is_live(now)

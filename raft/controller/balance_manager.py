@@ -93,6 +93,8 @@ class BalanceManager:
         self._proposing = self._planning = None
         self.status: BalanceStatus | None = None
         self._image: MetadataImage | None = None  # of the last poll
+        # When this controller first saw each fenced broker. A change of controllers can thus delay a repair, but never
+        # start it early.
         self._away_since: dict[BrokerId, float] = {}
         self._present: frozenset[tuple[BrokerId, int, bool]] = frozenset()
         self._changed_s = self._polled_s = self._planned_s = self._resume_s = 0.0
@@ -103,6 +105,8 @@ class BalanceManager:
         self._reports: list[ReplicaSizes] = []
         self._has_reports = asyncio.Event()
         self._running: dict[TopicIdPartition, int] = {}  # with the partition's size
+        # When each move with an unknown outcome was proposed. It stays in ``_running`` although the image lacks it,
+        # because it may still take effect.
         self._proposed_s: dict[TopicIdPartition, float] = {}
         self._plan = BalancePlan([], Counter())
         self._conditions: object = None  # under which the plan was made
@@ -170,6 +174,7 @@ class BalanceManager:
         self._set_status(policy, paused)
 
     def _note_image(self, image: MetadataImage, now: float) -> None:
+        # A new controller takes over the running moves from the image, which does not have their sizes.
         if self._image is None:
             self._running = {
                 TopicIdPartition(topic.topic_id, number): 0
@@ -189,15 +194,17 @@ class BalanceManager:
     def _note_brokers(self, image: MetadataImage, now: float) -> None:
         """Note which brokers have come or gone, and drop the disk reports of those that are away."""
         brokers = image.brokers.values()
-        present = frozenset((each.broker_id, each.broker_epoch, each.drained) for each in brokers if each.active)
+        present = frozenset(
+            (broker.broker_id, broker.broker_epoch, broker.drained) for broker in brokers if broker.active
+        )
         if present != self._present:
             self._present, self._changed_s = present, now
         self._away_since = {
-            each.broker_id: self._away_since.get(each.broker_id, now) for each in brokers if each.fenced
+            broker.broker_id: self._away_since.get(broker.broker_id, now) for broker in brokers if broker.fenced
         }
-        self._disks = {each: disk for each, disk in self._disks.items() if each not in self._away_since}
+        self._disks = {broker: disk for broker, disk in self._disks.items() if broker not in self._away_since}
         active = {number for number, _, _ in present}
-        self._directories = {each: status for each, status in self._directories.items() if each in active}
+        self._directories = {broker: status for broker, status in self._directories.items() if broker in active}
 
     def _drop_plan_unless(self, conditions: object) -> None:
         if conditions != self._conditions:
@@ -217,17 +224,17 @@ class BalanceManager:
     async def _make_plan(self, facts: ClusterFacts, policy: BalancePolicy) -> None:
         assert self._image is not None
         try:
-            found = await self._run_blocking(partial(plan, self._image, facts, policy, 1))
-            if found.moves or found.obstacles["no_space"] or found.obstacles["disk_full"]:
+            new_plan = await self._run_blocking(partial(plan, self._image, facts, policy, 1))
+            if new_plan.moves or new_plan.obstacles["no_space"] or new_plan.obstacles["disk_full"]:
                 reports = await self._request_sizes(self._image)
                 facts = facts._replace(disks=dict(self._disks))
-                found = await self._run_blocking(partial(_plan_with_sizes, self._image, facts, policy, reports))
+                new_plan = await self._run_blocking(partial(_plan_with_sizes, self._image, facts, policy, reports))
         except Exception:
             log.exception("balance.plan_failed")
             return
-        if found.obstacles and found.obstacles != self._plan.obstacles:
-            log.warning("balance.blocked", **{str(name): count for name, count in found.obstacles.items()})
-        self._plan, self._polled_s = found, 0.0
+        if new_plan.obstacles and new_plan.obstacles != self._plan.obstacles:
+            log.warning("balance.blocked", **{str(name): count for name, count in new_plan.obstacles.items()})
+        self._plan, self._polled_s = new_plan, 0.0
 
     async def _request_sizes(self, image: MetadataImage) -> list[ReplicaSizes]:
         """Return the reports of the active brokers, except of those that do not send one in time."""
@@ -248,12 +255,12 @@ class BalanceManager:
         if self._plan.moves and self._plan.moves[0].move.reason not in REPAIRS and now < self._resume_s:
             return None
         starting, waiting = next_moves(image, self._plan.moves, self._running, policy)
-        self._resume_s = now + sum(each.move.reason not in REPAIRS for each in starting) / MOVES_PER_S
+        self._resume_s = now + sum(planned.move.reason not in REPAIRS for planned in starting) / MOVES_PER_S
         self._plan = self._plan._replace(moves=waiting)
-        for each in starting:
-            key = TopicIdPartition(each.move.topic_id, each.move.partition)
-            self._running[key], self._proposed_s[key] = each.size_bytes, now
-        return MoveReplicas(tuple(each.move for each in starting)) if starting else None
+        for planned in starting:
+            key = TopicIdPartition(planned.move.topic_id, planned.move.partition)
+            self._running[key], self._proposed_s[key] = planned.size_bytes, now
+        return MoveReplicas(tuple(planned.move for planned in starting)) if starting else None
 
     async def _execute(self, body: MoveReplicas | RetireNode) -> None:
         try:
@@ -264,7 +271,7 @@ class BalanceManager:
         if isinstance(body, RetireNode) and isinstance(result, Done):
             self._on_change(body)
         elif isinstance(body, MoveReplicas) and isinstance(result, PartitionsChanged):
-            refused = {(each.topic_id, each.partition) for each in result.failed}
+            refused = {(refusal.topic_id, refusal.partition) for refusal in result.failed}
             for move in body.moves:
                 self._proposed_s.pop(TopicIdPartition(move.topic_id, move.partition), None)
                 if (move.topic_id, move.partition) not in refused:
@@ -274,7 +281,7 @@ class BalanceManager:
 
     def _set_status(self, policy: BalancePolicy, paused: PauseReason) -> None:
         obstacles = {str(name): count for name, count in self._plan.obstacles.items()}
-        blocked = {broker for broker, each in self._directories.items() if each.is_blocked}
+        blocked = {broker for broker, directories in self._directories.items() if directories.is_blocked}
         # The plan covers a broker that is full as a whole.
         blocked -= set(full_brokers(ClusterFacts({}, disks=self._disks), policy))
         if blocked and policy.mode == "balance":
@@ -284,7 +291,7 @@ class BalanceManager:
             paused=paused if policy.mode != "off" else "",
             waiting=_by_reason(self._plan.moves),
             obstacles=dict(sorted(obstacles.items())),
-            directory_moves=sum(each.moving for each in self._directories.values()),
+            directory_moves=sum(directories.moving for directories in self._directories.values()),
         )
         if status.paused and (self.status is None or self.status.paused != status.paused) and paused != "quorum":
             log.warning("balance.paused", reason=status.paused)
@@ -297,7 +304,7 @@ def _only_replacements(facts: ClusterFacts, policy: BalancePolicy) -> tuple[Clus
 
 
 def _by_reason(moves: Sequence[PlannedMove]) -> dict[str, int]:
-    return dict(Counter[str](each.move.reason for each in moves))
+    return dict(Counter[str](planned.move.reason for planned in moves))
 
 
 def _plan_with_sizes(

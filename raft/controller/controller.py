@@ -278,7 +278,7 @@ class Controller:
         self._on_balanced(change)
 
     def _open_level(self, image: MetadataImage) -> None:
-        """Propose to enable the feature level once all members have the downgrade guard, with one proposal at a time."""
+        """Propose to enable the feature level once all members have the downgrade guard, one proposal at a time."""
         body = self._levels.opening(image)
         if body is not None and _CLUSTER not in self._proposing:
             self._start(self._proposing, _CLUSTER, partial(self._propose, body))

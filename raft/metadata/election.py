@@ -179,6 +179,8 @@ def next_state(
     choice = _choose(old, isr, elr, brokers, rules)
     # A leader from outside the ISR is the only member in sync; the others must catch up with it.
     in_sync = {choice.leader} if choice.leader is not None and choice.leader not in isr else isr
+    # With enough replicas in sync the high watermark advances again, so those outside the ISR may miss committed
+    # records from now on.
     eligible = elr - in_sync if len(in_sync) < rules.minimum else set()
     changed = choice.leader != before.leader
     # Removing a replica ends the leader epoch, so that its late messages do not count if it becomes a replica again.
@@ -196,6 +198,7 @@ def next_state(
     # the election may have completed the reassignment, because a single leader may be all that is required
     if _is_reassigned(new, new.isr, rules):
         return ElectionResult(next_state(new, new.isr, new.elr, brokers, rules, before=before).state, source)
+    # An unchanged partition keeps its epoch, so that the leader's pending AlterPartition stays valid.
     if new == before:
         return ElectionResult(before, None)
     new = replace(new, partition_epoch=PartitionEpoch(before.partition_epoch + 1))
@@ -231,6 +234,8 @@ def _choose(
             return _Choice(member, "elr")
     last = old.leader if old.leader is not None else old.last_known_leader
     able = last in old.replicas and last not in old.offline
+    # While the ELR has a member, even a fenced one, the partition waits for it: it has all committed records, and the
+    # last leader may not.
     if rules.last_known and not elr and last is not None and able and brokers[last].active:
         return _Choice(last, "last_known_leader")
     return _Choice(None, "isr")

@@ -1,10 +1,10 @@
 """Decisions on operators' requests: reassignment (KIP-455), leader elections (KIP-460) and drained brokers.
 
 A reassignment adds replicas, lets them catch up, and then removes the old ones. Until then a partition's replicas are
-the target, followed by those that will be removed. The election rules (``election.next_state``) complete the reassignment
-in the step in which all new replicas, and enough of the target, are in sync. The same step moves the leadership, so
-that no leader is removed before another one leads. From level 3, a cancellation also restores the order of the
-replicas, and with it the preferred leader.
+the target, followed by those that will be removed. The election rules (``election.next_state``) complete the
+reassignment in the step in which all new replicas, and enough of the target, are in sync. The same step moves the
+leadership, so that no leader is removed before another one leads. From level 3, a cancellation also restores the order
+of the replicas, and with it the preferred leader.
 
 The controller's automatic moves are such reassignments, too. They are planned from an older image, so their conditions
 are checked here again.
@@ -57,7 +57,7 @@ def alter_reassignments(context: DecisionContext, body: AlterPartitionReassignme
             return _unpinned
         return lambda topic, partition: _reassigned(context.image, topic, partition, targets[key], pins=bool(pins))
 
-    return _each(context.image, [(change.topic_id, change.partition) for change in body.changes], decide)
+    return _decide_partitions(context.image, [(change.topic_id, change.partition) for change in body.changes], decide)
 
 
 def _unpinned(topic: Topic, partition: Partition) -> ElectionResult:
@@ -72,12 +72,12 @@ def move_replicas(context: DecisionContext, body: MoveReplicas) -> Decision:
     def decide(key: _PartitionKey) -> _Decide:
         return lambda topic, partition: _moved(context.image, topic, partition, moves[key])
 
-    return _each(context.image, [(move.topic_id, move.partition) for move in body.moves], decide)
+    return _decide_partitions(context.image, [(move.topic_id, move.partition) for move in body.moves], decide)
 
 
 def move_error(image: MetadataImage, move: AutomaticMove) -> str | None:
     """Return why an automatic move or its cancellation would be refused, or None."""
-    step = _one(image, (move.topic_id, move.partition), lambda _: partial(_moved, image, move=move))
+    step = _decide_partition(image, (move.topic_id, move.partition), lambda _: partial(_moved, image, move=move))
     return step.message if isinstance(step, _Refused) else None
 
 
@@ -104,6 +104,7 @@ def _caution_error(
         return "an operator has chosen its replicas"
     if any(broker.drained for broker in leaving) or not _new_brokers_are_willing(image, partition, target):
         return "a broker is drained or fenced"
+    # A repair replaces a lost replica, so it cannot wait for a full ISR as other moves do.
     if reason in REPAIRS:
         return None if all(broker.fenced for broker in leaving) else "the broker is back"
     return None if len(partition.isr) == len(partition.replicas) else "not all replicas are in sync"
@@ -125,7 +126,9 @@ def elect_leaders(context: DecisionContext, body: ElectLeaders) -> Decision:
     def decide(_: _PartitionKey) -> _Decide:
         return lambda topic, partition: _elected(context.image, topic, partition, body)
 
-    return _each(context.image, [(election.topic_id, election.partition) for election in body.elections], decide)
+    return _decide_partitions(
+        context.image, [(election.topic_id, election.partition) for election in body.elections], decide
+    )
 
 
 def set_drained(context: DecisionContext, body: SetDrained) -> Decision:
@@ -152,12 +155,19 @@ def _handed_over(context: DecisionContext, broker: Broker) -> list[Event]:
     return moved(context, broker.broker_id, step)
 
 
-def _each(image: MetadataImage, keys: Iterable[_PartitionKey], decide: Callable[[_PartitionKey], _Decide]) -> Decision:
+def _decide_partitions(
+    image: MetadataImage, keys: Iterable[_PartitionKey], decide: Callable[[_PartitionKey], _Decide]
+) -> Decision:
     events: list[Event] = []
     failed: list[PartitionRefusal] = []
     seen: set[_PartitionKey] = set()
     for key in keys:
-        step = _Refused("INVALID_REQUEST", "the request names it twice") if key in seen else _one(image, key, decide)
+        # All partitions are decided from the same image, so a second change of one would overwrite the first.
+        step = (
+            _Refused("INVALID_REQUEST", "the request names it twice")
+            if key in seen
+            else _decide_partition(image, key, decide)
+        )
         seen.add(key)
         if isinstance(step, _Refused):
             failed.append(PartitionRefusal(*key, step.code, step.message))
@@ -166,7 +176,7 @@ def _each(image: MetadataImage, keys: Iterable[_PartitionKey], decide: Callable[
     return Decision(events, PartitionsChanged(len(events), tuple(failed)))
 
 
-def _one(
+def _decide_partition(
     image: MetadataImage, key: _PartitionKey, decide: Callable[[_PartitionKey], _Decide]
 ) -> ElectionResult | _Refused:
     topic, partition = image.topic_by_id(key[0]), image.partition(*key)
@@ -208,6 +218,7 @@ def _reassigned(
     else:
         if (reason := _target_error(image, partition, target)) is not None:
             return _Refused("INVALID_REPLICA_ASSIGNMENT", reason)
+        # A new target replaces a running reassignment, so it is compared with the replicas from before that one.
         adding = tuple(replica for replica in target if replica not in partition.original_replicas)
         removing = tuple(replica for replica in partition.original_replicas if replica not in target)
         requested = replace(partition, replicas=(*target, *removing), adding=adding, removing=removing, original=())
@@ -216,6 +227,7 @@ def _reassigned(
             and requested.reassigning
             and requested.original_replicas != partition.original_replicas
         ):
+            # The target has changed the order of the old replicas, which a cancellation must restore.
             requested = replace(requested, original=partition.original_replicas)
     requested = replace(requested, pinned=partition.pinned or pins, move=move if requested.reassigning else "")
     rules = image.rules(topic, requested)

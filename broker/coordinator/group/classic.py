@@ -131,6 +131,7 @@ class ClassicProtocol:
             group.empty_since_ms = now_ms
             out.records.append(group.record(now_ms, {}))
             return
+        # The leader gets the subscriptions in its JoinGroup response, so an absent static member cannot lead.
         if group.leader not in group.members or group.members[group.leader].joining is None:
             group.leader = joined[0].member_id
         group.protocol = group.choose_protocol()
@@ -153,8 +154,8 @@ class ClassicProtocol:
             protocol_name=group.protocol,
             leader=group.leader or "",
             members=tuple(
-                JoinedMember(each.member_id, each.instance_id, each.metadata(group.protocol))
-                for each in group.members.values()
+                JoinedMember(peer.member_id, peer.instance_id, peer.metadata(group.protocol))
+                for peer in group.members.values()
             )
             if leads
             else (),
@@ -223,6 +224,8 @@ class ClassicProtocol:
         out = GroupResult()
         self._check_join(group, request)
         if not request.member_id and request.group_instance_id is None and request.needs_member_id:
+            # The client must repeat its request with this id. Otherwise each retry of a first JoinGroup would add
+            # another member (KIP-394).
             group.pending.add(new_id)
             self._timers.set((PENDING, group.group_id, new_id), now_s + request.session_timeout_ms / 1000)
             out.replies.append((waiter, JoinGroupResponse(ErrorCode.MEMBER_ID_REQUIRED, member_id=new_id)))
@@ -247,9 +250,9 @@ class ClassicProtocol:
             raise ApiError(
                 ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"the group's other members support none of {', '.join(names)}"
             )
-        known = request.member_id in group.members or request.member_id in group.pending
+        has_member_id = request.member_id in group.members or request.member_id in group.pending
         replaces = request.group_instance_id in group.instances
-        if not known and not replaces and len(group.members) + len(group.pending) >= self._limits.size_max:
+        if not has_member_id and not replaces and len(group.members) + len(group.pending) >= self._limits.size_max:
             raise ApiError(
                 ErrorCode.GROUP_MAX_SIZE_REACHED,
                 f"the group already has {self._limits.size_max} members, the limit of group.max.size",
@@ -295,6 +298,8 @@ class ClassicProtocol:
         now_ms: int,
         out: GroupResult,
     ) -> None:
+        # With the same protocols, the member has only lost its response. But the leader of a stable group rejoins to
+        # assign again, for example after a topic has got more partitions.
         same = request.protocols == member.protocols
         if same and (
             group.state is ClassicGroupState.COMPLETING
@@ -338,8 +343,8 @@ class ClassicProtocol:
         member = ClassicMember(new_id, old.instance_id, "", 0, 0, (), assignment=old.assignment)
         self._update(member, request)
         group.members = {
-            (new_id if key == old.member_id else key): (member if key == old.member_id else each)
-            for key, each in group.members.items()
+            (new_id if key == old.member_id else key): (member if key == old.member_id else peer)
+            for key, peer in group.members.items()
         }
         group.instances[request.group_instance_id] = new_id
         if was_leader:
@@ -350,9 +355,11 @@ class ClassicProtocol:
             and member.metadata(group.protocol) == before
             and group.protocol in group.common()
         ):
-            assignments = {each.member_id: each.assignment for each in group.members.values()}
+            # The new member id is stored, or the next coordinator would fence it.
+            assignments = {peer.member_id: peer.assignment for peer in group.members.values()}
             out.records.append(group.record(now_ms, assignments))
             joined = self._joined(group, member)
+            # A stable group would not distribute a new assignment, so a returning leader must compute none (KIP-814).
             joined.skip_assignment = was_leader
             out.replies.append((waiter, joined))
             return
@@ -386,7 +393,7 @@ class ClassicProtocol:
         if member.member_id != group.leader:
             group.to_sync.discard(member.member_id)
         else:  # the leader counts as missing until its assignment is written
-            given = {each.member_id: bytes(each.assignment) for each in request.assignments}
+            given = {assigned.member_id: bytes(assigned.assignment) for assigned in request.assignments}
             out.records.append(group.record(now_ms, given))
             out.accept = lambda: self._send_assignments(group, now_s)
         return out

@@ -85,7 +85,7 @@ def retarget(decision: ConsumerGroupDecision, topics: TopicLookup, *, changed: b
     group = decision.group
     if group.target_epoch >= group.epoch:
         return
-    ids = {name: found[0] for name in names if (found := topics.find(name)) is not None}
+    ids = {name: topic[0] for name in names if (topic := topics.find(name)) is not None}
     subscriptions = {member_id: {ids[name] for name in read if name in ids} for member_id, read in wanted.items()}
     target = ASSIGNORS[assignor_of(group)](subscriptions, counts, group.target)
     for member_id, partitions in sorted(target.items()):
@@ -108,9 +108,10 @@ def names_read(member: ConsumerGroupMember, topics: TopicLookup) -> set[str]:
 
 def topic_metadata(names: set[str], find_topic: FindTopic) -> tuple[dict[TopicId, int], int]:
     """Return the number of partitions of each topic that exists, and a hash that changes with the topics."""
-    found = [(name, *topic) for name in sorted(names) if (topic := find_topic(name)) is not None]
-    digest = hashlib.blake2b(msgspec.msgpack.encode(found), digest_size=8).digest()
-    return {topic_id: count for _, topic_id, count in found}, int.from_bytes(digest, "big", signed=True)
+    existing = [(name, *topic) for name in sorted(names) if (topic := find_topic(name)) is not None]
+    # The hash is stored, so it must be the same in every process, which Python's ``hash`` is not.
+    digest = hashlib.blake2b(msgspec.msgpack.encode(existing), digest_size=8).digest()
+    return {topic_id: count for _, topic_id, count in existing}, int.from_bytes(digest, "big", signed=True)
 
 
 # --- reconciliation (Kafka's CurrentAssignmentBuilder) ----------------------------------------------------------------
@@ -129,6 +130,7 @@ def reconcile(group: ConsumerGroupState, member_id: str, owned: AssignedPartitio
     kept = current.assigned & target
     leaving = current.assigned - target
     if leaving and (owned is None or owned & leaving):
+        # The member keeps its epoch and owns these partitions until it confirms, so it can still commit their offsets.
         return CurrentValue(current.epoch, current.previous_epoch, UNREVOKED, kept, leaving)
     return _given(group.owners, member_id, current, group.target_epoch, target, kept)
 
@@ -143,6 +145,7 @@ def _given(
 ) -> CurrentValue:
     free = frozenset(partition for partition in target - kept if owners.get(partition, member_id) == member_id)
     state = STABLE if kept | free == target else UNRELEASED
+    # The previous epoch is kept, because the response with the new one may be lost.
     previous = current.epoch if current.epoch != epoch else current.previous_epoch
     return CurrentValue(epoch, previous, state, kept | free)
 
@@ -175,11 +178,11 @@ def heartbeat(
     stepped = reconcile(decision.group, member_id, owned)
     if stepped != current:
         decision.write_member(CURRENT, member_id, stepped)
-    known = group.members.get(member_id)
+    previous = group.members.get(member_id)
     full = (
-        known is None
-        or stepped.assigned != known.current.assigned
-        or request.member_epoch != known.current.epoch  # it joins, or a response was lost
+        previous is None
+        or stepped.assigned != previous.current.assigned
+        or request.member_epoch != previous.current.epoch  # it joins, or a response was lost
         or (owned is not None and owned != stepped.assigned)
         or _is_full(request)
     )
@@ -257,7 +260,9 @@ def state_of(group: ConsumerGroupState) -> str:
         return "Empty"
     if group.epoch > group.target_epoch:
         return "Assigning"
-    is_reconciled = all(m.current.epoch == group.target_epoch and m.current.state == 0 for m in group.members.values())
+    is_reconciled = all(
+        m.current.epoch == group.target_epoch and m.current.state == STABLE for m in group.members.values()
+    )
     return "Stable" if is_reconciled else "Reconciling"
 
 

@@ -48,6 +48,8 @@ class GroupTable:
         self.find_topic = find_topic
         self.topics = TopicLookup(find_topic, matching or (lambda pattern: ()))
         self.topics_version = 0
+        # A group id may be in either of these without the other: a consumer that assigns its own partitions commits
+        # offsets, but never joins.
         self.groups: dict[str, AnyGroup] = {}
         self.offsets = OffsetMetadataManager()
         self.configs_of: Callable[[str], Mapping[str, str]] = lambda group_id: {}  # a group's own configs
@@ -192,12 +194,17 @@ class GroupTable:
         if isinstance(group, ShareGroupState):
             return set()  # it has no committed offsets
         if isinstance(group, StreamsGroupState):
-            return {name for each in (group.topology.subtopologies if group.topology else ()) for name in each.sources}
+            return {
+                name
+                for subtopology in (group.topology.subtopologies if group.topology else ())
+                for name in subtopology.sources
+            }
         return group.read_topics()
 
     def _is_gone(self, topic: str, topic_id: object) -> bool:
-        found = self.find_topic(topic)
-        return found is None or topic_id not in (None, found[0])
+        current = self.find_topic(topic)
+        # A topic that was created again has another id, and the old offsets do not apply to it.
+        return current is None or topic_id not in (None, current[0])
 
     def __contains__(self, group_id: str) -> bool:
         """Return whether there is a group with this id, or offsets of one."""
@@ -273,19 +280,19 @@ class MatchedTopics:
         """Return the topics that match a valid pattern, sorted."""
         if self._topics is not topics:
             self._turn_to(topics)
-        found = self._matched.get(pattern)
-        if found is None or found.among is not self._all:
-            found = self._match(pattern, found)
+        matched = self._matched.get(pattern)
+        if matched is None or matched.among is not self._all:
+            matched = self._match(pattern, matched)
             if len(self._matched) >= PATTERNS_MAX and pattern not in self._matched:
                 self._matched.clear()
-            self._matched[pattern] = found
-        return found.names
+            self._matched[pattern] = matched
+        return matched.names
 
     def _turn_to(self, topics: Mapping[str, Any]) -> None:
         self._topics, self._all = topics, frozenset(topics)
         self._image += 1
         oldest = self._image - IMAGES_MAX
-        for pattern in [pattern for pattern, found in self._matched.items() if found.image < oldest]:
+        for pattern in [pattern for pattern, matched in self._matched.items() if matched.image < oldest]:
             del self._matched[pattern]
 
     def _match(self, pattern: str, before: _Matched | None) -> _Matched:

@@ -66,7 +66,10 @@ class TransactionCoordinatorContext(
     ) -> None:
         super().__init__(replica, state, clock, commit_timeout_s)
         self._end_transaction = end
+        # The task that writes the markers, by transactional id. Invariant: its PREPARE record is committed. Otherwise
+        # the next coordinator could abort a transaction that some partitions have committed.
         self._ending: dict[str, asyncio.Task[None]] = {}
+        # Requests that wait for the end of their producer's previous transaction, in the order of their arrival.
         self._held: defaultdict[str, dict[ResponseHandle, TransactionRequest]] = defaultdict(dict)
 
     @staticmethod
@@ -77,8 +80,8 @@ class TransactionCoordinatorContext(
     @staticmethod
     def decode(data: bytes) -> tuple[list[tuple[TransactionRecord, int]], Offset]:
         """Decode whole batches. Records of later releases are skipped."""
-        found, end = read_records(data, decode_record, "transactions.bad_record")
-        return [(record, time_ms) for record, _, time_ms in found], end
+        records, end = read_records(data, decode_record, "transactions.bad_record")
+        return [(record, time_ms) for record, _, time_ms in records], end
 
     def refusal(self, request: TransactionRequest, error: ErrorCode, message: str) -> TransactionResponse:
         return TransactionResponse(error, message=message)
@@ -253,6 +256,7 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
                 if isinstance(request, AddToTransactionRequest) and request.verifies:
                     await self._confirm()  # the response needs no append, which a deposed coordinator could not commit
                 shard = self.context(name)
+                # A decision may need a new producer id, but does no I/O and cannot wait for one.
                 await self._give_spare(shard)
             except ApiError as refused:
                 return TransactionResponse(refused.error, message=str(refused))
@@ -270,7 +274,7 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
     async def _give_spare(self, shard: TransactionCoordinatorContext) -> None:
         if shard.state.spare_id is None:
             spare = await self._new_id()
-            if shard.state.spare_id is None:
+            if shard.state.spare_id is None:  # another request may have set one during the wait
                 shard.state.spare_id = spare
 
     def sync_shards(self) -> None:
@@ -324,18 +328,18 @@ async def find_transactions(
     except ApiError as declined:
         return FindTransactionsResponse(declined.error, message=str(declined))
     wanted: defaultdict[int, list[int]] = defaultdict(list)
-    for number, each in enumerate(request.transactions):
-        wanted[each.producer_id].append(number)
-    found: list[KnownTransaction | None] = [None] * len(request.transactions)
+    for number, queried in enumerate(request.transactions):
+        wanted[queried.producer_id].append(number)
+    results: list[KnownTransaction | None] = [None] * len(request.transactions)
     for shard in shards:
         for name, transaction in shard.transactions.items():
             for producer_id in {transaction.producer_id, transaction.previous_producer_id} & wanted.keys():
                 for number in wanted[producer_id]:
-                    found[number] = _known(name, transaction, request.transactions[number]) or found[number]
-    return FindTransactionsResponse(ErrorCode.NONE, tuple(found))
+                    results[number] = _status_of(name, transaction, request.transactions[number]) or results[number]
+    return FindTransactionsResponse(ErrorCode.NONE, tuple(results))
 
 
-def _known(name: str, transaction: TransactionMetadata, request: OpenInPartition) -> KnownTransaction | None:
+def _status_of(name: str, transaction: TransactionMetadata, request: OpenInPartition) -> KnownTransaction | None:
     is_open = transaction.state is TransactionState.ONGOING or transaction.state.is_decided
     if is_open and transaction.producer_id == request.producer_id:
         there = TopicPartition(request.topic, request.partition) in transaction.partitions

@@ -66,9 +66,11 @@ class MarkerSender:
             if not leads():
                 return False
             errors = await self._write(sorted(left), marker, raises)
+            # A partition has a marker of a later coordinator, which has loaded this decision and completes it.
             if ErrorCode.TRANSACTION_COORDINATOR_FENCED in errors.values():
                 return False
             left -= {partition for partition, error in errors.items() if error is ErrorCode.NONE}
+            # A deleted partition never confirms, and would block the producer's next transaction forever.
             left -= await self._deleted(left)
             rounds += 1
             if left and rounds % REPORT_EVERY == 0:
@@ -79,18 +81,18 @@ class MarkerSender:
     async def _write(
         self, partitions: Iterable[TopicPartition], marker: Marker, raises: bool
     ) -> dict[TopicPartition, ErrorCode]:
-        found: dict[TopicPartition, ErrorCode] = {}
+        errors: dict[TopicPartition, ErrorCode] = {}
         written: dict[TopicPartition, Written] = {}
         image = self._image()
         for partition in partitions:
             leader = _leader(image, partition)
             if leader is None:
-                found[partition] = ErrorCode.LEADER_NOT_AVAILABLE
+                errors[partition] = ErrorCode.LEADER_NOT_AVAILABLE
                 continue
             written[partition] = self._post(leader, PartitionMarker(*partition, marker, raises))
         for partition, result in written.items():
-            found[partition] = await result
-        return found
+            errors[partition] = await result
+        return errors
 
     def _post(self, leader: BrokerId, marker: PartitionMarker) -> Written:
         loop = asyncio.get_running_loop()
@@ -126,9 +128,11 @@ class MarkerSender:
         This node's metadata may only lag, so the quorum is queried.
         """
         image = self._image()
-        missing = [each for each in partitions if not _exists(image, each)]
-        counts = {topic: await self._count(topic) for topic in sorted({each.topic for each in missing})}
-        return {each for each in missing if (count := counts[each.topic]) is not None and each.partition >= count}
+        missing = [target for target in partitions if not _exists(image, target)]
+        counts = {topic: await self._count(topic) for topic in sorted({target.topic for target in missing})}
+        return {
+            target for target in missing if (count := counts[target.topic]) is not None and target.partition >= count
+        }
 
     async def stop(self) -> None:
         """Stop sending."""
@@ -174,10 +178,10 @@ async def write_markers(
 ) -> list[ErrorCode]:
     """Append all markers, and return the result of each once it is committed, in order."""
     waiting = [_begin(manager, marker, append) for marker in markers]
-    pending = [found[2].error for found in waiting if not isinstance(found, ErrorCode)]
+    pending = [begun[2].error for begun in waiting if not isinstance(begun, ErrorCode)]
     if pending:
         await asyncio.wait(pending, timeout=timeout_s)
-    return [found if isinstance(found, ErrorCode) else _result(*found) for found in waiting]
+    return [begun if isinstance(begun, ErrorCode) else _result(*begun) for begun in waiting]
 
 
 def _begin(
@@ -194,6 +198,8 @@ def _begin(
     except ApiError as refused:
         return refused.error
     commit = _Commit()
+    # The coordinator never repeats a confirmed marker. So it must survive a leader change, or the transaction would
+    # stay open in this partition.
     replica.when_committed(end, commit)
     return replica, end, commit
 

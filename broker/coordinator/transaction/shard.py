@@ -79,53 +79,55 @@ class Transition(NamedTuple):
 
 
 def init(
-    known: TransactionMetadata | None,
+    current: TransactionMetadata | None,
     requester: ProducerIdentity | None,
     timeout_ms: int,
     new_id: ProducerId | None,
     now_ms: int,
 ) -> Transition:
     """Give the transactional id to a producer. ``requester`` is the identity that it already had, or None."""
-    if known is None:
+    if current is None:
         created = TransactionMetadata(_needed(new_id), 0, timeout_ms, updated_ms=now_ms)
         return Transition(created, identity_of(created))
-    if known.state.is_decided:
+    if current.state.is_decided:
         _wait()
-    is_current = requester == identity_of(known)
+    is_current = requester == identity_of(current)
     if requester is not None and not is_current:
         # Kafka compares only the producer id while a transaction is open, and so lets a fenced producer abort it.
-        if known.state is not TransactionState.ONGOING and _had(known, requester):
-            return Transition(None, identity_of(known))  # it did not get the response
-        _fenced(known, requester)
-    if known.state is TransactionState.ONGOING:
+        if current.state is not TransactionState.ONGOING and _had(current, requester):
+            return Transition(None, identity_of(current))  # it did not get the response
+        _fenced(current, requester)
+    if current.state is TransactionState.ONGOING:
         # If the request is the current producer's, it must be recognised when it is decided again.
-        had = known.epoch if is_current else NO_EPOCH
-        return Transition(aborted(known, new_id, now_ms)._replace(last_epoch=had), None)
-    raised = _with_next_epoch(known, new_id)._replace(
+        had = current.epoch if is_current else NO_EPOCH
+        return Transition(aborted(current, new_id, now_ms)._replace(last_epoch=had), None)
+    raised = _with_next_epoch(current, new_id)._replace(
         timeout_ms=timeout_ms,
         state=TransactionState.EMPTY,
         updated_ms=now_ms,
         started_ms=-1,
         version=0,
-        last_epoch=known.epoch if is_current else NO_EPOCH,
+        last_epoch=current.epoch if is_current else NO_EPOCH,
     )
     return Transition(raised, identity_of(raised))
 
 
 def add(
-    known: TransactionMetadata | None,
+    current: TransactionMetadata | None,
     requester: ProducerIdentity,
     partitions: Collection[TopicPartition],
     version: int,
     now_ms: int,
 ) -> Transition:
     """Add partitions to the transaction, and begin one if none is open."""
-    known = _checked(known, requester)
-    if known.state is TransactionState.ONGOING:
-        if known.partitions.issuperset(partitions):
-            return Transition(known, requester)  # written again, see Transition
-        return Transition(known._replace(partitions=known.partitions.union(partitions), updated_ms=now_ms), requester)
-    begun = known._replace(
+    current = _checked(current, requester)
+    if current.state is TransactionState.ONGOING:
+        if current.partitions.issuperset(partitions):
+            return Transition(current, requester)  # written again, see Transition
+        return Transition(
+            current._replace(partitions=current.partitions.union(partitions), updated_ms=now_ms), requester
+        )
+    begun = current._replace(
         state=TransactionState.ONGOING,
         partitions=frozenset(partitions),
         updated_ms=now_ms,
@@ -137,16 +139,16 @@ def add(
 
 
 def missing_partitions(
-    known: TransactionMetadata | None, requester: ProducerIdentity, partitions: Collection[TopicPartition]
+    current: TransactionMetadata | None, requester: ProducerIdentity, partitions: Collection[TopicPartition]
 ) -> list[TopicPartition]:
     """Return the partitions that are not in the producer's open transaction."""
-    known = _checked(known, requester)
-    present = known.partitions if known.state is TransactionState.ONGOING else ()
-    return [each for each in partitions if each not in present]
+    current = _checked(current, requester)
+    present = current.partitions if current.state is TransactionState.ONGOING else ()
+    return [partition for partition in partitions if partition not in present]
 
 
 def end(
-    known: TransactionMetadata | None,
+    current: TransactionMetadata | None,
     requester: ProducerIdentity,
     *,
     commits: bool,
@@ -156,90 +158,96 @@ def end(
 ) -> Transition:
     """Commit or abort the transaction, as its producer requests."""
     if version == RAISES_EPOCH:
-        return _end_and_raise(known, requester, commits=commits, new_id=new_id, now_ms=now_ms)
-    known = _checked(known, requester)
+        return _end_and_raise(current, requester, commits=commits, new_id=new_id, now_ms=now_ms)
+    current = _checked(current, requester)
     wanted = TransactionState.PREPARE_COMMIT if commits else TransactionState.PREPARE_ABORT
-    if known.state is TransactionState.ONGOING:
-        return Transition(known._replace(state=wanted, updated_ms=now_ms, version=version), requester)
+    if current.state is TransactionState.ONGOING:
+        return Transition(current._replace(state=wanted, updated_ms=now_ms, version=version), requester)
     # Kafka declines to abort if nothing was begun, which ends librdkafka's producer.
     done = TransactionState.COMPLETE_COMMIT if commits else TransactionState.COMPLETE_ABORT
-    if known.state is done or (known.state is TransactionState.EMPTY and not commits):
-        return Transition(known, requester)  # written again, see Transition
-    _no_transaction(known, commits)
+    if current.state is done or (current.state is TransactionState.EMPTY and not commits):
+        return Transition(current, requester)  # written again, see Transition
+    _no_transaction(current, commits)
 
 
 def _end_and_raise(
-    known: TransactionMetadata | None,
+    current: TransactionMetadata | None,
     requester: ProducerIdentity,
     *,
     commits: bool,
     new_id: ProducerId | None,
     now_ms: int,
 ) -> Transition:
-    if known is not None and _is_retry(known, requester):
-        return Transition(None, _identity_after(known, commits))
-    known = _checked(known, requester)
-    if known.state is TransactionState.ONGOING and commits:
-        ended = _ending(known, TransactionState.PREPARE_COMMIT, new_id, now_ms)
+    if current is not None and _is_retry(current, requester):
+        return Transition(None, _identity_after(current, commits))
+    current = _checked(current, requester)
+    if current.state is TransactionState.ONGOING and commits:
+        ended = _ending(current, TransactionState.PREPARE_COMMIT, new_id, now_ms)
     elif not commits:  # also without a transaction, because the producer cannot know whether one was begun
-        ended = aborted(known, new_id, now_ms)
+        ended = aborted(current, new_id, now_ms)
     else:
-        _no_transaction(known, commits)
+        _no_transaction(current, commits)
     return Transition(ended, next_identity(ended))
 
 
-def _identity_after(known: TransactionMetadata, commits: bool) -> ProducerIdentity:
+def _identity_after(current: TransactionMetadata, commits: bool) -> ProducerIdentity:
     """Return the response that a producer did not get, if its transaction ended as it now requests."""
-    if known.state in (TransactionState.EMPTY, TransactionState.ONGOING):
+    if current.state in (TransactionState.EMPTY, TransactionState.ONGOING):
         raise ApiError(ErrorCode.PRODUCER_FENCED, "another producer has taken over this transactional id")
-    committed = known.state in (TransactionState.PREPARE_COMMIT, TransactionState.COMPLETE_COMMIT)
+    committed = current.state in (TransactionState.PREPARE_COMMIT, TransactionState.COMPLETE_COMMIT)
     if committed == commits:
-        return next_identity(known)
+        return next_identity(current)
     if commits:  # Kafka responds with INVALID_TXN_STATE, which producers treat as fatal
         raise ApiError(ErrorCode.TRANSACTION_ABORTABLE, "the transaction was aborted; abort it here too, then go on")
     raise ApiError(ErrorCode.INVALID_TXN_STATE, "the transaction is committed")
 
 
-def aborted(known: TransactionMetadata, new_id: ProducerId | None, now_ms: int) -> TransactionMetadata:
+def aborted(current: TransactionMetadata, new_id: ProducerId | None, now_ms: int) -> TransactionMetadata:
     """Abort what is open, and raise the epoch, so that nothing of the current producer is stored any more."""
-    return _ending(known, TransactionState.PREPARE_ABORT, new_id, now_ms)
+    return _ending(current, TransactionState.PREPARE_ABORT, new_id, now_ms)
 
 
-def completed(known: TransactionMetadata, now_ms: int) -> TransactionMetadata:
+def completed(current: TransactionMetadata, now_ms: int) -> TransactionMetadata:
     """Return the state after all partitions have committed the transaction's marker."""
     done = (
         TransactionState.COMPLETE_COMMIT
-        if known.state is TransactionState.PREPARE_COMMIT
+        if current.state is TransactionState.PREPARE_COMMIT
         else TransactionState.COMPLETE_ABORT
     )
-    ended = known._replace(state=done, partitions=frozenset(), updated_ms=now_ms)
-    if known.next_producer_id == NO_PRODUCER:
+    ended = current._replace(state=done, partitions=frozenset(), updated_ms=now_ms)
+    if current.next_producer_id == NO_PRODUCER:
         return ended
     return ended._replace(
-        producer_id=known.next_producer_id,
+        producer_id=current.next_producer_id,
         epoch=0,
-        previous_producer_id=known.producer_id,
+        previous_producer_id=current.producer_id,
         next_producer_id=NO_PRODUCER,
     )
 
 
-def identity_of(known: TransactionMetadata) -> ProducerIdentity:
+def identity_of(current: TransactionMetadata) -> ProducerIdentity:
     """Return the identity of the id's current producer."""
-    return ProducerIdentity(known.producer_id, known.epoch)
+    return ProducerIdentity(current.producer_id, current.epoch)
 
 
-def next_identity(known: TransactionMetadata) -> ProducerIdentity:
+def next_identity(current: TransactionMetadata) -> ProducerIdentity:
     """Return the identity with which the producer continues after this transaction."""
-    return identity_of(known) if known.next_producer_id == NO_PRODUCER else ProducerIdentity(known.next_producer_id, 0)
+    return (
+        identity_of(current)
+        if current.next_producer_id == NO_PRODUCER
+        else ProducerIdentity(current.next_producer_id, 0)
+    )
 
 
 def _ending(
-    known: TransactionMetadata, state: TransactionState, new_id: ProducerId | None, now_ms: int
+    current: TransactionMetadata, state: TransactionState, new_id: ProducerId | None, now_ms: int
 ) -> TransactionMetadata:
-    next_id = _needed(new_id) if known.epoch >= EPOCH_MAX else NO_PRODUCER
-    partitions = known.partitions if known.state is TransactionState.ONGOING else frozenset()
-    return known._replace(
-        epoch=known.epoch + 1,
+    # The markers must have the producer id of the records. So a new id is only reserved here, and ``completed``
+    # switches to it.
+    next_id = _needed(new_id) if current.epoch >= EPOCH_MAX else NO_PRODUCER
+    partitions = current.partitions if current.state is TransactionState.ONGOING else frozenset()
+    return current._replace(
+        epoch=current.epoch + 1,
         state=state,
         partitions=partitions,
         updated_ms=now_ms,
@@ -249,10 +257,10 @@ def _ending(
     )
 
 
-def _with_next_epoch(known: TransactionMetadata, new_id: ProducerId | None) -> TransactionMetadata:
-    if known.epoch < EPOCH_MAX:
-        return known._replace(epoch=known.epoch + 1, previous_producer_id=NO_PRODUCER)
-    return known._replace(producer_id=_needed(new_id), epoch=0, previous_producer_id=known.producer_id)
+def _with_next_epoch(current: TransactionMetadata, new_id: ProducerId | None) -> TransactionMetadata:
+    if current.epoch < EPOCH_MAX:
+        return current._replace(epoch=current.epoch + 1, previous_producer_id=NO_PRODUCER)
+    return current._replace(producer_id=_needed(new_id), epoch=0, previous_producer_id=current.producer_id)
 
 
 def _needed(new_id: ProducerId | None) -> ProducerId:
@@ -261,36 +269,36 @@ def _needed(new_id: ProducerId | None) -> ProducerId:
     return new_id
 
 
-def _checked(known: TransactionMetadata | None, requester: ProducerIdentity) -> TransactionMetadata:
+def _checked(current: TransactionMetadata | None, requester: ProducerIdentity) -> TransactionMetadata:
     """Return the state if ``requester`` is the current producer and no end is under way. Raises ApiError."""
-    if known is None:
+    if current is None:
         raise ApiError(ErrorCode.INVALID_PRODUCER_ID_MAPPING, "this transactional id has no producer")
-    if known.state.is_decided and requester in (identity_of(known), next_identity(known)):
+    if current.state.is_decided and requester in (identity_of(current), next_identity(current)):
         _wait()
-    if requester != identity_of(known):
-        if requester.producer_id != known.producer_id:
+    if requester != identity_of(current):
+        if requester.producer_id != current.producer_id:
             raise ApiError(
                 ErrorCode.INVALID_PRODUCER_ID_MAPPING,
                 f"producer {requester.producer_id} does not belong to this transactional id",
             )
-        _fenced(known, requester)
-    return known
+        _fenced(current, requester)
+    return current
 
 
-def _had(known: TransactionMetadata, requester: ProducerIdentity) -> bool:
+def _had(current: TransactionMetadata, requester: ProducerIdentity) -> bool:
     """Return whether ``requester`` is the identity with which the current producer requested its current one."""
-    before = known.producer_id if known.previous_producer_id == NO_PRODUCER else known.previous_producer_id
-    return known.last_epoch != NO_EPOCH and requester == ProducerIdentity(before, known.last_epoch)
+    before = current.producer_id if current.previous_producer_id == NO_PRODUCER else current.previous_producer_id
+    return current.last_epoch != NO_EPOCH and requester == ProducerIdentity(before, current.last_epoch)
 
 
-def _is_retry(known: TransactionMetadata, requester: ProducerIdentity) -> bool:
+def _is_retry(current: TransactionMetadata, requester: ProducerIdentity) -> bool:
     """Return whether this is a retry: ``requester`` is the previous identity, whose last response may be lost."""
-    if known.version != RAISES_EPOCH:
+    if current.version != RAISES_EPOCH:
         return False  # the transaction's end has not raised the epoch, so another producer has
-    if known.epoch:
-        return requester == ProducerIdentity(known.producer_id, known.epoch - 1)
-    return known.previous_producer_id != NO_PRODUCER and requester == ProducerIdentity(
-        known.previous_producer_id, EPOCH_MAX
+    if current.epoch:
+        return requester == ProducerIdentity(current.producer_id, current.epoch - 1)
+    return current.previous_producer_id != NO_PRODUCER and requester == ProducerIdentity(
+        current.previous_producer_id, EPOCH_MAX
     )
 
 
@@ -298,17 +306,17 @@ def _wait() -> NoReturn:
     raise ApiError(ErrorCode.CONCURRENT_TRANSACTIONS, "the transaction before has not ended in all partitions yet")
 
 
-def _fenced(known: TransactionMetadata, requester: ProducerIdentity) -> NoReturn:
+def _fenced(current: TransactionMetadata, requester: ProducerIdentity) -> NoReturn:
     raise ApiError(
         ErrorCode.PRODUCER_FENCED,
-        f"another producer has taken over this transactional id: it has epoch {known.epoch}, not {requester.epoch}",
+        f"another producer has taken over this transactional id: it has epoch {current.epoch}, not {requester.epoch}",
     )
 
 
-def _no_transaction(known: TransactionMetadata, commits: bool) -> NoReturn:
+def _no_transaction(current: TransactionMetadata, commits: bool) -> NoReturn:
     wanted = "commit" if commits else "abort"
     raise ApiError(
-        ErrorCode.INVALID_TXN_STATE, f"there is no transaction to {wanted}: the last one is {known.state.name}"
+        ErrorCode.INVALID_TXN_STATE, f"there is no transaction to {wanted}: the last one is {current.state.name}"
     )
 
 
@@ -382,19 +390,19 @@ class TransactionShard:
         Only one record is written, which has the state after all of them. If a request ends the next transaction, it
         and those behind it get no response yet.
         """
-        known = completed(self.decided[name], now_ms)
+        current = completed(self.decided[name], now_ms)
         replies: list[tuple[ResponseHandle, TransactionResponse]] = []
         for request, waiter in waiting:
             try:
-                changed, response = self._decide(known, request, now_ms)
+                changed, response = self._decide(current, request, now_ms)
             except ApiError as declined:
                 changed, response = None, TransactionResponse(declined.error, message=str(declined))
             if changed is not None:
                 if changed.state.is_decided:
                     break
-                known = changed
+                current = changed
             replies.append((waiter, response))
-        return self._outcome(name, known, replies, now_s, now_ms)
+        return self._outcome(name, current, replies, now_s, now_ms)
 
     def expired_ids(self, now_ms: int) -> list[TransactionRecord]:
         """Return the records that remove the ids without a transaction for a long time."""
@@ -406,7 +414,7 @@ class TransactionShard:
             and now_ms - transaction.updated_ms > self._limits.retention_ms
         ]
 
-    def _init(self, known: TransactionMetadata | None, request: InitTransactionsRequest, now_ms: int) -> Transition:
+    def _init(self, current: TransactionMetadata | None, request: InitTransactionsRequest, now_ms: int) -> Transition:
         if not 0 < request.timeout_ms <= self._limits.timeout_max_ms:
             raise ApiError(  # `ottla produce --transaction` reads the limit from this message
                 ErrorCode.INVALID_TRANSACTION_TIMEOUT,
@@ -416,25 +424,27 @@ class TransactionShard:
         requester = None
         if request.producer_id is not None and request.producer_epoch is not None:
             requester = ProducerIdentity(request.producer_id, request.producer_epoch)
-        return init(known, requester, request.timeout_ms, self.spare_id, now_ms)
+        return init(current, requester, request.timeout_ms, self.spare_id, now_ms)
 
     def _decide(
-        self, known: TransactionMetadata | None, request: TransactionRequest, now_ms: int
+        self, current: TransactionMetadata | None, request: TransactionRequest, now_ms: int
     ) -> tuple[TransactionMetadata | None, TransactionResponse]:
         """Return the next state, or None if nothing changes, and the response. Raises ApiError."""
         if isinstance(request, InitTransactionsRequest):
-            return _with_response(self._init(known, request, now_ms))
+            return _with_response(self._init(current, request, now_ms))
         requester = ProducerIdentity(request.producer_id, request.producer_epoch)
         if isinstance(request, EndTransactionRequest):
             commits, version = request.commits, request.version
             return _with_response(
-                end(known, requester, commits=commits, version=version, new_id=self.spare_id, now_ms=now_ms)
+                end(current, requester, commits=commits, version=version, new_id=self.spare_id, now_ms=now_ms)
             )
-        partitions = [TopicPartition(*each) for each in request.partitions]
+        partitions = [TopicPartition(*named) for named in request.partitions]
         if request.verifies:
-            missing = tuple((each.topic, each.partition) for each in missing_partitions(known, requester, partitions))
+            missing = tuple(
+                (named.topic, named.partition) for named in missing_partitions(current, requester, partitions)
+            )
             return None, TransactionResponse(ErrorCode.NONE, *requester, missing)
-        return _with_response(add(known, requester, partitions, request.version, now_ms))
+        return _with_response(add(current, requester, partitions, request.version, now_ms))
 
     def _outcome(
         self,
@@ -444,6 +454,7 @@ class TransactionShard:
         now_s: float,
         now_ms: int,
     ) -> TransactionResult:
+        # Timers change only after the record is accepted: if the log refuses an end, the timeout must still abort.
         def accept() -> list[tuple[ResponseHandle, TransactionResponse]]:
             if changed is not None and changed.state is TransactionState.ONGOING:
                 self._watch(name, changed, now_s, now_ms)
@@ -454,6 +465,7 @@ class TransactionShard:
         return TransactionResult([] if changed is None else [TransactionRecord(name, changed)], replies, accept)
 
     def _watch(self, name: str, transaction: TransactionMetadata, now_s: float, now_ms: int) -> None:
+        # The start may come from another coordinator's clock. If that was ahead, the wait is still at most one timeout.
         left_ms = min(transaction.timeout_ms, transaction.started_ms + transaction.timeout_ms - now_ms)
         self.timers.set(name, now_s + max(0, left_ms) / 1000)
 

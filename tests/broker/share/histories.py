@@ -102,7 +102,7 @@ class History:
         if not jobs.has_available and start < self.end:
             end = min(self.end, start + 4)
             found = [offset for offset in self.records if start <= offset < end]
-            jobs.found(end, found, {}, int(self.now_s * 1000))
+            jobs.add_scanned(end, found, {}, int(self.now_s * 1000))
 
     def take(self, leader):
         self.look(leader)

@@ -15,7 +15,7 @@ LIMITS = ShareLimits(lock_s=10.0, attempts_max=2)
 
 def jobs_with(count: int, limits: ShareLimits = LIMITS) -> InFlightRecords:
     jobs = InFlightRecords(Offset(0), lambda: limits, lambda: 0.0)
-    jobs.found(Offset(count), [Offset(offset) for offset in range(count)], {}, 0)
+    jobs.add_scanned(Offset(count), [Offset(offset) for offset in range(count)], {}, 0)
     return jobs
 
 
@@ -101,7 +101,7 @@ def test_records_that_replaced_others_are_new_jobs() -> None:
         StateBatch(Offset(6), Offset(6), StoredState.ARCHIVING, 2),
     )
     jobs.restore(StateResult(ErrorCode.NONE, number=7, jobs=kept), Offset(3), 0.0, 0)
-    jobs.found(Offset(8), [Offset(offset) for offset in range(jobs.next_scan_offset, 8)], {}, 0)
+    jobs.add_scanned(Offset(8), [Offset(offset) for offset in range(jobs.next_scan_offset, 8)], {}, 0)
     assert offsets_of(jobs.acquire("worker", 10)) == [3, 4, 5, 6, 7]
     assert not jobs.archiving
 

@@ -93,7 +93,9 @@ async def _asks_only_once(
 TXN_COORDINATOR: dict[str, Bug] = {
     "living_transaction_hangs": Bug(
         together(
-            put_at("ottla.broker.coordinator.transaction.coordinator._known", lambda name, transaction, asked: None),
+            put_at(
+                "ottla.broker.coordinator.transaction.coordinator._status_of", lambda name, transaction, asked: None
+            ),
             put_at(
                 "ottla.broker.coordinator.transaction.hanging.CHECK_INTERVAL_S", 0.02
             ),  # few transactions last until the next look
