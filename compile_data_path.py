@@ -338,13 +338,18 @@ def _extension(name: str, work: Path, cache: Path) -> Path:
     return extension
 
 
-def compile_data_path(packages: Path, work: Path) -> None:
-    """Put the extensions into the directory that has Ottla's ``packages``. Raises CompilationFailed."""
+def compile_data_path(packages: Path, work: Path, directories: list[Path] | None = None) -> None:
+    """Put the extensions into the directory that has Ottla's ``packages``. Raises CompilationFailed.
+
+    With ``directories``, which are relative to the root, only the modules directly in them are compiled.
+    """
     cache = Path(os.environ.get("OTTLA_BUILD_CACHE") or work).resolve()
     for directory in (work, cache):
         directory.mkdir(parents=True, exist_ok=True)
     _check_tools(work)
     declarations = sorted(file for marker in ROOT.glob("*/py.typed") for file in marker.parent.rglob("*.pxd"))
+    if directories is not None:
+        declarations = [file for file in declarations if file.parent.relative_to(ROOT) in directories]
     constants = Constants()
     staged = sorted(_stage(declarations, constants, work), key=os.path.getsize, reverse=True)
     names = [*(".".join(file.relative_to(work).with_suffix("").parts) for file in staged), RUNTIME]

@@ -17,6 +17,7 @@ import socket
 import tempfile
 from collections.abc import Collection, Iterator
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
@@ -84,6 +85,11 @@ class LocalCluster:
     def __enter__(self) -> Self:
         if self._runs:
             raise OttlaError("the cluster is already running.", code="OTTLA-RUNNING", hint="Create another: cluster().")
+        if find_spec("ottla.broker") is None:
+            raise ConfigError(
+                "a test cluster runs real nodes, which ottla-client does not include.",
+                hint="Install the full package beside it: run `pip install .` in a clone of Ottla.",
+            )
         with without_collector():
             from ottla.broker.config import load_settings
             from ottla.broker.node import Node  # noqa: F401 - each node's thread needs it

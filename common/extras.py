@@ -3,24 +3,30 @@
 import re
 import shlex
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
 from .errors import ConfigError
 
-_REQUIREMENT = re.compile(r"([^;]+?)\s*;\s*extra == [\"']([\w-]+)[\"']")
+_REQUIREMENT = re.compile(r"(.+?)\s*(?:;|\sand)\s*extra == [\"']([\w-]+)[\"']")
+
+
+def _requirements() -> list[str]:
+    """Return those of the distribution in use, which is the full one if both are installed."""
+    from importlib import metadata
+
+    for distribution in ("ottla", "ottla-client"):
+        with suppress(metadata.PackageNotFoundError):
+            return metadata.requires(distribution) or []
+    return []
 
 
 def install_command(extra: str) -> str:
     """Return the command that adds an extra to this environment.
 
-    It names the extra's packages. ``pip install 'ottla[extra]'`` would look for Ottla on PyPI, where it is not.
+    It names the extra's packages. With Ottla's own name, pip would look on PyPI, where Ottla is not.
     """
-    from importlib import metadata
-
-    try:
-        requirements = metadata.requires("ottla") or []
-    except metadata.PackageNotFoundError:
-        requirements = []
-    packages = [found[1] for each in requirements if (found := _REQUIREMENT.fullmatch(each)) and found[2] == extra]
+    packages = [match[1] for match in map(_REQUIREMENT.fullmatch, _requirements()) if match and match[2] == extra]
     command = shlex.join([sys.executable, "-m", "pip", "install", *(packages or [f".[{extra}]"])])
     return command if packages else f"{command} (in a clone of Ottla)"
 
@@ -28,3 +34,12 @@ def install_command(extra: str) -> str:
 def missing_extra(package: str, extra: str) -> ConfigError:
     """Build the error for a package of an extra that is not installed."""
     return ConfigError(f"{package} is not installed.", hint=f"Install the extra `{extra}`: {install_command(extra)}")
+
+
+@contextmanager
+def needs_extra(extra: str) -> Iterator[None]:
+    """Raise a ConfigError that names the extra if the block imports a package that is not installed."""
+    try:
+        yield
+    except ModuleNotFoundError as error:
+        raise missing_extra(f"the module {error.name}", extra) from error

@@ -158,8 +158,8 @@ def test_without_a_compiler_the_source_distribution_gives_the_interpreted_form(c
     python("-c", "from setuptools import build_meta; build_meta.build_sdist('..')", cwd=copy)
     [sdist] = tmp_path.glob("*.tar.gz")
     python(*WHEEL, "-w", tmp_path, sdist, CC=tmp_path / "missing")
-    [pure] = tmp_path.glob("*-py3-none-any.whl")
-    shutil.unpack_archive(pure, tmp_path, "zip")
+    [interpreted] = tmp_path.glob("*.whl")
+    shutil.unpack_archive(interpreted, tmp_path, "zip")
     assert form(tmp_path) == "py the build found no working C compiler"
     assert (tmp_path / "ottla" / "log" / "primitives.pxd").exists()
 

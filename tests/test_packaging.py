@@ -64,7 +64,7 @@ def test_the_installation_holds_exactly_these_packages_and_their_markers() -> No
     files = _installed_files()
     if any(file.name.startswith("__editable__") for file in files):
         return  # an editable installation lists no modules; the suite tests the wheel's installation
-    inside = {file for file in files if file.parts[0] == DISTRIBUTION}
+    inside = {file for file in files if file.parts[0] == DISTRIBUTION and "_protoc" not in file.parts}
     assert {".".join(file.parent.parts) for file in inside if file.name == "__init__.py"} == _listed()
     assert {".".join(file.parent.parts) for file in inside if file.name == "py.typed"} == _listed()
 
@@ -92,7 +92,7 @@ def test_an_installation_leaves_nothing_in_the_clone_and_takes_no_deleted_module
     assert sorted(clone.rglob("*")) == before
     assert (installed / "ottla" / "log" / "model.py").exists()
     assert not (installed / "ottla" / "log" / "deleted.py").exists()
-    assert not list(installed.rglob("*.so"))
+    assert not list(installed.rglob("data_path.so"))
     files = {path.parent.relative_to(installed).as_posix() for path in installed.rglob("*") if path.is_file()}
     assert "ottla" in files, "without a file of its own, uninstalling leaves the directory"
 
@@ -105,7 +105,7 @@ def test_an_editable_installation_needs_no_import_hook_and_has_new_files(tmp_pat
     shutil.copytree(ROOT, clone, ignore=shutil.ignore_patterns(".*", "tests", "docs", "build", "__pycache__", "*.so"))
     pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "install", "--no-deps", "--no-build-isolation"]
     subprocess.run([*pip, "--target", str(installed), "-e", str(clone)], check=True, capture_output=True, timeout=120)
-    assert not list(tmp_path.rglob("*.so"))
+    assert not list(tmp_path.rglob("data_path.so"))
     (clone / "log" / "new.py").touch()
     [path_file] = installed.glob("*.pth")
     assert Path(path_file.read_text().strip(), "ottla", "log", "new.py").is_file()

@@ -24,6 +24,7 @@ jobs:
       - run: python -m pip install cibuildwheel==4.4.0
       # pyproject.toml has the versions of Python, and the test of each wheel.
       - run: python -m cibuildwheel --output-dir dist
+      - run: python -m cibuildwheel --output-dir dist ottla-client
       - uses: actions/upload-artifact@v4
         with:
           name: wheels-${{ matrix.os }}

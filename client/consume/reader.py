@@ -332,7 +332,7 @@ class RecordReader:
             return  # return the records so far; the next read raises the error again
 
     def open(self, fetched: FetchedBatch | None) -> None:
-        """Decode a batch and make it the current one. Raises CorruptBatchError.
+        """Decode a batch and make it the current one. Raises CorruptBatchError, and ConfigError without its codec.
 
         Control batches and aborted ones are skipped.
         """
@@ -347,6 +347,9 @@ class RecordReader:
             return
         try:
             columns = batch.columns()
+        except ConfigError as missing_codec:  # the batch is intact, so no later read may pass it
+            self._fetcher.fail(partition, missing_codec)
+            raise
         except CorruptBatch as error:
             failure = corrupt(partition.topic, partition.number, batch.base_offset, error, batch.next_offset)
             if self._fetcher.skips_unreadable and _has_right_crc(batch):

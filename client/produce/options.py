@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 from typing import Any, Literal
 
 from ottla.common.clock import Clock
-from ottla.log.batch.compression import Compression
+from ottla.log.batch.compression import Compression, require_codec
 from ottla.protocol.jobs import DELIVER_AT
 from ottla.protocol.produce import ACKS_ALL, ACKS_LEADER, ACKS_NONE
 
@@ -70,6 +70,7 @@ class ProducerOptions:
         if not isinstance(self.compression, str) or self.compression.upper() not in Compression.__members__:
             names = ", ".join(name.lower() for name in Compression.__members__)
             raise ConfigError(f"compression is {self.compression!r}.", hint=f"Give one of {names}.")
+        require_codec(Compression[self.compression.upper()])
         if self.idempotent not in (None, True, False):
             raise ConfigError(f"idempotent is {self.idempotent!r}.", hint="Set it to True or False, or leave it out.")
         if self.on_error not in ("log", "raise"):

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import msgspec
 
+from ottla.common.extras import needs_extra
 from ottla.common.non_finite import encode_json
 from ottla.protocol.schemas import prefix_of
 
@@ -48,11 +49,13 @@ async def newest_writer(cluster: Cluster, topic: str) -> JsonWriter:
 def _writer(schema: KnownSchema) -> Callable[[bytes], bytes]:
     """Return the function that writes a value without the id. It raises ValueError."""
     if schema.kind == "AVRO":
-        from .avro_from_json import avro_writer
+        with needs_extra("avro"):
+            from .avro_from_json import avro_writer
 
         return avro_writer(schema.text)
     if schema.kind == "PROTOBUF":
-        from .protobuf_json import protobuf_writer
+        with needs_extra("protobuf"):
+            from .protobuf_json import protobuf_writer
 
         return protobuf_writer(schema)
     from .json_schema import validator

@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from ottla.common.extras import needs_extra
 from ottla.common.non_finite import has_non_finite
 
 from ..errors import ConfigError
@@ -74,7 +75,8 @@ def validator(schema: KnownSchema) -> Callable[[bytes], bytes]:
     from ottla.schemas.json_schema.values import value_checker
     from ottla.schemas.model import ReferencedSchema, SchemaText
 
-    check = value_checker(SchemaText(schema.text, tuple(ReferencedSchema(*each) for each in schema.others)))
+    with needs_extra("json-schema"):
+        check = value_checker(SchemaText(schema.text, tuple(ReferencedSchema(*each) for each in schema.others)))
 
     def validate(data: bytes) -> bytes:
         try:

@@ -2,6 +2,8 @@
 
 from typing import Any, TypeVar, overload
 
+from ottla.common.extras import needs_extra
+
 from ..typed.annotations import TypeExpression
 from .codec import SchemaKind, Subject
 
@@ -25,7 +27,8 @@ class Avro(SchemaKind[T]):
     def __init__(
         self, record: Any = None, *, subject: Subject = "topic", register: bool = True, name: str = ""
     ) -> None:
-        from .avro import AvroFormat  # fastavro takes a while to load
+        with needs_extra("avro"):
+            from .avro import AvroFormat  # fastavro takes a while to load
 
         super().__init__(AvroFormat(record, name), subject, register=register)
 
@@ -51,6 +54,7 @@ class Protobuf(SchemaKind[T]):
     """Records in Protobuf. ``record`` is a class that protoc has generated, such as ``order_pb2.Order``."""
 
     def __init__(self, record: type[T], *, subject: Subject = "topic", register: bool = True) -> None:
-        from .protobuf import ProtobufFormat
+        with needs_extra("protobuf"):
+            from .protobuf import ProtobufFormat
 
         super().__init__(ProtobufFormat(record), subject, register=register)

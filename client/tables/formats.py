@@ -6,10 +6,12 @@ from typing import Any
 
 import msgspec
 
+from ottla.common.extras import needs_extra
 from ottla.log.batch.batch_format import Header
 from ottla.log.batch.varints import decode_varint
 from ottla.protocol.schemas import MAGIC, PREFIX_SIZE, id_in
 
+from ..errors import ConfigError
 from ..number_types import TYPES, parse_types
 from ..records import RecordColumns
 from ..schemas.codec import KnownSchema
@@ -50,12 +52,14 @@ def one_of_each_schema(records: RecordColumns[bytes, bytes]) -> set[int]:
 def schema_format(schema: KnownSchema, message_indexes: tuple[int, ...] = (0,)) -> ValueFormat:
     """Return the format of a schema. Its libraries are loaded only now."""
     if schema.kind == "AVRO":
-        from .avro_format import avro_format
+        with needs_extra("avro"):
+            from .avro_format import avro_format
 
         return avro_format(schema.text)
     if schema.kind == "PROTOBUF":
-        from ..schemas.protobuf_json import message_class
-        from .protobuf_format import protobuf_format
+        with needs_extra("protobuf"):
+            from ..schemas.protobuf_json import message_class
+            from .protobuf_format import protobuf_format
 
         return protobuf_format(message_class(schema, message_indexes))
     from .json_schema_format import json_schema_format
@@ -117,6 +121,8 @@ class FormatDecoder:
                 form = self._formats[prefix] = schema_format(schema)
             assert form is not None
             return form.decode(data[start:]), form.declared
+        except ConfigError:  # a library is missing, so on_error must not skip the record
+            raise
         except Exception as error:  # the libraries raise anything for foreign bytes
             reason = str(error) or type(error).__name__
             raise ValueError(f"it does not fit its schema {id_in(data)}: {reason}") from error

@@ -9,6 +9,8 @@ from uuid import UUID
 
 import pyarrow as pa
 
+from ottla.common.extras import needs_extra
+
 from ..errors import ConfigError
 from ..schemas.avro_types import record_schema
 from ..typed.annotations import has_fields
@@ -54,7 +56,8 @@ def given_types(schema: Any) -> GivenTypes:
     if schema is None:
         return GivenTypes({})
     if has_fields(schema):
-        from .avro_format import avro_type
+        with needs_extra("avro"):
+            from .avro_format import avro_type
 
         return GivenTypes(dict(avro_type(record_schema(schema, schema.__name__)).fields), True)
     if hasattr(schema, "__arrow_c_schema__"):

@@ -1,13 +1,17 @@
-"""Kafka's five compression codecs, each with the fastest library.
+"""Kafka's five compression codecs.
 
 Libraries are imported at first use, so that a command that compresses nothing does not load them. Decompression has a
 limit: a batch of 1 KB that would decompress to 1 GB is refused.
 """
 
+import mmap
 import struct
 import zlib
 from collections.abc import Callable
 from enum import IntEnum
+
+from ottla.common.errors import ConfigError
+from ottla.common.extras import missing_extra
 
 from ..errors import CorruptBatch, DecompressionLimitExceeded
 from ..model import Buffer
@@ -23,9 +27,8 @@ class Compression(IntEnum):
     ZSTD = 4
 
 
-CHUNK = 1 << 20
-ZSTD_WINDOW_MAX = 1 << 27
-"""Largest window that zstd's own command line accepts.
+ZSTD_WINDOW_LOG_MAX = 27
+"""Largest window that zstd's own command line accepts, as a power of two.
 
 A larger one would let a client make the node allocate memory.
 """
@@ -51,18 +54,33 @@ _UINT32, _LZ4_HEADER = struct.Struct("<I"), struct.Struct("<IBB")
 
 def compress(codec: Compression, data: Buffer, level: int | None = None) -> bytes:
     """Return ``data`` compressed. ``level`` is on the codec's own scale, None its default; Snappy has no levels."""
-    return _COMPRESS[codec](data, level)
+    try:
+        return _COMPRESS[codec](data, level)
+    except ImportError as error:
+        raise _missing_library(codec) from error
+
+
+def require_codec(codec: Compression) -> None:
+    """Raise ConfigError if the library of a codec is not installed."""
+    compress(codec, b"probe")
+
+
+def _missing_library(codec: Compression) -> ConfigError:
+    return missing_extra(f"the library for {codec.name.lower()} compression", "compression")
 
 
 def decompress(codec: Compression, data: Buffer, max_bytes: int) -> bytes:
     """Return ``data`` decompressed.
 
-    Raises CorruptBatch if it is damaged or has more than ``max_bytes`` decompressed.
+    Raises CorruptBatch if it is damaged or has more than ``max_bytes`` decompressed, and ConfigError if the codec's
+    library is not installed.
     """
     try:
         restored = _DECOMPRESS[codec](data, max_bytes)
     except CorruptBatch:
         raise
+    except ImportError as error:
+        raise _missing_library(codec) from error
     except Exception as error:  # each library has its own exceptions, some only RuntimeError or ValueError
         raise CorruptBatch(f"{codec.name.lower()} data cannot be decompressed: {error}") from error
     if len(restored) > max_bytes:
@@ -101,20 +119,27 @@ def _snappy_bound(data: memoryview) -> int:
 
 
 def _lz4_bound(data: memoryview) -> int:
-    """Count the blocks: | magic: u32 | flags: u8 | block size: u8 | options | u8 | ( length: u32 | block )* | 0 |."""
+    _, bound = _lz4_frame(data)
+    if not data[4] & 0x20:
+        raise CorruptBatch("lz4 data has linked blocks, which Kafka's Java client cannot read")
+    return bound
+
+
+def _lz4_frame(data: Buffer) -> tuple[int, int]:
+    """Return the end of the first frame, and a bound of its decompressed size.
+
+    | magic: u32 | flags: u8 | block size: u8 | options | u8 | ( length: u32 | block )* | 0: u32 | optional checksum |
+    """
     magic, flags, sizes = _LZ4_HEADER.unpack_from(data, 0)
     if magic != LZ4_MAGIC:
         raise CorruptBatch("the batch is marked as lz4, but has no lz4 frame")
-    if not flags & 0x20:
-        raise CorruptBatch("lz4 data has linked blocks, which Kafka's Java client cannot read")
     position = _LZ4_HEADER.size + (8 if flags & 0x08 else 0) + (4 if flags & 0x01 else 0) + 1
     blocks, checksum_bytes = 0, 4 if flags & 0x10 else 0
     while (length := _UINT32.unpack_from(data, position)[0]) != 0:
         position += 4 + (length & 0x7FFFFFFF) + checksum_bytes
         if (blocks := blocks + 1) > BLOCKS_MAX:
-            return UNBOUNDED
-    size: int = blocks << (8 + 2 * (sizes >> 4 & 7))
-    return size
+            return len(data), UNBOUNDED
+    return position + (8 if flags & 0x04 else 4), blocks << (8 + 2 * (sizes >> 4 & 7))
 
 
 def _zstd_bound(data: memoryview) -> int:
@@ -215,54 +240,55 @@ def _snappy_block(block: memoryview, capacity: int, max_bytes: int) -> bytes:
 
 def _compress_lz4(data: Buffer, level: int | None) -> bytes:
     """Compress in independent blocks: Kafka's Java reader accepts no others."""
-    import lz4.frame
+    import cramjam
 
-    return lz4.frame.compress(  # type: ignore[no-any-return]
-        data, compression_level=level or 0, store_size=False, block_linked=False
-    )
+    compressor = cramjam.lz4.Compressor(level=level or 0, content_checksum=False, block_linked=False)
+    compressor.compress(bytes(data))
+    return bytes(compressor.finish())
 
 
 def _decompress_lz4(data: Buffer, max_bytes: int) -> bytes:
-    import lz4.frame
+    """Decompress the first frame. Kafka's Java reader also ignores what follows it."""
+    import cramjam
 
-    # The library allocates the limit that it is given.
-    restored: bytes
-    limit = min(max_bytes, len(data) * LZ4_RATIO_MAX) + 1
-    restored, _, is_complete = lz4.frame.decompress_chunk(lz4.frame.create_decompression_context(), data, limit)
-    if len(restored) <= max_bytes and not is_complete:
-        raise CorruptBatch("lz4 data ends early")
-    return restored
+    try:
+        end, bound = _lz4_frame(data)
+    except struct.error:
+        raise CorruptBatch("lz4 data ends early") from None
+    frame = memoryview(data)[:end]
+    if min(bound, end * LZ4_RATIO_MAX) <= max_bytes:
+        return bytes(cramjam.lz4.decompress(frame))
+    # The library's only limit is the size of a buffer. An anonymous mapping takes memory only where it is written.
+    with mmap.mmap(-1, max_bytes + 1) as buffer:
+        try:
+            return buffer[: cramjam.lz4.decompress_into(frame, buffer)]
+        except cramjam.DecompressionError as error:
+            if "write whole buffer" in str(error):  # cramjam has no type for a full buffer
+                raise _too_large(Compression.LZ4, max_bytes) from None
+            raise
 
 
 def _compress_zstd(data: Buffer, level: int | None) -> bytes:
-    import zstandard
+    from ottla.common.zstd import zstd
 
-    return zstandard.ZstdCompressor(level=3 if level is None else level).compress(data)
+    return zstd.compress(data, level)
 
 
 def _decompress_zstd(data: Buffer, max_bytes: int) -> bytes:
-    """Decompress in pieces, because the size that a frame claims cannot be trusted before the data is there."""
-    import zstandard
+    """Decompress all frames. The output grows with the data, not with the size that a frame claims."""
+    from ottla.common.zstd import zstd
 
-    decompressor = zstandard.ZstdDecompressor(max_window_size=ZSTD_WINDOW_MAX)
-    restored = []
+    options: dict[int, int] = {zstd.DecompressionParameter.window_log_max: ZSTD_WINDOW_LOG_MAX}
+    restored: list[bytes] = []
     capacity = max_bytes + 1
-    with decompressor.stream_reader(data, read_across_frames=True) as reader:
-        while capacity > 0 and (piece := reader.read(min(capacity, CHUNK))):
-            restored.append(piece)
-            capacity -= len(piece)
-    if capacity > 0:
-        _check_whole_zstd(data, max_bytes + 1 - capacity)
+    rest = memoryview(data)
+    while capacity > 0 and (rest or not restored):
+        # This refuses a truncated frame. And a decompressor would copy all that follows its frame.
+        end = zstd.get_frame_size(rest)
+        restored.append(zstd.ZstdDecompressor(options=options).decompress(rest[:end], capacity))
+        capacity -= len(restored[-1])
+        rest = rest[end:]
     return b"".join(restored)
-
-
-def _check_whole_zstd(data: Buffer, size: int) -> None:
-    """Raise CorruptBatch if the frame header gives a larger size: a reader stops silently inside a cut frame."""
-    import zstandard
-
-    claimed = zstandard.get_frame_parameters(data).content_size
-    if claimed != zstandard.CONTENTSIZE_UNKNOWN and claimed > size:
-        raise CorruptBatch("zstd data ends early")
 
 
 _COMPRESS: dict[Compression, Callable[[Buffer, int | None], bytes]] = {

@@ -1,11 +1,15 @@
 """Finds the imports of a Protobuf text, and the files that it may import without a reference."""
 
 import re
+import sys
 from collections.abc import Iterator
 from functools import cache
+from importlib.machinery import PathFinder
 from importlib.metadata import PackageNotFoundError, files
 from itertools import takewhile
 from pathlib import Path
+
+from ottla.common.extras import missing_extra
 
 from ..model import InvalidSchema
 
@@ -61,8 +65,6 @@ CONFLUENT_FILES = {
 
 # --- imports ----------------------------------------------------------------------------------------------------------
 
-OF_GOOGLE = {"google/protobuf/": "grpcio-tools", "google/type/": "googleapis-common-protos"}
-"""The name prefixes of Google's files, and the distributions that have them."""
 TOKEN = re.compile(
     r"""//[^\n]*|/\*.*?\*/|"(?:\\.|[^"\\\n])*"|'(?:\\.|[^'\\\n])*'|[A-Za-z_][A-Za-z0-9_]*|[^\s]""", re.DOTALL
 )
@@ -89,10 +91,21 @@ def known_file(name: str) -> str | None:
     """Return the text of a file that Google or Confluent provides, or None if it is none."""
     if name in CONFLUENT_FILES:
         return CONFLUENT_FILES[name]
-    is_proto = name.endswith(".proto")
-    distribution = next((found for begin, found in OF_GOOGLE.items() if is_proto and name.startswith(begin)), None)
-    path = None if distribution is None else installed(distribution, name)
+    path = None
+    if name.startswith("google/protobuf/"):
+        included = protoc_package() / "_proto"
+        path = {file.relative_to(included).as_posix(): file for file in included.rglob("*.proto")}.get(name)
+    elif name.startswith("google/type/") and name.endswith(".proto"):
+        path = installed("googleapis-common-protos", name)
     return None if path is None else path.read_text(encoding="utf-8")
+
+
+def protoc_package() -> Path:
+    """Return the directory of ``grpc_tools``: the copy that setup.py has made, or else the installed package."""
+    spec = PathFinder.find_spec("grpc_tools", [str(Path(__file__).parents[2] / "_protoc"), *sys.path])
+    if spec is None or spec.origin is None:
+        raise missing_extra("grpcio-tools", "protobuf")
+    return Path(spec.origin).absolute().parent
 
 
 def installed(distribution: str, name: str) -> Path | None:

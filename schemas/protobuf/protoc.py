@@ -11,12 +11,14 @@ from google.protobuf.descriptor_pb2 import FileDescriptorSet
 
 from ..model import InvalidSchema, ReferencedSchema, SchemaText, check_deadline
 from .dialect import MAP_ENTRY, mark_map_entries, with_meta_import, without_options
-from .imports import imports_of, known_file
+from .imports import imports_of, known_file, protoc_package
 
 MAIN = "this.schema.proto"
 """The name of the checked file, which no other one has."""
 TIMEOUT_S = 5.0
-PROTOC = (sys.executable, "-P", "-m", "grpc_tools.protoc")
+_RUN_PROTOC = (
+    "import sys; sys.path.insert(0, sys.argv.pop(1)); from grpc_tools.protoc import main; sys.exit(main(sys.argv))"
+)
 _UNKNOWN_OPTION = re.compile(r'^(?:line |(.+?):)\d+:\d+: Option "([^"]+)" unknown', re.MULTILINE)
 
 
@@ -107,7 +109,9 @@ def _is_plain(name: str) -> bool:
 
 
 def _run(folder: str) -> bytes:
-    command = [*PROTOC, "--proto_path=.", "--include_imports", "--descriptor_set_out=/dev/stdout", MAIN]
+    package = protoc_package()
+    protoc = [sys.executable, "-P", "-c", _RUN_PROTOC, str(package.parent), "-I.", f"-I{package / '_proto'}"]
+    command = [*protoc, "--include_imports", "--descriptor_set_out=/dev/stdout", MAIN]
     try:
         ran = subprocess.run(command, cwd=folder, capture_output=True, timeout=TIMEOUT_S, stdin=subprocess.DEVNULL)
     except subprocess.TimeoutExpired as error:

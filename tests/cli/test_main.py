@@ -175,7 +175,7 @@ def test_help_loads_nothing_heavy() -> None:
     """These modules would make `ottla --help` slower than its 200 ms."""
     script = (
         "import sys; from ottla.cli.main import run; run(['--help']);"
-        "heavy = {'aiohttp', 'asyncio', 'msgspec', 'rich', 'structlog', 'uvloop', 'zstandard', 'pysyncobj'};"
+        "heavy = {'aiohttp', 'asyncio', 'msgspec', 'rich', 'structlog', 'uvloop', 'cramjam', 'pysyncobj'};"
         "sys.exit(','.join(heavy & set(sys.modules)) or 0)"
     )
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)

@@ -6,9 +6,9 @@ from dataclasses import dataclass, field
 from sys import intern
 
 import msgspec
-import zstandard
 from msgspec import structs
 
+from ottla.common.zstd import zstd
 from ottla.protocol.schemas import DEFAULT_CONTEXT, SchemaOwner, context_of, in_context
 from ottla.schemas.compatibility import DEFAULT
 from ottla.schemas.model import ReferencedSchema
@@ -34,8 +34,6 @@ FIRST_BYTES = 64 << 10
 DICTIONARY_BYTES = 16 << 10
 SAMPLES_MIN = 8
 """The library cannot make a dictionary of fewer."""
-SEGMENT, DMER = 200, 8
-"""Bytes that the dictionary takes from a sample at once, and those by which it compares them."""
 ZSTD_LEVEL = 3
 
 
@@ -43,43 +41,35 @@ class SchemaCompressor:
     """Compresses texts. Those before the dictionary is trained are compressed without it."""
 
     def __init__(self) -> None:
-        self._first: list[bytes | bytearray | memoryview] = []
+        self._first: list[bytes] = []
         self._sample_bytes_left = FIRST_BYTES
-        self._alone = zstandard.ZstdCompressor(ZSTD_LEVEL, write_checksum=False), zstandard.ZstdDecompressor()
-        self._with_dictionary: tuple[zstandard.ZstdCompressor, zstandard.ZstdDecompressor] | None = None
+        self._dictionary: zstd.ZstdDict | None = None
+        self._compressor = zstd.ZstdCompressor(ZSTD_LEVEL)
 
     def pack(self, text: str) -> bytes:
         """Return a compressed text. Its first byte shows whether the dictionary is needed."""
         data = text.encode()
-        if self._with_dictionary is None:
+        if self._dictionary is None:
             if self._sample_bytes_left > 0 or len(self._first) < SAMPLES_MIN:
                 self._first.append(data)
                 self._sample_bytes_left -= len(data)
-                return b"\0" + self._alone[0].compress(data)
-            trained = _dictionary(self._first)
+                return b"\0" + self._compressor.compress(data, zstd.ZstdCompressor.FLUSH_FRAME)
+            self._dictionary = _dictionary(self._first)
             self._first = []
-            self._with_dictionary = (
-                zstandard.ZstdCompressor(ZSTD_LEVEL, dict_data=trained, write_checksum=False, write_dict_id=False),
-                zstandard.ZstdDecompressor(dict_data=trained),
-            )
-        return b"\1" + self._with_dictionary[0].compress(data)  # new bytes: the library's own have too much memory
+            self._compressor = zstd.ZstdCompressor(ZSTD_LEVEL, zstd_dict=self._dictionary.as_digested_dict)
+        return b"\1" + self._compressor.compress(data, zstd.ZstdCompressor.FLUSH_FRAME)
 
     def unpack(self, packed: bytes) -> str:
         """Return the text."""
-        _, unpacking = self._with_dictionary if packed[0] and self._with_dictionary is not None else self._alone
-        return unpacking.decompress(memoryview(packed)[1:]).decode()
+        return zstd.decompress(memoryview(packed)[1:], self._dictionary if packed[0] else None).decode()
 
 
-def _dictionary(texts: list[bytes | bytearray | memoryview]) -> zstandard.ZstdCompressionDict:
+def _dictionary(texts: list[bytes]) -> zstd.ZstdDict:
     """Return what texts have in common. Besides strings this is how often each letter comes, which saves most time."""
     try:
-        trained = zstandard.train_dictionary(DICTIONARY_BYTES, texts, k=SEGMENT, d=DMER, level=ZSTD_LEVEL)
-    except zstandard.ZstdError:  # they have too little in common
-        trained = zstandard.ZstdCompressionDict(
-            b"".join(texts)[-FIRST_BYTES:], dict_type=zstandard.DICT_TYPE_RAWCONTENT
-        )
-    trained.precompute_compress(level=ZSTD_LEVEL)
-    return trained
+        return zstd.train_dict(texts, DICTIONARY_BYTES)
+    except zstd.ZstdError:  # they have too little in common
+        return zstd.ZstdDict(b"".join(texts)[-FIRST_BYTES:], is_raw=True)
 
 
 class CompressedVersion(msgspec.Struct, frozen=True, kw_only=True, gc=False):

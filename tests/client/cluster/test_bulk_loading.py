@@ -28,7 +28,7 @@ OF_CLIENTS = {
 OF_OBSERVERS = {"ottla.raft.membership.observer"}
 OF_OTHER_COMMANDS = {"typer", "ottla.cli.app", "ottla.cli.options", "ottla.cli.manage", "ottla.cli.records"}
 OPTIONAL = {"rich", "pygments", "bz2", "lzma"}
-OF_COMPRESSION = {"zstandard", "lz4", "cramjam"}
+OF_COMPRESSION = {"ottla.common.zstd", "cramjam"}
 
 FIRST_CLUSTER = """
 import sys

@@ -118,7 +118,22 @@ def test_any_bytes(codec: Compression, data: bytes) -> None:
 def test_codecs_load_only_when_used() -> None:
     """The command line's --help imports the record format, and should not load the compression libraries."""
     program = (
-        "import sys, ottla.log.batch.records; print({'lz4', 'zstandard', 'cramjam', 'asyncio'} & set(sys.modules))"
+        "import sys, ottla.log.batch.records; print({'ottla.common.zstd', 'cramjam', 'asyncio'} & set(sys.modules))"
     )
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert result.stdout.strip() == "set()"
+
+
+@pytest.mark.parametrize("has_checksums", [False, True])
+def test_what_follows_an_lz4_frame_is_not_decompressed(has_checksums: bool) -> None:
+    first = lz4.frame.compress(b"tea", content_checksum=has_checksums, block_checksum=has_checksums)
+    for rest in (b"\0", lz4.frame.compress(bytes(2 << 20))):
+        assert decompress(Compression.LZ4, first + rest, 1 << 20) == b"tea"
+
+
+def test_all_zstd_frames_are_read_and_each_must_be_complete() -> None:
+    frame = zstandard.ZstdCompressor(write_content_size=False).compress(b"tea")
+    skippable = bytes.fromhex("502a4d18 01000000 ff")
+    assert decompress(Compression.ZSTD, frame + skippable + frame, 6) == b"teatea"
+    with pytest.raises(CorruptBatch):
+        decompress(Compression.ZSTD, frame + frame[:-1], 6)
