@@ -150,7 +150,12 @@ class Admin(GroupAdmin, SecurityAdmin):
         replication: int | None = None,
         config: Mapping[str, object] | None = None,
     ) -> TopicMetadata:
-        """Create a topic. None means the cluster's default. Raises TopicExists, ConfigError, RequestFailed."""
+        """Create a topic. None means the cluster's default. Raises TopicExists, ConfigError, RequestFailed.
+
+        Example:
+
+            await client.admin.create_topic("refunds", partitions=6)
+        """
         await self._change(
             self._creation(name, partitions, replication, config), done_already=ErrorCode.TOPIC_ALREADY_EXISTS
         )

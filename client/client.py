@@ -87,6 +87,11 @@ def connect(
     Tests may replace the time with ``clock``, and the random numbers with ``random_source`` (formerly ``chance``).
 
     The client opens no connection before it is used or entered. Raises ConfigError.
+
+    Example:
+
+        async with ottla.connect("127.0.0.1:7080") as client:
+            await client.admin.create_topic("invoices", partitions=3)
     """
     if random_source is not None and chance is not None:
         raise ConfigError("chance is the former name of random_source.", hint="Give only random_source.")
@@ -156,6 +161,11 @@ class Client:
 
         ``key`` and ``value`` are types or codecs (see ``serializers``). Each interceptor may change the records to be
         sent. Raises ConfigError.
+
+        Example:
+
+            async with client.producer(key=str, value=dict) as producer:
+                await producer.send("payments", {"cents": 350}, key="ann")
         """
         check_names((ProducerOptions,), options, PRODUCER_ARGUMENTS)
         encoding = RecordEncoding(
@@ -185,6 +195,12 @@ class Client:
 
         With a ``consumer`` in a group, its positions are committed together with the records, and only so from then on.
         After an abort it returns the same records again.
+
+        Example:
+
+            async with client.transaction("checkout-1", value=str) as transaction:
+                await transaction.send("orders", "tea")
+                await transaction.send("parcels", "tea for ann")
         """
         check_names((ProducerOptions,), options, TRANSACTION_ARGUMENTS)
         encoding = RecordEncoding(
@@ -255,12 +271,12 @@ class Client:
         group: str | None = None,
         start: str | int = "earliest",
         partitions: Iterable[int] | None = None,
-        key: Any = bytes,
-        value: Any = bytes,
+        key: KeyKind[K] = bytes,  # type: ignore[assignment]
+        value: ValueKind[V] = bytes,  # type: ignore[assignment]
         on_error: OnError = "raise",
         interceptors: Iterable[OnConsume] = (),
         **options: Any,
-    ) -> Any:
+    ) -> Consumer[K, V] | GroupConsumer[K, V]:
         """Create a consumer. Its type depends on ``group`` and ``pattern``.
 
         * Without a group, a Consumer reads one topic. ``start`` is "earliest", "latest" or an offset. ``partitions``
@@ -272,6 +288,11 @@ class Client:
 
         ``key`` and ``value`` are types or codecs (see ``serializers``). ``on_error`` is "raise", "skip" or a function,
         for undecodable records. Each interceptor may change the records that the user gets. Raises ConfigError.
+
+        Example:
+
+            async with client.consumer("orders", group="billing", value=str) as consumer:
+                record = await consumer.poll(timeout_s=10)
         """
         check_names((ConsumerOptions, GroupOptions), options, CONSUMER_ARGUMENTS)
         if group is None:
@@ -327,6 +348,13 @@ class Client:
         records of this last time. Without it, the group's config decides, or "earliest" if that is not set. ``key`` and
         ``value`` are types or codecs (see ``serializers``). A job that they cannot decode goes to the dead letters.
         Raises ConfigError.
+
+        Example:
+
+            async with client.queue("orders", group="packers") as queue:
+                job = await queue.take()
+                print(job.value)
+                await job.ack()
         """
         check_name("group", group, GROUP_MAX)
         decoding = Decoding(self._codec(key, "key"), self._codec(value, "value"))

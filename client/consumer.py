@@ -49,6 +49,12 @@ class Consumer(Generic[K, V]):
     """A consumer without a group, created by ``Client.consumer``. Use it as a context manager and iterate over it.
 
     It prefetches records in the background, up to ``prefetch_bytes``. Only one task at a time may read from it.
+
+    Example:
+
+        async with client.consumer("orders", value=str) as consumer:
+            async for record in consumer.read_to_end():
+                print(record.offset, record.value)
     """
 
     def __init__(

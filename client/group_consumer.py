@@ -58,6 +58,14 @@ class GroupConsumer(Generic[K, V]):
     requested, or when the block ends without an exception, unless the loop's task was cancelled, has failed or still
     runs. Automatic commits cover only finished records, so each record is handled at least once. Heartbeats run in
     their own task, so a consumer with a slow handler stays in the group.
+
+    Example:
+
+        async with client.consumer("orders", group="shipping") as consumer:
+            async for records in consumer.batches(max_records=100):
+                print([record.value for record in records])
+                await consumer.commit()
+                break
     """
 
     def __init__(
@@ -274,6 +282,15 @@ class GroupConsumer(Generic[K, V]):
 
         SIGTERM calls ``stop``, and a second one raises SystemExit. By default that applies unless the program, or its
         web server, has a handler of its own for the signal.
+
+        Example:
+
+            def handle(record):
+                print(record.value)
+                consumer.stop()  # otherwise it waits for more records
+
+            async with client.consumer("orders", group="audit") as consumer:
+                await consumer.run(handle)
         """
         hooked = with_hook(handler, around)
         loop = asyncio.get_running_loop()

@@ -297,6 +297,12 @@ class Producer(SendsColumns[K, V]):
 
         Raises RecordTooLarge, TopicNotFound, DeliveryTimeout (the record may or may not be stored) or another
         OttlaError. Without a codec, raises TypeError for keys and values that are neither bytes nor None.
+
+        Example:
+
+            async with client.producer() as producer:
+                stored = await producer.send("orders", b"tea", key=b"ann")
+                print(stored.partition, stored.offset)
         """
         if delay_s is not None or deliver_at is not None:
             headers = with_delivery(headers, delay_s, deliver_at, self._cluster.clock)
@@ -399,6 +405,13 @@ class Producer(SendsColumns[K, V]):
 
         Raises BufferFull if the brokers are slower than the caller, RecordTooLarge, and UnencodableRecord if a codec
         fails. Without a codec, raises TypeError for keys and values that are neither bytes nor None.
+
+        Example:
+
+            async with client.producer(value=str) as producer:
+                for item in ("tea", "milk"):
+                    producer.send_nowait("orders", item)
+                await producer.flush()
         """
         if delay_s is not None or deliver_at is not None:
             headers = with_delivery(headers, delay_s, deliver_at, self._cluster.clock)

@@ -133,6 +133,11 @@ def connect(
     """Create a blocking client for a cluster. The arguments are those of ``ottla.client.connect``.
 
     Raises ConfigError.
+
+    Example:
+
+        with ottla.connect("127.0.0.1:7080") as client:
+            client.admin.create_topic("invoices", partitions=3)
     """
     inner = _client.connect(
         servers,
@@ -190,7 +195,13 @@ class Client(BlockingWrapper):
         interceptors: Iterable[OnSend] = (),
         **options: Any,
     ) -> Producer[K, V]:
-        """Create a producer, as ``ottla.client.Client.producer`` does. Raises ConfigError."""
+        """Create a producer, as ``ottla.client.Client.producer`` does. Raises ConfigError.
+
+        Example:
+
+            with client.producer(key=str, value=dict) as producer:
+                producer.send("payments", {"cents": 350}, key="ann")
+        """
         chain = chosen_functions("interceptors", interceptors)
 
         def create(client: _client.Client) -> Any:
@@ -214,7 +225,14 @@ class Client(BlockingWrapper):
         interceptors: Iterable[OnSend] = (),
         **options: Any,
     ) -> Transaction[K, V]:
-        """Create a transaction, as ``ottla.client.Client.transaction`` does. Raises ConfigError."""
+        """Create a transaction, as ``ottla.client.Client.transaction`` does. Raises ConfigError.
+
+        Example:
+
+            with client.transaction("checkout-1", value=str) as transaction:
+                transaction.send("orders", "tea")
+                transaction.send("parcels", "tea for ann")
+        """
         make = self._inner.transaction
         inner = consumer._inner if isinstance(consumer, GroupConsumer) else consumer
         chosen = {"consumer": inner, "timeout_s": timeout_s, "key": key, "value": value, "interceptors": interceptors}
@@ -271,13 +289,19 @@ class Client(BlockingWrapper):
         group: str | None = None,
         start: str | int = "earliest",
         partitions: Iterable[int] | None = None,
-        key: Any = bytes,
-        value: Any = bytes,
+        key: KeyKind[K] = bytes,  # type: ignore[assignment]
+        value: ValueKind[V] = bytes,  # type: ignore[assignment]
         on_error: OnError = "raise",
         interceptors: Iterable[OnConsume] = (),
         **options: Any,
-    ) -> Any:
-        """Create a consumer, as ``ottla.client.Client.consumer`` does. Raises ConfigError."""
+    ) -> Consumer[K, V] | GroupConsumer[K, V]:
+        """Create a consumer, as ``ottla.client.Client.consumer`` does. Raises ConfigError.
+
+        Example:
+
+            with client.consumer("orders", group="billing", value=str) as consumer:
+                record = consumer.poll(timeout_s=10)
+        """
         chosen = {"partitions": partitions, "key": key, "value": value, "on_error": on_error}
         worker = CallbackThread()
         for name in CALLBACKS:
@@ -307,7 +331,15 @@ class Client(BlockingWrapper):
         key: KeyKind[K] = bytes,  # type: ignore[assignment]
         value: ValueKind[V] = bytes,  # type: ignore[assignment]
     ) -> Queue[K, V]:
-        """Create a worker of a queue, as ``ottla.client.Client.queue`` does. Raises ConfigError."""
+        """Create a worker of a queue, as ``ottla.client.Client.queue`` does. Raises ConfigError.
+
+        Example:
+
+            with client.queue("orders", group="packers") as queue:
+                job = queue.take()
+                print(job.value)
+                job.ack()
+        """
         make = self._inner.queue
         return self._background.call(
             lambda: Queue(make(topic, group=group, start=start, key=key, value=value), self._background)

@@ -71,6 +71,12 @@ class App(Queries):
     Stores are files, of which each worker keeps about ``memory_bytes`` in memory. With ``store="memory"`` they have no
     files, and must fit into memory. With ``standbys``, that many other workers keep standby replicas of each task's
     stores, so that it resumes without delay if its worker dies.
+
+    Example:
+
+        app = App("words")
+        words = app.stream("lines", value=str).flat_map(str.split)
+        words.key_by(str.lower, key=str).count("counts").to("word-counts")
     """
 
     def __init__(
@@ -152,6 +158,11 @@ class App(Queries):
 
         ``time`` returns the event time of a value, as a datetime or in milliseconds since 1970. Without it, the
         record's timestamp counts. Times may be up to ``disorder`` before those of earlier records.
+
+        Example:
+
+            sales = app.stream("sales", key=str, value=int)
+            sales.filter(lambda count: count > 1).to("bulk-sales")
         """
         check_name("topic", topic)
         if time is not None and not callable(time):
@@ -179,6 +190,11 @@ class App(Queries):
         With ``global_table``, each worker reads all partitions, as for a GlobalKTable, so that a record can be joined
         by any key. ``everywhere`` is an alias of it. With ``ttl``, a key is removed so long after its last record, in
         event time.
+
+        Example:
+
+            prices = app.table("prices", key=str, value=int)
+            prices.filter(lambda price: price < 5).to("bargains")
         """
         global_table = global_table or everywhere
         check_name("topic", topic)
@@ -265,7 +281,15 @@ class App(Queries):
         start: QueryTime | None = None,
         topics: Mapping[str, Mapping[str, object]] | None = None,
     ) -> "World":
-        """Create a world in which the application runs without a cluster, on virtual time. See ``testing.World``."""
+        """Create a world in which the application runs without a cluster, on virtual time. See ``testing.World``.
+
+        Example:
+
+            app.stream("lines", value=str).map(str.upper).to("headlines")
+            with app.test() as world:
+                world.send("lines", "tea")
+                assert world.read("headlines") == [(None, "TEA")]
+        """
         from .testing import World
 
         return World(self, partitions=partitions, seed=seed, workers=workers, batch=batch, start=start, topics=topics)

@@ -42,13 +42,16 @@ INTERNAL = {
     "Table": "converter chunks rows_of log_warnings",
 }
 """By class, the methods that other modules of Ottla call. The page names them without a description."""
+EXAMPLE = "\nExample:\n\n"
+"""In a docstring, the rest is indented code, which test_docstring_examples.py runs."""
 API_HEAD = f"""# Python API
 
 {NOTE} The guides to [the SDK](../guides/python.md),
 [tables](../guides/tables.md), [Streams](../guides/streams.md) and [Connect](../guides/connect.md) have examples.
 
 `ottla.client.sync` has the names of `ottla.client`. Its methods wait instead of being awaited, and it has
-`with` and `for` in place of `async with` and `async for`.
+`with` and `for` in place of `async with` and `async for`. In the examples, `ottla` is `ottla.client`, `client` is a
+connected `Client`, and `app` is an `App`.
 """
 
 
@@ -62,8 +65,9 @@ def _definition(thing):
 
 def _text(doc):
     """Convert a docstring to Markdown."""
-    text = (doc or "").replace("``", "`")
-    return "".join(part if n % 2 else part.replace("<", "&lt;") for n, part in enumerate(re.split("(`[^`]*`)", text)))
+    text, heading, code = (doc or "").replace("``", "`").partition(EXAMPLE)
+    text = "".join(part if n % 2 else part.replace("<", "&lt;") for n, part in enumerate(re.split("(`[^`]*`)", text)))
+    return text + heading + code
 
 
 def _signature(function, name):

@@ -35,7 +35,14 @@ def _countdown(clock: Clock, timeout_s: Duration) -> Callable[[], float]:
 
 
 class Consumer(BlockingWrapper, Generic[K, V]):
-    """The blocking version of ``ottla.client.Consumer``."""
+    """The blocking version of ``ottla.client.Consumer``.
+
+    Example:
+
+        with client.consumer("orders", value=str) as consumer:
+            for record in consumer.read_to_end():
+                print(record.offset, record.value)
+    """
 
     def __init__(self, inner: _consumer.Consumer[K, V], background: LoopThread, decode: Decode | None = None) -> None:
         super().__init__(inner, background)
@@ -213,6 +220,14 @@ class GroupConsumer(BlockingWrapper, Generic[K, V]):
 
     Its callbacks run in a thread of their own and may use the consumer. They may not poll for records or call
     ``close``, since both would wait for the callback itself.
+
+    Example:
+
+        with client.consumer("orders", group="shipping") as consumer:
+            for records in consumer.batches(max_records=100):
+                print([record.value for record in records])
+                consumer.commit()
+                break
     """
 
     def __init__(
@@ -328,6 +343,15 @@ class GroupConsumer(BlockingWrapper, Generic[K, V]):
         """Call ``handler`` with each record, in this thread, until ``stop``, SIGTERM or Ctrl-C.
 
         The rest is as in the asyncio version.
+
+        Example:
+
+            def handle(record):
+                print(record.value)
+                consumer.stop()  # otherwise it waits for more records
+
+            with client.consumer("orders", group="audit") as consumer:
+                consumer.run(handle)
         """
         hooked = with_hook(handler, around)
         if is_async(hooked):

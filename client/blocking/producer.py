@@ -45,7 +45,14 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         delay_s: float | timedelta | None = None,
         deliver_at: datetime | None = None,
     ) -> RecordMetadata:
-        """Send one record and wait for its acknowledgement. Raises as the asyncio version does."""
+        """Send one record and wait for its acknowledgement. Raises as the asyncio version does.
+
+        Example:
+
+            with client.producer() as producer:
+                stored = producer.send("orders", b"tea", key=b"ann")
+                print(stored.partition, stored.offset)
+        """
         inner: _producer.Producer[K, V] | _transaction.Transaction[K, V] = self._inner
         if delay_s is not None or deliver_at is not None:
             headers = with_delivery(headers, delay_s, deliver_at, inner._cluster.clock)
@@ -68,6 +75,13 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
 
         Failures are also logged and counted; see ``flush``. Raises BufferFull if UNRESOLVED_MAX records are not
         acknowledged yet.
+
+        Example:
+
+            with client.producer(value=str) as producer:
+                for item in ("tea", "milk"):
+                    producer.send_nowait("orders", item)
+                producer.flush()
         """
         self._prepare_nowait()
         inner: _producer.Producer[K, V] | _transaction.Transaction[K, V] = self._inner

@@ -91,6 +91,15 @@ class Queue(BlockingWrapper, Generic[K, V]):
 
         The rest is as in the asyncio version. A thread cannot be cancelled: after ``timeout_s`` the job stays locked
         until its handler returns, and then counts as failed.
+
+        Example:
+
+            def pack(job):
+                print(job.attempt, job.value)
+                queue.stop()  # otherwise it waits for more jobs
+
+            with client.queue("orders", group="workers") as queue:
+                queue.run(pack, concurrency=4)
         """
         hooked = with_hook(handler, around)
 

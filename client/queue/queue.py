@@ -535,6 +535,15 @@ class Queue(Generic[K, V]):
 
         ``around`` is called with each job, and returns a context manager. The handler runs in its block, in the same
         thread or task. An exception of the hook fails the job.
+
+        Example:
+
+            async def pack(job):
+                print(job.attempt, job.value)
+                queue.stop()  # otherwise it waits for more jobs
+
+            async with client.queue("orders", group="workers") as queue:
+                await queue.run(pack, concurrency=4)
         """
         hooked = with_hook(handler, around)
         runner = Runner(self._source, hooked, run_options(concurrency, timeout_s, grace_s, rate, limit))

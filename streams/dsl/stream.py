@@ -101,17 +101,32 @@ class Stream(Generic[K, V]):
     def map(self, function: Callable[[V], W], **options: Unpack[StepOptions]) -> "Stream[K, W]": ...
 
     def map(self, function: UserFunction, **options: Unpack[StepOptions]) -> "Stream[K, Any]":
-        """Replace each value by the function's result."""
+        """Replace each value by the function's result.
+
+        Example:
+
+            app.stream("lines", value=str).map(len).to("lengths")
+        """
         return self._then(MAP, function, options, self._types._replace(value=UNKNOWN))
 
     def flat_map(
         self, function: Callable[[V], Iterable[W] | Awaitable[Iterable[W]]], **options: Unpack[StepOptions]
     ) -> "Stream[K, W]":
-        """Replace each value by all results that the function returns or yields, perhaps none."""
+        """Replace each value by all results that the function returns or yields, perhaps none.
+
+        Example:
+
+            app.stream("lines", value=str).flat_map(str.split).to("words")
+        """
         return self._then(FLAT_MAP, function, options, self._types._replace(value=UNKNOWN))
 
     def filter(self, function: Callable[[V], Any], **options: Unpack[StepOptions]) -> "Stream[K, V]":
-        """Keep the records for which the function returns something true."""
+        """Keep the records for which the function returns something true.
+
+        Example:
+
+            app.stream("lines", value=str).filter(lambda line: "tea" in line).to("about-tea")
+        """
         return self._then(FILTER, function, options, self._types)
 
     def for_each(self, function: Callable[[V], Any], **options: Unpack[StepOptions]) -> "Stream[K, V]":
@@ -130,6 +145,10 @@ class Stream(Generic[K, V]):
 
         A store behind this step needs the types or codecs of the new keys and, except for ``count``, of the values. The
         records then pass a repartition topic, so that all records of a key reach one worker.
+
+        Example:
+
+            app.stream("lines", value=str).key_by(str.lower, key=str).count("repeats").to("line-counts")
         """
         keys = UNKNOWN if key is None else store_codec(key, "key")
         values = self._types.value if value is None else store_codec(value)
@@ -217,6 +236,12 @@ class Stream(Generic[K, V]):
         "forever", or in the same tumbling or calendar ``window``. Records without a value are dropped.
 
         ``name`` names the topics and stores of the join. It is only needed if the keys were changed before.
+
+        Example:
+
+            sales = app.stream("sales", key=str, value=int)
+            prices = app.table("prices", key=str, value=int)
+            sales.join(prices, lambda count, price: count * price).to("bills")
         """
         return join(self, other, function, (False, False), _join_options(options))
 
@@ -312,6 +337,11 @@ class Stream(Generic[K, V]):
         """Count the records of each key in ``store``, and emit each new count.
 
         With ``ttl``, the count of a key restarts after so long without a record, in event time. See App.store.
+
+        Example:
+
+            sales = app.stream("sales", key=str, value=int)
+            sales.count("counts").to("sales-by-product")
         """
         return self._folded(store, counting(), options, ttl, without_values=True)
 
@@ -327,6 +357,11 @@ class Stream(Generic[K, V]):
         """Combine all values of each key: ``function`` gets the result so far and the next value.
 
         ``value`` is the type or codec of the results in ``store``. Each new result is emitted.
+
+        Example:
+
+            sales = app.stream("sales", key=str, value=int)
+            sales.reduce("largest", max, value=int).to("largest-sales")
         """
         on_error_with_store("reduce", function, options)
         return self._folded(store, reducing(function, value), options, ttl)
@@ -352,13 +387,25 @@ class Stream(Generic[K, V]):
         """Aggregate all values of each key: ``agg("sales", n=Count(), most=Max("amount"))``.
 
         ``ttl="1d"`` is the option of ``count``. With an aggregate as its value, ``ttl`` is a name like any other.
+
+        Example:
+
+            sales = app.stream("sales", key=str, value=int)
+            sales.agg("statistics", sales=Count(), mean=Mean()).to("sales-statistics")
         """
         given: dict[str, Any] = figures
         ttl = None if isinstance(given.get("ttl"), Aggregate) else given.pop("ttl", None)
         return self._folded(store, aggregates_fold(given), {}, ttl)
 
     def window(self, kind: WindowKind) -> "Windowed[K, V]":
-        """Collect the records of each key in windows: ``window(tumbling("1m")).count("views").final()``."""
+        """Collect the records of each key in windows: ``window(tumbling("1m")).count("views").final()``.
+
+        Example:
+
+            sales = app.stream("sales", key=str, value=int)
+            minutes = sales.window(tumbling("1m", grace="10s"))
+            minutes.count("counts").final().to("sales-per-minute")
+        """
         return Windowed(self, kind)
 
     def window_all(self, kind: WindowKind, *, value: type[V] | Codec[V] | None = None) -> "Windowed[str, V]":

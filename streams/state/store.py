@@ -27,7 +27,7 @@ Invariants:
 from bisect import bisect_left
 from collections.abc import Callable, ItemsView, Iterable, Iterator, MutableMapping, Sequence
 from heapq import heapify, heappop, heappush, merge
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar, overload
 
 from ottla.client import Codec
 from ottla.client.spi.records import smallest_batch_bytes
@@ -155,6 +155,7 @@ class Grouped(Protocol):
 
 K = TypeVar("K")
 V = TypeVar("V")
+Default = TypeVar("Default")
 
 BATCH_BYTES = smallest_batch_bytes(0)
 """What a batch with one record of a changelog needs beside the key and the value, at most."""
@@ -239,7 +240,11 @@ class Store(MutableMapping[K, V]):
 
     # --- for programs ------------------------------------------------------------------------------------------------
 
-    def get(self, key: K, default: Any = None) -> Any:
+    @overload
+    def get(self, key: K) -> V | None: ...
+    @overload
+    def get(self, key: K, default: Default) -> V | Default: ...
+    def get(self, key: K, default: Default | None = None) -> V | Default | None:
         """Return the value of a key, or ``default``."""
         value = None if key is None else self._read(self._encode_key(key))
         return default if value is None else value

@@ -142,6 +142,11 @@ def tumbling(
 
     A window stays open for late records until event time is ``grace`` past its end, and queries find it for ``keep``
     after that. With ``records`` instead of a size, a window ends after so many records of its key. Raises ConfigError.
+
+    Example:
+
+        sales = app.stream("sales", key=str, value=int)
+        sales.window(tumbling("1h")).count("counts").final().to("sales-per-hour")
     """
     if (size is None) == (records is None):
         raise ConfigError("a tumbling window needs either a size or records.", hint='Write tumbling("1m").')
@@ -154,7 +159,13 @@ def tumbling(
 
 
 def hopping(size: Duration, *, every: Duration, grace: Duration = 0, keep: Duration = 0) -> WindowKind:
-    """Let a window begin every so often, so that windows overlap: the last hour, every five minutes. See tumbling."""
+    """Let a window begin every so often, so that windows overlap: the last hour, every five minutes. See tumbling.
+
+    Example:
+
+        sales = app.stream("sales", key=str, value=int)
+        sales.window(hopping("1h", every="5m")).count("counts").final().to("sales-of-last-hour")
+    """
     size_ms, every_ms = duration_ms("size", size), duration_ms("every", every)
     if every_ms > size_ms:
         raise ConfigError("every is larger than the size, so records between two windows would be lost.")
@@ -206,7 +217,13 @@ def sliding(size: Duration, *, grace: Duration = 0, keep: Duration = 0) -> Windo
 
 
 def session(*, gap: Duration, grace: Duration = 0, keep: Duration = 0) -> WindowKind:
-    """Begin a window with the first record of a key, and end it once the key is silent for more than ``gap``."""
+    """Begin a window with the first record of a key, and end it once the key is silent for more than ``gap``.
+
+    Example:
+
+        sales = app.stream("sales", key=str, value=int)
+        sales.window(session(gap="30m")).count("counts").final().to("sales-per-session")
+    """
     return SessionKind(duration_ms("gap", gap), *_after(grace, keep))
 
 
