@@ -358,7 +358,9 @@ def compile_data_path(packages: Path, work: Path, directories: list[Path] | None
     with ThreadPoolExecutor(_jobs()) as pool:
         extensions = list(pool.map(lambda name: _extension(name, work, cache), names))
     library = LOADER["LIBRARY"]
-    _run([*_c_compiler(), *LINK, *map(str, extensions), "-o", library], work, "the linker failed")
+    # The names of C functions take 0.7 MB. CFLAGS=-g keeps them for debuggers and profilers.
+    strip = [] if re.search(r"(^|\s)-g", os.environ.get("CFLAGS", "")) else ["-Wl,-x"]
+    _run([*_c_compiler(), *LINK, *strip, *map(str, extensions), "-o", library], work, "the linker failed")
     target = packages / LOADER["DIRECTORY"]
     shutil.rmtree(target, ignore_errors=True)  # running processes keep the old file
     target.mkdir(parents=True)
