@@ -1,6 +1,6 @@
 """Builds ``ottla-client``: the SDK alone, from the sources and the setup.cfg of the parent directory.
 
-This file only selects packages and requirements. ottla.py explains the layout of the wheel.
+This file only selects packages and requirements. namespace.py explains the layout of the wheel.
 """
 
 import re
@@ -58,7 +58,8 @@ class CopyPackages(build_py):
     """Copies the SDK's packages into the directory of this distribution."""
 
     def run(self) -> None:
-        super().run()
+        Path(self.build_lib, "ottla").mkdir(parents=True)
+        shutil.copy("namespace.py", Path(self.build_lib, "ottla", "__init__.py"))
         namespace = self.build_lib / ClientWheel.namespace
         for directory in DIRECTORIES:
             (namespace / directory).mkdir(parents=True, exist_ok=True)
@@ -66,8 +67,10 @@ class CopyPackages(build_py):
                 if source.suffix in (".py", ".pxd", ".typed"):
                     shutil.copy(source, namespace / directory)
         # Without a file of its own, uninstalling would leave the directory.
-        (namespace.parent / "README").write_text("The packages of Ottla's SDK. ../ottla.py finds them.\n")
-        # Type checkers and editors read this path, since they do not run ottla.py.
+        (namespace.parent / "README").write_text("The packages of Ottla's SDK. ../ottla/__init__.py finds them.\n")
+        # Type checkers and editors read this path, since they do not run namespace.py. Pyright needs a regular package.
+        (namespace / "__init__.py").touch()
+        (namespace / "py.typed").touch()
         Path(self.build_lib, "ottla_client.pth").write_text(f"{namespace.parent.name}\n")
 
 
@@ -79,7 +82,7 @@ with TemporaryDirectory() as scratch:
         license=FULL["metadata"]["license"],
         classifiers=FULL["metadata"]["classifiers"].strip().splitlines(),
         python_requires=FULL["options"]["python_requires"],
-        py_modules=["ottla"],
+        py_modules=["namespace"],  # without any module, setuptools would skip CopyPackages
         setup_requires=requirements("Cython"),
         install_requires=requirements(*LIBRARIES),
         extras_require={extra: requirements(*names) for extra, names in EXTRAS.items()},

@@ -71,7 +71,7 @@ with ottla.connect({list(ottla_cluster)}) as client:
 @pytest.mark.parametrize(
     ("call", "advice"),
     [
-        ("ProducerOptions(compression='zstd'); ottla.client.ProducerOptions(compression='lz4')", "backports.zstd>="),
+        ("ProducerOptions(compression='zstd').check()", "backports.zstd>="),
         ("Avro()", "pip install 'fastavro>="),
         ("Protobuf(object)", "the extra `protobuf`"),
         ("testing.cluster().__enter__()", "the full package"),
@@ -82,7 +82,7 @@ def test_errors_say_what_to_install(sdk, call, advice):
 
 
 def test_the_distributions_share_no_file_and_the_full_one_is_used(sdk, full):
-    assert not {*os.listdir(sdk)} & {*os.listdir(full)}
+    assert not [file for file in sdk.rglob("*") if file.is_file() and (full / file.relative_to(sdk)).exists()]
     for sites in ((sdk, full), (full, sdk)):
         assert run("import ottla.client; print(*ottla.client.__path__)", *sites) == f"{full}/ottla/client\n"
 

@@ -1,8 +1,8 @@
 """Finds Ottla's packages in an environment that has the distribution ``ottla-client``.
 
 Installers let two distributions overwrite and delete each other's files. So ``ottla-client`` keeps its packages in
-``ottla_client/ottla``, and shares no file with the full distribution. Python prefers this module to the namespace
-package ``ottla``. It chooses the packages of exactly one distribution: the full one, if that is installed.
+``ottla_client/ottla``, and shares no file with the full distribution. This module is installed as
+``ottla/__init__.py``, which that one lacks. It chooses the packages of one distribution: the full one, if installed.
 """
 
 import os
@@ -24,7 +24,7 @@ def _version(directory: str) -> str:
 
 
 def _packages() -> str:
-    client = os.path.join(os.path.dirname(__file__), "ottla_client", "ottla")
+    client = os.path.join(os.path.dirname(os.path.dirname(__file__)), "ottla_client", "ottla")
     candidates = (os.path.abspath(os.path.join(entry, "ottla")) for entry in sys.path)
     full = next(filter(_is_full_installation, candidates), None)
     if full is not None and _version(full) != _version(client):
@@ -37,5 +37,4 @@ def _packages() -> str:
     return full or client
 
 
-__path__ = __spec__.submodule_search_locations = [_packages()]
-__package__ = __name__
+sys.modules[__name__].__path__[:] = [_packages()]
