@@ -320,6 +320,7 @@ def _extension(name: str, work: Path, cache: Path) -> Path:
     source = Path(*name.split(".")).with_suffix(".py")
     c_file = str(source.with_suffix(".c"))
     if name == RUNTIME:
+        (work / source.parent).mkdir(parents=True, exist_ok=True)  # its package may have no compiled module
         cython, inputs = ["--generate-shared", c_file], []
     else:
         cython = ["--shared", RUNTIME, *(f"-X{key}={value}" for key, value in DIRECTIVES.items()), "-I.", str(source)]
