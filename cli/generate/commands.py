@@ -90,7 +90,8 @@ def _systemd(
         typer.Option(metavar="DIR", help="Write the files there instead, into a directory for each machine."),
     ] = None,
 ) -> None:
-    from .deployment import node_names, print_files, settings_of, write_files
+    from .nodes import node_names
+    from .systemd import print_files, settings_of, write_files
 
     settings = settings_of(node_names(nodes), join)
     if to is None:
@@ -100,7 +101,8 @@ def _systemd(
 
 
 def _compose(nodes: Nodes = "3") -> None:
-    from .deployment import compose_file, node_names
+    from .compose import compose_file
+    from .nodes import node_names
 
     print(compose_file(node_names(nodes)), end="")
 
@@ -115,7 +117,8 @@ def _k8s(
         typer.Option(help="The image in your registry. The file of `ottla generate compose` builds one."),
     ] = None,
 ) -> None:
-    from .deployment import manifest, node_names
+    from .kubernetes import manifest
+    from .nodes import node_names
 
     print(manifest(len(node_names(nodes)), image), end="")
 
@@ -130,8 +133,8 @@ def _prometheus(
         ),
     ] = 1,
 ) -> None:
-    from .deployment import node_names
     from .monitoring import print_files, write_files
+    from .nodes import node_names
 
     names = node_names(nodes)
     if to is None:

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from ottla.client.errors import OttlaError
 from ottla.common.messages import eprint
 
-from .deployment import HTTP_PORT
+from .nodes import HTTP_PORT
 
 CONFIG_FILE, RULES_FILE = "prometheus.yml", "ottla-alerts.yml"
 CONFIG = """\

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 import ottla.client.sync as ottla
-from ottla.cli.generate.deployment import UNIT
+from ottla.cli.generate.systemd import UNIT
 from ottla.cli.main import run
 
 from .deployments import Machines, Planned, of_compose, of_kubernetes, of_systemd, seconds

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.cli.generate.deployment import UNIT, settings_of
+from ottla.cli.generate.systemd import UNIT, settings_of
 
 from .deployments import Machines, of_systemd
 

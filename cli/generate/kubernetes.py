@@ -1,0 +1,130 @@
+"""The Kubernetes manifest."""
+
+from ottla.client.version import VERSION
+
+from .nodes import addresses
+
+MANIFEST = """\
+# Create the secret first:
+#   head -c 32 /dev/urandom | base64 > cluster.key
+#   kubectl create secret generic ottla --from-file=cluster.key
+# Clients in the cluster use ottla:7080, and Kafka clients ottla:9092.
+apiVersion: v1
+kind: Service
+metadata:
+  name: ottla-nodes
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true    # the nodes must find each other before the first one is ready
+  selector: {{app: ottla}}
+  ports:
+    - {{name: http, port: 7080}}
+    - {{name: kafka, port: 9092}}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: ottla
+spec:
+  selector: {{app: ottla}}
+  ports:
+    - {{name: http, port: 7080}}
+    - {{name: kafka, port: 9092}}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: ottla
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{app: ottla}}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: ottla
+spec:
+  replicas: {count}    # more may join later. Before you lower the number: ottla node decommission
+  serviceName: ottla-nodes
+  podManagementPolicy: Parallel    # no node is ready before all of them have formed the cluster
+  persistentVolumeClaimRetentionPolicy: {{whenDeleted: Retain, whenScaled: Retain}}
+  selector:
+    matchLabels: {{app: ottla}}
+  template:
+    metadata:
+      labels: {{app: ottla}}
+    spec:
+      enableServiceLinks: false    # its variables, such as OTTLA_PORT, would be taken for settings
+      terminationGracePeriodSeconds: 180    # the node hands over its partitions, and syncs its logs
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 1000
+        runAsGroup: 1000
+        fsGroup: 1000
+        fsGroupChangePolicy: OnRootMismatch
+      affinity:
+        podAntiAffinity:    # to try this on fewer machines, remove it
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {{app: ottla}}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{app: ottla}}
+      containers:
+        - name: ottla
+          image: {image}
+          command:
+            - ottla
+            - start
+            - --data
+            - /data/node
+            - --advertise
+            - $(POD_NAME).ottla-nodes.$(POD_NAMESPACE).svc
+            - --join
+            - {join}
+            - --secret-file
+            - /etc/ottla/cluster.key
+          env:
+            - name: POD_NAME
+              valueFrom: {{fieldRef: {{fieldPath: metadata.name}}}}
+            - name: POD_NAMESPACE
+              valueFrom: {{fieldRef: {{fieldPath: metadata.namespace}}}}
+          ports:
+            - {{name: http, containerPort: 7080}}
+            - {{name: kafka, containerPort: 9092}}
+          livenessProbe:    # a node without a quorum is alive: to restart it would not help
+            httpGet: {{path: /health/live, port: http}}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:    # an update goes on to the next pod when the replicas of the last one are in sync again
+            httpGet: {{path: /health/settled, port: http}}
+            periodSeconds: 5
+            timeoutSeconds: 5
+          resources:    # no limit of processor time: a node that is held up looks dead to the others
+            requests: {{cpu: "1", memory: 2Gi}}
+          volumeMounts:
+            - {{name: data, mountPath: /data}}
+            - {{name: secret, mountPath: /etc/ottla, readOnly: true}}
+      volumes:
+        - name: secret
+          secret: {{secretName: ottla, defaultMode: 0400}}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {{storage: 100Gi}}
+"""
+
+
+def manifest(count: int, image: str | None) -> str:
+    """Return the manifest for this many pods. Without ``image``, they use the one that the Compose file builds."""
+    pods = tuple(f"ottla-{number}.ottla-nodes.$(POD_NAMESPACE).svc" for number in range(count))
+    return MANIFEST.format(count=count, image=image or f"ottla:{VERSION}", join=addresses(pods))

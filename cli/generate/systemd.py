@@ -1,0 +1,88 @@
+"""The systemd unit, and the settings of each machine."""
+
+from collections.abc import Mapping
+from pathlib import Path
+
+from ottla.client.errors import OttlaError
+from ottla.common.messages import eprint
+
+from .nodes import NODES_MAX, addresses, node_names
+
+SETTINGS_FILE, UNIT_FILE = "ottla.toml", "ottla.service"
+SETTINGS = """\
+advertise = "{name}"    # the name by which the other machines and all clients reach this one
+{join}data = "/var/lib/ottla"
+secret.file = "/etc/ottla/cluster.key"    # ottla.service overrides this with a copy that the node may read
+# rack = "room-1"    # if the machines are in several rooms or zones: each then gets copies of all records
+# processes = 4    # to use four cores of this machine
+"""
+UNIT = """\
+[Unit]
+Description=Ottla node
+Wants=network-online.target
+After=network-online.target
+
+# After a mistake in the settings, the node fails at each start. It stays stopped after 20 starts in two minutes.
+StartLimitIntervalSec=120
+StartLimitBurst=20
+
+[Service]
+Type=exec
+User=ottla
+StateDirectory=ottla
+StateDirectoryMode=0700
+LoadCredential=cluster.key:/etc/ottla/cluster.key
+ExecStart=/opt/ottla/bin/ottla start --config /etc/ottla/ottla.toml --secret-file ${CREDENTIALS_DIRECTORY}/cluster.key
+Restart=on-failure
+RestartSec=2
+
+# SIGTERM lets the node hand over its partitions. A second one would end it at once, so only the node itself gets it.
+KillMode=mixed
+KillSignal=SIGTERM
+TimeoutStopSec=180
+
+# One file for each replica and connection. There is no CPUQuota: a node that is held up looks dead to the others.
+LimitNOFILE=65536
+
+# Only /var/lib/ottla can be written. Directories in log.dirs need a line such as ReadWritePaths=/disk2/ottla
+ProtectSystem=strict
+PrivateTmp=yes
+NoNewPrivileges=yes
+
+[Install]
+WantedBy=multi-user.target
+"""
+
+
+def settings_of(names: tuple[str, ...], join: str | None) -> dict[str, str]:
+    """Return the settings file of each machine.
+
+    The nodes join the cluster of the machines ``join``, or else form a new one. Each list names all of them, so that a
+    node with a new disk finds the cluster while any other node runs.
+    """
+    there = () if join is None else node_names(join, "--join")
+    known = tuple(dict.fromkeys((*there, *names)))[:NODES_MAX]
+    line = f'join = "{addresses(known)}"\n' if len(known) > 1 else ""
+    return {name: SETTINGS.format(name=name, join=line) for name in names}
+
+
+def print_files(settings: Mapping[str, str]) -> None:
+    """Print all files, each after a comment with its path."""
+    for name, text in settings.items():
+        print(f"# /etc/ottla/{SETTINGS_FILE} on {name}\n{text}")
+    print(f"# /etc/systemd/system/{UNIT_FILE} on every machine\n{UNIT}", end="")
+
+
+def write_files(settings: Mapping[str, str], directory: Path) -> None:
+    """Write the files of each machine into a directory with its name. Raises OttlaError if one of these exists."""
+    taken = next((directory / name for name in settings if (directory / name).exists()), None)
+    if taken is not None:
+        raise OttlaError(f"{taken} exists already.", code="OTTLA-DATA-UNUSABLE", hint="Name a new directory.")
+    try:
+        for name, text in settings.items():
+            (directory / name).mkdir(parents=True)
+            (directory / name / SETTINGS_FILE).write_text(text)
+            (directory / name / UNIT_FILE).write_text(UNIT)
+    except OSError as error:
+        raise OttlaError(f"{directory}: {error.strerror}.", code="OTTLA-DATA-UNUSABLE") from error
+    eprint(f"Wrote {SETTINGS_FILE} and {UNIT_FILE} for {', '.join(settings)} into {directory}.")
