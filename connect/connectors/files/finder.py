@@ -1,6 +1,7 @@
 """Finds files, and recognizes them after they were renamed, copied, compressed, truncated or replaced."""
 
 import bz2
+import fcntl
 import gzip
 import hashlib
 import logging
@@ -19,6 +20,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
 
+from ottla.common.system import IS_LINUX
 from ottla.common.text_files import MAGIC_BYTES, binary_format, binary_refusal
 
 from .text import CHUNK_BYTES, Unreadable
@@ -28,6 +30,7 @@ VERIFIED_BYTES = 8 << 20
 """Up to this position, the checksum of all bytes is compared after each change. Beyond it, only head and tail are."""
 FORMER_MAX = 4
 """A position keeps this many positions of earlier contents of its inode, from which their copies continue."""
+FS_IOC_GETVERSION = 0x80087601
 COMPRESSIONS: dict[str, Callable[[BinaryIO], Any]] = {"gzip": gzip.open, "bzip2": bz2.open, "xz": lzma.open}
 COMPRESSED = re.compile(r"\.(?:gz|bz2|xz)$")
 NUMBER = r"[._-]\d[\d._T:-]*"
@@ -92,6 +95,14 @@ def size_of(file: BinaryIO) -> int:
 def identity_of(stat: os.stat_result) -> str:
     """Return the unit of a file, which a new name does not change."""
     return f"{stat.st_dev}-{stat.st_ino}"
+
+
+def inode_generation(path: str, unit: str) -> str | None:
+    """Return what distinguishes a file from a deleted one with the same inode, if the file system reports it."""
+    with suppress(OSError), open(path, "rb", buffering=0) as file:
+        if IS_LINUX and identity_of(os.fstat(file.fileno())) == unit:
+            return fcntl.ioctl(file, FS_IOC_GETVERSION, bytes(8)).hex()
+    return None
 
 
 @contextmanager
@@ -302,6 +313,11 @@ class FileFinder:
     def origin(self, path: str) -> str:
         """Return the name under which a new file was written."""
         return path if path in self._matched else self._generations.get(path) or unrotated(path)
+
+    def is_reused_inode(self, path: str, own: StoredPosition, generation: str | None) -> bool:
+        """Return whether a matching file is a new one with the inode of a position, and not its renamed file."""
+        generations = {own.get("inode_generation"), generation} - {None}
+        return len(generations) > 1 and path in self._matched and path != own["path"]
 
     def inherited(self, unit: str, path: str, file: BinaryIO, *, is_packed: bool) -> StoredPosition | None:
         """Return the position of the file that this one replaces or copies. Raises PendingFile and DuplicateFile."""

@@ -24,6 +24,7 @@ from .finder import (
     StoredPosition,
     content_of,
     identity_of,
+    inode_generation,
     size_of,
     unrotated,
 )
@@ -225,8 +226,15 @@ class FileSource(Source):
     ) -> StoredPosition | None:
         """Return the position from which a file is read, or None if that cannot be decided yet."""
         new = self._new(unit, path, stat, file)
-        if own is not None and own["byte"] and FileOffset.of(own).fits(file):
-            return {**new, **own}
+        generation = inode_generation(path, unit)
+        inode = {"inode_generation": generation} if generation else {}
+        if (
+            own
+            and own["byte"]
+            and not self._finder.is_reused_inode(path, own, generation)
+            and FileOffset.of(own).fits(file)
+        ):
+            return {**new, **own, **inode}
         if not size_of(file):
             return None
         found = self._finder.inherited(unit, path, file, is_packed=is_packed)
@@ -246,7 +254,7 @@ class FileSource(Source):
         former = []
         if own is not None and "file" in own:
             former = [{name: value for name, value in own.items() if name != "former"}, *own.get("former", ())]
-        return {**new, **found, "file": unit, "former": former[:FORMER_MAX]}
+        return {**new, **found, "file": unit, "inode_generation": generation, "former": former[:FORMER_MAX]}
 
     def _read(
         self, unit: str, path: str, stat: os.stat_result, file: BinaryIO, own: StoredPosition | None, *, is_packed: bool

@@ -599,3 +599,16 @@ async def test_codes_stay_text_and_numeric_columns_are_logged(tmp_path: Path, ca
     (tmp_path / "a.csv").write_text("code,count,ratio\n12E3,4e+05,1e3\n5,7,0.5\n")
     assert [list(row.values()) for row in await rows(tmp_path)] == [["12E3", 400_000, 1000], ["5", 7, 0.5]]
     assert "a.csv: these columns are read as numbers: count, ratio." in caplog.text
+
+
+async def test_a_new_file_with_a_reused_inode_is_read_from_its_beginning(tmp_path, monkeypatch):
+    path, new = tmp_path / "monday.csv", Restarts(tmp_path, "*.csv")
+    monkeypatch.setattr(source_module, "inode_generation", lambda *_: 1)
+    path.write_text("item,stock\ntea,5\n")
+    stock = await new()
+    path = path.rename(tmp_path / "renamed.csv")
+    assert await new() == []
+    monkeypatch.setattr(source_module, "inode_generation", lambda *_: 2)
+    path.rename(tmp_path / "tuesday.csv")
+    assert await new() == stock
+    assert await new() == []
