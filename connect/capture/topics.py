@@ -172,7 +172,9 @@ class CaptureTopics:
 
     async def _check_owner(self, table: CapturedTable, claims: Sequence[CapturedTable]) -> None:
         known = self._registry.tables(table.topic, table.topic_id)
-        if any(claim.origin != table.origin and _is_same(table, claim) for claim in known):
+        if former := next((claim for claim in known if claim.origin != table.origin and _is_same(table, claim)), None):
+            if table.header.dialect == "postgresql" and table in known:
+                log.warning("%s: %s", self._name, _renamed(table, former))
             return  # the source was renamed
         for other in claims:
             if _differs(table, other):
@@ -192,6 +194,14 @@ def _is_same(table: CapturedTable, other: CapturedTable) -> bool:
 
 def _differs(table: CapturedTable, other: CapturedTable) -> bool:
     return other.header.source != table.header.source and not _is_same(table, other)
+
+
+def _renamed(table: CapturedTable, former: CapturedTable) -> str:
+    return (
+        f"its copy of {table.name} does not replace the rows of {former.header.source} in {table.topic}. Rows that "
+        "were deleted since that source stopped remain, and a TRUNCATE holds the sinks. For an exact copy, use a "
+        "new topic and a new destination. Drop the slot of that source, which retains WAL."
+    )
 
 
 def _conflict(table: CapturedTable, other: CapturedTable) -> str:

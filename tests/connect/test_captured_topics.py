@@ -267,3 +267,13 @@ async def test_a_running_sink_follows_new_deleted_and_empty_topics(client, name,
         await client.admin.delete_topic(f"{name}.users")
         await drain(client, sqlite_source(name, file, topic, "INSERT INTO late VALUES (1, 'a')", tables="late"))
         await until(lambda: rows(copy, "SELECT * FROM late") == [(1, "a")])
+
+
+@pytest.mark.long
+@limited
+async def test_a_renamed_source_warns_of_the_earlier_rows(client, name, url, database, caplog):
+    await database.execute(USERS)
+    settings = {"use": "postgres-source", "url": url, "tables": "users", "topic": name}
+    for source in (name, f"{name}-renamed"):
+        await drain(client, check_connector(source, settings))
+    assert f"does not replace the rows of {name}" in caplog.text
