@@ -86,6 +86,13 @@ class FieldType(msgspec.Struct, frozen=True, omit_defaults=True, cache_hash=True
         return self.kind == "json" and self.is_large
 
     @property
+    def has_default_precision(self) -> bool:
+        """Whether this is a frame's decimal whose precision says nothing about its values. Polars declares 38."""
+        return (
+            self.kind == "decimal" and self.takes_text and not self.is_open and self.digits + self.scale == DIGITS_MAX
+        )
+
+    @property
     def item(self) -> "FieldType":
         """The type of a list's items, or of a map's values."""
         return self.fields[-1][1]
@@ -108,7 +115,8 @@ NOT_FINITE_TEXT = FieldType("string", is_open=True)
 NUMBERS_AS_TEXT = FieldType("json", is_large=True)
 NUMBERS_AS_TEXT_WARNING = (
     "has numbers, but no numeric type holds all its values exactly. It is JSON text, which is exact but sorts as text. "
-    "For numeric order, convert it to floats, as with try_cast(COLUMN as double) in SQL."
+    "For numeric order, convert it to floats, as with try_cast(COLUMN as double) in SQL. "
+    "To group or join codes, remove the quotes of strings with COLUMN ->> '$'."
 )
 
 
@@ -268,6 +276,8 @@ def _merged_decimals(first: FieldType, second: FieldType) -> FieldType:
         scale, is_open = _open_scale(digits, scale), True
     elif not kinds <= {*INTEGER_RANGES, "decimal"}:
         return NUMBERS_AS_TEXT
+    if scale <= OPEN_SCALE and any(kind.has_default_precision and kind.digits == digits for kind in (first, second)):
+        digits, is_open = DIGITS_MAX - scale, False  # a larger value does not fit, and is reported
     return _checked(FieldType("decimal", digits, scale, is_open, takes_text=takes_text))
 
 

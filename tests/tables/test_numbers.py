@@ -94,3 +94,9 @@ def test_the_header_follows_a_transform() -> None:
     record = Record("t", b'{"price":"1.50","fee":"2.50"}', headers=((TYPES, b'{"price":"decimal","fee":"decimal"}'),))
     [transformed] = chain([rename_and_mask])(record)
     assert transformed.headers == ((TYPES, b'{"cost":"decimal"}'),)
+
+
+def test_decimals_of_the_largest_precision_may_gain_scale(client: sync.Client, topic: str) -> None:
+    read_back(client, topic, pa.table({"x": pa.array(PRICES, pa.decimal128(38, 2))}))
+    table = read_back(client, topic, pa.table({"x": pa.array([Decimal("0.125")], pa.decimal128(38, 3))}))
+    assert table["x"].to_pylist() == [*PRICES, Decimal("0.125")]

@@ -39,8 +39,15 @@ _STORED_AS_DECIMALS = {"uint64", "int128"}
 
 def with_rows(layout: TableLayout, rows: Sequence[Row], declared: FieldType) -> TableLayout:
     """Return the layout that also holds these rows, whose schema declares a struct or NULL."""
-    columns = _evolved_columns(layout.columns, rows, declared, 0, COLUMNS_MAX, RECORD_COLUMNS)
+    columns = _evolved_columns(layout.columns, rows, _with_open_decimals(declared), 0, COLUMNS_MAX, RECORD_COLUMNS)
     return replace(layout, columns=tuple(columns))
+
+
+def _with_open_decimals(declared: FieldType) -> FieldType:
+    """Let the values decide the size of decimals whose declared precision would leave no room for a larger scale."""
+    if declared.has_default_precision:
+        return replace(types.OPEN_DECIMAL, takes_text=True)
+    return declared.with_fields(_with_open_decimals)
 
 
 def with_keys(layout: TableLayout, keys: Sequence[Any], declared: FieldType) -> TableLayout:

@@ -20,7 +20,7 @@ from ottla.connect.connectors.parquet.footer import CoveredRange, encode_file
 from ottla.connect.connectors.parquet.layouts import TopicConverter, misfits
 from ottla.connect.connectors.parquet.options import NAME, ParquetOptions
 from ottla.connect.model import Columns
-from tests.connect.connectors.parquet.test_parquet import NEWEST_ROWS, in_polars, in_pyarrow, query
+from tests.connect.connectors.parquet.test_parquet import NEWEST_ROWS, in_polars, in_pyarrow, pq, query
 
 LARGE = 2**53 + 1
 
@@ -203,3 +203,16 @@ async def test_any_json_fits_and_all_readers_agree(lake, seed):
     for _ in range(8):
         assert await lake.write(*({name: random_value(rng, 3) for name in "xy"} for _ in range(3))) == {}
     assert lake.read()
+
+
+async def test_decimals_of_the_largest_precision_keep_one_column(lake):
+    await lake.write({"x": "19.90"}, headers=((TYPES, b'{"x":"decimal(38,2)"}'),))
+    await lake.write({"x": "0.125"}, headers=((TYPES, b'{"x":"decimal(38,3)"}'),))
+    assert lake.read() == {"x": [Decimal("19.90"), Decimal("0.125")]}
+
+
+async def test_all_rows_of_a_folder_without_keys_are_current(lake):
+    await lake.write({"x": 1}, {"x": 1})
+    [file] = lake.directory.glob("*.parquet")
+    pq.write_table(pq.read_table(file).drop_columns("_key"), file)
+    assert len(query(lake.directory, NEWEST_ROWS)) == 2
