@@ -109,6 +109,8 @@ class Sink(Connector):
 
     topic_ids = cast("Mapping[str, str]", MappingProxyType({}))
     """The id of each topic by its name. It is set before ``offsets`` and ``write`` are called for the topic."""
+
+    # How the destination tracks its position. These decide where the task resumes, and when it must stop.
     checks_topic_ids = False
     """Whether ``offsets`` leaves out what was stored for another id, so that a recreated topic is read from its
     beginning.
@@ -117,14 +119,16 @@ class Sink(Connector):
     """Whether the destination recognizes repeated records by their offsets. A recreated topic then stops the sink."""
     refills_destination = False
     """Whether a partition that the sink has written starts from its beginning if ``offsets`` no longer has it."""
+    merges_partitions = True
+    """Whether transforms may route several partitions into one. Otherwise that stops the sink."""
+
+    # What records mean to the destination. These decide what ``write`` gets, and how dead letters are retried.
     applies_truncate = False
     """Whether ``write`` understands records with the header ``ottla.truncate``. Otherwise they are dead letters."""
     writes_rows = False
     """Whether records with a schema come with all their fields, and the headers ``ottla.unset`` and ``ottla.blobs``."""
     only_appends = False
     """Whether no record ever replaces an earlier one in the destination."""
-    merges_partitions = True
-    """Whether transforms may route several partitions into one. Otherwise that stops the sink."""
 
     def copies_empty_tables(self) -> bool:
         """Whether ``copy_empty_table`` is to be called. It never is for a sink with transforms."""

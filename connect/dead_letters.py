@@ -274,6 +274,11 @@ class _History:
             return NO_HISTORY if dead_letter.identity != () and self.original(dead_letter) is None else None
         if dead_letter.number("offset") is None:
             return self._against_source(record)
+        return self._against_original(dead_letter)
+
+    def _against_original(self, dead_letter: DeadLetter) -> str | None:
+        """Return why a sink's dead letter may not be the newest record of its key, or None."""
+        record = dead_letter.record
         original = self.original(dead_letter)
         last, partition = self._last[_canonical((original or record).key)], dead_letter.number("partition")
         if partition in last:
@@ -473,21 +478,14 @@ def _as_yielded(dead_letter: DeadLetter) -> Record:
 
 async def _retry_once(client: Client, name: str, given: list[DeadLetter], source: Configured | None) -> RetryResult:
     dead_letters, left = await _finish(client, name, given, source)
-    histories = {
-        topic: await _read_history(client, topic, [each for each in dead_letters if each.topic == topic])
-        for topic in {each.topic for each in dead_letters if each.topic}
-    }
+    histories = await _read_histories(client, dead_letters)
     chosen, skipped = _choose(dead_letters, histories)
     done = await _handled_offsets(client, name, given)
     sent: defaultdict[str, dict[tuple[int, bytes | None], int]] = defaultdict(dict)  # offsets by partition and key
-    own: set[tuple[str, int, int | None]] = set()
+    rewritten: set[tuple[str, int, int | None]] = set()
     async with client.transaction(_group(name)) as transaction:
         for kept in (dead_letter.record for dead_letter, reason in left if reason == REFUSED_AGAIN):
-            first = str(kept.offset).encode()
-            marked = tuple((key, value or first) if key == ORDER else (key, value) for key, value in kept.headers)
-            if header(marked, TIME) is None:
-                marked += ((TIME, str(kept.timestamp_ms).encode()),)
-            await transaction.send(kept.topic, kept.value, kept.key, marked, partition=kept.partition)
+            await transaction.send(kept.topic, kept.value, kept.key, _requeued_headers(kept), partition=kept.partition)
         for dead_letter in chosen:
             record = histories[dead_letter.topic].original(dead_letter) or dead_letter.record
             headers = tuple(each for each in record.headers if not each[0].startswith(PREFIX))
@@ -495,15 +493,34 @@ async def _retry_once(client: Client, name: str, given: list[DeadLetter], source
             at = await transaction.send(
                 dead_letter.topic, record.value, record.key, headers, partition=partition, timestamp_ms=time_ms
             )
-            own.add((dead_letter.topic, at.partition, at.offset))
+            rewritten.add((dead_letter.topic, at.partition, at.offset))
             if record.key is not None and at.offset is not None:
                 sent[dead_letter.topic].setdefault((at.partition, _canonical(record.key)), at.offset)
         for topic, offsets in sent.items():
             await _check_not_overtaken(client, topic, histories[topic].ends, offsets)
         for topic in {dead_letter.topic for dead_letter in chosen if dead_letter.identity != ()}:
-            await _check_rows(client, topic, histories[topic], [each for each in chosen if each.topic == topic], own)
+            await _check_rows(
+                client, topic, histories[topic], [each for each in chosen if each.topic == topic], rewritten
+            )
         await transaction.commit_offsets(done, _group(name))
     return RetryResult(len(chosen), left + skipped)
+
+
+async def _read_histories(client: Client, dead_letters: Sequence[DeadLetter]) -> dict[str, _History]:
+    """Read the history of each topic that the dead letters belong to."""
+    return {
+        topic: await _read_history(client, topic, [letter for letter in dead_letters if letter.topic == topic])
+        for topic in {letter.topic for letter in dead_letters if letter.topic}
+    }
+
+
+def _requeued_headers(kept: StoredDeadLetter) -> Headers:
+    """Return the headers with which a dead letter keeps its first order and time when it is appended again."""
+    first = str(kept.offset).encode()
+    marked = tuple((key, value or first) if key == ORDER else (key, value) for key, value in kept.headers)
+    if header(marked, TIME) is None:
+        marked += ((TIME, str(kept.timestamp_ms).encode()),)
+    return marked
 
 
 def _in_order(dead_letters: Sequence[DeadLetter]) -> list[DeadLetter]:

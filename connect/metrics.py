@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager
-from typing import NamedTuple
 
 from aiohttp import web
 from prometheus_client import CollectorRegistry, generate_latest
@@ -10,6 +9,8 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from ottla.client import ConfigError
+
+from .tasks.progress import TaskSample
 
 LABELS = ["connector", "task"]
 COUNTERS = {
@@ -26,18 +27,7 @@ GAUGES = {
 }
 
 
-class TaskSample(NamedTuple):
-    """The metrics of one task. See COUNTERS and GAUGES."""
-
-    records: int
-    dead_letters: int
-    restarts: int
-    running: bool
-    lag_seconds: float
-    waiting: bool
-    skipped_records: int
-    unfit_records: int = 0
-    failure_code: str | None = None  # None unless the task is failing
+# None unless the task is failing
 
 
 Samples = Mapping[tuple[str, int], TaskSample]

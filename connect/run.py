@@ -16,7 +16,7 @@ from .tasks.dead_letters import dead_letter_topic, write_dead_letter_in_transact
 from .tasks.encoding import SchemaForm
 from .tasks.group_inputs import group_inputs
 from .tasks.offset_store import ClusterOffsetStore
-from .tasks.progress import TaskProgress
+from .tasks.progress import TaskProgress, TaskSample
 from .tasks.sink_task import SinkTask
 from .tasks.source_task import SourceTask
 from .tasks.subscription import SinkSubscription
@@ -35,10 +35,10 @@ async def run(connectors: Sequence[Configured], servers: str, metrics: str | Non
     async with connect(servers) as client, AsyncExitStack() as stack:
         runs = [_Run(client, each) for each in connectors]
         if metrics is not None:
-            from .metrics import TaskSample, serve_metrics  # the processes of workers' tasks need no web server
+            from .metrics import serve_metrics  # the processes of workers' tasks need no web server
 
             def sample() -> dict[tuple[str, int], TaskSample]:
-                return {(each.name, 0): TaskSample(*each.sample()) for each in runs}
+                return {(each.name, 0): each.sample() for each in runs}
 
             await stack.enter_async_context(serve_metrics(metrics, sample))
         ended = await asyncio.gather(*(each.run() for each in runs))
@@ -93,22 +93,22 @@ class _Run:
             self._unfit += task.unfit
             self._progress.stop_waiting()
 
-    def sample(self) -> tuple[int, int, int, bool, float, bool, int, int, str | None]:
-        """Return the fields of a TaskSample."""
+    def sample(self) -> TaskSample:
+        """Return the metrics of the connector, summed over all its attempts."""
         task, progress, supervisor = self._task, self._progress, self._supervisor
         if task is not None and has_recovered(task.records, task.is_idle):
             self._failure_code = None
         is_restarting = supervisor.state is ConnectorStatus.RESTARTING
-        return (
-            self._records + (0 if task is None else task.records),
-            progress.dead_letters,
-            supervisor.restarts,
-            task is not None,
-            progress.lag_s(task is not None and task.is_idle),
-            is_restarting or bool(progress.waiting),
-            self._skipped + (0 if task is None else task.skipped),
-            self._unfit + (0 if task is None else task.unfit),
-            self._failure_code,
+        return TaskSample(
+            records=self._records + (0 if task is None else task.records),
+            dead_letters=progress.dead_letters,
+            restarts=supervisor.restarts,
+            running=task is not None,
+            lag_seconds=progress.lag_s(task is not None and task.is_idle),
+            waiting=is_restarting or bool(progress.waiting),
+            skipped_records=self._skipped + (0 if task is None else task.skipped),
+            unfit_records=self._unfit + (0 if task is None else task.unfit),
+            failure_code=self._failure_code,
         )
 
 

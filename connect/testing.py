@@ -19,7 +19,7 @@ from .model import Bad, Batch, Record, Records
 from .tasks.calls import call
 from .tasks.encoding import encoded, position_of, position_value, unit_key
 from .tasks.offset_store import SourceOutputs
-from .tasks.sink_task import SinkTask, stores_offsets
+from .tasks.sink_task import SinkTask, stops_at_recreated_topic
 from .tasks.source_task import SILENT, SourceTask
 from .tasks.transforms import UNCHANGED, Transform
 
@@ -364,7 +364,7 @@ async def _check_recreated_topics(
     batch: int,
 ) -> None:
     sink = make()
-    if sink.identifies_by_offset or (stores_offsets(sink) and not sink.checks_topic_ids):
+    if stops_at_recreated_topic(sink):
         return  # the framework stops it
     if not new and not sink.checks_topic_ids:
         return

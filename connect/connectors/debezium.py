@@ -20,7 +20,7 @@ from ottla.client import table_headers
 from ottla.client.number_types import TYPES
 from ottla.client.table_headers import ALL_PLACEHOLDERS, header, parse_names, parse_table
 
-from ..model import Bad, DestinationError, Record
+from ..model import Bad, DestinationError, Headers, Record
 
 Decimals = Literal["precise", "string", "double"]
 """Debezium's ``decimal.handling.mode``."""
@@ -130,19 +130,29 @@ def _row_record(record: Record, types: "_Types") -> Record:
         return replace(record, key=msgspec.json.encode(key), value=None, headers=headers)
     if message.after is None:
         raise ValueError("it has no row in after")
+    row, row_headers = _row_after(record, message.after, schema, types)
+    headers += row_headers
+    return replace(record, key=msgspec.json.encode(key), value=msgspec.json.encode(row), headers=headers)
+
+
+def _row_after(
+    record: Record, after: Mapping[str, Any], schema: bytes, types: "_Types"
+) -> tuple[dict[str, Any], Headers]:
+    """Return the new row of an event without its unavailable columns, and the headers that describe it."""
+    headers: Headers = ()
     if types.is_ours:
         unavailable = parse_names(header(record.headers, UNAVAILABLE) or b"[]")
     else:
-        unavailable = tuple(name for name, value in message.after.items() if value in ALL_PLACEHOLDERS)
+        unavailable = tuple(name for name, value in after.items() if value in ALL_PLACEHOLDERS)
         if unavailable:
             headers += ((UNAVAILABLE, msgspec.json.encode(unavailable)),)
         if column_types := _column_types(schema):
             headers += ((TYPES, column_types),)
     embedded = _embedded(schema, "after")
-    row = {name: types.read(name, value, embedded) for name, value in message.after.items() if name not in unavailable}
+    row = {name: types.read(name, value, embedded) for name, value in after.items() if name not in unavailable}
     if nulls := [name for name, value in row.items() if type(value) is msgspec.Raw and bytes(value).strip() == b"null"]:
         headers += ((table_headers.NULLS, msgspec.json.encode(nulls)),)
-    return replace(record, key=msgspec.json.encode(key), value=msgspec.json.encode(row), headers=headers)
+    return row, headers
 
 
 def _key(record: Record, types: "_Types") -> dict[str, Any]:

@@ -5,6 +5,7 @@ import logging
 import time
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
+from typing import NamedTuple
 
 from ottla.client import ConfigError
 
@@ -22,6 +23,20 @@ LINES_MAX, LINES_S = 10, 60.0
 REASON_MAX = 500
 TOTALS_TURNS = 60
 """The totals of skipped and unfit records are logged after so many turns of ``watch``, if they have grown."""
+
+
+class TaskSample(NamedTuple):
+    """The metrics of one task. See COUNTERS and GAUGES."""
+
+    records: int
+    dead_letters: int
+    restarts: int
+    running: bool
+    lag_seconds: float
+    waiting: bool
+    skipped_records: int
+    unfit_records: int = 0
+    failure_code: str | None = None
 
 
 class TaskProgress:

@@ -30,7 +30,7 @@ from ..typed_sink import TypedSink
 from .calls import call
 from .encoding import position_value, unit_key
 from .offset_store import OFFSETS, OFFSETS_PARTITIONS, create_compacted, read_positions
-from .sink_task import stores_offsets
+from .sink_task import stops_at_recreated_topic, stores_offsets
 
 OTHER_DESTINATION = (
     "Give the sink another destination. Or remove the sink's offsets from the destination: it then writes the topic "
@@ -118,7 +118,7 @@ class TopicIds:
         self._name = name
         self._sink = sink
         self._offsets = offsets
-        self._is_needed = sink.identifies_by_offset or (stores_offsets(sink) and not sink.checks_topic_ids)
+        self._is_needed = stops_at_recreated_topic(sink)
         self._known: dict[str, str] = {}
 
     async def load(self) -> None:

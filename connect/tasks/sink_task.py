@@ -84,6 +84,11 @@ def stores_offsets(sink: Sink) -> bool:
     return getattr(sink.offsets, "__func__", None) is not Sink.offsets
 
 
+def stops_at_recreated_topic(sink: Sink) -> bool:
+    """Whether a sink would take the records of a recreated topic, whose offsets restart, for ones it has written."""
+    return sink.identifies_by_offset or (stores_offsets(sink) and not sink.checks_topic_ids)
+
+
 class SinkTask:
     """A task that writes batches to a sink, one at a time.
 

@@ -2,7 +2,7 @@
 
 import inspect
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
 from decimal import Decimal
@@ -95,26 +95,26 @@ class _HeaderCorrector:
             kept = {name: self._renames.get(name, name) for name in key}
         else:
             kept = self._unchanged(old, new, self._learned.setdefault(given.get(TABLE), {}))
-            absent = {name: self._renames.get(name, name) for name in key if name not in kept and name not in new}
-            kept |= {name: target for name, target in absent.items() if target not in new}  # sinks read the key
-        for name in (*nulls, *blobs, *(name for name, kind in types.items() if kind in ENCODED_TYPES)):
-            if name in old and name not in kept and (name in nulls or bytes(old[name]) != b"null"):
+            kept |= self._only_in_key(key, kept, new)
+        for name in _needing_types(old, types, nulls, blobs):
+            if name not in kept:
                 self._warn_if_present(topic, name, old, new)
-        columns = {  # NULL does not show whether other values of its column get another type
-            kept[name]: kind
-            for name, kind in types.items()
-            if name in kept and (name in nulls or bytes(new.get(kept[name], b"")) != b"null")
-        }
-        fields = transformed.value.items() if isinstance(transformed.value, dict) else ()
-        binary = [name for name, each in fields if isinstance(each, bytes)]
+        columns = _column_types(types, kept, nulls, new)
         return {
             KEY: [kept.get(name) or (name if name in new else self._renames.get(name, name)) for name in key],
             TABLE: table and msgspec.structs.replace(table, columns=columns),
             NULLS: [kept[name] for name in nulls if name in kept],
             TYPES: {kept[name]: kind for name, kind in parse_types(given.get(TYPES, b"{}")).items() if name in kept},
             UNSET: [kept[name] for name in parse_names(given.get(UNSET, b"[]")) if name in kept],
-            BLOBS: list(dict.fromkeys([*(kept[name] for name in blobs if name in kept), *binary])),
+            BLOBS: list(
+                dict.fromkeys([*(kept[name] for name in blobs if name in kept), *_binary_fields(transformed.value)])
+            ),
         }
+
+    def _only_in_key(self, key: Sequence[str], kept: dict[str, str], new: RawFields) -> dict[str, str]:
+        """Return the new names of the key columns that the value lacks. Sinks read them from the key."""
+        absent = {name: self._renames.get(name, name) for name in key if name not in kept and name not in new}
+        return {name: target for name, target in absent.items() if target not in new}
 
     def _unchanged(self, old: RawFields, new: RawFields, learned: dict[str, str]) -> dict[str, str]:
         """Return the new name of each field whose value has stayed."""
@@ -139,6 +139,29 @@ class _HeaderCorrector:
         if self._renames.get(name, name) in new or any(_is_equal(old[name], new[each]) for each in new.keys() - old):
             self._warned.add((topic, name))
             log.warning("a transform changes or renames %s in %s, so sinks get it without its type", name, topic)
+
+
+def _binary_fields(value: Any) -> list[str]:
+    """Return the fields in which a transform has put bytes."""
+    fields = value.items() if isinstance(value, dict) else ()
+    return [name for name, content in fields if isinstance(content, bytes)]
+
+
+def _needing_types(row: RawFields, types: Mapping[str, str], nulls: Sequence[str], blobs: Sequence[str]) -> list[str]:
+    """Return the fields of a row that a sink would misread without their headers."""
+    names = (*nulls, *blobs, *(name for name, kind in types.items() if kind in ENCODED_TYPES))
+    return [name for name in names if name in row and (name in nulls or bytes(row[name]) != b"null")]
+
+
+def _column_types(
+    types: Mapping[str, str], kept: dict[str, str], nulls: Sequence[str], new: RawFields
+) -> dict[str, str]:
+    """Return the declared types that still hold, by the new names of their columns."""
+    return {  # NULL does not show whether other values of its column get another type
+        kept[name]: kind
+        for name, kind in types.items()
+        if name in kept and (name in nulls or bytes(new.get(kept[name], b"")) != b"null")
+    }
 
 
 def _fields(value: bytes | None) -> RawFields:

@@ -31,14 +31,15 @@ from bisect import bisect_left, bisect_right
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 from itertools import accumulate, islice
-from operator import itemgetter
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 import msgspec
+from msgspec.structs import astuple
 
 from ottla.client.spi.records import TopicPartitionKey
 
-from ..rows import InputBatch, TimedBatch
+from ..rows import Headers, InputBatch, TimedBatch
 from ..state.store import Store
 from ..steps.topic_limits import with_event_times
 from .repartition import MARK, NONE_PENDING, ORDER, ORDER_TIMES, WatermarkRecord, channel_of, known_watermark, read_mark
@@ -61,10 +62,25 @@ from .watermarks import AHEAD_MS, NEVER, InputProgress, not_ahead
 
 PART_BYTES = 256 * 1024
 
-ChannelRow = tuple[Any, ...]
-"""A record: its merge key, its channel's rank, the five columns of an InputBatch, and the three of a TimedBatch."""
-KEY, RANK, OFFSET, TIME, WATERMARK, WRITTEN = 0, 1, 2, 3, 7, 9
-by_key, by_offset = itemgetter(KEY), itemgetter(OFFSET)
+
+class ChannelRow(msgspec.Struct, gc=False):
+    """A record that waits in a channel. The store has its fields in this order, without ``rank``."""
+
+    merge_key: int  # the largest event time in its chunk so far. It never decreases there, so chunks can be bisected
+    rank: int  # of its channel; it breaks ties
+    # The columns of an InputBatch:
+    offset: int
+    time_ms: int
+    key: Any
+    value: Any
+    headers: Headers
+    # The columns of a TimedBatch. Invariant: watermark_ms <= origin_watermark_ms
+    watermark_ms: int
+    origin_watermark_ms: int
+    written_ms: int
+
+
+by_key, by_offset = attrgetter("merge_key"), attrgetter("offset")
 
 
 class Chunk:
@@ -90,6 +106,7 @@ class Channel:
 
     def __init__(self, name: str, rank: int, time_ms: int) -> None:
         self.name = name
+        # Negative for a channel of no current subtopology. Nothing waits for it once it is empty.
         self.rank = rank
         self.time_ms = time_ms
         self.complete_ms, self.pending_ms = NEVER, NONE_PENDING
@@ -104,7 +121,7 @@ class Channel:
     @property
     def watermark_ms(self) -> int:
         """The watermark of the records that have not been handled."""
-        return int(self.head[WATERMARK]) if self.chunks else self.time_ms
+        return self.head.watermark_ms if self.chunks else self.time_ms
 
 
 class Channels:
@@ -150,13 +167,17 @@ class Channels:
             )
             time_ms = known_watermark(self._saved.get(f"{self.topic} {name}", NEVER))
             channel = self._by_name[name] = Channel(name, rank, time_ms)
-            self.all = sorted(self._by_name.values(), key=lambda each: each.rank)
+            self.all = sorted(self._by_name.values(), key=lambda other: other.rank)
         return channel
 
     @property
     def active(self) -> list[Channel]:
         """The channels that have records here, or may send more. Those of a removed subtopology will not."""
-        return self.all if self.all[0].rank >= 0 else [each for each in self.all if each.rank >= 0 or each.chunks]
+        return (
+            self.all
+            if self.all[0].rank >= 0
+            else [channel for channel in self.all if channel.rank >= 0 or channel.chunks]
+        )
 
     @property
     def watermark_ms(self) -> int:
@@ -171,44 +192,52 @@ class Channels:
         if not any(batch.headers):
             return batch
         kept, headers = [], []
-        for index, some in enumerate(batch.headers):
-            if some and some[0][0] == MARK:
-                self._note_mark(read_mark(some))
+        for index, record_headers in enumerate(batch.headers):
+            if record_headers and record_headers[0][0] == MARK:
+                self._note_mark(read_mark(record_headers))
             else:
                 kept.append(index)
-                headers.append(some[1:] if some and some[0][0] == ORDER else some)
+                headers.append(
+                    record_headers[1:] if record_headers and record_headers[0][0] == ORDER else record_headers
+                )
         return InputBatch._make((*batch[:2], *([column[index] for index in kept] for column in batch[2:6]), headers))
 
     def add(self, batch: InputBatch, read_ms: int) -> bool:
         """Put records into their channels. Returns whether a watermark record has ``has_sent`` set."""
-        found: dict[bytes, tuple[Channel, list[ChannelRow]]] = {}  # since the last watermark record of each channel
-        has_sent, size, unpack, before_ms = False, ORDER_TIMES.size, ORDER_TIMES.unpack_from, self.watermark_ms
-        sane_max_ms = read_ms + AHEAD_MS
+        # The chunk that each channel is filling. A watermark record ends it, and says by when it was sent.
+        open_chunks: dict[bytes, tuple[Channel, list[ChannelRow]]] = {}
+        has_sent = False
+        size, unpack = ORDER_TIMES.size, ORDER_TIMES.unpack_from
+        before_ms = self.watermark_ms
+        limit_ms = read_ms + AHEAD_MS
         for offset, time, key, value, headers in zip(*with_event_times(batch)[2:], strict=True):
             kind, data = headers[0] if headers else ("", b"")
             if kind == MARK:
                 mark = read_mark(headers)
                 self._note_mark(mark)
                 has_sent |= mark.has_sent
-                if found.pop(mark.channel.encode(), None) is not None:
+                if open_chunks.pop(mark.channel.encode(), None) is not None:
                     self._by_name[mark.channel].chunks[-1].sent_ms = min(read_ms, mark.now_ms)
                 continue
             if kind == ORDER and data is not None:
-                name, (watermark, own, written), headers = data[size:], unpack(data), headers[1:]
+                name, (watermark, origin_ms, written_ms), headers = data[size:], unpack(data), headers[1:]
             else:  # an older release of the program or of Ottla has written it
-                name, watermark, own, written = b"", before_ms, before_ms, time
-            if (known := found.get(name)) is None:
-                known = found[name] = self._channel(name.decode()), []
-                known[0].chunks.append(Chunk(known[1], offset, read_ms))
-            channel, rows = known
+                name, watermark, origin_ms, written_ms = b"", before_ms, before_ms, time
+            if (open_chunk := open_chunks.get(name)) is None:
+                open_chunk = open_chunks[name] = self._channel(name.decode()), []
+                open_chunk[0].chunks.append(Chunk(open_chunk[1], offset, read_ms))
+            channel, rows = open_chunk
             # A sender without stores forgets its watermark at a restart, so that of the channel counts, too.
             watermark = channel.time_ms = watermark if watermark > channel.time_ms else channel.time_ms
-            sane = time if time <= sane_max_ms else NEVER  # otherwise the records behind it would wait
-            order = sane if not rows or sane > rows[-1][KEY] else rows[-1][KEY]
-            own = own if own > watermark else watermark
-            written = written if sane < written <= sane_max_ms else sane
-            rows.append((order, channel.rank, offset, time, key, value, headers, watermark, own, written))
-        for channel, _ in found.values():
+            # A time far in the future would make all records behind it wait.
+            plausible_ms = time if time <= limit_ms else NEVER
+            merge_key = plausible_ms if not rows or plausible_ms > rows[-1].merge_key else rows[-1].merge_key
+            origin_ms = origin_ms if origin_ms > watermark else watermark
+            written_ms = written_ms if plausible_ms < written_ms <= limit_ms else plausible_ms
+            rows.append(
+                ChannelRow(merge_key, channel.rank, offset, time, key, value, headers, watermark, origin_ms, written_ms)
+            )
+        for channel, _ in open_chunks.values():
             self._save_time(channel)
         return has_sent
 
@@ -246,19 +275,21 @@ class Channels:
         if store is None:
             return
         for channel in self.all:
+            # Stored chunks are a prefix of the queue, so the search for new ones ends at the first stored one.
             for chunk in reversed(channel.chunks):
                 if chunk.parts:
                     break
                 chunk.rows, chunk.at = chunk.rows[chunk.at :], 0
-                chunk.first_offset = chunk.rows[0][OFFSET]
-                data = msgspec.msgpack.encode([(row[KEY], *row[OFFSET:]) for row in chunk.rows])
+                chunk.first_offset = chunk.rows[0].offset
+                data = msgspec.msgpack.encode([(row.merge_key, *astuple(row)[2:]) for row in chunk.rows])
                 for begin in range(0, len(data), PART_BYTES):
                     store[_key(channel, chunk.first_offset, chunk.parts)] = data[begin : begin + PART_BYTES]
                     chunk.parts += 1
                 if chunk is not channel.chunks[0]:
                     chunk.rows = []
             if channel.chunks and channel.chunks[0].at:
-                position = b"%d" % channel.head[OFFSET]
+                # Only the position is stored, so that a partly handled chunk is not written to the changelog again.
+                position = b"%d" % channel.head.offset
                 if store.get(_key(channel, -1)) != position:
                     store[_key(channel, -1)] = position
 
@@ -287,7 +318,8 @@ def _key(channel: Channel, first_offset: int, part: int = 0) -> bytes:
 
 
 def _row(rank: int, fields: Sequence[Any]) -> ChannelRow:
-    return fields[0], rank, *fields[1:5], tuple(map(tuple, fields[5])), *fields[6:]
+    merge_key, offset, time_ms, key, value, headers, *progress = fields
+    return ChannelRow(merge_key, rank, offset, time_ms, key, value, tuple(map(tuple, headers)), *progress)
 
 
 # --- inbox ------------------------------------------------------------------------------------------------------------
@@ -419,7 +451,7 @@ class InputMerger:
         if self._sorted is None or not (heads := self._heads()):
             return False
         arrived_ms = max(head.arrived_ms for head in heads)
-        return all(each.chunks or each.complete_ms >= arrived_ms for each in self._sorted.active)
+        return all(channel.chunks or channel.complete_ms >= arrived_ms for channel in self._sorted.active)
 
     def progress(self, now_ms: int) -> tuple[int, int]:
         """Return ``complete_ms`` and ``pending_ms`` for the task's watermark records, as far as they follow from its
@@ -430,10 +462,12 @@ class InputMerger:
         for topic in self._plain:
             times.append(NEVER if self._inbox.queues[topic] or self._may_have_more(topic) else now_ms)
         for topic in self._channels.keys() - self._cyclic:
-            for each in self._channels[topic].active:
-                times.append((now_ms if is_held else NEVER) if each.chunks else each.complete_ms)
+            for channel in self._channels[topic].active:
+                times.append((now_ms if is_held else NEVER) if channel.chunks else channel.complete_ms)
                 if self._sorted is not None:
-                    pending.append(min(each.head[KEY], each.pending_ms) if each.chunks else each.pending_ms)
+                    pending.append(
+                        min(channel.head.merge_key, channel.pending_ms) if channel.chunks else channel.pending_ms
+                    )
         if min(times) != NEVER:
             self._complete_ms = min(times)
         return self._complete_ms, min(pending)
@@ -489,8 +523,8 @@ class InputMerger:
             for channel in channels.all:
                 if channel.chunks:
                     row, chunk = channel.head, channel.chunks[0]
-                    position = row[KEY], self._ranks[topic], channel.rank
-                    heads.append(_Head(position, row[WRITTEN], topic, chunk.sent_ms))
+                    position = row.merge_key, self._ranks[topic], channel.rank
+                    heads.append(_Head(position, row.written_ms, topic, chunk.sent_ms))
         return sorted(heads)
 
     def _with_keys(self, unread: Unread) -> Unread:
@@ -504,7 +538,7 @@ class InputMerger:
 
     def _limit(self, heads: Sequence[_Head]) -> tuple[MergePosition, str]:
         """Return the first position at which a channel without records may still send one, and its topic."""
-        found, arrived_ms = (LAST, ""), max([head.arrived_ms for head in heads], default=NEVER)
+        limit, arrived_ms = (LAST, ""), max([head.arrived_ms for head in heads], default=NEVER)
         for topic, channels in self._channels.items():
             if topic in self._cyclic:
                 if self._inbox.queues[topic] and not any(head.topic == topic for head in heads):
@@ -514,10 +548,10 @@ class InputMerger:
                 if channel.chunks:
                     continue
                 if channel.complete_ms < arrived_ms:
-                    found = min(found, ((channel.time_ms, self._ranks[topic], channel.rank), topic))
+                    limit = min(limit, ((channel.time_ms, self._ranks[topic], channel.rank), topic))
                 elif channels is self._sorted:
-                    found = min(found, ((max(channel.time_ms, channel.pending_ms), 0, channel.rank), topic))
-        return found
+                    limit = min(limit, ((max(channel.time_ms, channel.pending_ms), 0, channel.rank), topic))
+        return limit
 
     def _turn_among(self, heads: Sequence[_Head], limit: MergePosition) -> _Turn | None:
         tables = [head for head in heads if head.topic in self._tables]
@@ -593,7 +627,9 @@ class InputMerger:
         rank = self._ranks[turn.topic]
         waiting = [channel for channel in channels.all if channel.chunks]
         # The next chunk of a channel is not compared, so no record may pass the end of its first one.
-        bound = min([turn.bound, *((each.chunks[0].rows[-1][KEY], rank, each.rank + 1) for each in waiting)])
+        bound = min(
+            [turn.bound, *((channel.chunks[0].rows[-1].merge_key, rank, channel.rank + 1) for channel in waiting)]
+        )
         if turn.written_ms != LAST[0]:
             records_max = min(records_max, 100)  # a table's turn may come soon
         rows: list[ChannelRow] = []
@@ -603,14 +639,14 @@ class InputMerger:
             end = search(chunk.rows, bound[0], chunk.at, min(len(chunk.rows), chunk.at + records_max), key=by_key)
             rows += chunk.rows[chunk.at : end]
         rows.sort(key=by_key)  # stable, so ties stay in the order of ranks and offsets
-        written = (index for index, row in enumerate(islice(rows, records_max)) if row[WRITTEN] >= turn.written_ms)
+        written = (index for index, row in enumerate(islice(rows, records_max)) if row.written_ms >= turn.written_ms)
         del rows[next(written, records_max) if turn.written_ms != LAST[0] else records_max :]
-        columns = list(zip(*rows, strict=True))
-        counts = Counter(columns[RANK])
+        _, ranks, *columns, row_watermarks, origin_watermarks, written_times = zip(*map(astuple, rows), strict=True)
+        counts = Counter(ranks)
         for channel in waiting:
             if counts[channel.rank]:
                 channels.remove(channel, counts[channel.rank])
         # The watermark at a record is the smallest among those of the records from there on, here and in the channels.
-        watermarks = list(accumulate(reversed(columns[WATERMARK]), min, initial=channels.watermark_ms))[:0:-1]
-        batch = InputBatch._make((turn.topic, self._number, *columns[OFFSET:WATERMARK]))
-        return TimedBatch.of(batch, watermarks, *columns[WATERMARK + 1 :])
+        watermarks = list(accumulate(reversed(row_watermarks), min, initial=channels.watermark_ms))[:0:-1]
+        batch = InputBatch._make((turn.topic, self._number, *columns))
+        return TimedBatch.of(batch, watermarks, origin_watermarks, written_times)

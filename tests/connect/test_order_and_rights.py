@@ -9,7 +9,6 @@ import ottla.client as ottla
 from ottla.client import ConfigError, NotAuthorized
 from ottla.client.errors import ErrorCode
 from ottla.connect import Bad, Record, Source, dead_letters
-from ottla.connect.metrics import TaskSample
 from ottla.connect.run import _Run, make_task
 from ottla.connect.tasks.dead_letters import OWN_TIME, PREFIX, write_dead_letters
 from ottla.connect.tasks.encoding import position_value, unit_key
@@ -144,9 +143,9 @@ async def test_a_connector_waits_while_connections_are_refused(client, name, kin
 
     run = _Run(client, of(name, Refused()))
     work = asyncio.create_task(run.run())
-    while not run.sample()[2]:
+    while not run.sample().restarts:
         await asyncio.sleep(0.01)
-    sample = TaskSample(*run.sample())
+    sample = run.sample()
     work.cancel()
     await asyncio.gather(work, return_exceptions=True)
     assert (sample.waiting, sample.failure_code) == (True, "")

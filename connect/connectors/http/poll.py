@@ -52,6 +52,14 @@ class _Page(NamedTuple):
     is_valid: bool = True  # otherwise items may have lone surrogates or NaN
 
 
+class _ResumePoint(NamedTuple):
+    """The fields of a position. See ``HttpPollSource._pages``."""
+
+    page: str
+    seen: list[str]
+    back: str | None
+
+
 class HttpPollSource(Source):
     """Requests a URL repeatedly, and writes the items of its JSON response.
 
@@ -120,10 +128,7 @@ class HttpPollSource(Source):
         A position has the cursor or URL of the page to request, and the digests of its items that are written. If that
         page links to an earlier one, ``back`` has the link. Text is a cursor without digests.
         """
-        at = position["page"] if isinstance(position, dict) else position if self.cursor else None
-        seen: list[str] = position["seen"] if isinstance(position, dict) else []
-        at = (self.start if self.cursor else "") if at is None else at
-        back = position.get("back") if isinstance(position, dict) else None
+        at, seen, back = self._resume_point(position)
         visited, empty = {at, back, None if self.cursor else self._stored(self._origin)}, 0
         while empty < EMPTY_PAGES_MAX:
             page = await self._fetch(self._url_of(at))
@@ -143,6 +148,14 @@ class HttpPollSource(Source):
             visited.add(at)
             empty = 0 if new else empty + 1
             yield self._records(page, new, at if self._is_plain(seen) else position) if new else Position(position)
+
+    def _resume_point(self, position: Any) -> _ResumePoint:
+        """Read a stored position in any of its forms. Without one, paging begins at the start."""
+        at = position["page"] if isinstance(position, dict) else position if self.cursor else None
+        seen: list[str] = position["seen"] if isinstance(position, dict) else []
+        at = (self.start if self.cursor else "") if at is None else at
+        back = position.get("back") if isinstance(position, dict) else None
+        return _ResumePoint(at, seen, back)
 
     def _is_plain(self, seen: list[str]) -> bool:
         """Whether a position can be the cursor alone, which is easier to read and to change."""

@@ -72,8 +72,7 @@ class BulkCopy:
         shape = runs[0].shape
         if not _is_plain(table, shape):
             return None
-        keys: list[Any] = [key for run in runs for key in run.records.keys]
-        given: list[Any] = [value for run in runs for value in run.records.values]
+        keys, given = _keys_and_values(runs)
         values = _present(given)
         gone = [key for key, value in zip(keys, given, strict=True) if value is None] if None in given else []
         is_changed_twice = len(set(keys)) < len(keys) != keys.count(None)
@@ -88,10 +87,7 @@ class BulkCopy:
             if not _can_copy(table, shape, fields):
                 return None
             if is_changed_twice:
-                key_of = attrgetter(*(f"f{fields.index(name)}" for name in table.primary_key))
-                row_keys = map(msgspec.json.encode, map(key_of, map(_decoder(fields), values)))  # checks all fields
-                written = [key for key, value in zip(keys, given, strict=True) if value is not None]
-                if len(set(zip(written, row_keys, strict=True))) > len(set(written)):  # one key for several rows
+                if _has_key_of_several_rows(table, fields, keys, given):
                     return None
                 values = _present(list(dict(zip(keys, given, strict=True)).values()))
         except (msgspec.MsgspecError, ValueError):
@@ -117,6 +113,24 @@ class BulkCopy:
         await self.insert(table, rows, staged)
         statement = upsert(table, rows.fields, f"SELECT * FROM {staged}", table.primary_key)
         await self._database.execute(f"{statement}; TRUNCATE {staged}".encode(), prepare=False)
+
+
+def _keys_and_values(runs: Sequence[RecordRun]) -> tuple[list[Any], list[Any]]:
+    """Return the keys and the values of all records, in order."""
+    keys: list[Any] = [key for run in runs for key in run.records.keys]
+    given: list[Any] = [value for run in runs for value in run.records.values]
+    return keys, given
+
+
+def _has_key_of_several_rows(
+    table: DestinationTable, fields: tuple[str, ...], keys: list[Any], given: list[Any]
+) -> bool:
+    """Return whether records with one key have different primary keys, so that the last does not replace the rest."""
+    values = _present(given)
+    key_of = attrgetter(*(f"f{fields.index(name)}" for name in table.primary_key))
+    row_keys = map(msgspec.json.encode, map(key_of, map(_decoder(fields), values)))  # checks all fields
+    written = [key for key, value in zip(keys, given, strict=True) if value is not None]
+    return len(set(zip(written, row_keys, strict=True))) > len(set(written))
 
 
 def qualified(name: TableName) -> str:

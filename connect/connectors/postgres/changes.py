@@ -327,27 +327,35 @@ class ChangeDecoder:
         self, name: str, relation: Relation, table: SourceTable | None
     ) -> tuple[dict[str, TypeInfo], dict[str, int]]:
         """Return the columns of a table's records, and where those are that the relation has."""
-        state = self.states[name]
-        schema = state.schema
-        hidden = set() if table is None else {it.name for it in table.entry.columns if it.number in table.excluded}
-        is_strict = bool(hidden) or state.has_exclusions  # an unknown name may be an earlier one of an excluded column
+        excluded = self._excluded_columns(name, relation, table)
         wanted = {} if table is None else {column.name: column for column in table.columns}
         generated = set() if table is None else {column.name for column in table.entry.columns if column.generated}
         columns, indexes = dict[str, TypeInfo](), dict[str, int]()
         for index, column in enumerate(relation.columns):
-            is_excluded = self._selection.excludes(schema, name[len(schema) + 1 :], column.name)
-            is_excluded |= column.name in hidden or (
-                is_strict and not (column.name in wanted or state.sends(column.name))
-            )
-            if not is_excluded and (column.name in wanted or column.name not in generated):
+            if column.name not in excluded and (column.name in wanted or column.name not in generated):
                 columns[column.name], indexes[column.name] = self._types[column.kind, column.modifier], index
         if columns.keys() <= wanted.keys():  # a partition may have its columns in another order
             columns = {
-                each: columns.get(each) or self._types[column.type, column.modifier]
-                for each, column in wanted.items()
-                if each in columns or column.generated
+                field: columns.get(field) or self._types[column.type, column.modifier]
+                for field, column in wanted.items()
+                if field in columns or column.generated
             }
-        return columns, {each: indexes[each] for each in columns if each in indexes}
+        return columns, {field: indexes[field] for field in columns if field in indexes}
+
+    def _excluded_columns(self, name: str, relation: Relation, table: SourceTable | None) -> set[str]:
+        """Return the columns of a relation that ``exclude_columns`` names, or may name after a rename."""
+        state = self.states[name]
+        schema = state.schema
+        hidden = set() if table is None else {it.name for it in table.entry.columns if it.number in table.excluded}
+        is_strict = bool(hidden) or state.has_exclusions  # an unknown name may be an earlier one of an excluded column
+        wanted = set() if table is None else {column.name for column in table.columns}
+        return {
+            column.name
+            for column in relation.columns
+            if self._selection.excludes(schema, name[len(schema) + 1 :], column.name)
+            or column.name in hidden
+            or (is_strict and not (column.name in wanted or state.sends(column.name)))
+        }
 
     # --- rows --------------------------------------------------------------------------------------------------------
 
@@ -398,22 +406,30 @@ class ChangeDecoder:
         keys = [writer.rows.key(row) for row in (old, new) if row is not None]
         self._note(writer.name, [key.encode() for key in keys])
         missing = () if new is None else tuple(name for name in writer.schema.columns if name not in new)
+        if missing:
+            missing = self._columns_to_read(binding, message.relation, keys, missing)
+        if missing:
+            self.produced.append(Incomplete(writer, change, missing, before))
+        else:
+            self.produced += writer.records(change)
+
+    def _columns_to_read(
+        self, binding: Binding, relation: int, keys: Sequence[str], missing: tuple[str, ...]
+    ) -> tuple[str, ...]:
+        """Return the missing columns that must be read from the table, and note the row if sinks may lack it."""
+        writer = binding.writer
+        if self._output.reads_unchanged(writer.schema.topic):
+            return missing
         # A sink can keep a column only if it has the row: not under a new key, and not before the snapshot has
         # delivered it.
         state, row = self.states[writer.name], (writer.name, keys[-1])
         is_copied = (
-            not (state.copies or writer.name in self.migrating)
-            and state.partitions.get(message.relation) != RelationStorage()
+            not (state.copies or writer.name in self.migrating) and state.partitions.get(relation) != RelationStorage()
         )
-        has_row = is_copied and keys[0] == keys[-1] and row not in self._obsolete and ANY_ROW not in self._obsolete
-        if missing and has_row and not self._output.reads_unchanged(writer.schema.topic):
-            missing = tuple(name for name in missing if name not in binding.indexes)
-        if missing:
-            self.produced.append(Incomplete(writer, change, missing, before))
-            if not has_row and not self._output.reads_unchanged(writer.schema.topic):
-                self._obsolete[row if len(self._obsolete) < OBSOLETE_MAX else ANY_ROW] = None
-        else:
-            self.produced += writer.records(change)
+        if is_copied and keys[0] == keys[-1] and row not in self._obsolete and ANY_ROW not in self._obsolete:
+            return tuple(name for name in missing if name not in binding.indexes)
+        self._obsolete[row if len(self._obsolete) < OBSOLETE_MAX else ANY_ROW] = None
+        return missing
 
     def complete(self, entry: Incomplete, found: TextRow | None) -> None:
         """Create the records of a change with the values that were read, or None if the row is gone."""

@@ -243,29 +243,40 @@ def reconcile(
     now_us: int,
 ) -> TableDecision:
     """Compare a table with its state. A higher generation in the result must be announced, unless ``old`` is None."""
-    snapshot, follows_migrations = policy.label_of(table), policy.follows_migrations
+    snapshot = policy.label_of(table)
     new = replace(state_of(table, old), snapshot=snapshot, options=publication.version, output=_crc(topic[:2]))
     if topic.id is not None or (old is not None and old.output != new.output):
         new = replace(new, topic_id=topic.id or "")
     if old is None:
         return TableDecision(replace(new, generation=now_us).copied_again())
-    if old.oid != new.oid:
-        reason = "another table has taken its name" if old.oid else "it was not read for a time"
+    if reason := _discontinuity_reason(old, new, topic):
         return TableDecision(new.next_generation(now_us).copied_again(), reason)
-    if old.member != new.member:
-        return TableDecision(new.next_generation(now_us).copied_again(), "the publication has lacked it for a time")
-    if old.output not in (0, new.output):
-        return TableDecision(new.next_generation(now_us).copied_again(), "it has another topic or format")
-    if old.topic_id not in ("", new.topic_id):
-        return TableDecision(new.next_generation(now_us).copied_again(), f"its topic {topic.name} was deleted")
-    if old.key != new.key:
-        return TableDecision(new.next_generation(now_us).copied_again(), "it has another primary key")
     if snapshot and snapshot != old.snapshot:
         if policy.snapshots_replace:
             return TableDecision(new.next_generation(now_us).copied_again(), "it has a new label in snapshots")
         new = new.copied_again()
-    rewritten = [(was, new.partitions[oid]) for oid, was in old.partitions.items() if oid in new.partitions]
-    rewritten = [(was, now) for was, now in rewritten if was.file not in (0, now.file)]
+    return _after_migrations(old, new, table, publication, policy, now_us)
+
+
+def _discontinuity_reason(old: TableState, new: TableState, topic: TableTopic) -> str:
+    """Return why new records cannot continue the earlier ones, whatever the policy is, or nothing."""
+    if old.oid != new.oid:
+        return "another table has taken its name" if old.oid else "it was not read for a time"
+    if old.member != new.member:
+        return "the publication has lacked it for a time"
+    if old.output not in (0, new.output):
+        return "it has another topic or format"
+    if old.topic_id not in ("", new.topic_id):
+        return f"its topic {topic.name} was deleted"
+    return "it has another primary key" if old.key != new.key else ""
+
+
+def _after_migrations(
+    old: TableState, new: TableState, table: SourceTable, publication: Publication, policy: SnapshotPolicy, now_us: int
+) -> TableDecision:
+    """Decide what to copy after DDL. Only lost rows need a new generation: a snapshot overwrites changed ones."""
+    follows_migrations = policy.follows_migrations
+    rewritten = _rewritten(old, new)
     if reason := _row_loss_reason(old, new, table, rewritten, publication):
         return TableDecision(new.next_generation(now_us).copied_again() if follows_migrations else new, reason)
     if reason := _value_change_reason(old, new, table, bool(rewritten)):
@@ -279,6 +290,12 @@ def reconcile(
         more = tuple(each.oid for each in attached) if follows_migrations else ()
         return TableDecision(replace(new, copies=new.copies + more), f"{', '.join(map(str, attached))} was attached")
     return TableDecision(new)
+
+
+def _rewritten(old: TableState, new: TableState) -> list[tuple[RelationStorage, RelationStorage]]:
+    """Return the old and the new storage of the partitions that have another file now."""
+    kept = [(was, new.partitions[oid]) for oid, was in old.partitions.items() if oid in new.partitions]
+    return [(was, now) for was, now in kept if was.file not in (0, now.file)]
 
 
 def renamed_exclusion(old: TableState, table: SourceTable, *, is_renamed: bool) -> str | None:
@@ -310,9 +327,14 @@ def _row_loss_reason(
     is_altered = any(not was.toast or was.toast != now.toast for was, now in rewritten)
     if may_be_unlogged and is_altered and old.versions[1] == new.versions[1]:
         return "it was rewritten, and may have been unlogged for a time"
+    return _key_change_reason(old, new, table, bool(rewritten))
+
+
+def _key_change_reason(old: TableState, new: TableState, table: SourceTable, is_rewritten: bool) -> str:
+    """Return why rows may have other keys now, which would leave those with the old keys in a copy, or nothing."""
     before, after = _pairs(old.columns), _pairs(new.columns)
     is_retyped = any(before[each.number - 1 : each.number] != [after[each.number - 1]] for each in table.key)
-    if is_retyped or (rewritten and old.versions[0] != new.versions[0]):
+    if is_retyped or (is_rewritten and old.versions[0] != new.versions[0]):
         return "a column of its primary key was altered"
     if any(column.labels for column in table.key) and _has_new_labels(old, table):
         return "an enum or a composite type was altered"

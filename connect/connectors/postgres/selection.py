@@ -178,17 +178,25 @@ def _of_definition(table: SourceTable, publication: Publication) -> Iterator[Tab
         if column.generated and not publication.has_generated:
             reason = f"the primary key of {table} has the generated column {column.name}, which is not published."
             yield TableProblem(reason, "This needs PostgreSQL 18, and publish_generated_columns = stored.", True)
-    for each in (partition.table for partition in table.partitions):
-        default = f"Run: ALTER TABLE {each.quoted} REPLICA IDENTITY DEFAULT"
-        if each.kind != "r" or not each.is_logged:
-            yield TableProblem(f"{each} is unlogged or foreign, so the server does not log its changes.")
-        elif each.identity == "n" or (each.identity == "i" and not (each.key and each.key.is_identity)):
+    yield from _of_partitions(table, publication)
+
+
+def _of_partitions(table: SourceTable, publication: Publication) -> Iterator[TableProblem]:
+    """Yield the problems of the relations that store the rows. Each has its own replica identity."""
+    entry = table.entry
+    for relation in (partition.table for partition in table.partitions):
+        default = f"Run: ALTER TABLE {relation.quoted} REPLICA IDENTITY DEFAULT"
+        if relation.kind != "r" or not relation.is_logged:
+            yield TableProblem(f"{relation} is unlogged or foreign, so the server does not log its changes.")
+        elif relation.identity == "n" or (relation.identity == "i" and not (relation.key and relation.key.is_identity)):
             yield TableProblem(
-                f"the server does not log the primary keys of the rows that {each} loses.", default, True
+                f"the server does not log the primary keys of the rows that {relation} loses.", default, True
             )
-        elif each.identity == "f" and publication.has_generated:
+        elif relation.identity == "f" and publication.has_generated:
             for name in (column.name for column in entry.columns if column.generated == "v"):
-                reason = f"{each} has REPLICA IDENTITY FULL and the virtual column {name}, which cannot be published."
+                reason = (
+                    f"{relation} has REPLICA IDENTITY FULL and the virtual column {name}, which cannot be published."
+                )
                 yield TableProblem(reason, default, True)
 
 

@@ -272,13 +272,40 @@ class SnapshotReader:
         self, table: SourceTable, conditions: list[sql.Composable], after: Sequence[str] | None, count: int
     ) -> tuple[EncodedRows, tuple[str, ...] | None]:
         """Return the next rows of a table in the order of its primary key, and the key of the last one."""
+        key = table.key
+        documents = [] if self._as_texts else [column for column in table.columns if self._kind(column) in JSON]
+        query = self._rows_query(table, documents, conditions, after, count)
+        result = (await self._session.execute(query)).pgresult
+        assert result is not None
+        if not result.ntuples:
+            return EncodedRows([], [], {}), None
+        # Columns of bytes take less than half of the time of ``fetchall``.
+        get, numbers = result.get_value, range(result.ntuples)
+        columns = [[get(row, column) or b"" for row in numbers] for column in range(result.nfields)]
+        nulls = {
+            index: [column.name for column, flag in zip(documents, flags.decode(), strict=True) if flag == "1"]
+            for index, flags in enumerate(columns[-1] if documents else ())
+            if b"1" in flags
+        }
+        ranks = sorted(range(len(key)), key=lambda rank: key[rank].number)
+        rows = EncodedRows(keys_of([columns[rank] for rank in ranks]), columns[len(key)], nulls)
+        return rows, tuple(column[-1].decode() for column in columns[: len(key)])
+
+    def _rows_query(
+        self,
+        table: SourceTable,
+        documents: Sequence[Attribute],
+        conditions: list[sql.Composable],
+        after: Sequence[str] | None,
+        count: int,
+    ) -> sql.Composed:
+        """Return a query for the key columns, the encoded row, and which of the ``documents`` are JSON's null."""
         comma, key = sql.SQL(", "), table.key
         compared = comma.join(map(self._compared, key))
         later: sql.Composable = sql.SQL("true")
         if after is not None:
             values = comma.join(self._cast(column, sql.Literal(it)) for column, it in zip(key, after, strict=True))
             later = sql.SQL("({}) > ({})").format(compared, values)
-        documents = [] if self._as_texts else [column for column in table.columns if self._kind(column) in JSON]
         null = sql.SQL("CASE WHEN btrim({}::text, E' \\t\\r\\n') = 'null' THEN '1' ELSE '0' END")
         fields = {f"k{rank}": self._text(column) for rank, column in enumerate(key)}
         fields["doc"], joined = self._document(table)
@@ -294,22 +321,7 @@ class SnapshotReader:
             compared,
             count,
         )
-        query = sql.SQL(_LIMITED).format(fields=comma.join(map(sql.Identifier, fields)), rows=inner, limit=BYTES)
-        result = (await self._session.execute(query)).pgresult
-        assert result is not None
-        if not result.ntuples:
-            return EncodedRows([], [], {}), None
-        # Columns of bytes take less than half of the time of ``fetchall``.
-        get, numbers = result.get_value, range(result.ntuples)
-        found = [[get(row, column) or b"" for row in numbers] for column in range(result.nfields)]
-        nulls = {
-            index: [column.name for column, flag in zip(documents, flags.decode(), strict=True) if flag == "1"]
-            for index, flags in enumerate(found[-1] if documents else ())
-            if b"1" in flags
-        }
-        ranks = sorted(range(len(key)), key=lambda rank: key[rank].number)
-        rows = EncodedRows(keys_of([found[rank] for rank in ranks]), found[len(key)], nulls)
-        return rows, tuple(column[-1].decode() for column in found[: len(key)])
+        return sql.SQL(_LIMITED).format(fields=comma.join(map(sql.Identifier, fields)), rows=inner, limit=BYTES)
 
     def _adapt(self, table: SourceTable, values: Sequence[bytes | str], *, is_chunk: bool) -> int:
         """Choose the row limit of the next query, so that the server reads few rows in vain.

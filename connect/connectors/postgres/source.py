@@ -162,15 +162,12 @@ class PostgresSource(Source):
 
     async def read(self, unit: str, position: Any) -> AsyncIterator[Items]:
         """Check the tables, the rights, the slot and the publication, and only then change anything."""
-        assert self._session is not None
         position = position and joined(position, self.stored_positions)
-        origin = await self._new_origin(self._session) if position is None else origin_of(position, self.slot)
-        stored = origin.publication
-        origin = replace(origin, slot=self._given_slot or origin.slot, publication=self.publication or stored)
+        origin, stored_publication = await self._configured_origin(position)
         context = await self._context(origin)
         catalog_snapshot = await context.read_catalog()
         start = None if position is None else checkpoint_of(position, catalog_snapshot.tables)
-        adopts = position is not None and "slot" not in position and origin.publication == stored
+        adopts = position is not None and "slot" not in position and origin.publication == stored_publication
         if adopts and catalog_snapshot.publication.comment is None:
             catalog_snapshot = await context.read_catalog(
                 catalog_snapshot.publication._replace(is_ours=True, has_generated=self._is_18)
@@ -186,20 +183,16 @@ class PostgresSource(Source):
         await self._prepare_topics(context, catalog_snapshot, identity.system, start)
         codec = PositionCodec(replace(origin, system=identity.system, timeline=identity.timeline))
         if start is None:
-            is_reset = slot is not None or (
-                catalog_snapshot.publication.exists and catalog_snapshot.publication.is_ours
-            )
+            is_reset = _has_run_before(slot, catalog_snapshot)
             async for waiting in self._create(context, catalog_snapshot, origin):
                 yield waiting
             start, records = await _first_checkpoint(context, origin, is_reset=is_reset)
             yield up_to(records, codec.encode(start))
-        elif adopts and catalog_snapshot.publication.is_ours and catalog_snapshot.publication.exists:
-            await server.mark_publication(context.session, origin.publication, self._comment, creates=False)
-        if origin.publication != stored:
+        elif adopts:
+            await self._adopt_publication(context, catalog_snapshot, origin)
+        if origin.publication != stored_publication:
             start = start._replace(changes=0)  # another publication sends other changes
-        had_failover = slot is not None and slot.has_failover
-        if (self.failover or had_failover) and (position is None or not had_failover):
-            await replication.enable_failover(origin.slot)
+        await self._ensure_failover(replication, origin, slot, position)
         await replication.start(origin.slot, origin.publication, start.lsn)
         rows = 0 if position is None else position.get("rows", 0)
         changes = ChangeDecoder(start, context.output, context.selection, context.types.known, rows)
@@ -208,6 +201,29 @@ class PostgresSource(Source):
         async with aclosing(ChangeStream(context, replication, changes, codec).items()) as items:
             async for item in items:
                 yield item
+
+    async def _adopt_publication(
+        self, context: SourceContext, catalog_snapshot: CatalogSnapshot, origin: SlotIdentity
+    ) -> None:
+        """Mark the publication of a source that began before positions had an origin as its own."""
+        if catalog_snapshot.publication.is_ours and catalog_snapshot.publication.exists:
+            await server.mark_publication(context.session, origin.publication, self._comment, creates=False)
+
+    async def _configured_origin(self, position: Any) -> tuple[SlotIdentity, str]:
+        """Return the origin with the names that the settings override, and its publication before that."""
+        assert self._session is not None
+        origin = await self._new_origin(self._session) if position is None else origin_of(position, self.slot)
+        stored = origin.publication
+        origin = replace(origin, slot=self._given_slot or origin.slot, publication=self.publication or stored)
+        return origin, stored
+
+    async def _ensure_failover(
+        self, replication: Replication, origin: SlotIdentity, slot: server.Slot | None, position: Any
+    ) -> None:
+        """Enable failover if it is wanted. Without a position the slot is new, and inherits it from ``slot``."""
+        had_failover = slot is not None and slot.has_failover
+        if (self.failover or had_failover) and (position is None or not had_failover):
+            await replication.enable_failover(origin.slot)
 
     # --- names -------------------------------------------------------------------------------------------------------
 
@@ -333,6 +349,11 @@ class PostgresSource(Source):
             if start is None and pattern.names is not None:
                 raise ConfigError(f"exclude_columns has {pattern.text}, which is no column of the tables.")
             log.warning("%s: %s in exclude_columns matches no column.", name, pattern.text)
+        self._log_omissions(context, catalog_snapshot)
+
+    def _log_omissions(self, context: SourceContext, catalog_snapshot: CatalogSnapshot) -> None:
+        """Log what a user may expect in the topics, but will not find there."""
+        name, selection = self.connector_name, context.selection
         entries = [table.entry for table in catalog_snapshot.tables.values()]
         wildcards = (pattern for pattern in selection.patterns if pattern.names is None)
         for pattern in (*wildcards, *map(NamePattern.parse, self.snapshots)):
@@ -436,6 +457,12 @@ class PostgresSource(Source):
         creating.result()
         if has_waited:
             yield Waiting("")
+
+
+def _has_run_before(slot: server.Slot | None, catalog_snapshot: CatalogSnapshot) -> bool:
+    """Return whether a source without a position has left a slot or a publication on the server."""
+    publication = catalog_snapshot.publication
+    return slot is not None or (publication.exists and publication.is_ours)
 
 
 async def _first_checkpoint(

@@ -283,6 +283,23 @@ class PostgresTables:
 
     async def write(self, table: DestinationTable, changes: Sequence[KeyChange]) -> list[KeyChange]:
         first = changes[0]
+        await self._replace_changed_identities(table, changes)
+        rows = _Rows(table, [change.row or {} for change in changes])
+        is_partial = bool(first.lacks) or first.is_obsolete
+        if not is_partial and _can_upsert(table, first):
+            await self._run(upsert(table, rows.written, rows.select(), list(first.key)), rows.json())
+            return []
+        absent = list(changes)
+        if first.key:
+            updated = await self._update(rows, first)
+            absent = [change for number, change in enumerate(changes) if number not in updated]
+        if absent and not is_partial:
+            await self._insert(table, [change.row or {} for change in absent])
+        return absent if is_partial else []
+
+    async def _replace_changed_identities(self, table: DestinationTable, changes: Sequence[KeyChange]) -> None:
+        """Delete and insert the rows in which a GENERATED ALWAYS identity column outside the key has changed."""
+        first = changes[0]
         names = list(first.row or ())
         identities = [name for name in names if table.columns[name].is_identity and name not in first.key]
         if identities and first.key:  # UPDATE cannot set them
@@ -291,22 +308,6 @@ class PostgresTables:
             old = await self._removed(rows, f"{rows.match(first)} AND ({differs})")
             if any(old):
                 await self._insert(table, [was | row for was, row in zip(old, rows.cells, strict=True) if was])
-        rows = _Rows(table, [change.row or {} for change in changes])
-        is_partial = bool(first.lacks) or first.is_obsolete
-        lacks_required = any(
-            column.is_not_null and not column.has_default and column.name not in names
-            for column in table.columns.values()
-        )
-        if frozenset(first.key) in table.arbiters and not (is_partial or lacks_required or first.is_exact):
-            await self._run(upsert(table, rows.written, rows.select(), list(first.key)), rows.json())
-            return []
-        absent = list(changes)
-        if first.key:
-            found = await self._update(rows, first)
-            absent = [change for number, change in enumerate(changes) if number not in found]
-        if absent and not is_partial:
-            await self._insert(table, [change.row or {} for change in absent])
-        return absent if is_partial else []
 
     async def _update(self, rows: "_Rows", first: KeyChange) -> set[int]:
         """Update the rows that exist, and return their numbers."""
@@ -375,6 +376,15 @@ class PostgresTables:
                 break
         self.copied.fail()
         return False
+
+
+def _can_upsert(table: DestinationTable, change: KeyChange) -> bool:
+    """Return whether INSERT ON CONFLICT can apply a change. It checks NOT NULL even if the row exists."""
+    names = change.row or ()
+    lacks_required = any(
+        column.is_not_null and not column.has_default and column.name not in names for column in table.columns.values()
+    )
+    return frozenset(change.key) in table.arbiters and not (lacks_required or change.is_exact)
 
 
 class _Rows:

@@ -84,9 +84,7 @@ class RedisSource(Source):
                 info, entries, at_last = await pipeline.execute(raise_on_error=False)
             if isinstance(entries, Exception):
                 raise entries
-            is_behind = last and isinstance(info, dict) and _id(info["last-generated-id"]) < _id(last)
-            is_found = last in checksums and isinstance(at_last, list) and at_last
-            if is_behind or (is_found and _checksum(at_last[0][1]) != checksums[last]):
+            if _is_recreated(info, last, at_last, checksums):
                 log.warning("%s reads %s from its start: it was created again.", self.connector_name, unit)
                 last = count = None
                 continue
@@ -145,6 +143,15 @@ class RedisSource(Source):
             whole = Record(topic, repr(fields), key)
             return Bad(whole, "a field is no text. Set value to the name of the field that you need.")
         return Record(topic, value, key)
+
+
+def _is_recreated(info: Any, last: str | None, at_last: Any, checksums: dict[str, Any]) -> bool:
+    """Return whether a stream ends before the id ``last``, or has another entry there than the one that was read."""
+    if last and isinstance(info, dict) and _id(info["last-generated-id"]) < _id(last):
+        return True
+    if last in checksums and isinstance(at_last, list) and at_last:
+        return bool(_checksum(at_last[0][1]) != checksums[last])
+    return False
 
 
 def _entries(response: Any, **_options: Any) -> list[Any]:

@@ -181,6 +181,7 @@ async def read_tap(
 async def _items(
     program: Running, name: str, state: Any, topic: str, silence_s: float, declare: DeclareStream
 ) -> AsyncGenerator[Record | Bad | Position, None]:
+    # Complexity: a flat table with one case for each type of Singer message.
     keys: dict[str, list[str]] = {}
     unknown: set[str] = set()
     topics = _Topics(topic)

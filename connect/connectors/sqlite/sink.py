@@ -389,19 +389,15 @@ class SqliteTables:
         statements in triggers, so it is only used if needed. A row that is found by its primary key cannot violate it.
         """
         first, target = changes[0], quoted(table.name.table)
-        harmless = {"PRIMARY"} if set(first.key) == set(table.primary_key) else set()
-        abort = " OR ABORT" if table.conflict_clauses - harmless else ""
+        abort = _conflict_override(table, first)
         names = [name for name in first.row or () if not table.columns[name].is_generated]
         updated = [name for name in names if name not in first.key] or names
         insert = f"INSERT{abort} INTO {target} ({', '.join(map(quoted, names))}) VALUES ({', '.join('?' * len(names))})"
         assignments = ", ".join(f"{quoted(name)} = ?" for name in updated)
         update = f"UPDATE{abort} {target} SET {assignments} WHERE {_match(table, first, len(updated))}"
         absent: list[KeyChange] = []
-        lacks_required = any(column.is_not_null and column.name not in names for column in table.columns.values())
-        is_whole = not (first.lacks or first.is_obsolete or lacks_required)
-        has_null_key = any(None in change.key.values() for change in changes)  # which conflicts with no row
         with explained(table):
-            if is_whole and frozenset(first.key) in table.arbiters and not (has_null_key or first.is_exact):
+            if _can_upsert(table, changes, names):
                 excluded = ", ".join(f"{quoted(name)} = excluded.{quoted(name)}" for name in updated)
                 upsert = f"{insert} ON CONFLICT ({', '.join(map(quoted, first.key))}) DO UPDATE SET {excluded}"
                 self._connection.executemany(upsert, ([*(change.row or {}).values()] for change in changes))
@@ -433,6 +429,21 @@ class SqliteTables:
     ) -> bool:
         """See Database.copy. SQLite has no faster path."""
         return False
+
+
+def _conflict_override(table: DestinationTable, first: KeyChange) -> str:
+    """Return OR ABORT if an ON CONFLICT clause of the table could drop a row. See ``SqliteTables.write``."""
+    harmless = {"PRIMARY"} if set(first.key) == set(table.primary_key) else set()
+    return " OR ABORT" if table.conflict_clauses - harmless else ""
+
+
+def _can_upsert(table: DestinationTable, changes: Sequence[KeyChange], names: Sequence[str]) -> bool:
+    """Return whether INSERT ON CONFLICT can apply these changes, which set the columns ``names``."""
+    first = changes[0]
+    lacks_required = any(column.is_not_null and column.name not in names for column in table.columns.values())
+    is_whole = not (first.lacks or first.is_obsolete or lacks_required)
+    has_null_key = any(None in change.key.values() for change in changes)  # which conflicts with no row
+    return is_whole and frozenset(first.key) in table.arbiters and not (has_null_key or first.is_exact)
 
 
 def _for_key(kind: str) -> str:

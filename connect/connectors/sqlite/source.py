@@ -173,11 +173,7 @@ class NewRows:
 
     def by_column(self, position: Any, *, counts: bool) -> tuple[list[SqliteRow], Any]:
         """See by_rowid. Several rows may share a value, so the position has the digests of those with the last one."""
-        value, seen = self._valid_value(position, counts) if position else (None, set[str]())
-        if value is None:
-            self._anchors, self._count = [], 0
-        if counts and self._value("count(*)", f"{self._cursor_sql} IS NULL"):
-            self._warn(f"rows of {self._table} in which {self._cursor_sql} is NULL are not read")
+        value, seen = self._resume_point(position, counts=counts)
         since = f"{self._cursor_sql} IS NOT NULL AND ? IS NULL" if value is None else f"{self._cursor_sql} >= ?"
         rows: list[tuple[Any, SqliteRow]] = []
         present: set[str] = set()  # the rows that have the value now
@@ -215,6 +211,15 @@ class NewRows:
             "count": (self._count or 0) + passed,
         }
         return [row for _, row in rows], after
+
+    def _resume_point(self, position: Any, *, counts: bool) -> tuple[Any, set[str]]:
+        """Return the cursor value to read from, or None for the start, and the digests of its rows that were read."""
+        value, seen = self._valid_value(position, counts) if position else (None, set[str]())
+        if value is None:
+            self._anchors, self._count = [], 0
+        if counts and self._value("count(*)", f"{self._cursor_sql} IS NULL"):
+            self._warn(f"rows of {self._table} in which {self._cursor_sql} is NULL are not read")
+        return value, seen
 
     def _valid_value(self, position: Any, counts: bool) -> tuple[Any, set[str]]:
         """Return the value up to which all rows were read, and the digests of the rows that have it."""

@@ -177,21 +177,30 @@ class Decoder:
         fields = tuple(row)
         if fields not in self._layouts:
             present = {column.name: name for name in fields if (column := self._table.column(name))}
-            absent = {
-                column.name: declared
-                for name, declared in self._shape.types.items()
-                if (column := self._table.column(name)) and column.name not in present and not column.is_generated
-            }
-            lacks = tuple(name for name, declared in absent.items() if declared not in NEVER_OMITTED)
-            if absent and not self._shape.is_obsolete and (self.is_transformed or not lacks):
-                self._warn(f"records lack {', '.join(absent)}, so new rows of {self._table.name} get the default")
-                lacks = ()
-            for name in self._shape.unavailable:
-                column = self._table.column(name)
-                if column is None or not (column.is_generated or column.name in (*present, *lacks)):
-                    lacks += (column.name if column else name,)
+            lacks = self._lacking_columns(present)
             self._layouts[fields] = lacks, {name: present[name] for name in self._key if name in present}
         return self._layouts[fields]
+
+    def _lacking_columns(self, present: dict[str, str]) -> tuple[str, ...]:
+        """Return the columns whose values the source has left out of a row with the ``present`` ones."""
+        absent = self._absent_columns(present)
+        lacks = tuple(name for name, declared in absent.items() if declared not in NEVER_OMITTED)
+        if absent and not self._shape.is_obsolete and (self.is_transformed or not lacks):
+            self._warn(f"records lack {', '.join(absent)}, so new rows of {self._table.name} get the default")
+            lacks = ()
+        for name in self._shape.unavailable:
+            column = self._table.column(name)
+            if column is None or not (column.is_generated or column.name in (*present, *lacks)):
+                lacks += (column.name if column else name,)
+        return lacks
+
+    def _absent_columns(self, present: dict[str, str]) -> dict[str, str]:
+        """Return the declared types of the writable columns that are not ``present``."""
+        return {
+            column.name: declared
+            for name, declared in self._shape.types.items()
+            if (column := self._table.column(name)) and column.name not in present and not column.is_generated
+        }
 
     def _with_unset_fields(self, row: RawRow, key: bytes | None) -> RawRow:
         """Return a row without those defaults of Protobuf for which the table has no column."""
@@ -232,11 +241,7 @@ class Decoder:
             {}, cells, False, lacks, shape.is_obsolete, bool(shape.types), self._is_exact, self._is_mistyped
         )
         if len(key_fields) < len(self._key):
-            absent = [name for name in self._key if name not in key_fields]
-            if not cells or not all(self._table.columns[name].has_default for name in absent):
-                raise ValueError(f"the value does not have {', '.join(absent)}")
-            if key is not None:
-                self._warn(f"records with a key lack {', '.join(absent)}, so each is a new row of {self._table.name}")
+            self._check_generated_key(key_fields, cells, key)
             return None, change
         change.key = {name: cells[name] for name in key_fields}
         if self._null in change.key.values():
@@ -247,6 +252,14 @@ class Decoder:
                 change.key = {}
                 return None, change
         return self._identity({field: row[field] for field in key_fields.values()}), change
+
+    def _check_generated_key(self, key_fields: dict[str, str], cells: Cells, key: bytes | None) -> None:
+        """Raise ValueError unless the database can generate the key columns that a row lacks."""
+        absent = [name for name in self._key if name not in key_fields]
+        if not cells or not all(self._table.columns[name].has_default for name in absent):
+            raise ValueError(f"the value does not have {', '.join(absent)}")
+        if key is not None:
+            self._warn(f"records with a key lack {', '.join(absent)}, so each is a new row of {self._table.name}")
 
     def tombstone(self, key: bytes | None) -> tuple[str, KeyChange]:
         """Return the identity of the row that a tombstone deletes, and its change."""
@@ -264,23 +277,30 @@ class Decoder:
     def _key_row(self, key: bytes | None) -> RawRow:
         """Return the fields that a record's key has. Raises ValueError and UnknownOrderError."""
         names, order = self._keying
-        fields, text = list(self._key.values()), (key or b"").decode()
+        columns = order or names
+        text = (key or b"").decode()
         if key and self._shape.has_quoted_key:
             text = text_of(key)
-        is_literal = len(order or names) == 1 and self._can_be_object((order or names)[0])
+        # A JSON object may be the value of a single key column, rather than a map of column names.
+        is_literal = len(columns) == 1 and self._can_be_object(columns[0])
         named = named_key(key)
         if named.keys() >= set(names) and (self._shape.has_named_key or not (is_literal and self._shape.key)):
-            return {name: named[name] for name in fields}
-        if len(order or names) == 1:
+            return {name: named[name] for name in self._key.values()}
+        if len(columns) == 1:
             parts = [text] if key is not None and (is_literal or not named) else None
         else:
-            parts = listed_key(key, len(order or names))
-        if parts is None or not set(order or names) >= set(names):
+            parts = listed_key(key, len(columns))
+        if parts is None or not set(columns) >= set(names):
             raise ValueError(f"the key {text!r:.100} does not have {', '.join(names)}")
-        if not order and len(set(parts)) > 1:
+        return self._positional_key_row(parts)
+
+    def _positional_key_row(self, parts: Sequence[str]) -> RawRow:
+        """Return the fields of a key that has values without names. Raises UnknownOrderError."""
+        names, order = self._keying
+        if not order and len(set(parts)) > 1:  # equal parts give the same row in any order
             raise UnknownOrderError
         texts = dict(zip(order or names, parts, strict=True))
-        return {name: key_value(texts[name], self._type(name)) for name in fields}
+        return {name: key_value(texts[name], self._type(name)) for name in self._key.values()}
 
     def _type(self, name: str) -> str:
         if self._shape.dialect == "postgresql" and name in self._shape.types:

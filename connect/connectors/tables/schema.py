@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import takewhile
+from typing import NamedTuple
 
 from .destination import Column, Database, DestinationTable, TableError, TableName
 from .records import RecordError, RecordRun, named_key, row_at
@@ -149,35 +150,28 @@ def _check_name(run: RecordRun, name: str) -> None:
         raise RecordError(records, index, f"{name!r} cannot be the name of a column")
 
 
+class _Definition(NamedTuple):
+    """The column types and the key of a new table, and the record that they were taken from."""
+
+    types: dict[str, str]
+    key: Sequence[str]
+    run: RecordRun
+    record_index: int
+
+
 def definition(
     database: Database, name: TableName, runs: Sequence[RecordRun], key_columns: Sequence[str]
 ) -> tuple[dict[str, str], Sequence[str]] | None:
     """Return the columns and the primary key of a new table, or None if the records do not show its columns."""
     typed = [run for run in runs if run.shape.types and not run.has_only_keys]
-    if typed:
-        run = max(typed, key=lambda each: each.shape.table.generation if each.shape.table else 0)
-        types = {column: declared_type(database, run, column) for column in run.shape.types}
-        key = key_columns or run.shape.key
-        index = next((n for n, value in enumerate(run.records.values) if value is not None), 0)
-        for field, value in row_at(run.records, index).items() if run.records.values[index] else ():
-            if field not in types and bytes(value) != b"null":  # a transform has added or changed it
-                _check_name(run, field)
-                types[field] = database.inferred_type(bytes(value), is_key=field in key)
-    else:
-        rows = ((run, n) for run in runs for n, value in enumerate(run.records.values) if value is not None)
-        if (first := next(rows, None)) is None:
-            return None
-        run, index = first
-        named = named_key(run.records.keys[index])
-        key = key_columns or run.shape.key or list(named)
-        values = {field: bytes(value) for field, value in (named | row_at(run.records, index)).items()}
-        for field in values:
-            _check_name(run, field)
-        types = {
-            field: _inferred_type(database, run, field, value, is_key=field in key)
-            for field, value in values.items()
-            if value != b"null" or run.shape.schema_type(field)
-        }
+    draft = (
+        _declared_definition(database, typed, key_columns)
+        if typed
+        else _inferred_definition(database, runs, key_columns)
+    )
+    if draft is None:
+        return None
+    types, key, run, index = draft
     if not key:
         raise TableError(
             f"{name} cannot be created: the records of {run.records.topic} do not name their key's columns.",
@@ -186,6 +180,40 @@ def definition(
     if not set(key) <= types.keys():
         raise RecordError(run.records, index, f"the value does not have {', '.join(key)}")
     return types, key
+
+
+def _declared_definition(database: Database, typed: Sequence[RecordRun], key_columns: Sequence[str]) -> _Definition:
+    """Define a table by the column types that its newest generation declares."""
+    run = max(typed, key=lambda each: each.shape.table.generation if each.shape.table else 0)
+    types = {column: declared_type(database, run, column) for column in run.shape.types}
+    key = key_columns or run.shape.key
+    index = next((n for n, value in enumerate(run.records.values) if value is not None), 0)
+    for field, value in row_at(run.records, index).items() if run.records.values[index] else ():
+        if field not in types and bytes(value) != b"null":  # a transform has added or changed it
+            _check_name(run, field)
+            types[field] = database.inferred_type(bytes(value), is_key=field in key)
+    return _Definition(types, key, run, index)
+
+
+def _inferred_definition(
+    database: Database, runs: Sequence[RecordRun], key_columns: Sequence[str]
+) -> _Definition | None:
+    """Infer a table from the first row. Returns None if there are only tombstones."""
+    rows = ((run, n) for run in runs for n, value in enumerate(run.records.values) if value is not None)
+    if (first := next(rows, None)) is None:
+        return None
+    run, index = first
+    named = named_key(run.records.keys[index])
+    key = key_columns or run.shape.key or list(named)
+    values = {field: bytes(value) for field, value in (named | row_at(run.records, index)).items()}
+    for field in values:
+        _check_name(run, field)
+    types = {
+        field: _inferred_type(database, run, field, value, is_key=field in key)
+        for field, value in values.items()
+        if value != b"null" or run.shape.schema_type(field)
+    }
+    return _Definition(types, key, run, index)
 
 
 def null_columns(database: Database, runs: Sequence[RecordRun], known: Collection[str]) -> dict[str, str | None]:

@@ -519,9 +519,14 @@ class _TableWrite:
         self._sink.known_keys = {**self._sink.known_keys, topic: names}
         if order or given or len(names) == 1:
             return Keying(names, order or names)
-        known = self._facts.key(topic)
-        if sorted(map(folded, known)) == sorted(map(folded, names)):
-            return Keying(known, known)
+        return self._learned_keying(topic, names, runs)
+
+    def _learned_keying(self, topic: str, names: tuple[str, ...], runs: Sequence[RecordRun]) -> Keying:
+        """Return the keying of a composite key whose order nobody states: as stored, or as the records show it."""
+        table = self._schema.table
+        stored = self._facts.key(topic)
+        if sorted(map(folded, stored)) == sorted(map(folded, names)):
+            return Keying(stored, stored)
         kinds = {name: parse_type(self._database.key_type(table.columns[name])) for name in names}
         numbers = {name for name, kind in kinds.items() if kind and kind.name in NUMBERS and not kind.is_array}
         samples = _samples([run for run in runs if run.records.topic == topic], len(names))

@@ -16,7 +16,8 @@ from ottla.client import ConfigError, OttlaError
 from ottla.client.spi.http import HttpAuthenticator, WorkerTls, serving
 from ottla.client.version import VERSION
 
-from ...metrics import LABELS, TaskSample, task_metrics
+from ...metrics import LABELS, task_metrics
+from ...tasks.progress import TaskSample
 from ...tasks.supervisor import ConnectorStatus
 from ..worker import ConnectWorker
 from .access import guard

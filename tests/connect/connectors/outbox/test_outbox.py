@@ -18,7 +18,6 @@ from ottla.connect.configuration import check_connector
 from ottla.connect.connectors.outbox import batches, source
 from ottla.connect.connectors.outbox.batches import BatchClaim, OutboxTable
 from ottla.connect.connectors.outbox.urls import database_of
-from ottla.connect.metrics import TaskSample
 from ottla.connect.preview import preview
 from ottla.connect.run import _Run
 from ottla.connect.tasks import offset_store, supervisor
@@ -117,7 +116,7 @@ async def supervised(client, configured):
     run = _Run(client, configured)
     work = asyncio.create_task(run.run())
     try:
-        yield lambda: TaskSample(*run.sample())
+        yield run.sample
     finally:
         work.cancel()
         await asyncio.gather(work, return_exceptions=True)

@@ -279,12 +279,12 @@ async def test_what_does_not_fit_is_kept_counted_and_logged(client, name, tmp_pa
     await send(client, name, {"n": 1}, {"n": "many"})
     run = _Run(client, sink(name, tmp_path, records=1, columns={"n": "int64"}))
     work = asyncio.create_task(run.run())
-    while run.sample()[0] < 2:
+    while run.sample().records < 2:
         await asyncio.sleep(0.01)
     work.cancel()
     await asyncio.wait([work])
     assert query(tmp_path, "select n, _rest from log order by _offset") == [(1, None), (None, '{"n":"many"}')]
-    assert run.sample()[7] == 1
+    assert run.sample().unfit_records == 1
     assert "do not fit their columns: 1 ('n' in 1)" in caplog.text
 
 
