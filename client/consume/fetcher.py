@@ -82,7 +82,9 @@ class Fetcher:
         self.growing: dict[str, TopicId] = {}
         self.read_ahead = FetchBuffer()
         self.memory: BatchMemory | None = None
-        self._fetches_again = False  # the batch for which memory is reserved
+        # Whether a batch was dropped to wait for memory. Its reservation must then outlast the empty buffer.
+        self._fetches_again = False
+        # Invariant: the sum of ``max_bytes`` of the fetches in flight. It reserves buffer space for their responses.
         self._requested_bytes = 0
         self._requests = 0
         self._last_request: dict[FetchTarget, int] = {}  # its number in ``_requests``
@@ -161,9 +163,9 @@ class Fetcher:
                 memory.release()
             return
         self._fetches_again = not memory.reserve(item.batch)
-        del item
+        del item  # this reference would keep the dropped batch in memory during the wait
         if self._fetches_again:
-            partitions = [each for each in self.partitions.values() if not each.held]
+            partitions = [partition for partition in self.partitions.values() if not partition.held]
             self.pause(partitions, held_back=True)
             try:
                 await memory.wait()
@@ -191,9 +193,9 @@ class Fetcher:
         """Return the error to raise. A refused permission stands for the whole topic, and a refused login for all."""
         if isinstance(error, _ACCESS_ERRORS):
             self._denied = [
-                each
-                for each in self.partitions.values()
-                if each.topic == partition.topic or isinstance(error, AuthenticationFailed)
+                other
+                for other in self.partitions.values()
+                if other.topic == partition.topic or isinstance(error, AuthenticationFailed)
             ]
         return error
 
@@ -307,7 +309,7 @@ class Fetcher:
             by_source: dict[FetchTarget, list[PartitionState]] = {}
             wants_lookup = leaderless = False
             for partition in self.partitions.values():
-                if not self._is_open(partition, now_s):
+                if not self._is_fetchable(partition, now_s):
                     continue
                 if partition.lookup is not None:
                     wants_lookup = True
@@ -321,7 +323,7 @@ class Fetcher:
                 self._jobs.start_once("lookup", self._reset_positions)
             if leaderless or now_s - self._refreshed_s > METADATA_AGE_S:
                 self._jobs.start_once("refresh", self._refresh)
-            for source in sorted(by_source, key=lambda each: self._last_request.get(each, 0)):
+            for source in sorted(by_source, key=lambda target: self._last_request.get(target, 0)):
                 self._begin_fetch(source, by_source[source])
             if now_s - self._ends_s > ENDS_AGE_S:
                 self._ends_s = now_s
@@ -333,15 +335,15 @@ class Fetcher:
 
     def _source(self, partition: PartitionState, leader: BrokerId, now_s: float) -> FetchTarget:
         """Choose the broker to fetch from: the follower that the leader named, or the leader, which may name one."""
-        near = partition.replica
-        if near is not None and (now_s >= partition.replica_until_s or near == leader):
-            partition.replica = near = None
-        if near is not None and near in self._cluster.brokers:
-            return FetchTarget(near, self._options.rack)
+        follower = partition.replica
+        if follower is not None and (now_s >= partition.replica_until_s or follower == leader):
+            partition.replica = follower = None
+        if follower is not None and follower in self._cluster.brokers:
+            return FetchTarget(follower, self._options.rack)
         return FetchTarget(leader, self._options.rack if now_s >= partition.replica_banned_until_s else "")
 
     @staticmethod
-    def _is_open(partition: PartitionState, now_s: float) -> bool:
+    def _is_fetchable(partition: PartitionState, now_s: float) -> bool:
         idle = partition.paused or partition.held or partition.fetching or partition.failure is not None
         return not idle and not partition.is_fetched and partition.muted_until_s <= now_s
 
@@ -375,8 +377,8 @@ class Fetcher:
         self._grow()
 
     def _notice_deletion(self, topic: str) -> None:
-        known = self._cluster.known_topic(topic)
-        topic_id = None if known is None else known.topic_id
+        metadata = self._cluster.known_topic(topic)
+        topic_id = None if metadata is None else metadata.topic_id
         gone = [
             partition
             for partition in self.partitions.values()
@@ -396,10 +398,10 @@ class Fetcher:
 
     def _grow(self) -> None:
         for topic, topic_id in self.growing.items():
-            known = self._cluster.known_topic(topic)
-            if known is None or known.topic_id != topic_id:
+            metadata = self._cluster.known_topic(topic)
+            if metadata is None or metadata.topic_id != topic_id:
                 continue
-            for state in known.partitions:
+            for state in metadata.partitions:
                 key = TopicPartition(topic, state.partition)
                 if key not in self.partitions:  # read new partitions from their beginning
                     self.partitions[key] = PartitionState(topic, topic_id, state.partition, EARLIEST)
@@ -413,6 +415,7 @@ class Fetcher:
             if partition.lookup is not None and partition.failure is None:
                 wanted.setdefault((partition.target.topic_id, partition.lookup), []).append(partition)
         for (topic_id, position), partitions in wanted.items():
+            # A seek during the request raises the generation, and the response must not undo that seek.
             generations = [partition.generation for partition in partitions]
             numbers = [partition.number for partition in partitions]
             responses = await list_offsets(
@@ -472,6 +475,7 @@ class Fetcher:
         finally:
             self._requested_bytes -= max_bytes
             for partition, generation in requested:
+                # In a later generation, the flag belongs to a later fetch.
                 if partition.generation == generation:
                     partition.fetching = False
         if problem is not None:

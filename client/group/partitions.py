@@ -47,7 +47,7 @@ class Consumed:
         self._over = asyncio.Event()
 
     def record_offsets(self) -> bool:
-        """Note the positions after everything returned, or up to ``up_to``. Returns False if they are committed.
+        """Collect the offsets to commit: the positions, limited by ``up_to``. Returns whether any is new.
 
         Raises OTTLA-CLOSED if the consumer is closed.
         """
@@ -174,7 +174,7 @@ class GroupPartitions:
             coordinator, self.membership.identity, lambda: self.membership.owned, self.membership.heartbeat_soon
         )
         self.auto_commit = group_options.auto_commit
-        self.consumed: Consumed | None = None  # in the open transaction
+        self.consumed: Consumed | None = None  # set exactly while the consumer takes part in a transaction
         self.rewound_from: dict[TopicPartition, int | None] = {}  # the positions before the last abort
         self.last_commit_error: OttlaError | None = None
         self.failure: CallbackFailed | None = None
@@ -237,6 +237,7 @@ class GroupPartitions:
             self.fetcher.pause(self._settled(), held_back=True)
 
     def _settled(self) -> list[PartitionState]:
+        """Return the partitions that no rebalance holds back. A slow handler's return must not resume the others."""
         return [partition for key, partition in self.fetcher.partitions.items() if key not in self._in_transit]
 
     # --- commits -----------------------------------------------------------------------------------------------------
@@ -338,14 +339,16 @@ class GroupPartitions:
             return frozenset()
         begun: list[PartitionState] = []
         for key in sorted(keys):
-            known = self._cluster.known_topic(key.topic)
-            if known is None or known.topic_id is None:
+            topic = self._cluster.known_topic(key.topic)
+            if topic is None or topic.topic_id is None:
                 continue
-            partition = PartitionState(key.topic, known.topic_id, key.partition, self._start)
-            found = committed.get(key)
-            if found is not None and found.offset is not None and found.topic_id in (None, known.topic_id):
-                partition.begin_at(found.offset, found.leader_epoch)  # even if the log no longer reaches it
-                self.commits.stored[key] = found.offset
+            partition = PartitionState(key.topic, topic.topic_id, key.partition, self._start)
+            commit = committed.get(key)
+            # An offset with another topic id belongs to a deleted topic of the same name.
+            if commit is not None and commit.offset is not None and commit.topic_id in (None, topic.topic_id):
+                partition.begin_at(commit.offset, commit.leader_epoch)  # even if the log no longer reaches it
+                self.commits.stored[key] = commit.offset
+            # No record is fetched before ``on_assigned`` has returned, since the callback may seek.
             partition.held = True
             begun.append(partition)
         started = frozenset(partition.key for partition in begun)
@@ -379,6 +382,7 @@ class GroupPartitions:
         self.take_back(partitions)
         self.fetcher.pause(partitions, held_back=True)
         clock = self._cluster.clock
+        # Both waits share one deadline, which leaves a part of the rebalance timeout for the commit.
         until_s = clock.monotonic() + options.max_poll_interval_s * LEFT_MARGIN
         await self.unfinished.free_of(keys, until_s - clock.monotonic())
         if self.consumed is not None:
@@ -398,12 +402,12 @@ class GroupPartitions:
     def outlived(self, keys: PartitionNames) -> PartitionNames:
         """Return those partitions whose topic was deleted and created again with another id."""
 
-        def is_another(key: TopicPartition) -> bool:
-            known = self._cluster.known_topic(key.topic)
-            begun = self.fetcher.partitions[key].target.topic_id
-            return known is not None and known.topic_id not in (None, begun)
+        def is_recreated(key: TopicPartition) -> bool:
+            topic = self._cluster.known_topic(key.topic)
+            assigned_id = self.fetcher.partitions[key].target.topic_id
+            return topic is not None and topic.topic_id not in (None, assigned_id)
 
-        return frozenset(filter(is_another, keys))
+        return frozenset(filter(is_recreated, keys))
 
     def take_back(self, partitions: list[PartitionState]) -> None:
         """Take back decoded records that the handler has not seen, so that they are read again."""

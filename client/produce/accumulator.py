@@ -78,7 +78,10 @@ class PartitionQueue:
     target: TopicIdPartition
     waiting: deque[PendingBatch] = field(default_factory=deque)
     sent: list[PendingBatch] = field(default_factory=list)
+    # The batches of ``sent`` that await a response. Invariant: in_flight <= len(sent); the rest await a retry.
     in_flight: int = 0
+    # The producer id of this partition's sequence. It may be older than ``Accumulator.identity``, since a gap in
+    # another partition does not affect it.
     identity: ProducerIdAndEpoch | None = None
     has_gap: bool = False  # a batch was given up, so ``identity`` must not be used for new ones
     next_sequence: int = 0
@@ -127,6 +130,7 @@ def _add_columns(
         None if columns.headers is None else columns.headers[part],
         columns.timestamps_ms[part],
     )
+    # The records of a batch share one outcome, so only the last one needs the waiter.
     batch.waiters += repeat(None, end - start - 1)
     batch.waiters.append(waiter)
     size = ends[end - 1] - before
@@ -138,7 +142,7 @@ def _add_columns(
 
 
 def smallest_batch_bytes(size: int) -> int:
-    """Return the most that a batch with a single record of ``size`` bytes takes."""
+    """Return an upper bound for the size of a batch with a single record of ``size`` bytes."""
     return HEADER_SIZE + size + FRAMING_BYTES
 
 
@@ -167,6 +171,7 @@ class Accumulator:
         self.last_number = 0
         self._flush_to = 0  # batches up to this number do not linger
         self._queues: dict[TopicIdPartition, PartitionQueue] = {}
+        # By batch number. Invariant: the keys are in rising order, so ``is_flushed`` only needs the first one.
         self._unresolved: dict[int, PendingBatch] = {}
 
     @property
@@ -248,6 +253,7 @@ class Accumulator:
         if batch is not None and batch.is_near(timestamp_ms):
             batch.add(key, value, headers, timestamp_ms, waiter, size)
             return batch
+        # The batch is queued only after ``add``, so that BufferFull leaves no empty batch behind.
         begun = self._new_batch(target, now_s)
         begun.add(key, value, headers, timestamp_ms, waiter, size)
         self._begin(begun)
@@ -284,7 +290,10 @@ class Accumulator:
         """Whether some batches need a new producer id before they can be sent."""
         if not self.limits.idempotent or self.limits.transactional or self.identity is not None:
             return False
-        return any(q.waiting and (q.identity is None or (q.has_gap and not q.sent)) for q in self._queues.values())
+        return any(
+            queue.waiting and (queue.identity is None or (queue.has_gap and not queue.sent))
+            for queue in self._queues.values()
+        )
 
     def ready(self, now_s: float) -> Iterator[TopicIdPartition]:
         """Iterate over the partitions with a batch to send now. Those drained longest ago come first."""
@@ -320,6 +329,7 @@ class Accumulator:
             batch = self._next(queue, now_s)
             if batch is None:
                 continue
+            # The first batch is always taken, or one above ``max_bytes`` would never be sent.
             if taken and batch.size_bytes > free_bytes:
                 break
             self._send(queue, batch)

@@ -104,12 +104,16 @@ class Sender:
         self._max_in_flight = max_in_flight
         self._topic_name = topic_name
         self._successor = successor
-        self._new_ids = cluster.new_ids  # when all batches were for topics that exist
+        # The value of ``Cluster.new_ids`` when no batch was left for a recreated topic. While both are equal,
+        # ``_follow_topics`` need not check any partition.
+        self._new_ids = cluster.new_ids
         self._on_stored = on_stored
         self._on_failed = on_failed
         self._transaction = transaction
         self._problems: dict[TopicIdPartition, str] = {}  # the last error of each partition that is retried
         self._logged = False  # whether one of them was logged
+        # One permit for each request in flight. Invariant: it is released once, by the task that awaits the response,
+        # or by the pump if there is no such task.
         self._slots: dict[BrokerId, asyncio.Semaphore] = {}
         self._handled: set[int] = set()  # the batches that a running task handles
         self._jobs = TaskSupervisor(self.wake)
@@ -183,6 +187,7 @@ class Sender:
 
     async def _refresh(self) -> None:
         await self._try_refresh()
+        # ``start_once`` starts no other refresh while this one sleeps, which limits their rate.
         await asyncio.sleep(backoff_s(2, self._cluster.rng))
 
     async def _try_refresh(self) -> bool:
@@ -230,6 +235,7 @@ class Sender:
             batches: list[PendingBatch] = []
             try:
                 connection = await self._cluster.connection(broker, "main")
+                # Drain only with a permit and a connection: until then batches can grow, and count as never sent.
                 batches = self._drain(broker)
                 self._handled.update(batch.number for batch in batches)
                 if not batches:
@@ -277,7 +283,10 @@ class Sender:
         return ProduceRequest(
             self._acks,
             int(self._request_timeout_s * 1000),
-            tuple(ProducePartition(b.target.topic_id, b.target.partition, len(b.encoded())) for b in batches),
+            tuple(
+                ProducePartition(batch.target.topic_id, batch.target.partition, len(batch.encoded()))
+                for batch in batches
+            ),
             transactional_id="" if self._transaction is None else self._transaction.transactional_id,
             begins=self._transaction is not None,
         )
@@ -373,6 +382,7 @@ class Sender:
 
     def _failed_one(self, batch: PendingBatch, error: ErrorCode, message: str, *, hinted: bool) -> None:
         accumulator = self._accumulator
+        # The retry of a hinted batch goes to another broker, so it needs no backoff.
         pause_s = 0.0 if hinted else backoff_s(accumulator.failures(batch.target), self._cluster.rng)
         until_s = self._cluster.clock.monotonic() + pause_s
         self._note_problem(batch, f"{error.stable_code}: {message.rstrip('.') or error.name}")
@@ -413,7 +423,7 @@ class Sender:
         new_ids = self._cluster.new_ids
         if new_ids == self._new_ids:
             return
-        left = False
+        has_unmoved = False
         for target in self._accumulator.unfinished():
             successor = self._successor(target)
             if successor is None:
@@ -422,13 +432,13 @@ class Sender:
             elif successor != target:
                 for batch in self._accumulator.move(target, successor):
                     self._on_failed(batch, self._gone(target))
-                left = left or self._accumulator.has(target)
-        if not left:
+                has_unmoved = has_unmoved or self._accumulator.has(target)
+        if not has_unmoved:
             self._new_ids = new_ids
 
     def _exists_again(self, target: TopicIdPartition) -> bool:
-        known = self._cluster.known_topic(self._topic_name(target))
-        return known is not None and known.topic_id is not None
+        topic = self._cluster.known_topic(self._topic_name(target))
+        return topic is not None and topic.topic_id is not None
 
     def _gone(self, target: TopicIdPartition) -> OttlaError:
         name, code = self._topic_name(target), ErrorCode.UNKNOWN_TOPIC_ID.stable_code

@@ -95,7 +95,7 @@ class AcknowledgementRange:
 def ranges_of(acknowledgements: Iterable[Acknowledgement]) -> list[AcknowledgementRange]:
     """Merge equal acknowledgements of consecutive jobs into ranges."""
     ack_ranges: list[AcknowledgementRange] = []
-    for acknowledgement in sorted(acknowledgements, key=lambda each: each.lock[:2]):
+    for acknowledgement in sorted(acknowledgements, key=lambda ack: ack.lock[:2]):
         lock, last = acknowledgement.lock, ack_ranges[-1].acknowledgements[-1] if ack_ranges else None
         if (
             last is not None
@@ -134,9 +134,11 @@ class AcknowledgementSender:
         self._wake = wake
         self._tasks = tasks
         self._acknowledgements: list[Acknowledgement] = []
-        self._known: dict[int, BrokerId | None] = {}  # the partitions' leaders, as of the metadata's change ``_seen``
-        self._seen = -1
-        self._open: set[Acknowledgement] = set()  # without a response
+        # A cache by partition. It is valid while ``_metadata_version`` equals ``Cluster.changes``.
+        self._leader_cache: dict[int, BrokerId | None] = {}
+        self._metadata_version = -1
+        # Invariant: an acknowledgement is here until it has an outcome, whether it is queued, in flight or in backoff.
+        self._open: set[Acknowledgement] = set()
         self._drained = asyncio.Event()
 
     def acknowledge(
@@ -195,6 +197,7 @@ class AcknowledgementSender:
 
     async def flush_acknowledgements(self) -> None:
         """Wait until every acknowledgement queued so far has an outcome."""
+        # A copy, so that later acknowledgements cannot prolong the wait.
         pending = set(self._open)
         while not pending.isdisjoint(self._open):
             self._drained.clear()
@@ -202,14 +205,14 @@ class AcknowledgementSender:
 
     def _leader_of(self, partition: int) -> BrokerId | None:
         """Return the leader of a partition, or None if it is not known."""
-        if self._seen != self._cluster.changes:
-            self._seen = self._cluster.changes
-            self._known.clear()
-        if partition not in self._known:
+        if self._metadata_version != self._cluster.changes:
+            self._metadata_version = self._cluster.changes
+            self._leader_cache.clear()
+        if partition not in self._leader_cache:
             leader = self._cluster.leader(self._topic.topic_id, partition)
-            known = leader is not None and leader.broker in self._cluster.brokers
-            self._known[partition] = leader.broker if known and leader is not None else None
-        return self._known[partition]
+            has_address = leader is not None and leader.broker in self._cluster.brokers
+            self._leader_cache[partition] = leader.broker if has_address and leader is not None else None
+        return self._leader_cache[partition]
 
     def for_broker(self, broker: BrokerId) -> list[AcknowledgementRange]:
         """Remove and return the acknowledgements for this broker, to be piggybacked on a fetch.
@@ -219,12 +222,12 @@ class AcknowledgementSender:
         if not self._acknowledgements:
             return []
         acknowledgements, self._acknowledgements = self._acknowledgements, []
-        mine: list[Acknowledgement] = []
+        piggybacked: list[Acknowledgement] = []
         for acknowledgement in acknowledgements:
-            (mine if self._leader_of(acknowledgement.lock.partition) == broker else self._acknowledgements).append(
-                acknowledgement
-            )
-        return ranges_of(mine)
+            (
+                piggybacked if self._leader_of(acknowledgement.lock.partition) == broker else self._acknowledgements
+            ).append(acknowledgement)
+        return ranges_of(piggybacked)
 
     def flush(self) -> None:
         """Send all acknowledgements that were not piggybacked on a fetch."""
@@ -376,9 +379,10 @@ class JobFetcher:
         self._tasks = TaskSupervisor(self.wake)
         self.ack_sender = [AcknowledgementSender(cluster, group, topic, self.wake, self._tasks) for topic in topics]
         self._leaders: dict[LeaderAndTopic, _Leader] = {}
-        self._present: list[_Leader] = []  # those that lead something, as of the metadata's change ``_seen``
+        self._present: list[_Leader] = []  # those that lead a partition, as of ``_metadata_version``
         self._leaderless = False  # whether a partition has no known leader
-        self._seen = -1
+        self._metadata_version = -1
+        # Invariant: the number of jobs that the fetches in flight may return. They count against the demand.
         self._requested = 0
         self._returned = asyncio.Event()
         self._scheduled = False
@@ -435,36 +439,37 @@ class JobFetcher:
         self._scheduled = False
         if not self.stopped:
             now_s = self._cluster.clock.monotonic()
-            if self._seen != self._cluster.changes:
+            if self._metadata_version != self._cluster.changes:
                 self._find_leaders()
             if self._leaderless or now_s - self._refreshed_s > METADATA_AGE_S:
                 self._tasks.start_once("refresh", self._refresh)
             turn = int(now_s / STAY_S) % max(1, len(self._present))
             present = self._present[turn:] + self._present[:turn]
-            self._acknowledge_and_wait([leader for leader in present if leader.muted_until_s <= now_s])
+            self._request_jobs([leader for leader in present if leader.muted_until_s <= now_s])
+        # This comes last, so that only acknowledgements that no fetch has taken along need a request.
         for ack_sender in self.ack_sender:
             ack_sender.flush()
 
     def _find_leaders(self) -> None:
-        self._seen = self._cluster.changes
+        self._metadata_version = self._cluster.changes
         self._leaderless = False
-        found: dict[LeaderAndTopic, list[int]] = {}
+        by_leader: dict[LeaderAndTopic, list[int]] = {}
         for rank, topic in enumerate(self._topics):
-            known = self._cluster.known_topic(topic.name)
-            self._leaderless |= known is None
-            for state in () if known is None else known.partitions:
+            metadata = self._cluster.known_topic(topic.name)
+            self._leaderless |= metadata is None
+            for state in () if metadata is None else metadata.partitions:
                 leader = self._cluster.leader(topic.topic_id, state.partition)
                 if leader is None or leader.broker not in self._cluster.brokers:
                     self._leaderless = True
                 else:
-                    found.setdefault(LeaderAndTopic(leader.broker, rank), []).append(state.partition)
-        for source, partitions in found.items():
+                    by_leader.setdefault(LeaderAndTopic(leader.broker, rank), []).append(state.partition)
+        for source, partitions in by_leader.items():
             self._leaders.setdefault(source, _Leader(source)).partitions = partitions
-        self._present = [self._leaders[source] for source in found]
+        self._present = [self._leaders[source] for source in by_leader]
 
-    def _acknowledge_and_wait(self, present: list[_Leader]) -> None:
+    def _request_jobs(self, present: list[_Leader]) -> None:
         wanted = self._wanted()
-        want = wanted - self._requested
+        unrequested = wanted - self._requested
         with_backlog = [leader for leader in present if leader.has_backlog]
         if with_backlog:
             self._take_backlog(with_backlog, wanted)
@@ -472,9 +477,9 @@ class JobFetcher:
             self._turn += 1
             idle = sorted((leader for leader in present if not leader.is_fetching), key=lambda leader: leader.source)
             turn = self._turn % len(idle) if idle else 0
-            for leader, count in _shared(want, idle[turn:] + idle[:turn]):
+            for leader, count in _shared(unrequested, idle[turn:] + idle[:turn]):
                 self._begin_take(leader, count, waits=True)
-        if self._requested or want > 0:
+        if self._requested or unrequested > 0:
             for leader in present:
                 if not (leader.is_fetching or leader.watch_id or leader.has_backlog):
                     leader.watch_id = self._new_wait_id()
@@ -510,7 +515,7 @@ class JobFetcher:
         self._tasks.start("take-jobs", self._take(leader, partitions, count, ack_ranges), wakes=False)
 
     def _new_wait_id(self) -> int:
-        return self._cluster.rng.randbelow(1 << 62) + 1
+        return self._cluster.rng.randbelow(1 << 62) + 1  # 0 means that no long poll is in flight
 
     async def _take(
         self, leader: _Leader, partitions: tuple[int, ...], count: int, ack_ranges: list[AcknowledgementRange]
@@ -528,12 +533,12 @@ class JobFetcher:
             leader.wait_id,
             tuple([ack_range.item for ack_range in ack_ranges]),
         )
-        found: list[AcquiredJob] = []
+        jobs: list[AcquiredJob] = []
         try:
             response, body = await self._request(broker, request)
             ack_sender.on_responses(ack_ranges, response.settled)
-            found = self._decode(rank, response, body)
-            leader.has_backlog = len(found) >= count or (bool(found) and bool(leader.wait_id))
+            jobs = self._decode(rank, response, body)
+            leader.has_backlog = len(jobs) >= count or (bool(jobs) and bool(leader.wait_id))
             leader.failures = 0
         except OttlaError as error:
             ack_sender.retry_later(ack_ranges)
@@ -543,8 +548,8 @@ class JobFetcher:
             leader.wait_id = 0
             self._requested -= count
             self._returned.set()
-        if found:
-            self._arrived(found)
+        if jobs:
+            self._arrived(jobs)
         self.wake()
 
     async def _watch(self, leader: _Leader) -> None:
@@ -602,14 +607,14 @@ class JobFetcher:
     def _decode(self, rank: int, response: TakeJobsResponse, body: memoryview) -> list[AcquiredJob]:
         self._note_errors(self._topics[rank].topic_id, response.partitions)
         until_s = self._cluster.clock.monotonic() + response.lock_ms / 1000
-        found: list[AcquiredJob] = []
+        jobs: list[AcquiredJob] = []
         try:
             parts = split_batches(body, [result.size for result in response.partitions])
             for result, part in zip(response.partitions, parts, strict=True):
-                found += jobs_in(self._topics[rank].name, rank, result, part, until_s)
+                jobs += jobs_in(self._topics[rank].name, rank, result, part, until_s)
         except (BadFrame, CorruptBatch) as error:
             raise ConnectionLost(f"the broker's jobs cannot be read: {error}.") from error
-        return found
+        return jobs
 
     def _note_errors(self, topic_id: TopicId, results: tuple[TakeResult, ...]) -> None:
         for result in results:

@@ -114,11 +114,13 @@ class SinkTask:
         self.has_begun = False  # whether the sink has opened
         self._is_reading = self._is_stopping = False
         self._is_dropped = self._is_gone = False  # its connection was reset; reconnecting has failed
+        # Whether earlier records may be written after later ones. Not if the destination tracks offsets.
         self._replays = not stores_offsets(sink)
         self._tracked: TrackedInputs | None = None
         self._routes: dict[TopicPartitionKey, TopicPartitionKey] = {}  # the input partition of each routed one
         # Of the current batch:
         self._ahead: dict[TopicPartitionKey, int] = {}  # the destination's offsets, where they are ahead
+        # Invariant: this prefix of the bad records is stored, so that repeated calls write no dead letter twice.
         self._dead_letters_written = 0
         self._suspects: list[Bad] = []  # that the inputs have stored
 
@@ -173,6 +175,7 @@ class SinkTask:
             finally:
                 self._is_reading = False
             read_s, is_last = self.progress.now_s(), not self._is_behind()
+            # A cancellation between the write and its commit would repeat the batch, so both are shielded.
             writing = asyncio.create_task(self._write(inputs, batch))
             try:
                 await asyncio.shield(writing)
@@ -185,7 +188,7 @@ class SinkTask:
                 self.progress.complete(read_s)
 
     async def _write_part(self, part: Batch) -> bool:
-        """The WriteBatch of ``write_bisecting``. A Bad that it raises has the record as it was read."""
+        """Transform and write records. Returns False if none is left. Raises Bad with the record as it was read."""
         if self._is_stopping:  # the rest of a failed batch is redelivered at the next start
             raise ConnectionError("the sink ends")
         transformed, origins = (part, None) if self._transform is UNCHANGED else self._transformed(part)
@@ -265,8 +268,8 @@ class SinkTask:
         except Bad:  # so the key after the transforms is unknown
             fields = self._sink.identity_fields(origin)
             return fields if origin.key is not None or fields == () else None
-        found = {self._transformed_identity(origin, record) for record in transformed} or {()}
-        return found.pop() if len(found) == 1 else None
+        identities = {self._transformed_identity(origin, record) for record in transformed} or {()}
+        return identities.pop() if len(identities) == 1 else None
 
     def _transformed_identity(self, origin: Record, transformed: Record) -> tuple[str, ...] | None:
         fields, is_same_key = self._sink.identity_fields(transformed), transformed.key == origin.key
@@ -320,6 +323,7 @@ class SinkTask:
             before_write = self._before_write if stores_offsets(self._sink) else None
             policy = FailurePolicy(self._sink.errors_tolerance != "none", self._replays, before_write)
             outcome = await write_bisecting(self._write_part, batch, policy)
+        # Dead letters come before the commit: a crash between them repeats a bad record, and does not lose it.
         await self._write_new_dead_letters(outcome.bad)
         self.records += outcome.done - len(outcome.bad)
         if outcome.done:
@@ -339,7 +343,7 @@ class SinkTask:
             await sink.learn_schemas(batch)
         rest, bad, error = batch, list[Bad](), None
         while refused := await self._write_or_refuse(rest):
-            reasons = {each.record.coordinates: each for each in refused}
+            reasons = {refusal.record.coordinates: refusal for refusal in refused}
             if sink.errors_tolerance == "none":
                 index = next(index for index, record in enumerate(rest) if record.coordinates in reasons)
                 rest, error = rest[:index], not_tolerated(reasons[rest[index].coordinates])
@@ -360,8 +364,8 @@ class SinkTask:
         except BadRecords as error:
             if origins is not None:
                 read = dict(zip(map(id, transformed), origins, strict=True))
-                for each in error.bad:
-                    each.record = read[id(each.record)]
+                for refusal in error.bad:
+                    refusal.record = read[id(refusal.record)]
             return error.bad
         return ()
 
@@ -369,17 +373,17 @@ class SinkTask:
         """Account for the records that the next write passes, since it moves the position in the destination."""
         await self._write_new_dead_letters(bad)
         if suspects and suspects != self._suspects and self._tracked is not None:
-            await self._tracked.suspect([each.record for each in suspects])
+            await self._tracked.suspect([suspect.record for suspect in suspects])
             self._suspects = list(suspects)
 
     async def _write_new_dead_letters(self, bad: Sequence[Bad]) -> None:
         if new := list(bad[self._dead_letters_written :]):
-            for each in new:
-                each.identity = self._identity(each.record)
+            for letter in new:
+                letter.identity = self._identity(letter.record)
             await self._write_dead_letters(new)
             self._dead_letters_written = len(bad)
-            for each in new:
-                self.progress.dead_letter(each)
+            for letter in new:
+                self.progress.dead_letter(letter)
 
 
 def _truncate_in(batch: Batch) -> Record | None:
@@ -387,6 +391,6 @@ def _truncate_in(batch: Batch) -> Record | None:
     for columns in batch.columns:
         headers = columns.headers
         distinct = headers[:1] if headers.count(headers[0]) == len(headers) else headers
-        if any(name == TRUNCATE for each in distinct for name, _ in each):
+        if any(name == TRUNCATE for record_headers in distinct for name, _ in record_headers):
             return next(record for record in batch if header(record.headers, TRUNCATE) is not None)
     return None

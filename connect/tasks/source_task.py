@@ -82,7 +82,7 @@ class SourceTask:
         self._poll_interval_s = poll_interval_s
         self._quiet_commit_s = 0.0 if source.commits_at_once else quiet_commit_s
         self._positions: dict[bytes, Any] = {}  # up to which each unit was read
-        self._stored: dict[bytes, Any] = {}  # up to which it was written
+        self._stored: dict[bytes, Any] = {}  # up to which it is committed. Invariant: never ahead of ``_positions``
         self._waiting: deque[tuple[Any, Any]] = deque()  # units with what they yielded
         self._wakeup = asyncio.Event()
         self._has_capacity = asyncio.Event()
@@ -215,7 +215,7 @@ class SourceTask:
                     else:
                         has_records |= self._add(key, unit, item)
                         if len(self._waiting) >= BUFFER_ITEMS or self._waiting_bytes >= BUFFER_BYTES:
-                            del self._requested_s[key]
+                            del self._requested_s[key]  # backpressure must not count as silence of the source
                             self._has_capacity.clear()
                             await self._has_capacity.wait()
                     self._requested_s[key] = progress.now_s()
@@ -283,6 +283,7 @@ class SourceTask:
         self._sent, self._uncommitted_dead_letters = 0, []
         async with self._offset_store.begin() as outputs:
             while True:
+                # Taken before the write, so that all that was yielded by then is in this transaction.
                 as_of_s = self._read_as_of_s()
                 await self._write(outputs, reached)
                 await outputs.drain()
@@ -293,11 +294,13 @@ class SourceTask:
                 await self._wait(until_s - loop.time())
             for key, (unit, position) in reached.items():
                 outputs.store(unit, position)
+                # A source reuses the objects of unchanged parts, so only the others are stored again.
                 before = getattr(self._stored.get(key), "parts", ())
                 for number, part in enumerate(position.parts if isinstance(position, SplitPosition) else ()):
                     if number >= len(before) or part is not before[number]:
                         outputs.store({"unit": unit, "part": number}, part)
             await outputs.drain()
+        # The transaction is committed. Only now may records be counted, and the origin discard them.
         self.records += self._sent
         for bad in self._uncommitted_dead_letters:
             self.progress.dead_letter(bad)
@@ -316,6 +319,7 @@ class SourceTask:
         """
         roll_back, sent = outputs.savepoint(), self._sent
         self._waiting_bytes = 0
+        # Readers append during the awaits below. A fixed count keeps them from delaying the commit for ever.
         for _ in range(len(self._waiting)):
             unit, item = self._waiting.popleft()
             for entry in (item,) if isinstance(item, SINGLE) else item:
@@ -409,7 +413,7 @@ def _position_after(item: Any, position: Any) -> Any:
     if isinstance(item, Position):
         return item.value
     for entry in (item,) if isinstance(item, Item) else reversed(item):
-        found = (entry.record if isinstance(entry, Bad) else entry).position
-        if found is not None:
-            return found
+        entry_position = (entry.record if isinstance(entry, Bad) else entry).position
+        if entry_position is not None:
+            return entry_position
     return position

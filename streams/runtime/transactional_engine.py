@@ -185,11 +185,13 @@ class TransactionalEngine:
         self._are_marks_wanted = False
         self._marked_ms = 0
         self._current = _CurrentOutputs()
+        # At most one read is in flight. Once it is done, the consumer's position is past its records, so they must
+        # reach an inbox before a commit. Otherwise their offsets would be committed unprocessed.
         self._reading: asyncio.Task[Sequence[InputBatch]] | None = None
         self._wakeup = asyncio.Event()
         self._read: list[InputBatch] = []  # what was read before ``lose``, and is not in an inbox yet
         self._transacted_s = -inf  # when the last transaction began
-        self._revocations = 0  # calls of ``give_up`` that wait
+        self._revocations = 0  # calls of ``revoke`` that wait; no transaction begins while there are any
         self._must_commit = False
         self._is_slow = False  # whether the last transaction was aborted, perhaps for taking too long
         self._has_lost = False  # whether results of a task that is gone wait for the commit
@@ -249,6 +251,7 @@ class TransactionalEngine:
             if (inbox := self._inboxes.get(topic_partition)) is not None:
                 inbox.clear(topic)
             if (task := self.tasks.pop(topic_partition, None)) is not None:
+                # All tasks share the transaction, so this one's results can only be withdrawn by aborting it.
                 self._has_lost |= bool(self._current.waiting) or not self._current.is_over.is_set()
                 task.drop()
                 self._wakeup.set()
@@ -483,21 +486,22 @@ class TransactionalEngine:
         """
         self._current.is_over.clear()
         self._transacted_s = asyncio.get_running_loop().time()
-        is_early = self._is_slow or any(task.steps.has_calls for task in self.tasks.values())
-        is_early |= any(counts.is_slow for counts in self.counts.values())
+        works_before_begin = self._is_slow or any(task.steps.has_calls for task in self.tasks.values())
+        works_before_begin |= any(counts.is_slow for counts in self.counts.values())
         try:
-            if is_early:
+            if works_before_begin:
                 await self._work(None)
             async with self._transactional_io.begin() as outputs:
                 self._current.open(outputs)
                 try:
-                    if not is_early:
+                    if not works_before_begin:
                         await self._work(outputs)
                     await self._finish(outputs)
                 finally:
                     self._current.close()
         finally:
             self._must_commit = False
+        # The stores commit only after the cluster has, so that an abort can still roll them back.
         self._is_slow = self._has_lost = False
         for task in self._loaded():
             task.commit()
@@ -532,8 +536,10 @@ class TransactionalEngine:
         await self._follow_partitions()
         # Records read since then belong to the next transaction. From here to the commit no other task runs.
         self._fill_inboxes()
-        left = [inbox.unhandled(number) for (_, number), inbox in self._inboxes.items()]
-        outputs.consumed_up_to({topic_partition: offset for some in left for topic_partition, offset in some.items()})
+        unhandled = [inbox.unhandled(number) for (_, number), inbox in self._inboxes.items()]
+        outputs.consumed_up_to(
+            {topic_partition: offset for offsets in unhandled for topic_partition, offset in offsets.items()}
+        )
 
     async def _handle(self, outputs: TransactionOutputs | None, until_s: float) -> None:
         """Let all tasks handle what they can handle now, in turns, until this time of the loop."""
@@ -542,16 +548,16 @@ class TransactionalEngine:
             topic_partition = next(iter(self.tasks))
             task = self.tasks[topic_partition] = self.tasks.pop(topic_partition)  # the others come first next time
             idle += 1
-            if self._handle_some(topic_partition, task):
+            if self._give_turn(topic_partition, task):
                 idle = 0
                 if outputs is not None:
                     await outputs.wait_for_capacity()
-                if sum(each.changed_bytes for each in self.tasks.values()) > self._app.memory_bytes / 4:
+                if sum(other.changed_bytes for other in self.tasks.values()) > self._app.memory_bytes / 4:
                     self._must_commit = True
                     return
                 await asyncio.sleep(0)  # let fetching continue
 
-    def _handle_some(self, topic_partition: TopicPartitionKey, task: StatefulTask) -> bool:
+    def _give_turn(self, topic_partition: TopicPartitionKey, task: StatefulTask) -> bool:
         """Let a task handle its next records. Returns False if there are none."""
         if not task.is_loaded or task.steps.is_full:
             return False
@@ -567,6 +573,7 @@ class TransactionalEngine:
             return False
         task.batch_sizer.end(count)
         for topic, unread in self._inbox(topic_partition).counts.items():
+            # Resume only at half of the limit, since each pause drops the prefetched batches.
             if (topic, task.number) in self._paused and unread < INBOX_MAX // 2:
                 self._paused.discard((topic, task.number))
                 self._transactional_io.resume((topic, task.number))

@@ -173,12 +173,15 @@ class PartitionWatermark:
         self._context = context
         self._partners = context.partners.get(topic, ())
         self._saved = saved
-        self._keys = f"newest of {name}", f"live of {name}", f"arrival of {name}"
-        self._newest = MaxEventTime(saved.get(self._keys[0], NEVER), bool(saved.get(self._keys[1])))
-        self._is_topic_live = saved.get(self._keys[1]) == 2
+        self._newest_key = f"newest of {name}"
+        self._live_key = f"live of {name}"  # its value is 1 if the partition is live, and 2 if the topic is, too
+        self._arrival_key = f"arrival of {name}"
+        self._newest = MaxEventTime(saved.get(self._newest_key, NEVER), bool(saved.get(self._live_key)))
+        # Invariant: it implies ``_newest.is_live``.
+        self._is_topic_live = saved.get(self._live_key) == 2
         self._history_ms = NEVER  # when the last record of history came
         self.time_ms = max(NEVER, self._newest.time_ms - disorder_ms)
-        self._idle_from_ms = saved.get(self._keys[2], now_ms) + context.policy.idle_ms
+        self._idle_from_ms = saved.get(self._arrival_key, now_ms) + context.policy.idle_ms
         self._is_new = True
         self._at_end_ms = now_ms - FAILOVER_MS  # when the partition was last seen at its end; later records came since
         if self._newest.time_ms != NEVER:
@@ -186,7 +189,7 @@ class PartitionWatermark:
 
     def seen(self, times: Sequence[int], now_ms: int) -> tuple[list[int], int]:
         """Return the watermark at each of these further records, and how many of them are too far ahead to count."""
-        self._saved[self._keys[2]] = now_ms
+        self._saved[self._arrival_key] = now_ms
         self._idle_from_ms = now_ms + self._context.policy.idle_ms
         largest, ahead, disorder_ms = max(times), 0, self._disorder_ms
         if largest > now_ms + AHEAD_MS:
@@ -194,13 +197,14 @@ class PartitionWatermark:
             largest = max(times)
         if largest > self._newest.time_ms:
             self._note_newest(times, largest, now_ms)
+        # The maximum starts at the current watermark, which idleness may have moved past all records.
         running = islice(accumulate(times, max, initial=self.time_ms + disorder_ms), 1, None)
         watermarks = [time - disorder_ms for time in running] if disorder_ms else list(running)
         self.time_ms = watermarks[-1]
         return watermarks, ahead
 
     def _note_newest(self, times: Sequence[int], time_ms: int, now_ms: int) -> None:
-        """Note records of which the newest, at ``time_ms``, is newer than all before.
+        """Update the largest event time to ``time_ms``, and decide whether the partition and its topic are live.
 
         A live partition stays live while the worker lags, unless the record cannot have arrived in time. A backfill
         that reaches the present implies nothing about other partitions, so the topic is only live if live records
@@ -211,7 +215,8 @@ class PartitionWatermark:
             self._history_ms = now_ms
         self._newest = MaxEventTime(time_ms, time_ms >= oldest_live_ms)
         self._is_topic_live = self._newest.is_live and (self._is_topic_live or now_ms - self._history_ms > MARGIN_MS)
-        self._saved.update(zip(self._keys[:2], (time_ms, self._newest.is_live + self._is_topic_live), strict=True))
+        self._saved[self._newest_key] = time_ms
+        self._saved[self._live_key] = self._newest.is_live + self._is_topic_live
         self._context.progress.note(self._topic, MaxEventTime(time_ms, self._is_topic_live))
         if self._partners and not self._is_topic_live:
             progress = self._context.progress
@@ -221,6 +226,7 @@ class PartitionWatermark:
     def seen_at_end(self, now_ms: int, *, is_empty: bool = False) -> None:
         """Note that all records of the partition are handled. The watermark moves on if it is idle."""
         policy = self._context.policy
+        # After a stall of this worker, the silence proves nothing: records may exist that it has not fetched yet.
         if self._context.is_watched and not self._is_new and now_ms - self._at_end_ms > STALL_MS:
             self._idle_from_ms = max(self._idle_from_ms, now_ms + min(policy.idle_ms, MARGIN_MS))
         self._at_end_ms, self._is_new = now_ms, False
@@ -232,8 +238,8 @@ class PartitionWatermark:
         policy, progress = self._context.policy, self._context.progress
         if not policy.wall_clock:
             return progress.newest_ms(self._partners) if policy.is_explicit else NEVER
-        borrows = bool(self._partners) and progress.is_live(self._topic, self._partners)
-        if policy.is_explicit or self._newest.is_live or borrows:
+        is_topic_live = bool(self._partners) and progress.is_live(self._topic, self._partners)
+        if policy.is_explicit or self._newest.is_live or is_topic_live:
             return now_ms - policy.idle_ms
         feed_ms = progress.feed_ms(self._topic, self._partners)
         if is_empty and feed_ms != NEVER:

@@ -71,6 +71,7 @@ class TableState(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def next_generation(self, now_us: int) -> "TableState":
         """Return this state with a generation that replaces all earlier records."""
+        # The time keeps generations rising after a reset of the position, and the increment if the clock goes back.
         return replace(self, generation=max(self.generation + 1, now_us), truncated=True)
 
     def has_had(self, column: str) -> bool:
@@ -126,6 +127,7 @@ class PositionCodec:
             count = 1 if len(self._tables) <= INLINE_MAX else PARTS
             groups: list[dict[str, TableState]] = [{} for _ in range(count)]
             for name, state in self._tables.items():
+                # A stable hash keeps a table in its part, so a change of one table rewrites one part.
                 groups[zlib.crc32(name.encode()) % count][name] = state
             self._parts = [
                 self._parts[number] if len(self._groups) == count and group == self._groups[number] else _encoded(group)
@@ -144,17 +146,19 @@ class PositionCodec:
 
 def _encoded(tables: Mapping[str, TableState]) -> dict[str, Any]:
     """Return tables as JSON. ``copied`` has True for each one that is copied, or the last key of its copy."""
-    copied = {name: it.after or True for name, it in tables.items() if it.oid and (it.after or not it.copies)}
+    copied = {
+        name: state.after or True for name, state in tables.items() if state.oid and (state.after or not state.copies)
+    }
     states = {name: replace(state, after=None) for name, state in tables.items()}
-    found: dict[str, Any] = msgspec.json.decode(msgspec.json.encode({"copied": copied, "tables": states}))
-    return found
+    document: dict[str, Any] = msgspec.json.decode(msgspec.json.encode({"copied": copied, "tables": states}))
+    return document
 
 
 def joined(position: Mapping[str, Any], stored: Iterable[Mapping[str, Any]]) -> Mapping[str, Any]:
     """Return a position with its parts, which are among all ``stored`` positions. Raises ConfigError."""
     if "parts" not in position:
         return position
-    parts = [each for each in stored if "lsn" not in each]
+    parts = [part for part in stored if "lsn" not in part]
     if len(parts) != position["parts"]:
         raise ConfigError("parts of the position are missing.", hint=RESET)
     return {**position, **{key: dict(ChainMap(*(part[key] for part in parts))) for key in ("copied", "tables")}}
@@ -184,8 +188,9 @@ def checkpoint_of(position: Mapping[str, Any], tables: Mapping[str, SourceTable]
 
 
 def state_of(table: SourceTable, old: TableState | None = None) -> TableState:
-    """Return the definition of a table. The rest is that of ``old``."""
+    """Return a state with the current definition of a table, and the generation and snapshot progress of ``old``."""
     old, entry = old or TableState(), table.entry
+    # Columns are compared by number, which a rename keeps. The numbers of another table mean nothing.
     before = _pairs(old.columns if old.oid == entry.oid else "")
     pairs = [(UNSENT, UNSENT)] * max((len(before), *(column.number for column in entry.columns)))
     sent = {column.number for column in table.columns}
@@ -202,11 +207,11 @@ def state_of(table: SourceTable, old: TableState | None = None) -> TableState:
         constraint=0 if entry.key is None else entry.key.oid,
         member=0 if entry.member is None else entry.member.oid,
         columns="".join(name + kind for name, kind in pairs),
-        versions=(_crc([each.version for each in table.key]), _crc([each.version for each in table.columns])),
+        versions=(_crc([column.version for column in table.key]), _crc([column.version for column in table.columns])),
         labels=(highest, _labels(table, highest)) if highest else (0, 0),
         partitions={
-            each.table.oid: RelationStorage(each.attachment, each.table.file, each.table.toast)
-            for each in table.partitions
+            partition.table.oid: RelationStorage(partition.attachment, partition.table.file, partition.table.toast)
+            for partition in table.partitions
         },
     )
 
@@ -282,12 +287,12 @@ def _after_migrations(
     if reason := _value_change_reason(old, new, table, bool(rewritten)):
         return TableDecision(new.copied_again() if follows_migrations else new, reason)
     attached = [
-        each.table
-        for each in table.partitions
-        if not each.began_attached and not any(old.partitions.get(each.table.oid, ()))
+        partition.table
+        for partition in table.partitions
+        if not partition.began_attached and not any(old.partitions.get(partition.table.oid, ()))
     ]
     if attached:
-        more = tuple(each.oid for each in attached) if follows_migrations else ()
+        more = tuple(partition.oid for partition in attached) if follows_migrations else ()
         return TableDecision(replace(new, copies=new.copies + more), f"{', '.join(map(str, attached))} was attached")
     return TableDecision(new)
 
@@ -333,7 +338,7 @@ def _row_loss_reason(
 def _key_change_reason(old: TableState, new: TableState, table: SourceTable, is_rewritten: bool) -> str:
     """Return why rows may have other keys now, which would leave those with the old keys in a copy, or nothing."""
     before, after = _pairs(old.columns), _pairs(new.columns)
-    is_retyped = any(before[each.number - 1 : each.number] != [after[each.number - 1]] for each in table.key)
+    is_retyped = any(before[column.number - 1 : column.number] != [after[column.number - 1]] for column in table.key)
     if is_retyped or (is_rewritten and old.versions[0] != new.versions[0]):
         return "a column of its primary key was altered"
     if any(column.labels for column in table.key) and _has_new_labels(old, table):
@@ -343,7 +348,7 @@ def _key_change_reason(old: TableState, new: TableState, table: SourceTable, is_
 
 def _value_change_reason(old: TableState, new: TableState, table: SourceTable, is_rewritten: bool) -> str:
     before, after = _pairs(old.columns), _pairs(new.columns)
-    filled = {name for each in table.partitions for name in each.table.filled}
+    filled = {name for partition in table.partitions for name in partition.table.filled}
     has_lost_one = (UNSENT, UNSENT) in after[len(before) :]  # it was added and dropped, and its name is unknown
     for column in table.columns:
         if column.number <= len(before):
@@ -363,6 +368,7 @@ def _has_new_labels(old: TableState, table: SourceTable) -> bool:
 
 
 def _labels(table: SourceTable, highest: int) -> int:
+    # Labels that were added later are left out, since adding one changes no existing row.
     return _crc(sorted({label for column in table.columns for label in column.labels if label[0] <= highest}))
 
 

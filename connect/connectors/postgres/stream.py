@@ -101,7 +101,7 @@ class SourceContext(NamedTuple):
         publication = publication or await read_publication(self.session, self.publication, self.comment)
         catalog = await read_tables(self.session, any_of(self.selection.patterns), self.publication)
         tables = self.selection.tables(catalog)
-        await self.types.load((each.type, each.modifier) for table in tables.values() for each in table.columns)
+        await self.types.load((column.type, column.modifier) for table in tables.values() for column in table.columns)
         missing = frozenset(pattern.text for pattern in self.selection.missing(catalog))
         problems = {name: TableProblem(f"there is no table {name}.") for name in sorted(missing)}
         topics: dict[str, tuple[str, str]] = {}
@@ -135,7 +135,7 @@ class SourceContext(NamedTuple):
         self, catalog_snapshot: CatalogSnapshot, states: Mapping[str, TableState], now_us: int
     ) -> dict[str, TableDecision]:
         """Return the tables whose states differ from the catalog."""
-        found = {
+        decisions = {
             name: reconcile(
                 states.get(name),
                 table,
@@ -148,8 +148,8 @@ class SourceContext(NamedTuple):
         }
         for name, state in states.items():
             if name not in catalog_snapshot.tables and name not in catalog_snapshot.missing:
-                found[name] = TableDecision(TableState(schema=state.schema, generation=state.generation))
-        return {name: verdict for name, verdict in found.items() if verdict.state != states.get(name)}
+                decisions[name] = TableDecision(TableState(schema=state.schema, generation=state.generation))
+        return {name: verdict for name, verdict in decisions.items() if verdict.state != states.get(name)}
 
 
 class Migration(NamedTuple):
@@ -173,14 +173,16 @@ class ChangeStream:
         self._snapshot: TransactionSnapshot | None = (
             None  # with which the catalog was read; None if it must be read again
         )
-        # the last catalog and states that matched
+        # The last catalog and states that matched. While both stay the same, no table needs to be reconciled.
         self._settled: tuple[CatalogSnapshot, Mapping[str, TableState]] | None = None
+        # Invariant: no new chunk is read while it is set, since the states do not have the new definitions yet.
         self._migration: Migration | None = None
         self._reading: asyncio.Task[None] | None = None
         self._blocked: dict[str, tuple[str, float]] = {}  # for each activity, what it waits for, and since when
         self._reported = ""
         self._end = 0  # of the server's WAL at the last check
         self._check_s = self._copy_s = 0.0  # when these are due
+        # The LSN and the time of the last position that was yielded. See ADVANCE_BYTES.
         self._stored = changes.committed, time.monotonic()
 
     async def items(self) -> AsyncGenerator[Items, None]:
@@ -234,6 +236,7 @@ class ChangeStream:
             name, has_progress = str(chunk.table), True
             state = changes.states[name]
             changes.produced += self._context.writer(chunk.table, state).copied(chunk, changes.committed)
+            # A chunk without a last key ends the first of the pending copies.
             changes.set_state(name, replace(state, after=chunk.last, copies=state.copies[chunk.last is None :]))
             if not changes.states[name].copies:
                 log.info("%s has copied %s.", self._name, name)
@@ -285,7 +288,9 @@ class ChangeStream:
         """Return what the source waits for if that has changed, or that it has read everything."""
         reasons = [reason for reason, since_s in self._blocked.values() if time.monotonic() - since_s >= REPORT_S]
         problems = {} if self._catalog_snapshot is None else self._catalog_snapshot.problems
-        reasons += (f"the repair of {name}: {each.reason} {each.hint}".rstrip(". ") for name, each in problems.items())
+        reasons += (
+            f"the repair of {name}: {problem.reason} {problem.hint}".rstrip(". ") for name, problem in problems.items()
+        )
         reason = next(iter(reasons), "")
         if reason != self._reported:
             self._reported = reason
@@ -305,6 +310,7 @@ class ChangeStream:
                 return
             except Blocked as reason:
                 self._block("changes", reason)
+            # Nothing is received meanwhile, and the server disconnects a silent client after wal_sender_timeout.
             self._replication.send_status(request_reply=False)
             for item in self._progress(has_backlog=True):
                 yield item
@@ -315,7 +321,7 @@ class ChangeStream:
         changes, until_s = self._changes, time.monotonic() + VISIBLE_S
         while changes.transactions:
             snapshot = (await read_status(self._session)).snapshot
-            changes.transactions = [each for each in changes.transactions if not snapshot.sees(each)]
+            changes.transactions = [xid for xid in changes.transactions if not snapshot.sees(xid)]
             if changes.transactions:
                 if time.monotonic() > until_s:
                     raise Blocked(f"the commit of the transaction {changes.transactions[0]} on a synchronous standby")
@@ -327,13 +333,15 @@ class ChangeStream:
         """Read the catalog, unless nothing was committed and the topics are the same. Raises ConfigError."""
         changes, began_s = self._changes, time.monotonic()
         status = await read_status(self._session)
-        changes.transactions = [each for each in changes.transactions if not status.snapshot.sees(each)]
+        changes.transactions = [xid for xid in changes.transactions if not status.snapshot.sees(xid)]
         self._end = status.lsn
         changes.expire_obsolete(status.lsn)
-        known = {} if self._catalog_snapshot is None else self._catalog_snapshot.topic_ids
-        names = {self._context.output.topic_of(it.entry.schema, it.entry.name) for it in changes.tables.values()}
+        topic_ids = {} if self._catalog_snapshot is None else self._catalog_snapshot.topic_ids
+        names = {
+            self._context.output.topic_of(table.entry.schema, table.entry.name) for table in changes.tables.values()
+        }
         is_new = status.snapshot != self._snapshot or changes.has_diverged
-        if is_new or await self._context.topic_ids(names) != known:
+        if is_new or await self._context.topic_ids(names) != topic_ids:
             self._snapshot, changes.has_diverged = status.snapshot, False
             catalog_snapshot = await self._context.read_catalog()
             took_s = time.monotonic() - began_s
@@ -353,6 +361,7 @@ class ChangeStream:
         else:
             took_s = time.monotonic() - began_s
         self._check_s = time.monotonic() + min(max(CHECK_S, 50 * took_s * min(CHECK_S, 1.0)), 30 * CHECK_S)
+        # Without changes, only a keepalive shows that the stream has reached that LSN.
         if not self._has_reached(self._next_event() or self._end):
             self._replication.send_status(request_reply=True)
 
@@ -363,7 +372,7 @@ class ChangeStream:
         if not catalog_snapshot.publication.is_ours:
             return catalog_snapshot
         problems, states = catalog_snapshot.problems, self._changes.states
-        kept = [states[name].oid for name, each in problems.items() if name in states and not each.breaks_writes]
+        kept = [states[name].oid for name, problem in problems.items() if name in states and not problem.breaks_writes]
         try:
             has_changed = await publish(self._session, catalog_snapshot.publication.name, catalog_snapshot.usable, kept)
             self._block("publication", None)
@@ -380,7 +389,7 @@ class ChangeStream:
 
     def _update_definitions(self, catalog_snapshot: CatalogSnapshot) -> None:
         """Record the latest table definitions. Raises ConfigError."""
-        changes, known = self._changes, {} if self._catalog_snapshot is None else self._catalog_snapshot.problems
+        changes, reported = self._changes, {} if self._catalog_snapshot is None else self._catalog_snapshot.problems
         check_exclusions(changes.states, catalog_snapshot)
         if (
             self._catalog_snapshot is not None
@@ -391,7 +400,7 @@ class ChangeStream:
                 "%s: the publication %s now leaves out %s.", self._name, catalog_snapshot.publication.name, omitted
             )
         for name, problem in catalog_snapshot.problems.items():
-            if known.get(name) != problem:
+            if reported.get(name) != problem:
                 log.error("%s cannot keep %s up to date: %s %s", self._name, name, problem.reason, problem.hint)
         if catalog_snapshot.tables != changes.tables:
             changes.tables = catalog_snapshot.tables
@@ -484,8 +493,10 @@ class ChangeStream:
     async def _completed(self) -> AsyncIterator[Items]:
         """Read the columns that changes lack. If those are large, yield the first records meanwhile."""
         changes = self._changes
-        while waiting := [each for each in changes.produced if isinstance(each, Incomplete) and each.records is None]:
-            count = next(index for index, each in enumerate(changes.produced) if each is waiting[0])
+        while waiting := [
+            entry for entry in changes.produced if isinstance(entry, Incomplete) and entry.records is None
+        ]:
+            count = next(index for index, entry in enumerate(changes.produced) if entry is waiting[0])
             if count and waiting[0].before is not None:
                 yield self._take(count, waiting[0].before)
             async for item in self._retry_while_blocked(partial(self._complete, waiting)):
@@ -494,17 +505,19 @@ class ChangeStream:
     async def _complete(self, waiting: list[Incomplete]) -> None:
         """Complete the first change, and later ones that lack the same columns. Raises Blocked."""
         changes, writer, missing = self._changes, waiting[0].writer, waiting[0].missing
-        alike = [each for each in waiting if each.writer is writer and each.missing == missing]
+        alike = [entry for entry in waiting if entry.writer is writer and entry.missing == missing]
         table = changes.tables.get(writer.name)
         await self._until_visible()
         try:
             if table is None or table.entry.oid != writer.state.oid:
                 raise TableChanged
-            found = await self._reader.columns(table, writer.state.key, [it.change.new or {} for it in alike], missing)
+            rows = await self._reader.columns(
+                table, writer.state.key, [entry.change.new or {} for entry in alike], missing
+            )
         except TableChanged:
-            found = [None] * len(alike)
+            rows = [None] * len(alike)
             self._copy_again(writer.name, waiting)
-        for entry, row in zip(alike, found, strict=False):
+        for entry, row in zip(alike, rows, strict=False):
             changes.complete(entry, row)
 
     def _copy_again(self, name: str, waiting: list[Incomplete]) -> None:

@@ -25,7 +25,7 @@ def failing_once(method: Callable[..., Any]) -> Callable[..., Any]:
 
 async def test_they_continue(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     monkeypatch.setattr(Sender, "_metadata_is_old", failing_once(Sender._metadata_is_old))
-    monkeypatch.setattr(Fetcher, "_is_open", staticmethod(failing_once(Fetcher._is_open)))
+    monkeypatch.setattr(Fetcher, "_is_fetchable", staticmethod(failing_once(Fetcher._is_fetchable)))
     async with asyncio.timeout(120), FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
         async with client.producer() as producer, client.consumer("t") as consumer:

@@ -271,7 +271,7 @@ def test_a_chunk_that_is_partly_handled_continues_at_its_next_record() -> None:
     for offset in range(6):
         waiting.save()
         waiting, channel = opened()
-        assert channel.head[input_merge.OFFSET] == offset
+        assert channel.head.offset == offset
         waiting.remove(channel, 1)
     assert list(store) == []
 
