@@ -284,9 +284,9 @@ async def make_backup(client: "Client", location: BackupLocation, wanted: Backup
         ending,
     )
     name, data = encode_backup(manifest)
-    await location.settle()  # everything that the manifest names must be there before it
+    await location.sync()  # everything that the manifest names must be there before it
     await location.write(f"{BACKUPS}{name}{SUFFIX}", [data])
-    await location.settle()
+    await location.sync()
     for file in sorted(damaged & manifest.files().keys()):
         await location.remove(marker_of(file))
         eprint(f"Replaced the damaged file {location}/{file}.")

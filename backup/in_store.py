@@ -121,7 +121,7 @@ class StoreLocation:
     async def remove(self, name: str) -> None:
         await self.store.delete([self.folder + name])
 
-    async def settle(self) -> None:
+    async def sync(self) -> None:
         """Return at once: a remote store acknowledges only durable writes."""
 
 

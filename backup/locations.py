@@ -33,7 +33,7 @@ class BackupLocation(Protocol):
     async def remove(self, name: str) -> None:
         """Remove a file. A missing one is no error. Raises OttlaError."""
 
-    async def settle(self) -> None:
+    async def sync(self) -> None:
         """Return when all files that were written survive a power failure."""
 
 
@@ -117,7 +117,7 @@ class DirectoryLocation:
         except OSError as error:
             raise _refused(path, error) from error
 
-    async def settle(self) -> None:
+    async def sync(self) -> None:
         written, self._written = self._written, set()
         for path in {each for folder in written for each in (folder, folder.parent)}:
             await asyncio.to_thread(_sync, path)

@@ -87,7 +87,7 @@ class BucketLocation:
         with suppress(BackupDamaged):  # it is missing already
             await self._retried(name, lambda: self.store.delete([name]))
 
-    async def settle(self) -> None:
+    async def sync(self) -> None:
         """Return at once: an object store acknowledges only durable writes."""
 
     async def _retried(self, name: str, call: Callable[[], Awaitable[T]]) -> T:

@@ -163,10 +163,10 @@ class _Demo:
                 await self._send(producer, source, line)
                 size += len(line)
                 if number % SLICE == 0:
-                    self._settle()
+                    self._collect_acknowledged()
                     await asyncio.sleep(0)
             await producer.flush()
-            self._settle()
+            self._collect_acknowledged()
         seconds = self._clock.monotonic() - started_s
         _report(
             f"All {self._total:,} records were acknowledged in {seconds:.1f} s, including the failover: "
@@ -186,14 +186,14 @@ class _Demo:
                 break
             except BufferFull:
                 await asyncio.wait([self._waiting[0]])
-                self._settle()
+                self._collect_acknowledged()
         self._waiting.append(future)
         self._sent.add(name, line)
         if self._killed_s and self._probe is None and self._is_victim(key):
             self._probe = future
             future.add_done_callback(self._note_failover)
 
-    def _settle(self) -> None:
+    def _collect_acknowledged(self) -> None:
         while self._waiting and self._waiting[0].done():
             self._waiting.popleft().result()
 

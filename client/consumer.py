@@ -283,7 +283,7 @@ class Consumer(Generic[K, V]):
         """Do the same with an iterator for each batch, for tools that take many records at once."""
         check_ends(ends)
         ends = {number: min(end, (ends or {}).get(number, end)) for number, end in (await self.end_offsets()).items()}
-        await self._fetcher.settle(self._options.request_timeout_s)
+        await self._fetcher.wait_for_positions(self._options.request_timeout_s)
         held: set[PartitionState] = set()
         try:
             self._end_handout(ends)

@@ -150,7 +150,7 @@ class World:
         """Let time pass."""
         self._ensure_started()
         self._loop.run_until_complete(asyncio.sleep(seconds_of("duration", duration)))
-        self._settle()
+        self._run_until_idle()
 
     def crash(self) -> None:
         """Kill a worker in the middle of its work, and start another one. Tasks may then move between the workers."""
@@ -170,7 +170,7 @@ class World:
         The order is that of the partitions, and within each of them that of the records. ``key`` and ``value`` are
         types or codecs, as those of a consumer. The default is the type that the application has written.
         """
-        self._settle()
+        self._run_until_idle()
         found = []
         for number in range(self._topics.partitions):
             partition_name = f"{topic}-{number}"
@@ -181,7 +181,7 @@ class World:
 
     def records(self, topic: str, *, key: Any = None, value: Any = None) -> list[Record[Any, Any]]:
         """Return all records of a topic so far, with their times, headers, partitions and offsets. See ``read``."""
-        self._settle()
+        self._run_until_idle()
         return [
             Record(*self._plain(record, key, value), record.timestamp_ms, record.headers, topic, number, record.offset)
             for number in range(self._topics.partitions)
@@ -191,13 +191,13 @@ class World:
     @property
     def dropped(self) -> Counter[tuple[str, str]]:
         """The number of dropped records by step and reason. What a crash has undone is not counted."""
-        self._settle()
+        self._run_until_idle()
         return self._group.dropped
 
     @property
     def unmatched(self) -> Counter[str]:
         """The number of records that found no row in a table, by the name of their ``join`` or ``left_join``."""
-        self._settle()
+        self._run_until_idle()
         return self._group.unmatched
 
     def get(self, store: str, key: Any, default: Any = None) -> Any:
@@ -240,12 +240,12 @@ class World:
             self.close()
             raise
 
-    def _settle(self) -> None:
+    def _run_until_idle(self) -> None:
         self._ensure_started()
         self._loop.run_until_complete(self._group.until_idle())
 
     def _query(self, query: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        self._settle()
+        self._run_until_idle()
         result: T = self._loop.run_until_complete(query())
         return result
 

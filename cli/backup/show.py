@@ -106,7 +106,7 @@ async def _mark(location: BackupLocation, damaged: Collection[str], intact: set[
             await location.remove(marker_of(file))
         for file in damaged:
             await location.write(marker_of(file), [b""])
-        await location.settle()
+        await location.sync()
     except OttlaError as error:
         if damaged:
             eprint(

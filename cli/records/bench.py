@@ -135,7 +135,7 @@ class _Run:
             if number % self._every == 0:
                 future.add_done_callback(partial(self._measure, self._clock.monotonic()))
         await self._producer.flush()
-        self._settle()
+        self._collect_acknowledged()
         await asyncio.sleep(0)  # lets the last callbacks run
 
     def ignore_rest(self) -> None:
@@ -152,15 +152,15 @@ class _Run:
                 return self._producer.send_nowait(self._options.topic, self._value)
             except BufferFull:
                 await asyncio.wait([self._waiting[0]])
-                self._settle()
+                self._collect_acknowledged()
 
     async def _pace(self, number: int, begun_s: float) -> None:
-        self._settle()
+        self._collect_acknowledged()
         rate = self._options.rate
         ahead_s = 0.0 if rate is None else begun_s + number / rate - self._clock.monotonic()
         await asyncio.sleep(max(0.0, ahead_s))
 
-    def _settle(self) -> None:
+    def _collect_acknowledged(self) -> None:
         while self._waiting and self._waiting[0].done():
             self._waiting.popleft().result()
 
@@ -361,7 +361,7 @@ class _Sender:
                 name = NUMBER.pack(self._first + number)
                 self.in_transit[name] = clock.monotonic()
                 try:
-                    producer.send_nowait(options.topic, name + padding).add_done_callback(self._settled)
+                    producer.send_nowait(options.topic, name + padding).add_done_callback(self._note_failure)
                 except BufferFull as full:
                     full.hint = "Choose a lower --rate."
                     raise
@@ -369,7 +369,7 @@ class _Sender:
             await asyncio.sleep(0)  # lets the last callbacks run
             self._check()
 
-    def _settled(self, future: "RecordFuture") -> None:
+    def _note_failure(self, future: "RecordFuture") -> None:
         error = None if future.cancelled() else future.exception()  # asyncio logs errors that are not retrieved
         self._failure = self._failure or error
 

@@ -106,12 +106,12 @@ async def _read_as_member(consumer: "GroupConsumer", printer: Printer, committin
         await _print_and_commit(consumer, printer, committing)
     except OttlaError:  # its reason, such as a deleted topic, may also have made the last commit fail
         with contextlib.suppress(OttlaError):
-            await _all_settled(committing)
+            await _await_commits(committing)
         raise
     except BaseException:
-        await _all_settled(committing)
+        await _await_commits(committing)
         raise
-    await _all_settled(committing)
+    await _await_commits(committing)
 
 
 async def _print_and_commit(consumer: "GroupConsumer", printer: Printer, committing: list[asyncio.Task[None]]) -> None:
@@ -138,7 +138,7 @@ async def _commit_positions(consumer: "GroupConsumer", printer: Printer, committ
             committing[:] = [consumer.commit_nowait(offsets)]
 
 
-async def _all_settled(committing: Sequence[asyncio.Task[None]]) -> None:
+async def _await_commits(committing: Sequence[asyncio.Task[None]]) -> None:
     """Wait for all commits, also if the reading task is cancelled by the limit or Ctrl-C.
 
     Each commit has its own time limit. Raises the error of the last commit if it failed.

@@ -98,7 +98,7 @@ class _Sender:
         async for chunk in read_chunks(descriptor):
             await self._send_part(partial(reader.receive, chunk), reader)
             self._read += len(chunk)
-            self._settle()
+            self._collect_acknowledged()
         await self._send_part(reader.end, reader)
 
     async def _send_part(self, read: Callable[[], list[InputRecord]], reader: RecordParser) -> None:
@@ -141,9 +141,9 @@ class _Sender:
     async def _wait_for_capacity(self) -> None:
         if self._waiting:
             await asyncio.wait([self._waiting[0][0]])
-        self._settle()
+        self._collect_acknowledged()
 
-    def _settle(self) -> None:
+    def _collect_acknowledged(self) -> None:
         """Count and forget the acknowledged records. Raises the first refused record's error."""
         waiting = self._waiting
         while waiting and waiting[0][0].done():
@@ -194,7 +194,7 @@ class InputSender(_Sender):
             for one in inputs:
                 await self._send_input(one.descriptor, one.make_reader())
             await self._producer.flush()
-            self._settle()
+            self._collect_acknowledged()
         finally:
             await self._producer.close(timeout_s=None if sys.exc_info()[0] is None else 5.0)
             self._count_stored()
@@ -225,7 +225,7 @@ class TransactionalInputSender(_Sender):
                 for one in inputs:
                     await self._send_input(one.descriptor, one.make_reader())
                 await self._transaction.flush()
-                self._settle()
+                self._collect_acknowledged()
         except BaseException:
             self.stored = self.stored_bytes = 0
             raise

@@ -125,7 +125,7 @@ class Fetcher:
         if self._timer is not None:
             self._timer.cancel()
         for partition in self.partitions.values():
-            partition.settle()
+            partition.end_batch()
         self.read_ahead.clear()
 
     async def close(self) -> None:
@@ -222,7 +222,7 @@ class Fetcher:
             self.has_reported = True
             raise self._ended
 
-    async def settle(self, timeout_s: float) -> None:
+    async def wait_for_positions(self, timeout_s: float) -> None:
         """Wait until every partition has a position. Raises the reason if one gets none within ``timeout_s``."""
         if self._denied:
             self._retry_denied()

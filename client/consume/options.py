@@ -263,7 +263,7 @@ class PartitionState:
         """Whether all wanted records have been fetched."""
         return self.fetch_until is not None and self.fetch_offset is not None and self.fetch_offset >= self.fetch_until
 
-    def settle(self) -> None:
+    def end_batch(self) -> None:
         """Return no more records of the current batch, and keep the position that it reached."""
         handout = self.handout
         if handout is not None:
@@ -277,7 +277,7 @@ class PartitionState:
 
     def moved_to(self, offset: Offset) -> None:
         """Note that the user has read everything below ``offset``."""
-        self.settle()
+        self.end_batch()
         self._position = offset
         self._has_read = True
 
@@ -288,7 +288,7 @@ class PartitionState:
 
     def jump(self, position: Offset | None, lookup: str | None = None) -> None:
         """Continue at another position, or at the result of ``lookup``. Open requests are ignored."""
-        self.settle()
+        self.end_batch()
         self.generation += 1
         self.fetching = False
         self._position = self.fetch_offset = position
@@ -328,7 +328,7 @@ class PartitionState:
 
     def rewind(self) -> None:
         """Return to the position and ignore everything fetched after it."""
-        self.settle()
+        self.end_batch()
         self.fetch_again(self.position)
 
     def fetch_again(self, offset: Offset | None) -> None:

@@ -303,7 +303,7 @@ class RecordReader:
         if (opened := self._opened) is not None:
             self._read_before += opened.taken
             self._opened = None
-            opened.partition.settle()
+            opened.partition.end_batch()
 
     async def learn(self) -> None:
         """Fetch the schemas of the current batch, if they are not known yet. Raises OttlaError."""
@@ -341,7 +341,7 @@ class RecordReader:
         if self._opened is not None:
             self._read_before += self._opened.taken
             self._opened, self._unlearnt = None, False
-        partition.settle()
+        partition.end_batch()
         if batch.is_control or fetched.is_aborted:
             partition.moved_to(batch.next_offset)
             return

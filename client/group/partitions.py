@@ -228,15 +228,15 @@ class GroupPartitions:
         self.unfinished.finish()
         if self._slow:
             self._slow = False
-            self.fetcher.resume(self._settled(), held_back=True)
+            self.fetcher.resume(self._stable_partitions(), held_back=True)
 
     def _check_handler(self) -> None:
         """Pause all partitions of a slow handler. It stays in the group, but its buffers are freed."""
         if not self._slow and self.unfinished.held_s() > self._options.max_poll_interval_s:
             self._slow = True
-            self.fetcher.pause(self._settled(), held_back=True)
+            self.fetcher.pause(self._stable_partitions(), held_back=True)
 
-    def _settled(self) -> list[PartitionState]:
+    def _stable_partitions(self) -> list[PartitionState]:
         """Return the partitions that no rebalance holds back. A slow handler's return must not resume the others."""
         return [partition for key, partition in self.fetcher.partitions.items() if key not in self._in_transit]
 

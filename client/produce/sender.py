@@ -352,11 +352,13 @@ class Sender:
         elif not isinstance(response, ProduceResponse) or len(response.partitions) != len(batches):
             self._failed(batches, ErrorCode.UNKNOWN_SERVER_ERROR, "the broker's response does not match the request.")
         else:
-            await self._settle(broker, batches, response.partitions)
+            await self._handle_results(broker, batches, response.partitions)
 
     # --- outcomes ----------------------------------------------------------------------------------------------------
 
-    async def _settle(self, broker: BrokerId, batches: list[PendingBatch], results: tuple[ProduceResult, ...]) -> None:
+    async def _handle_results(
+        self, broker: BrokerId, batches: list[PendingBatch], results: tuple[ProduceResult, ...]
+    ) -> None:
         stale = False
         for batch, result in zip(batches, results, strict=True):
             if result.error is ErrorCode.NONE:

@@ -72,7 +72,7 @@ class Reject(Exception):
     """Raise this in a worker to reject a job without retries. It goes to the dead letters, with the reason."""
 
 
-class Settles(Protocol):
+class Acknowledger(Protocol):
     """Sends a worker's acknowledgement of a job."""
 
     async def settle(self, job: "Job[Any, Any]", how: str, delay_ms: int | None, reason: str) -> None:
@@ -161,11 +161,11 @@ class Job(JobFields[K, V]):
     logged, and the job is retried.
     """
 
-    __slots__ = ("_calls", "_settles", "rank", "settled", "together", "until_s")
+    __slots__ = ("_acknowledger", "_calls", "rank", "settled", "together", "until_s")
 
     def __init__(
         self,
-        settles: Settles,
+        acknowledger: Acknowledger,
         record: ConsumerRecord[K, V],
         locked: Lock,
         attempt: int,
@@ -178,7 +178,7 @@ class Job(JobFields[K, V]):
         self.locked = locked
         self.attempt = attempt
         self.last_attempt = last
-        self._settles = settles
+        self._acknowledger = acknowledger
         self.until_s = until_s
         self.rank = rank  # the number of its topic, if the queue has several
         self.together = together  # the most jobs that the worker may have at once with this one, or 0
@@ -186,28 +186,28 @@ class Job(JobFields[K, V]):
 
     async def ack(self) -> None:
         """Acknowledge the job. Raises LockLost if its lock has ended."""
-        await self._settles.settle(self, ACK, None, "")
+        await self._acknowledger.settle(self, ACK, None, "")
 
     async def retry(self, *, delay_s: float | None = None, reason: str = "") -> None:
         """Give the job back, to be tried again after ``delay_s``. None is the group's back-off. Raises LockLost.
 
         After the last attempt it goes to the dead letters, with the reason.
         """
-        await self._settles.settle(self, RETRY, delay_ms_of(delay_s), reason)
+        await self._acknowledger.settle(self, RETRY, delay_ms_of(delay_s), reason)
 
     async def reject(self, reason: str = "") -> None:
         """Reject the job. It goes to the dead letters, with the reason. Raises LockLost."""
-        await self._settles.settle(self, REJECT, None, reason)
+        await self._acknowledger.settle(self, REJECT, None, reason)
 
     async def renew(self) -> None:
         """Restart the timeout of the job's lock.
 
         The SDK does this by itself while a worker has the job. Raises LockLost.
         """
-        await self._settles.settle(self, RENEW, None, "")
+        await self._acknowledger.settle(self, RENEW, None, "")
 
     async def __aenter__(self) -> Self:
-        self._settles.entered(self)
+        self._acknowledger.entered(self)
         return self
 
     async def __aexit__(
@@ -221,7 +221,7 @@ class Job(JobFields[K, V]):
             await self.ack()
             return False
         if not isinstance(error, Exception):
-            self._settles.interrupted(self, error)
+            self._acknowledger.interrupted(self, error)
             return False
         await self.failed(error)
         return True
@@ -237,7 +237,7 @@ class Job(JobFields[K, V]):
             except ConfigError as wrong:
                 error = wrong
             else:
-                await self._settles.settle(self, RETRY, delay_ms, describe(error, named=False))
+                await self._acknowledger.settle(self, RETRY, delay_ms, describe(error, named=False))
                 return
         log.error("%r failed.", self, exc_info=error)
         await self.retry(reason=describe(error))

@@ -123,7 +123,7 @@ def ranges_of(acknowledgements: Iterable[Acknowledgement]) -> list[Acknowledgeme
 
 
 class AcknowledgementSender:
-    """Settles the jobs of one topic for one group. ``wake`` is called when there is something to send."""
+    """Sends the acknowledgements of one topic for one group. ``wake`` is called when there is something to send."""
 
     def __init__(
         self, cluster: Cluster, group: str, topic: QueueTopic, wake: Callable[[], None], tasks: TaskSupervisor
@@ -192,7 +192,7 @@ class AcknowledgementSender:
 
     @property
     def pending_locks(self) -> list[Lock]:
-        """The locks of the jobs whose settlement the cluster has not confirmed."""
+        """The locks of the jobs whose acknowledgement the cluster has not confirmed."""
         return [acknowledgement.lock for acknowledgement in list(self._open)]
 
     async def flush_acknowledgements(self) -> None:
@@ -241,7 +241,7 @@ class AcknowledgementSender:
             if broker is None:
                 self._tasks.start("find-leaders", self._later(acknowledgements))
             else:
-                self._tasks.start("settle-jobs", self._send(broker, ranges_of(acknowledgements)))
+                self._tasks.start("acknowledge-jobs", self._send(broker, ranges_of(acknowledgements)))
 
     async def _send(self, broker: BrokerId, ack_ranges: Sequence[AcknowledgementRange]) -> None:
         request = SettleJobsRequest(
@@ -267,7 +267,7 @@ class AcknowledgementSender:
             acknowledgement for ack_range in ack_ranges for acknowledgement in ack_range.acknowledgements
         ]
         if acknowledgements:
-            self._tasks.start("settle-again", self._later(acknowledgements))
+            self._tasks.start("acknowledge-again", self._later(acknowledgements))
 
     def on_responses(
         self, ack_ranges: Sequence[AcknowledgementRange], errors: Sequence[ErrorCode], message: str = ""
@@ -285,7 +285,7 @@ class AcknowledgementSender:
             else:
                 self._handle(ack_range.acknowledgements, partial(_problem, error, message) if error else None)
         if again:
-            self._tasks.start("settle-again", self._later(again))
+            self._tasks.start("acknowledge-again", self._later(again))
 
     async def _later(self, acknowledgements: list[Acknowledgement]) -> None:
         attempt = max(acknowledgement.attempts for acknowledgement in acknowledgements)
@@ -402,7 +402,7 @@ class JobFetcher:
         await self.recall()
 
     async def recall(self) -> None:
-        """End the requests that wait for jobs. Returns when all requests and settlements have their responses."""
+        """End the requests that wait for jobs. Returns when all fetches and acknowledgements have responses."""
         await asyncio.gather(*map(self._stop_waiting, self._leaders.values()))
         while self._requested:
             self._returned.clear()

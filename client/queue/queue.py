@@ -145,7 +145,7 @@ class Queue(Generic[K, V]):
             holder.note_cancellation()
             if error is not None and (holder.is_caller() or holder.has_finished()):
                 holder.interrupt(error)
-        self._settle_held(finishes=kind is None)
+        self._acknowledge_held(finishes=kind is None)
         self._acknowledge_passed(list(self._passed))
         for job in self._jobs():
             self._acknowledge(job, GIVE_BACK)
@@ -339,7 +339,7 @@ class Queue(Generic[K, V]):
         """Return the next job, and acknowledge the caller's last one unless it was settled. Raises as ``take`` does."""
         # The holder is the caller, and not the short task in which ``asyncio.wait_for`` may run the coroutine.
         holder = current_holder()
-        self._settle_held(finishes=True)
+        self._acknowledge_held(finishes=True)
         return self._next_for(holder)
 
     async def _next_for(self, holder: Holder) -> Job[K, V]:
@@ -352,7 +352,7 @@ class Queue(Generic[K, V]):
         holder = self._holders[job] = current_holder()
         holder.interrupt(error)
 
-    def _settle_held(self, *, finishes: bool) -> None:
+    def _acknowledge_held(self, *, finishes: bool) -> None:
         """Release the jobs whose holders were interrupted. With ``finishes``, acknowledge those that are finished."""
         for job, holder in list(self._holders.items()):
             if job.settled:
@@ -369,7 +369,7 @@ class Queue(Generic[K, V]):
         """Acknowledge a job of a loop, but only after a task that the loop has just created for it could begin."""
         if not self._passed:
             asyncio.get_running_loop().call_soon(self._acknowledge_after_tasks)
-        self._settled(job, ACK)
+        self._note_acknowledged(job, ACK)
         self._passed[job] = None
 
     def _acknowledge_after_tasks(self) -> None:
@@ -419,7 +419,7 @@ class Queue(Generic[K, V]):
 
     # --- settling ----------------------------------------------------------------------------------------------------
 
-    def _settled(self, job: Job[Any, Any], how: str) -> None:
+    def _note_acknowledged(self, job: Job[Any, Any], how: str) -> None:
         """Note that the worker does not have a job any more."""
         job.settled = True
         since_s = self._in_progress.pop(job, None)
@@ -445,7 +445,7 @@ class Queue(Generic[K, V]):
     ) -> None:
         assert self._fetcher is not None
         if how != RENEW:
-            self._settled(job, how)
+            self._note_acknowledged(job, how)
         self._fetcher.job_fetcher.ack_sender[job.rank].acknowledge(
             job.locked, how, delay_ms=delay_ms, reason=reason, on_done=on_done
         )
@@ -453,7 +453,7 @@ class Queue(Generic[K, V]):
     async def settle(self, job: Job[Any, Any], how: str, delay_ms: int | None, reason: str) -> None:
         assert self._fetcher is not None
         if how != RENEW:
-            self._settled(job, how)
+            self._note_acknowledged(job, how)
         await self._fetcher.job_fetcher.ack_sender[job.rank].acknowledge_and_wait(
             job.locked, how, delay_ms=delay_ms, reason=reason
         )
@@ -464,7 +464,7 @@ class Queue(Generic[K, V]):
         locks_s: dict[Job[K, V], float] = {}
         while True:
             now_s = clock.monotonic()
-            self._settle_held(finishes=False)
+            self._acknowledge_held(finishes=False)
             self._give_back_unused(now_s)
             self._limit_drain(now_s)
             held = self._jobs()

@@ -150,14 +150,14 @@ class Runner:
         if not self._ended.done():
             self._ended.set_result(None) if error is None else self._ended.set_exception(error)
 
-    async def run(self, settled: Callable[[], Awaitable[None]]) -> None:
-        """Work until stopped or cancelled, and await ``settled`` in the grace period. Raises the queue's error."""
+    async def run(self, flush: Callable[[], Awaitable[None]]) -> None:
+        """Work until stopped or cancelled, and await ``flush`` in the grace period. Raises the queue's error."""
         tasks: list[asyncio.Future[Any]] = []
         tasks += [asyncio.create_task(self._work(), name="ottla-job") for _ in range(self._options.concurrency)]
         try:
             await self._ended
             self.stop(None)
-            tasks += [asyncio.ensure_future(settled()), asyncio.ensure_future(self._expired.wait())]
+            tasks += [asyncio.ensure_future(flush()), asyncio.ensure_future(self._expired.wait())]
             await asyncio.wait(tasks[-2:], return_when=asyncio.FIRST_COMPLETED)
         finally:
             self._is_over = True

@@ -4,7 +4,7 @@ A ``FieldType`` knows more than an Arrow type, such as whether an integer would 
 
 1. ``observed`` gives the type of some values, beginning with what their schema declares.
 2. ``merged`` gives the type that holds the values of two types. It is JSON text if there is no other.
-3. ``settled`` decides what is still open, once the type must not change any more.
+3. ``finalized`` decides what is still open, once the type must not change any more.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -300,12 +300,12 @@ def _has_plain_names(kind: FieldType) -> bool:
     return len({name.lower() for name, _ in kind.fields if name and is_name(name)}) == len(kind.fields)
 
 
-def settled(kind: FieldType, *, is_complete: bool = False, can_grow: bool = False) -> FieldType:
+def finalized(kind: FieldType, *, is_complete: bool = False, can_grow: bool = False) -> FieldType:
     """Decide what is still open. ``is_complete`` means that all values were seen.
 
     With ``can_grow``, the type is for a folder: empty lists get the type of their items later, and numbers may widen.
     """
-    kind = kind.with_fields(lambda each: settled(each, is_complete=is_complete, can_grow=can_grow))
+    kind = kind.with_fields(lambda each: finalized(each, is_complete=is_complete, can_grow=can_grow))
     if kind.kind == "struct" and not (_has_plain_names(kind) and any(each.kind != "null" for _, each in kind.fields)):
         return JSON
     if kind.kind in ("list", "map") and kind.item.kind == "null":
@@ -340,7 +340,7 @@ _FORMS = {
 
 @lru_cache(maxsize=4096)
 def arrow_type(kind: FieldType, form: str = "extension", *, keeps_nulls: bool = False) -> pa.DataType:
-    """Return the Arrow type of a settled type. A struct lacks its fields of the kind null, unless it ``keeps_nulls``.
+    """Return the Arrow type of a finalized type. A struct lacks its fields of the kind null, unless it ``keeps_nulls``.
 
     ``form`` says what JSON text and UUIDs are: Arrow's ``extension`` types, their ``storage``, or ``text``.
     """

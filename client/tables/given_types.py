@@ -70,7 +70,7 @@ def given_types(schema: Any) -> GivenTypes:
     if not isinstance(schema, Mapping) or not all(isinstance(name, str) and types.is_name(name) for name in schema):
         hint = 'Give a mapping such as {"price": "decimal(10,2)"}, an Arrow schema, or a class of records.'
         raise ConfigError(f"schema is {schema!r:.100}.", hint=hint)
-    return GivenTypes({name: types.settled(_given_type(name, each)) for name, each in schema.items()})
+    return GivenTypes({name: types.finalized(_given_type(name, each)) for name, each in schema.items()})
 
 
 def _given_type(name: str, given: Any) -> FieldType:

@@ -186,14 +186,14 @@ class LayoutInference:
     def layout(self, *, has_seen_all: bool = False) -> TableLayout:
         """Return the layout for what was observed."""
 
-        def settled(kind: FieldType) -> FieldType:
-            return types.settled(kind, is_complete=has_seen_all)
+        def finalized(kind: FieldType) -> FieldType:
+            return types.finalized(kind, is_complete=has_seen_all)
 
         values = self._values or ("fields" if self._with_fields >= self._without_fields else self._plain("values"))
-        fields = {name: settled(kind) for name, kind in self._fields.items()} | self._given
+        fields = {name: finalized(kind) for name, kind in self._fields.items()} | self._given
         if values != "fields":
             fields = {VALUE: self._given.get(VALUE, _PLAIN_TYPES[values])}
-        key_type = settled(self._key_type or types.NULL)
+        key_type = finalized(self._key_type or types.NULL)
         keys = self._keys or ("schema" if key_type.kind != "null" else self._plain("keys"))
         key_type = _PLAIN_TYPES.get(keys) or (types.JSON if key_type.kind == "null" else key_type)
         layout = TableLayout((), values, keys, key_type, _PLAIN_TYPES[self._plain("headers")], reads_types=True)

@@ -14,7 +14,7 @@ from ottla.client.errors import OttlaError
 async def test_equal_files_may_be_written_at_the_same_time(tmp_path: Path) -> None:
     place = DirectoryLocation(tmp_path / "new")
     await asyncio.gather(*(place.write("data/a", [b"x" * 1_000_000, b"y"]) for _ in range(20)))
-    await place.settle()
+    await place.sync()
     assert await place.sizes("data/") == {"data/a": 1_000_001}
     assert [path.name for path in (tmp_path / "new" / "data").iterdir()] == ["a"]
     assert stat.S_IMODE((tmp_path / "new" / "data" / "a").stat().st_mode) == 0o600

@@ -413,7 +413,7 @@ async def test_an_unforeseen_failure_fails_its_batches_and_no_others(
             await ended(producer.send("t", b"before"))
             with monkeypatch.context() as patch:
                 owner = batch_builder if place == "encoding" else Sender
-                name = {"encoding": "crc32c", "request": "_request", "answer": "_settle"}[place]
+                name = {"encoding": "crc32c", "request": "_request", "answer": "_handle_results"}[place]
 
                 def fail(*arguments: object) -> None:
                     raise ZeroDivisionError

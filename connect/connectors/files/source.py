@@ -209,7 +209,7 @@ class FileSource(Source):
         return time.time() - stat.st_mtime
 
     def _wait_s(self, *, has_grown: bool) -> float:
-        default_s = text.SETTLED_S * (text.GROWING_FACTOR if has_grown else 1)
+        default_s = text.QUIET_S * (text.GROWING_FACTOR if has_grown else 1)
         return default_s if self.last_line_s is None else self.last_line_s
 
     def _new(self, unit: str, path: str, stat: os.stat_result, file: BinaryIO) -> StoredPosition:
@@ -239,7 +239,7 @@ class FileSource(Source):
             return None
         found = self._finder.inherited(unit, path, file, is_packed=is_packed)
         if found is None:
-            if self._age_s(stat) < text.SETTLED_S and self._finder.is_rewritten(path, file):
+            if self._age_s(stat) < text.QUIET_S and self._finder.is_rewritten(path, file):
                 return None
             if lost := self._finder.lost(path):
                 log.warning(
@@ -269,7 +269,7 @@ class FileSource(Source):
         def is_complete() -> bool:
             if is_packed or (self._age_s(stat) > wait_s and not has_writer(file) and size_of(file) == size):
                 return True
-            if self._notes is not None or self._age_s(stat) > text.SETTLED_S:
+            if self._notes is not None or self._age_s(stat) > text.QUIET_S:
                 self._warn(unit, f"{path} ends within a line or a quote, whose rest is awaited. See last_line_s.")
             return False
 

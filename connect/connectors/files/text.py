@@ -13,7 +13,7 @@ CHUNK_BYTES = 1 << 18
 LINE_BYTES_MAX = 64 << 20
 HOLE_BYTES_MIN = 4
 """Fewer NULs may be the beginning of a character in UTF-16 or UTF-32."""
-SETTLED_S, GROWING_FACTOR = 5.0, 60
+QUIET_S, GROWING_FACTOR = 5.0, 60
 """The default of ``last_line_s``, and its factor for a file that has grown since it was first read."""
 UNDECODED = re.compile("[\ud800-\udfff]")
 CARRIAGE_RETURN = re.compile(r"(?<=\r)(?!\n)")

@@ -110,7 +110,7 @@ def _holder(
 
 
 def _new_type(values: Sequence[Any], declared: FieldType, depth: int) -> FieldType:
-    return types.settled(types.observed(values, declared, depth), can_grow=True)
+    return types.finalized(types.observed(values, declared, depth), can_grow=True)
 
 
 def _evolved(present: FieldType, values: Sequence[Any], declared: FieldType, depth: int) -> FieldType | None:

@@ -174,7 +174,7 @@ class ChangeStream:
             None  # with which the catalog was read; None if it must be read again
         )
         # The last catalog and states that matched. While both stay the same, no table needs to be reconciled.
-        self._settled: tuple[CatalogSnapshot, Mapping[str, TableState]] | None = None
+        self._last_in_sync: tuple[CatalogSnapshot, Mapping[str, TableState]] | None = None
         # Invariant: no new chunk is read while it is set, since the states do not have the new definitions yet.
         self._migration: Migration | None = None
         self._reading: asyncio.Task[None] | None = None
@@ -350,11 +350,11 @@ class ChangeStream:
             self._update_definitions(catalog_snapshot)
             if has_changed:
                 await self._context.prepare_topics(catalog_snapshot)
-            is_settled = self._settled == (catalog_snapshot, changes.states)
-            verdicts = {} if is_settled else self._context.reconciled(catalog_snapshot, changes.states, status.time_us)
+            is_in_sync = self._last_in_sync == (catalog_snapshot, changes.states)
+            verdicts = {} if is_in_sync else self._context.reconciled(catalog_snapshot, changes.states, status.time_us)
             changes.migrating = {name for name, verdict in verdicts.items() if verdict.state.copies}
             if not verdicts:
-                self._settled = catalog_snapshot, changes.states
+                self._last_in_sync = catalog_snapshot, changes.states
                 self._migration = None
             elif self._migration is None or self._migration.catalog_snapshot != catalog_snapshot:
                 self._migration = Migration(catalog_snapshot, await watermark(self._session), status.time_us)

@@ -154,7 +154,7 @@ class JobsWorkload:
     async def _settle(self, process: int, job: Job[Any, Any], how: str, about: dict[str, Any]) -> None:
         op = self._stage.history.invoke(process, "job-settle", {**about, "how": how})
         try:
-            await job._settles.settle(job, how, None, how)  # type: ignore[arg-type]
+            await job._acknowledger.settle(job, how, None, how)  # type: ignore[arg-type]
         except LockLost:
             self._stage.history.complete(op, "fail", error="lock lost")
         except BaseException as error:

@@ -37,7 +37,7 @@ ROWS = [
 @pytest.fixture(autouse=True)
 def settled(monkeypatch: pytest.MonkeyPatch) -> None:
     """Treat the files of these tests as complete as soon as they are written."""
-    monkeypatch.setattr(text_module, "SETTLED_S", -1.0)
+    monkeypatch.setattr(text_module, "QUIET_S", -1.0)
 
 
 def source(directory: Path, pattern: str = "*", **settings: Any) -> FileSource:
@@ -119,7 +119,7 @@ async def test_no_quote_hides_the_rows_behind_it(tmp_path: Path, monkeypatch: py
     found = [value for _, _, value in await read_source(source(tmp_path))]
     rest = [b'{"a":1,"b":"5 screen"}', b'{"a":3,"b":"x"}']
     assert found == [rest[0], b"a.csv: the row cannot be read: a quote has no end", rest[1]]
-    monkeypatch.setattr(text_module, "SETTLED_S", 1_000.0)  # the rest of the quote may still come
+    monkeypatch.setattr(text_module, "QUIET_S", 1_000.0)  # the rest of the quote may still come
     assert [value for _, _, value in await read_source(source(tmp_path))] == rest[:1]
 
 
@@ -148,7 +148,7 @@ async def test_a_key_that_is_no_column_is_refused(tmp_path: Path) -> None:
 
 
 async def test_only_what_is_new_is_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(text_module, "SETTLED_S", 1_000.0)
+    monkeypatch.setattr(text_module, "QUIET_S", 1_000.0)
     offset_store, path = MemoryOffsetStore(), tmp_path / "a.log"
 
     async def new() -> list[bytes | None]:
@@ -259,7 +259,7 @@ async def test_a_byte_order_mark_is_counted_once(written, setting, tmp_path):
 
 
 async def test_a_half_written_line_is_awaited(tmp_path, monkeypatch):
-    monkeypatch.setattr(text_module, "SETTLED_S", 100.0)
+    monkeypatch.setattr(text_module, "QUIET_S", 100.0)
     path, new = tmp_path / "a.log", Restarts(tmp_path)
     with path.open("wb", buffering=0) as writer:
         writer.write(b"one\ntw")
@@ -407,7 +407,7 @@ def random_table(rng, writer, separator):
 @pytest.mark.parametrize("writer", ["csv", "pandas"])
 @pytest.mark.parametrize("seed", range(15))
 async def test_random_tables_in_pieces_equal_what_csv_reads(seed, writer, tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(text_module, "SETTLED_S", 1_000.0)
+    monkeypatch.setattr(text_module, "QUIET_S", 1_000.0)
     rng, path = random.Random(f"{writer}{seed}"), tmp_path / "t.csv"
     new, expected, found = Restarts(tmp_path, rng.choice(["*.csv", "t.csv*"]), infer_types=False), [], []
     for generation in range(3):
