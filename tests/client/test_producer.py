@@ -443,7 +443,8 @@ async def test_a_partitioner_that_raises_fails_its_record_and_no_other() -> None
 
 @pytest.mark.parametrize(
     ("wrong", "why"),
-    [(wrong, "milliseconds since 1970") for wrong in (1.5, True, "1", -1, 1 << 63)]
+    [(wrong, f"of type {type(wrong).__name__}; milliseconds since 1970") for wrong in (1.5, True, "1")]
+    + [(wrong, "not milliseconds since 1970") for wrong in (-1, 1 << 63)]
     + [(1_765_432_100, "which is in seconds; .* multiply it by 1000")],
 )
 async def test_a_wrong_time_is_refused_and_harms_no_record_beside_it(wrong: Any, why: str) -> None:

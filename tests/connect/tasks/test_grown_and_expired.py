@@ -8,16 +8,21 @@ from ottla.client import ConfigError, partition_for_key
 from ottla.connect import dead_letters
 from ottla.connect.tasks import group_inputs
 from tests.client.time_limit import limited
-from tests.connect.tasks.test_accounting import (
+from tests.connect.tasks.test_accounting import (  # noqa: F401
     Appending,
+    client,
     drain,
+    name,
     of,
     refuse,
     retried,
     running,
     send,
+    servers,
     stored,
 )
+
+# ruff: noqa: F811
 
 FRAMED = b"\0\0\0\0\1\2a"
 

@@ -16,7 +16,18 @@ from ottla.connect.tasks.offset_store import ClusterOffsetStore, create_compacte
 from ottla.connect.workers.task_process import TaskFailed, TaskProcess
 from ottla.connect.workers.task_program import Failure, TaskSpec
 from tests.client.time_limit import limited
-from tests.connect.tasks.test_accounting import Appending, drain, of, stored, yielding
+from tests.connect.tasks.test_accounting import (  # noqa: F401
+    Appending,
+    client,
+    drain,
+    name,
+    of,
+    servers,
+    stored,
+    yielding,
+)
+
+# ruff: noqa: F811
 
 
 @pytest.fixture
