@@ -152,6 +152,8 @@ FRESH_S = 5.0
 """Metrics are not computed again before this age."""
 KEPT_S = 60.0
 """Older metrics are not shown."""
+CURRENT_S = 3 * FRESH_S
+"""An older lag does not enter the history, where it would look like a new measurement."""
 WAIT_S = 0.5
 """How long a reader waits for new metrics."""
 
@@ -205,7 +207,7 @@ class GroupMetrics:
 
     def lag(self) -> int | None:
         """Return the lag of all groups that this node coordinates, or None if it was not computed recently."""
-        return self._lag if self._clock.monotonic() < self._until_s else None
+        return self._lag if self._clock.monotonic() < self._until_s - KEPT_S + CURRENT_S else None
 
     def offsets(self) -> dict[str, GroupLagSample]:
         """Return the last metrics of the groups that this node still coordinates."""

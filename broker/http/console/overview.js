@@ -23,6 +23,8 @@ function Busiest() {
 }
 
 const last = (series) => series?.at(-1)?.value ?? null;
+// Nodes measure the lag only on request, so its history is a step or two behind the figure.
+const endingWith = (series, value) => series.map((point, index) => (index === series.length - 1 ? { ...point, value } : point));
 const milliseconds = (number) => `${fraction(number)} ms`;
 const percent = (share) => `${whole(100 * share)} %`;
 
@@ -41,7 +43,7 @@ export function Overview() {
         <${Stat} name="Bytes in" value=${rate(cluster.bytes_in_per_s ?? last(before.bytes_in), bytes)} series=${before.bytes_in || []} show=${byteRate} />
         <${Stat} name="Bytes out" value=${rate(cluster.bytes_out_per_s ?? last(before.bytes_out), bytes)} series=${before.bytes_out || []} show=${byteRate} />
         <${Stat} name="Records in" value=${rate(cluster.records_per_s ?? last(before.records_in))} series=${before.records_in || []} show=${countRate} />
-        <${Stat} name="Consumer lag" value=${whole(cluster.lag)} series=${before.lag || []} />
+        <${Stat} name="Consumer lag" value=${whole(cluster.lag)} series=${endingWith(before.lag || [], cluster.lag)} />
         <${Stat} name="Requests" value=${rate(last(before.requests))} series=${before.requests || []} show=${countRate} />
         <${Stat} name="Produce p99" value=${slow === null ? '–' : milliseconds(slow)} series=${before.produce_p99_ms || []} show=${milliseconds} />
         <${Stat} name="CPU" value=${last(before.cpu) === null ? '–' : percent(last(before.cpu))} series=${before.cpu || []} show=${percent} least=${0.1} />

@@ -239,5 +239,7 @@ def _merged(name: str, series: Iterable[list[float | None]]) -> list[float | Non
     merged: list[float | None] = []
     for values in zip(*series, strict=True):
         known = [value for value in values if value is not None]
-        merged.append(round(merge(known), 3) if known else None)
+        # A node that did not run had no traffic. One that did not measure the lag may have had all of it.
+        is_known = len(known) == len(values) if name == "lag" else bool(known)
+        merged.append(round(merge(known), 3) if is_known else None)
     return merged

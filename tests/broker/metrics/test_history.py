@@ -1,5 +1,9 @@
 """A node's figures of the last 15 minutes."""
 
+from types import SimpleNamespace
+
+from ottla.broker.http.group_metrics import GroupMetrics
+from ottla.broker.http.rest.cluster import _merged
 from ottla.broker.metrics import topic_traffic
 from ottla.broker.metrics.node_metrics import Metrics
 from ottla.broker.metrics.topic_traffic import OF_NODE, OF_TOPIC, STEP_S, STEPS, MetricsHistory, TopicStats
@@ -54,3 +58,20 @@ def test_the_busiest_topics_are_remembered() -> None:
     del topics["busy"]
     history.note(STEP_S)
     assert history.series("busy", 1) == {}
+
+
+async def test_an_old_lag_is_not_recorded_as_current() -> None:
+    async def measure():
+        return {}
+
+    clock = SimpleNamespace(monotonic=lambda: 100.0)
+    groups = GroupMetrics(measure, lambda group: True, clock)
+    await groups.renew()
+    assert groups.lag() == 0
+    clock.monotonic = lambda: 130.0
+    assert groups.lag() is None
+
+
+def test_the_lag_of_the_cluster_is_unknown_unless_all_nodes_have_measured_it() -> None:
+    assert _merged("lag", [[0, 0], [None, 796]]) == [None, 796]
+    assert _merged("bytes_in", [[0, 0], [None, 796]]) == [0, 796]
