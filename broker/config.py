@@ -9,6 +9,7 @@ import difflib
 import os
 import re
 from collections.abc import Mapping
+from itertools import combinations
 from typing import Any
 
 import msgspec
@@ -16,8 +17,9 @@ import msgspec
 from ottla.common.errors import ConfigError
 from ottla.common.text_files import one_line_end, read_text
 from ottla.common.units import plain_setting
+from ottla.protocol.addresses import Address
 
-from .settings import HOST_MAX, WILDCARDS, Settings, is_loopback, setting_name
+from .settings import HOST_MAX, WILDCARDS, Settings, is_loopback, parse_advertised, setting_name
 
 # --- Validation -------------------------------------------------------------------------------------------------------
 # Checks of settings that depend on each other, or have rules that types cannot express.
@@ -69,15 +71,19 @@ def _check_listeners(settings: Settings, host: str) -> None:
     kafka = settings.kafka_address
     if kafka is not None:
         settings.advertised_kafka(kafka[1])
-        if kafka[1] and kafka == settings.http_address:
-            raise ConfigError(f"http and kafka are both {settings.kafka}.", hint="Give each listener its own port.")
-    _check_external(settings)
-    for listener, other in {"http": settings.http_address, "kafka": kafka}.items():
-        if other == settings.schemas_address and other is not None and other[1]:
+    elif settings.kafka_external_address is not None:
+        raise ConfigError(
+            f"kafka.external.listen is {settings.kafka_external_listen}, but kafka is off.",
+            hint="Set kafka to the HOST:PORT for the clients inside. For clients of one kind, set only kafka.",
+        )
+    for (first, address), (second, other) in combinations(settings.listening.items(), 2):
+        if address[1] and address == other:
             raise ConfigError(
-                f"{listener} and schemas.http are both {settings.schemas_http}.",
+                f"{setting_name(first)} and {setting_name(second)} are both {getattr(settings, second)}.",
                 hint="Give each listener its own port.",
             )
+    _check_external("kafka.external", settings.kafka_external_address, settings.kafka_external_advertise)
+    _check_external("http.external", settings.http_external_address, settings.http_external_advertise)
 
 
 def _check_intervals(settings: Settings) -> None:
@@ -104,14 +110,8 @@ def _check_protection(settings: Settings) -> None:
     """Check that a node without a secret cannot be reached from the network. Raises ConfigError."""
     if settings.secret_file or settings.insecure:
         return
-    environment = {
-        "http": settings.http_address,
-        "kafka": settings.kafka_address,
-        "kafka_external_listen": settings.kafka_external_address,
-        "schemas_http": settings.schemas_address,
-    }
-    for listener, address in environment.items():
-        if address is not None and not is_loopback(address[0]):
+    for listener, address in settings.listening.items():
+        if not is_loopback(address[0]):
             raise ConfigError(
                 f"{setting_name(listener)} {getattr(settings, listener)} is reachable from the network, "
                 "and no secret protects the nodes.",
@@ -170,32 +170,22 @@ def _check_no_login(name: str, url: str) -> None:
         raise ConfigError(f"{name} has a login or a query.", hint="Keys belong in remote.storage.key.file.")
 
 
-def _check_external(settings: Settings) -> None:
-    """Check the settings of the external Kafka listener. Raises ConfigError."""
-    address, text = settings.kafka_external_address, settings.kafka_external_listen
-    if address is None and settings.kafka_external_advertise:
-        raise ConfigError(
-            "kafka.external.advertise is set, but kafka.external.listen is off.",
-            hint="Set kafka.external.listen to the HOST:PORT at which the node listens for these clients.",
-        )
+def _check_external(prefix: str, address: tuple[str, int] | None, advertise: str | None) -> None:
+    """Check the two settings of an external listener. Raises ConfigError."""
     if address is None:
-        return
-    if settings.kafka_address is None:
-        raise ConfigError(
-            f"kafka.external.listen is {text}, but kafka is off.",
-            hint="Set kafka to the HOST:PORT for the clients inside. For clients of one kind, set only kafka.",
-        )
-    for listener, other in (("http", settings.http_address), ("kafka", settings.kafka_address)):
-        if address[1] and address == other:
+        if advertise:
             raise ConfigError(
-                f"{listener} and kafka.external.listen are both {text}.", hint="Give each listener its own port."
+                f"{prefix}.advertise is set, but {prefix}.listen is off.",
+                hint=f"Set {prefix}.listen to the HOST:PORT at which the node listens for these clients.",
             )
-    if address[0] in WILDCARDS and not settings.kafka_external_advertise:
+    elif advertise:
+        parse_advertised(advertise, address[1], f"{prefix}.advertise")
+    elif address[0] in WILDCARDS:
         raise ConfigError(
-            f"kafka.external.listen {text} listens on all addresses of this machine, and its clients must know one.",
-            hint="Set kafka.external.advertise to the HOST or HOST:PORT by which these clients reach this node.",
+            f"{prefix}.listen {Address(*address)} listens on all addresses of this machine, "
+            "and its clients must know one.",
+            hint=f"Set {prefix}.advertise to the HOST or HOST:PORT by which these clients reach this node.",
         )
-    settings.advertised_external_kafka(address[1])
 
 
 def is_machine_name(text: str) -> bool:

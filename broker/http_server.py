@@ -1,4 +1,4 @@
-"""The node's HTTP listener. One port serves clients, operators and other nodes."""
+"""The HTTP listeners. One port serves clients, operators and other nodes; an external one only clients."""
 
 import asyncio
 import contextlib
@@ -15,6 +15,7 @@ from aiohttp.typedefs import Handler
 from ottla.common.errors import OttlaError
 from ottla.protocol.frames import STREAM_PATH
 from ottla.protocol.nodes import PlainClient
+from ottla.protocol.requests import Response
 from ottla.raft.consensus.snapshot_transfer import SNAPSHOT_PATH
 from ottla.raft.consensus.transport import RAFT_PATH
 from ottla.raft.membership.bootstrap import BootstrapHandler
@@ -25,6 +26,7 @@ from ottla.raft.membership.unsafe_recovery import RECOVERY_PATH, RecoveryHandler
 from .http.authentication import AuthMiddleware, current_caller, show_session
 from .http.console_pages import ConsolePages
 from .http.event_format import retry_reconnects
+from .http.external import external_response, is_external, mark_external
 from .http.memory import within_budget
 from .http.middleware import measuring, within_quota
 from .http.permissions import (
@@ -124,14 +126,16 @@ class HttpServer:
         self._budgets = budgets
         self._listener = HttpListener(settings, budgets, self._note_kafka_client, self._over_quota_s)
         self._registry: HttpListener | None = None
+        self._external: HttpListener | None = None
+        self._worker_certificates = WorkerCertificates()
         self._quiet_until_s = 0.0
         self._logins = logins
-        self._auth_middleware = AuthMiddleware(logins, settings.handshake_timeout_ms / 1000, settings.advertised_host)
+        self._auth_middleware = AuthMiddleware(logins, settings.handshake_timeout_ms / 1000, settings.http_hosts)
         self._streams = SdkAcceptor(settings, metrics, budgets.memory, logins)
         self._app = self._make_app(handler, joining, recovery)
 
     def _listeners(self) -> list[HttpListener]:
-        return [self._listener, *([self._registry] if self._registry is not None else [])]
+        return [listener for listener in (self._listener, self._registry, self._external) if listener is not None]
 
     def _empty_app(self, listener: HttpListener) -> web.Application:
         return web.Application(
@@ -166,10 +170,14 @@ class HttpServer:
         app.router.add_get(COORDINATOR_PATH, self._transaction)
         app.router.add_get(REPLICA_PATH, self._replica)
         app.router.add_get(CLIENT_PATH, self._node_stream)
+        self._add_client_routes(app)
+        return app
+
+    def _add_client_routes(self, app: web.Application) -> None:
         app.router.add_get(STREAM_PATH, self._stream)
         app.router.add_post(LOGIN_PATH, self._log_in)
         app.router.add_get(CA_PATH, self._ca)
-        app.router.add_post(WORKER_CERTIFICATES_PATH, partial(self._certify_worker, WorkerCertificates()))
+        app.router.add_post(WORKER_CERTIFICATES_PATH, partial(self._certify_worker, self._worker_certificates))
         pages = ConsolePages(lambda read: asyncio.to_thread(read))
         app.router.add_get("/", partial(self._console, pages))
         app.router.add_get("/console/{version}/{name:.+}", pages.file)
@@ -207,11 +215,18 @@ class HttpServer:
         app.router.add_get(queue, through(lambda to: to.queues.show))
         app.router.add_post(f"{queue}/leases", through(lambda to: to.queues.lease))
         app.router.add_post(f"{queue}/leases/settle", through(lambda to: to.queues.acknowledge))
-        return app
 
     async def open(self, host: str, port: int) -> int:
         """Start to listen. Returns the port, which the system chooses if ``port`` is 0. Raises OSError."""
         return await self._listener.open(self._app, host, port)
+
+    async def open_external(self, host: str, port: int) -> int:
+        """Listen for the clients of another network, without the routes of nodes. The rest is as for ``open``."""
+        self._external = HttpListener(self._settings, self._budgets, self._note_kafka_client, self._over_quota_s)
+        app = self._empty_app(self._external)
+        app.middlewares.append(mark_external)
+        self._add_client_routes(app)
+        return await self._external.open(app, host, port)
 
     async def open_registry(self, host: str, port: int) -> int:
         """Listen on a second port, which has only the schema registry. The rest is as for ``open``."""
@@ -424,7 +439,9 @@ class HttpServer:
         report = self._node.report
         described: dict[str, object] = {"state": self._node.reported_state, "version": self._node.version}
         if report is not None:
-            response = await report.describe(self._node.reported_state)
+            response: Response = await report.describe(self._node.reported_state)
+            if is_external() and self._node.components is not None:
+                response = external_response(response, self._node.components.manager.image)
             described = {name: getattr(response, name) for name in response.__struct_fields__}
             if self._node.components is not None:
                 described["cluster_id"] = self._node.components.manager.image.cluster_id

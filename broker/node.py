@@ -26,7 +26,7 @@ from ottla.raft.membership.generations import GenerationWatch
 from ottla.raft.membership.identity import DowngradeGuard
 from ottla.raft.membership.joining import JoinHandler
 from ottla.raft.membership.unsafe_recovery import RecoveryHandler
-from ottla.raft.metadata.image import Security
+from ottla.raft.metadata.image import HTTP_EXTERNAL, Listener, Security
 from ottla.raft.peers.handshake import PeerIdentity
 from ottla.raft.peers.identity import Generation
 from ottla.raft.peers.session import PeerSession
@@ -75,6 +75,12 @@ FOUNDING_DELAY_S = 2.0
 """How long a node on a network waits before it founds a cluster. A leader queries silent members every second."""
 
 
+class CannotListen(NodeStopped):
+    """An HTTP port cannot be opened. ``setting`` is the field with its address."""
+
+    setting = "http"
+
+
 class Node:
     """One node of the cluster.
 
@@ -110,6 +116,7 @@ class Node:
         self.metrics.registry.register(self.budgets.files)
         self.port = 0
         self.schemas_port: int | None = None  # the second port, which has only the schema registry
+        self.external_http: Address | None = None  # the advertised address of the external HTTP listener
         self.components: Components | None = None
         self.report: NodeReporter | None = None
         self.version = version
@@ -219,7 +226,7 @@ class Node:
         unclean = await run.recover()
         self.state = "registering"
         run.on_directory_failed = lambda: self._spawn(run.note_directory_failed(), "record")
-        await run.register(self.port, () if self._kafka is None else self._kafka.listeners, unclean)
+        await run.register(self.port, self._listeners(), unclean)
         joining.assign = NodeIds(components.channel, formed).assign
         self._serve(components, run)
         await self._until_unfenced(components)
@@ -241,10 +248,20 @@ class Node:
         self.port = await self._listen(http.open, self.settings.http_address, "http")
         if (address := self.settings.schemas_address) is not None:
             self.schemas_port = await self._listen(http.open_registry, address, "schemas_http")
+        if (address := self.settings.http_external_address) is not None:
+            port = await self._listen(http.open_external, address, "http_external_listen")
+            self.external_http = Address(*self.settings.advertised_external_http(port))
         self._kafka = await open_kafka(self.settings, self.metrics, self.budgets)
         self.budgets.files.warn_if_low(self.settings.connections_max)
         if self.certificates is not None:
             self.certificates.when_ready(self._accept_tls)
+
+    def _listeners(self) -> list[Listener]:
+        """Return the addresses that this node registers beside its main one."""
+        listeners = [] if self._kafka is None else [*self._kafka.listeners]
+        if self.external_http is not None:
+            listeners.append(Listener(HTTP_EXTERNAL, self.external_http.port, self.external_http.host))
+        return listeners
 
     async def _become_ready(self, components: Components, http: HttpServer, mode: RememberedMode) -> None:
         """Mark the node as ready, and follow each further change of users, permissions and mode."""
@@ -298,11 +315,13 @@ class Node:
         try:
             return await open_port(host, port)
         except OSError as error:
-            raise NodeStopped(
+            failure = CannotListen(
                 f"The node cannot listen on {host}:{port}: {error.strerror or error}.",
                 code="OTTLA-PORT-IN-USE" if error.errno == errno.EADDRINUSE else "OTTLA-CANNOT-LISTEN",
                 hint=f"Use {option_of(setting)}HOST:PORT, or stop the process that uses the port.",
-            ) from error
+            )
+            failure.setting = setting
+            raise failure from error
 
     async def _form(self, handler: BootstrapHandler, session: aiohttp.ClientSession) -> BootstrapResult:
         may_be_member = handler.secret is not None or len(handler.local.join) <= 1

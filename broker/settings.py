@@ -14,7 +14,7 @@ from ottla.protocol.addresses import Address
 # Parses the addresses of a node's listeners, and those that it advertises.
 
 OFF = "off"
-"""Value of ``kafka`` and ``kafka.external.listen`` that disables the listener."""
+"""Value of an optional listener's address that disables it."""
 HOST_MAX = 255
 WILDCARDS = frozenset({"0.0.0.0", "::"})
 _NOT_IN_HOST = frozenset(" \t/,;@")
@@ -37,6 +37,8 @@ def parse_listening(text: str, setting: str) -> tuple[str, int] | None:
 
 def parse_advertised(text: str, port: int, setting: str) -> tuple[str, int]:
     """Parse ``HOST`` or ``HOST:PORT``, where ``port`` is the default. Raises ConfigError."""
+    if "://" in text:
+        raise ConfigError(f"{setting} is {text!r}, not HOST:PORT or HOST.", hint="Leave the scheme out.")
     host, colon, _ = text.rpartition(":")
     if not colon or (":" in host and not host.endswith("]")):  # no port, or an IPv6 address alone
         host = text.strip("[]")
@@ -81,6 +83,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     )
     kafka_external_listen: str = "off"  # HOST:PORT of a second Kafka listener, for clients of another network, or off
     kafka_external_advertise: str | None = None  # HOST or HOST:PORT that its clients connect to
+    http_external_listen: str = "off"  # HOST:PORT of a second HTTP listener, for clients of another network, or off
+    http_external_advertise: str | None = None  # HOST or HOST:PORT that its clients connect to
     schemas_http: str = "off"  # HOST:PORT of a second port with only the schema registry, or off
     advertise: str | None = None  # host that others reach this node by; http and kafka then default to all addresses
     join: str | None = None  # HOST:PORT of every voter, comma-separated; None: a cluster of its own
@@ -210,6 +214,23 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         return parse_listening(self.kafka_external_listen, "kafka.external.listen")
 
     @property
+    def http_external_address(self) -> tuple[str, int] | None:
+        """Host and port of the external HTTP listener, or None if it is off."""
+        return parse_listening(self.http_external_listen, "http.external.listen")
+
+    @property
+    def listening(self) -> dict[str, tuple[str, int]]:
+        """Host and port of each listener that is not off, by its field."""
+        addresses = {
+            "http": self.http_address,
+            "kafka": self.kafka_address,
+            "kafka_external_listen": self.kafka_external_address,
+            "http_external_listen": self.http_external_address,
+            "schemas_http": self.schemas_address,
+        }
+        return {field: address for field, address in addresses.items() if address is not None}
+
+    @property
     def schemas_address(self) -> tuple[str, int] | None:
         """Host and port of the schema registry's own port, or None if it is off."""
         return parse_listening(self.schemas_http, "schemas.http")
@@ -234,6 +255,19 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             return parse_advertised(self.kafka_external_advertise, port, "kafka.external.advertise")
         assert self.kafka_external_address is not None
         return self.kafka_external_address[0], port
+
+    def advertised_external_http(self, port: int) -> tuple[str, int]:
+        """Return the host and port that external HTTP clients connect to, if their listener has ``port``."""
+        if self.http_external_advertise:
+            return parse_advertised(self.http_external_advertise, port, "http.external.advertise")
+        assert self.http_external_address is not None
+        return self.http_external_address[0], port
+
+    @property
+    def http_hosts(self) -> list[str]:
+        """The hosts that the HTTP listeners advertise."""
+        external = [] if self.http_external_address is None else [self.advertised_external_http(1)[0]]
+        return [self.advertised_host, *external]
 
     def describe_kafka_address(self, port: int) -> str:
         """Return the advertised Kafka address as text for people."""

@@ -39,6 +39,13 @@ class BrokerEndpoint(Message):
     kafka_host: str = ""  # "": the host name that the client already uses for this broker
     kafka_external: tuple[str, int] | None = None  # address for Kafka clients of another network, if it has one
     machine: str = ""  # the machine that it may share with other brokers; "": it shares none
+    http_external: tuple[str, int] | None = None  # address for the SDK in another network, if it has one
+    http_internal: tuple[str, int] | None = None  # set for clients of that network, who get theirs in host and port
+
+    @property
+    def internal_address(self) -> tuple[str, int]:
+        """The host and port by which other nodes reach this broker."""
+        return self.http_internal or (self.host, self.port)
 
 
 class PartitionMetadata(Message):

@@ -9,6 +9,8 @@ closed: the client gets no response, and is not disconnected.
 """
 
 import asyncio
+import ipaddress
+import logging
 import os
 import socket
 import ssl
@@ -21,6 +23,8 @@ from itertools import islice
 
 from .tls import TlsTransport, handshake, linger
 from .traffic import traffic_of
+
+log = logging.getLogger(__name__)
 
 HANDSHAKE = b"\x16"
 HEADER_BYTES = 5
@@ -38,6 +42,18 @@ ALERT_S = 1.0
 """How long a client may take to read why its handshake has failed."""
 RETRY_S = 1.0
 """Without a free file descriptor, connections wait this long in the listen backlog."""
+LOOKUP_S, LOOKUP_S_MAX = 0.5, 60.0
+"""The first and the longest interval between lookups of a name without an IPv6 address."""
+
+
+async def has_ipv6_address(name: str) -> bool:
+    """Return whether a name resolves to an IPv6 address. Link-local ones do not count: every interface has one."""
+    try:
+        entries = await asyncio.get_running_loop().getaddrinfo(name, None, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError):
+        return False
+    addresses = (ipaddress.ip_address(entry[4][0]) for entry in entries)
+    return any(address.version == 6 and not address.is_link_local for address in addresses)
 
 
 class PortLimits:
@@ -99,6 +115,9 @@ class Port:
     A client must send its first message within ``first_s``. At most ``waiting_max`` connections may be that far; after
     that, the oldest ones are closed. ``on_failed`` is called with the client's address and the reason if a TLS
     handshake fails.
+
+    A port at 0.0.0.0 also listens on IPv6 as soon as ``name`` has such an address. A pod's name may resolve only after
+    its start. To listen on IPv6 always would expose machines whose firewall has only rules for IPv4.
     """
 
     def __init__(
@@ -109,7 +128,10 @@ class Port:
         waiting_max: int = 2_000,
         on_failed: Callable[[str, Exception], None] = lambda host, error: None,
         limits: PortLimits | None = None,
+        name: str = "",
     ) -> None:
+        self._name = name
+        self._awaiting_ipv6: asyncio.Task[None] | None = None
         self._protocol = protocol
         self._limits = limits or PortLimits()
         self._context: Callable[[], ssl.SSLContext | None] = lambda: None
@@ -141,7 +163,20 @@ class Port:
             server.close()
         for listening in self._listening:
             loop.add_reader(listening, self._accept, listening)
-        return int(self._listening[0].getsockname()[1])
+        if host == "0.0.0.0" and self._name:
+            self._awaiting_ipv6 = loop.create_task(self._add_ipv6(self.address[1]), name="listen-on-ipv6")
+        return self.address[1]
+
+    async def _add_ipv6(self, port: int) -> None:
+        interval_s = LOOKUP_S
+        while not await has_ipv6_address(self._name):
+            await asyncio.sleep(interval_s)
+            interval_s = min(1.1 * interval_s, LOOKUP_S_MAX)
+        try:
+            with socket.create_server(("::", port), family=socket.AF_INET6, backlog=BACKLOG) as bound:
+                self.adopt(bound)
+        except OSError as error:
+            log.warning("%s has an IPv6 address, but listening on [::]:%d failed: %s", self._name, port, error)
 
     @property
     def address(self) -> tuple[str, int]:
@@ -165,6 +200,8 @@ class Port:
 
     def close(self) -> None:
         """Accept no new connections. Those that have sent nothing are closed."""
+        if self._awaiting_ipv6 is not None:
+            self._awaiting_ipv6.cancel()
         loop = asyncio.get_running_loop()
         for listening in self._listening:
             loop.remove_reader(listening)

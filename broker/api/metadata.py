@@ -8,7 +8,7 @@ import msgspec
 from ottla.protocol.admin import CreateTopicRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import BrokerEndpoint, MetadataRequest, MetadataResponse, PartitionMetadata, TopicMetadata
-from ottla.raft.metadata.image import ANY_REPLICA, KAFKA, KAFKA_EXTERNAL, Broker, MetadataImage, Topic
+from ottla.raft.metadata.image import ANY_REPLICA, HTTP_EXTERNAL, KAFKA, KAFKA_EXTERNAL, Broker, MetadataImage, Topic
 from ottla.raft.metadata.topic_decisions import topic_name_error
 
 from ..errors import ApiError
@@ -173,6 +173,7 @@ def _missing(name: str, failure: ApiError | None) -> TopicMetadata:
 
 def _endpoint(broker: Broker) -> BrokerEndpoint:
     kafka, external = broker.listener(KAFKA), broker.listener(KAFKA_EXTERNAL)
+    http = broker.listener(HTTP_EXTERNAL)
     return BrokerEndpoint(
         broker_id=broker.broker_id,
         host=broker.host,
@@ -186,4 +187,5 @@ def _endpoint(broker: Broker) -> BrokerEndpoint:
         kafka_host="" if kafka is None else kafka.host,
         kafka_external=None if external is None else (external.host, external.port),
         machine=broker.machine,
+        http_external=None if http is None else (http.host, http.port),
     )

@@ -2,7 +2,7 @@
 
 import asyncio
 import ipaddress
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
 from functools import partial
 from typing import Annotated, Any, NamedTuple
@@ -57,12 +57,12 @@ def refuse_other_pages(request: web.Request) -> web.Response | None:
     return problem(403, "OTTLA-FOREIGN-PAGE", detail, hint="Send it from a program, or use the node's own console.")
 
 
-def refuse_other_names(request: web.Request, advertised: str) -> web.Response | None:
+def refuse_other_names(request: web.Request, advertised: Sequence[str]) -> web.Response | None:
     """Return an error if a browser without a login reached this node by a name that a third party could control."""
     if not request.headers.get("User-Agent", "").startswith("Mozilla/") or "Authorization" in request.headers:
         return None
     host = request.url.host or ""
-    if host.lower() == advertised.lower() or _is_local(host.lower().rstrip(".")):
+    if host.lower() in map(str.lower, advertised) or _is_local(host.lower().rstrip(".")):
         return None
     return problem(
         421,
@@ -156,12 +156,12 @@ class _Open(NamedTuple):
 class AuthMiddleware:
     """Middleware that admits the requests whose callers have the permissions.
 
-    The body of a login must arrive within ``login_s``. ``host`` is the node's advertised name.
+    The body of a login must arrive within ``login_s``. ``hosts`` are the node's advertised names.
     """
 
-    def __init__(self, logins: HttpLogins, login_s: float, host: str) -> None:
+    def __init__(self, logins: HttpLogins, login_s: float, hosts: Sequence[str]) -> None:
         self._logins = logins
-        self._host = host
+        self._hosts = hosts
         self._login_s = login_s
         self._open: dict[int, _Open] = {}  # by the request's id
 
@@ -209,7 +209,7 @@ class AuthMiddleware:
     def _refuse_unauthenticated(self, request: web.Request, caller: Caller, route: str) -> web.StreamResponse | None:
         """Return the refusal of a caller who must log in, or who is not checked and uses an unknown host name."""
         if not caller.must_log_in:
-            return None if caller.is_checked else refuse_other_names(request, self._host)
+            return None if caller.is_checked else refuse_other_names(request, self._hosts)
         if SDK_HEADER not in request.headers and route == STREAM_PATH:
             return None  # the stream is opened to report the error
         return _unauthorized(request, NOT_LOGGED_IN)

@@ -168,4 +168,5 @@ def port_of(settings: Settings, protocol: Callable[[], asyncio.BaseProtocol], li
         waiting_max=settings.connections_max,
         on_failed=TlsFailures().note,
         limits=limits,
+        name=settings.advertised_host,
     )

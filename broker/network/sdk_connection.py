@@ -40,7 +40,7 @@ from ottla.protocol.frames import BadFrame, RequestFrame, decode_request, encode
 from ottla.protocol.groups import GroupRequest
 from ottla.protocol.jobs import TakeJobsRequest
 from ottla.protocol.produce import ACKS_NONE, ProduceRequest, ProduceResponse
-from ottla.protocol.requests import ErrorResponse, Request
+from ottla.protocol.requests import ErrorResponse, Request, Response
 from ottla.raft.metadata.image import CONSUME, MUTATIONS, PRODUCE, REQUESTS
 from ottla.wire.frames import CloseCode, Payload
 from ottla.wire.stream import StreamEnded, WebSocketStream
@@ -216,6 +216,7 @@ class SdkConnection:
         checks: RequestAuthorizer | None = None,
     ) -> None:
         self.requests = 0  # so far
+        self.translate: Callable[[Response], Response] | None = None  # replaces the addresses of nodes
         self._stream = stream
         self._api = api
         self._checks = checks  # None: the client may do everything
@@ -512,6 +513,8 @@ class SdkConnection:
     async def _handle(self, correlation_id: int, reply: Awaitable[ApiResponse], timing: RequestTiming) -> None:
         try:
             response, parts = await timing.run(reply)
+            if self.translate is not None:
+                response = self.translate(response)
         except Exception as error:
             log.exception("request.failed")
             response, parts = ErrorResponse(ErrorCode.UNKNOWN_SERVER_ERROR, f"an internal error: {error!r}"), []

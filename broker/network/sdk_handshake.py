@@ -15,6 +15,7 @@ from ottla.wire.upgrade import accept_stream
 from ..api.dispatch import Api
 from ..api.security.authorization import RequestAuthorizer
 from ..http.authentication import NOT_LOGGED_IN, current_caller
+from ..http.external import external_response, is_external
 from ..metrics.clients import OpenConnection
 from ..metrics.node_metrics import Metrics
 from ..replication.replica_manager import ReplicaManager
@@ -96,6 +97,8 @@ class SdkAcceptor:
     async def _run(self, stream: WebSocketStream, parts: SdkComponents, caller: Caller) -> None:
         checks = RequestAuthorizer(caller, parts.api.begin, lambda: parts.manager.image)
         data = SdkConnection(stream, parts.api, self._settings, self._total, parts.logs, checks)
+        if is_external():
+            data.translate = lambda response: external_response(response, parts.manager.image)
         self._open[data] = _Open(caller, caller.is_checked, stream, asyncio.get_running_loop().time())
         if caller.must_log_in:
             data.end(NOT_LOGGED_IN, ErrorCode.CLUSTER_AUTHORIZATION_FAILED)

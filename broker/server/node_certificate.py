@@ -89,7 +89,7 @@ class NodeCertificate:
     def _names(self) -> set[str]:
         """Return all names by which clients may know this node."""
         settings = self._settings
-        configured = [settings.advertised_host, *(settings.tls_names or "").split(",")]
+        configured = [*settings.http_hosts, *(settings.tls_names or "").split(",")]
         if settings.kafka_address is not None:
             configured.append(settings.advertised_kafka(1)[0])
         if settings.kafka_external_address is not None:

@@ -17,8 +17,8 @@ from ottla.client.errors import ConfigError, OttlaError
 from ottla.log.directory.manager import PARTITION_NAME
 from ottla.raft.membership.identity import DirectoryIdentity
 
-LISTENERS = ("http", "kafka", "kafka_external_listen", "schemas_http")
-ADDRESSES = (*LISTENERS, "kafka_advertise", "kafka_external_advertise")
+LISTENERS = ("http", "kafka", "kafka_external_listen", "http_external_listen", "schemas_http")
+ADDRESSES = (*LISTENERS, "kafka_advertise", "kafka_external_advertise", "http_external_advertise")
 DIRECTORY = "process"  # with the number. A dash would make it the name of a partition's directory
 
 

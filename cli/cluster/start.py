@@ -29,7 +29,6 @@ def start_node(flags: Mapping[str, Any], pairs: Sequence[str], config: Path | No
     """
     with without_collector(), without_unused_parts():
         from ottla.broker.config import load_settings
-        from ottla.broker.kafka.listener import KafkaPortTaken
         from ottla.broker.main import run_node
 
         from .machine_settings import check_left_behind
@@ -58,7 +57,7 @@ def start_node(flags: Mapping[str, Any], pairs: Sequence[str], config: Path | No
         return run_node(settings, version=VERSION, announce=announce, lifeline=process.lifeline if process else None)
     except OttlaError as error:
         if error.code == "OTTLA-PORT-IN-USE":
-            raise name_the_owner(settings, error.setting if isinstance(error, KafkaPortTaken) else "http") from error
+            raise name_the_owner(settings, getattr(error, "setting", "http")) from error
         if error.code == "OTTLA-SECRET-UNREADABLE":
             error.hint = "Copy the cluster's secret, or create one: head -c 32 /dev/urandom | base64 > cluster.key"
         raise
@@ -103,5 +102,6 @@ def _announce(node: "Node") -> None:
     settings = node.settings
     kafka = "" if node.kafka_port is None else f"kafka {settings.describe_kafka_address(node.kafka_port)}, "
     external = "" if node.external_kafka is None else f"external kafka {node.external_kafka}, "
+    external += "" if node.external_http is None else f"external http {node.external_http}, "
     http = settings.advertised_address(node.port)
     eprint(f"Ready: http {http}, {kafka}{external}data {settings.data}. Ctrl-C drains and stops.")

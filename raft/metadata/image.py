@@ -305,10 +305,12 @@ KAFKA = "KAFKA"
 """Name of the listener for Kafka's protocol."""
 KAFKA_EXTERNAL = "KAFKA_EXTERNAL"
 """Name of the listener for Kafka clients of another network, beside KAFKA."""
+HTTP_EXTERNAL = "HTTP_EXTERNAL"
+"""Name of the listener for the SDK and HTTP clients of another network."""
 
 
 class Listener(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """Address at which clients of another protocol than HTTP reach a broker."""
+    """Address at which clients reach a broker, beside that of its main HTTP listener."""
 
     name: Annotated[str, msgspec.Meta(min_length=1, max_length=32)]  # the protocol, such as KAFKA
     port: Annotated[int, msgspec.Meta(ge=1, le=65535)]

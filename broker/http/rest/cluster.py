@@ -1,6 +1,7 @@
 """The cluster: its state and problems, draining of nodes, and the history of its metrics."""
 
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from typing import Annotated
 
 import msgspec
@@ -13,6 +14,7 @@ from ottla.protocol.remote_storage import remote_problems
 from ottla.raft.metadata.image import REPAIRS, MetadataImage, Partition
 
 from ..authentication import current_caller
+from ..external import external_endpoint, is_external
 from .context import RestContext, query_all_nodes
 from .documents import (
     AutomaticMoves,
@@ -39,6 +41,9 @@ async def show_cluster(context: RestContext, query: Nothing) -> ClusterState:
     described, now = await (await context.admin()).describe_cluster(), await around.metrics.now()
     image, rate = around.image(), around.metrics.rate
     states = [state for topic in image.topics.values() for state in topic.partitions]
+    if is_external():
+        translated = (replace(node, endpoint=external_endpoint(node.endpoint, image)) for node in described.nodes)
+        described = replace(described, nodes=tuple(translated))
     nodes = [_row(described, node, around.voters()) for node in described.nodes]
     return ClusterState(
         cluster_id=around.cluster_id,
