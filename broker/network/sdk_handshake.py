@@ -133,7 +133,7 @@ class SdkAcceptor:
         """Return the clients on other machines that do not use TLS."""
         callers = [each.caller for each in self._open.values()]
         exposed = [caller for caller in callers if not is_private(caller.host, has_tls=caller.has_tls)]
-        return [PlainClient("http", caller.host, caller.principal) for caller in exposed]
+        return [PlainClient("http", caller.host, caller.principal, caller.program) for caller in exposed]
 
     def security_changed(self) -> None:
         """End the streams of clients who must log in again.

@@ -56,7 +56,14 @@ def read_secret(settings: Settings, storage: Storage) -> ClusterSecret | None:
         return None
     previous = settings.secret_file_previous
     other = None if previous is None else _read(Path(previous), "secret.file.previous", storage)
-    return ClusterSecret.of(_read(Path(settings.secret_file), "secret.file", storage), other)
+    secret = _read(Path(settings.secret_file), "secret.file", storage)
+    if secret == other:
+        raise ConfigError(
+            f"secret.file {settings.secret_file} and secret.file.previous {previous} have the same secret.",
+            hint="One must have the old secret, and the other the new one. --secret-file overrides the settings file. "
+            'See "Change the secret" in docs/guides/security.md.',
+        )
+    return ClusterSecret.of(secret, other)
 
 
 def _read(path: Path, setting: str, storage: Storage) -> bytes:

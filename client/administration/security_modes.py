@@ -18,6 +18,8 @@ from .security_admin import SecurityAdmin
 # Suggests the commands that admit a client which the cluster would refuse in mode ``on``.
 
 ANONYMOUS = "User:ANONYMOUS"
+_SECURING = " ottla secure"
+"""The end of the program name of the commands that change the mode. They must not block themselves."""
 _CONSUME, _PRODUCE = frozenset({"read", "describe"}), frozenset({"write", "create", "describe"})
 """The operations that these shorthands of ``ottla acl grant`` cover."""
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9._-]*")
@@ -42,7 +44,7 @@ def by_client(refusals: Iterable[Refusal]) -> dict[UnauthorizedClient, list[Refu
     """Return the missing permissions by client. The commands that secure the cluster are left out."""
     found: defaultdict[UnauthorizedClient, list[Refusal]] = defaultdict(list)
     for each in refusals:
-        if each.principal == ANONYMOUS and each.program.endswith(" ottla secure"):
+        if each.principal == ANONYMOUS and each.program.endswith(_SECURING):
             continue
         found[UnauthorizedClient(each.principal, each.program, each.host)].append(each)
     return dict(found)
@@ -175,7 +177,7 @@ def check_no_plaintext_clients(nodes: Iterable[DescribeNodeResponse | None]) -> 
 def plain_clients(nodes: Iterable[DescribeNodeResponse | None]) -> list[str]:
     """Return the connected clients on other machines that do not use TLS. None is a node that did not respond."""
     reported = [node.tls for node in nodes if node is not None and node.tls is not None]
-    found = {each for tls in reported for each in tls.plain_clients}
+    found = {each for tls in reported for each in tls.plain_clients if not each.client_id.endswith(_SECURING)}
     return [f"{each.principal.removeprefix('User:')} at {each.host} ({_program(each)})" for each in sorted(found)]
 
 
