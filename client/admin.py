@@ -55,6 +55,7 @@ from .administration.transactions import (
     list_hanging,
     list_transactions,
 )
+from .cluster.connection import AddressUnreachable
 from .cluster.metadata import check_topic_name
 from .consume.arguments import GroupStart, check_integer, check_producer
 from .consume.offsets import list_offsets, offsets_for_time
@@ -99,6 +100,7 @@ class NodeDescription:
 
     This is also so if another node responds at its address. If that belongs to another cluster, ``other_cluster`` has
     the id of this cluster. ``refused`` is true if the node responded, but the client lacks the permission.
+    ``unreachable`` is true if no connection to its address could be opened.
     """
 
     endpoint: BrokerEndpoint
@@ -106,6 +108,7 @@ class NodeDescription:
     problem: str | None
     other_cluster: str | None = None
     refused: bool = False
+    unreachable: bool = False
 
     @property
     def is_settled(self) -> bool:
@@ -519,7 +522,7 @@ class Admin(GroupAdmin, SecurityAdmin):
                 finally:
                     pending.cancel()
         except OttlaError as error:
-            return NodeDescription(endpoint, None, str(error))
+            return NodeDescription(endpoint, None, str(error), unreachable=isinstance(error, AddressUnreachable))
         except TimeoutError:
             return NodeDescription(endpoint, None, f"{endpoint.host}:{endpoint.port} did not answer in time.")
         response = reply.message

@@ -315,6 +315,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "The schema registry refused a request for another reason.",
         "The message names the cause: [schemas](../guides/schemas.md#errors).",
     ),
+    "ADDRESS-UNREACHABLE": (
+        "A node runs, but the client cannot connect to its advertised address.",
+        "Check the network, or set `http.external.listen` and `http.external.advertise`.",
+    ),
     "FOREIGN-PAGE UNKNOWN-HOST": (
         "A cross-origin request, or a browser without a login used a host name that is not the node's.",
         "Use the node's own [console](../guides/console.md#who-can-open-it), at its IP address.",

@@ -10,6 +10,7 @@ from dataclasses import replace
 from shlex import quote
 from typing import TYPE_CHECKING, NamedTuple
 
+from ottla.client.cluster.reachability import REMEDY
 from ottla.client.errors import NotAuthorized, OttlaError
 from ottla.common.compiled import remedy_for
 from ottla.common.messages import counted, visible
@@ -20,8 +21,8 @@ from ottla.protocol.transactions import OPEN_STATES
 
 from ..output import Output, show_document
 from ..problems import EXIT_DONE, EXIT_FAILED
-from ..sdk import advise, describe_cluster, missing_permission, with_client
-from .kafka_probe import kafka_addresses, probe_kafka
+from ..sdk import advise, missing_permission, with_client
+from .kafka_probe import is_for_this_network, kafka_addresses, probe_kafka
 from .status import (
     automatic_replacement,
     awaits_upgrade,
@@ -33,6 +34,7 @@ from .status import (
     spare_voters,
     voters_of,
 )
+from .unreachable import describe_after_fencing, unreachable_nodes
 from .upgrade import is_usable, mixed_for_s, responses_of
 
 if TYPE_CHECKING:
@@ -195,13 +197,21 @@ def show_doctor(servers: str, output: Output, *, strict: bool = False) -> int:
 
 
 async def _collect_findings(client: "Client") -> list[DoctorFinding]:
-    import asyncio
-
-    cluster, topics = await describe_cluster(client), await client.admin.list_topics()
-    transactions, hanging = await client.admin.list_transactions(), await client.admin.list_hanging_transactions()
-    tried = [
-        node.endpoint for node in cluster.nodes if node.endpoint.kafka_port is not None and node.details is not None
+    cluster = await describe_after_fencing(client)
+    if not (unreachable := unreachable_nodes(cluster)):
+        return await _examine_reachable(client, cluster)
+    # The other checks would take these nodes for lost, and could advise a recovery of a healthy quorum.
+    return [
+        *(DoctorFinding(ERROR, text, REMEDY) for text in unreachable.values()),
+        *_external_http(cluster),
+        DoctorFinding(WARNING, "Nothing else was examined.", "Run ottla doctor where it reaches all nodes."),
     ]
+
+
+async def _examine_reachable(client: "Client", cluster: "ClusterDescription") -> list[DoctorFinding]:
+    topics = await client.admin.list_topics()
+    transactions, hanging = await client.admin.list_transactions(), await client.admin.list_hanging_transactions()
+    tried = [node.endpoint for node in cluster.nodes if is_for_this_network(node.endpoint) and node.details is not None]
     # otherwise the mode cannot be determined
     has_quorum = cluster.quorum_leader is not None and spare_voters(cluster) >= 0
     mode = await client.admin.security_mode() if has_quorum else None
@@ -260,6 +270,7 @@ def examine(
     return [
         *_left_behind(gone, cluster),
         *_nodes(cluster, topics),
+        *_external_http(cluster),
         *_balance(cluster),
         *_remote_store(cluster),
         *_quorum(cluster),
@@ -381,7 +392,7 @@ async def _of_workers(client: "Client", group: str) -> list[DoctorFinding]:
 
 def _nodes(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[DoctorFinding]:
     replaced = replaced_nodes(cluster)
-    there = [f"{each.endpoint.host}:{each.endpoint.port}" for each in cluster.nodes if each.details is not None]
+    there = ["{}:{}".format(*each.endpoint.internal_address) for each in cluster.nodes if each.details is not None]
     for node in cluster.nodes:
         if node.other_cluster is not None:
             then = (
@@ -403,6 +414,20 @@ def _nodes(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -
     for number, unsettled in cluster.unsettled.items():
         yield DoctorFinding(WARNING, unsettled.describe(number), unsettled.remedy)
     yield from _releases(cluster)
+
+
+def _external_http(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
+    names: dict[tuple[str, int] | None, list[str]] = {}
+    for node in cluster.nodes:
+        if not node.endpoint.fenced:
+            names.setdefault(node.endpoint.http_external, []).append(f"n{node.endpoint.broker_id}")
+    for address, nodes in names.items():
+        if address is None and len(names) > 1:
+            then = "Clients of the other network get its internal address. Set http.external.listen on all nodes."
+            yield DoctorFinding(ERROR, f"{_few_have(nodes)} no external HTTP port, but other nodes have one.", then)
+        elif address is not None and len(nodes) > 1:
+            then = "A client must reach each node by an address of its own. Set http.external.advertise."
+            yield DoctorFinding(ERROR, f"{_few(nodes)} all send external clients to {address[0]}:{address[1]}.", then)
 
 
 def _balance(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
@@ -475,7 +500,7 @@ def _node(
         )
     if details is not None:
         yield from _disk(name, details.free_bytes if details.room_bytes is None else details.room_bytes)
-        if details.founds_alone and any(each.endpoint.host != endpoint.host for each in cluster.nodes):
+        if details.founds_alone and len({other.endpoint.internal_address[0] for other in cluster.nodes}) > 1:
             what = f"{name} has no other nodes in --join. Without its disk, it could found a second cluster."
             yield DoctorFinding(ADVICE, what, "Name the other nodes in its setting join, for its next start.")
         yield from _replica_problems(name, details)
@@ -709,7 +734,7 @@ def _kafka_of(endpoint: "BrokerEndpoint", problem: str | None) -> Iterator[Docto
     name, advertised = f"n{endpoint.broker_id}", _advertised_addresses(endpoint)
     if endpoint.kafka_port is None:
         return
-    if _is_loopback(endpoint.kafka_host) and not _is_loopback(endpoint.host):
+    if _is_loopback(endpoint.kafka_host) and not _is_loopback(endpoint.internal_address[0]):
         what = f"{name} sends Kafka clients to {advertised[0]}, which clients on other machines cannot reach."
         yield DoctorFinding(ERROR, what, "Set advertise or kafka.advertise to a host name that clients can reach.")
     if problem is not None:

@@ -1,9 +1,11 @@
 """`ottla health`: checks that every node is settled, and that the quorum has a leader."""
 
+import math
 import time
 from collections.abc import Callable
 from typing import Any
 
+from ottla.client.cluster.reachability import FENCING_S, REMEDY
 from ottla.client.errors import NotAuthorized
 from ottla.common.messages import eprint
 
@@ -29,11 +31,15 @@ def check(servers: str, *, watch: bool, exit_when_healthy: bool, timeout_s: floa
     seeds = [(server.host, server.port) for server in parse_servers(servers)]
     deadline_s = None if timeout_s is None else time.monotonic() + timeout_s
     waiting = watch and exit_when_healthy
+    explain_s = time.monotonic() + FENCING_S
     while True:
         health = _observe_with_hints(servers, seeds)
         done = _is_done(health["healthy"], watch, exit_when_healthy, deadline_s)
         if done or not waiting:
             _show(health, output)
+        elif time.monotonic() >= explain_s and (message := _describe_unreachable(health)):
+            explain_s = math.inf
+            eprint(message)
         if done:
             return EXIT_DONE if health["healthy"] else EXIT_FAILED
         time.sleep(POLL_S if waiting else REDRAW_S)
@@ -127,10 +133,24 @@ def _row(
     }
 
 
+def _describe_unreachable(health: dict[str, Any]) -> str:
+    """Return the message about advertised addresses that do not respond, or an empty text."""
+    silent = [row["address"] for row in health["nodes"] if row["state"] == "unreachable" and row["node"] is not None]
+    if not silent or health["quorum_leader"] is None:
+        return ""
+    return f"No answer at {', '.join(silent)}. If the node runs, check the network. {REMEDY}"
+
+
 def _show(health: dict[str, Any], output: Output) -> None:
     if output is not Output.table:
         show_document(health, output)
-        return
+    else:
+        _show_table(health)
+    if message := _describe_unreachable(health):
+        eprint(message)
+
+
+def _show_table(health: dict[str, Any]) -> None:
     show_table(health["nodes"], COLUMNS)
     leader = health["quorum_leader"]
     quorum = "the quorum has no leader" if leader is None else f"quorum leader n{leader}, term {health['quorum_term']}"

@@ -17,8 +17,14 @@ _NO_TOPICS = struct.pack(">i?", 0, False)
 
 def kafka_addresses(endpoint: "BrokerEndpoint") -> list[tuple[str, int]]:
     """Return host and port of each address that a node advertises to Kafka clients."""
-    own = [] if endpoint.kafka_port is None else [(endpoint.kafka_host or endpoint.host, endpoint.kafka_port)]
+    host = endpoint.kafka_host or endpoint.internal_address[0]
+    own = [] if endpoint.kafka_port is None else [(host, endpoint.kafka_port)]
     return own if endpoint.kafka_external is None else [*own, endpoint.kafka_external]
+
+
+def is_for_this_network(endpoint: "BrokerEndpoint") -> bool:
+    """Return whether a node has a Kafka listener for the network from which this client has come."""
+    return (endpoint.kafka_port if endpoint.http_internal is None else endpoint.kafka_external) is not None
 
 
 async def probe_kafka(

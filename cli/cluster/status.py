@@ -5,6 +5,8 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from ottla.client.cluster.reachability import CODE, REMEDY
+from ottla.client.errors import OttlaError
 from ottla.common.messages import counted, show_bytes
 from ottla.protocol.balance import REASONS, TURN_ON
 from ottla.protocol.features import AUTO_BALANCE_LEVEL
@@ -12,12 +14,12 @@ from ottla.protocol.remote_storage import remote_problems
 
 from ..output import Output, show_document, show_rows, show_table
 from ..sdk import describe_cluster, missing_permission, with_client
+from .unreachable import describe_after_fencing, unreachable_nodes
 from .upgrade import response_of, responses_of
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription, NodeDescription
     from ottla.client.client import Client
-    from ottla.client.errors import OttlaError
     from ottla.protocol.balance import ReplacedNode
     from ottla.protocol.metadata import PartitionMetadata, TopicMetadata
 
@@ -43,7 +45,7 @@ CLEAR = "\x1b[H\x1b[2J"
 def show_status(servers: str, output: Output, watch: bool) -> None:
     """Print the state of the cluster once, or with ``watch`` every second until Ctrl-C.
 
-    If the user may not see all topics, NotAuthorized is raised last.
+    OttlaError is raised last if a running node cannot be reached, or if the user may not see all topics.
     """
     while True:
         document, refusal = with_client(servers, _fetch_status)
@@ -73,8 +75,11 @@ def with_machine(columns: Sequence[str], rows: Sequence[Mapping[str, Any]]) -> t
 
 
 async def _fetch_status(client: "Client") -> "tuple[dict[str, Any], OttlaError | None]":
-    cluster, refusal = await describe_cluster(client), await missing_permission(client, "describe", "topic")
-    return describe_all(cluster, await client.admin.list_topics(), sees_all=refusal is None), refusal
+    cluster, refusal = await describe_after_fencing(client), await missing_permission(client, "describe", "topic")
+    document = describe_all(cluster, await client.admin.list_topics(), sees_all=refusal is None)
+    if unreachable := unreachable_nodes(cluster):
+        return document, OttlaError(next(iter(unreachable.values())), code=CODE, hint=REMEDY)
+    return document, refusal
 
 
 def describe_all(
@@ -115,6 +120,7 @@ def _balance(cluster: "ClusterDescription") -> dict[str, Any] | None:
 def _problems(cluster: "ClusterDescription") -> Iterator[str]:
     if cluster.quorum_leader is None:
         yield "The quorum has no leader, so the partition counts may be out of date. For the remedy: ottla doctor"
+    yield from (f"{text} For the remedy: ottla doctor" for text in unreachable_nodes(cluster).values())
     yield from lost_voters(cluster)
     yield from (f"{each.describe(number)} {each.remedy}" for number, each in cluster.unsettled.items())
     for old, new in replaced_nodes(cluster).items():
@@ -169,8 +175,8 @@ def replaced_voters(cluster: "ClusterDescription") -> dict[int, int]:
 def replaced_nodes(cluster: "ClusterDescription") -> dict[int, int]:
     """Return the nodes at whose address another one runs now, and that one."""
     endpoints = [each.endpoint for each in cluster.nodes]
-    running = {(each.host, each.port): each.broker_id for each in endpoints if not each.fenced}
-    found = {each.broker_id: running.get((each.host, each.port)) for each in endpoints if each.fenced}
+    running = {each.internal_address: each.broker_id for each in endpoints if not each.fenced}
+    found = {each.broker_id: running.get(each.internal_address) for each in endpoints if each.fenced}
     return {old: new for old, new in found.items() if new is not None}
 
 
@@ -234,6 +240,7 @@ def describe_node(node: "NodeDescription", cluster: "ClusterDescription") -> dic
     return {
         "node": endpoint.broker_id,
         "address": f"{endpoint.host}:{endpoint.port}",
+        "http_external": None if endpoint.http_external is None else "{}:{}".format(*endpoint.http_external),
         "kafka": None if endpoint.kafka_port is None else f"{endpoint.kafka_host or '*'}:{endpoint.kafka_port}",
         "kafka_external": None if endpoint.kafka_external is None else "{}:{}".format(*endpoint.kafka_external),
         "state": fenced or (details.state if details is not None else "unreachable"),
@@ -280,7 +287,8 @@ def _show(document: dict[str, Any], output: Output) -> None:
     voters, spare = document["voters"], max(0, document["spare_voters"])
     fail = {0: "none may fail", 1: "one may fail"}.get(spare, f"{spare} may fail")
     named = f"{'no leader' if leader is None else f'leader n{leader}'}, term {document['quorum_term']}"
-    print(f"quorum      {named}; {counted(len(voters), 'voter')}, {fail}")
+    tolerance = f"{counted(len(voters), 'voter')}, {fail}" if voters else "voters unknown"
+    print(f"quorum      {named}; {tolerance}")
     print(f"topics      {document['topics']}, partitions {document['partitions']}")
     print(f"partitions  under-replicated {document['under_replicated']}, leaderless {document['leaderless']}")
     if document["balance"] is not None:

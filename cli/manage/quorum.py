@@ -72,7 +72,10 @@ def recover(servers: str, output: Output, chosen: int | None, cluster_id: str | 
     survivors = newest_generation(found)
     if not survivors:
         failed = ConnectFailed([(address, str(reason)) for address, reason in found.items()])
-        failed.hint = "Start the nodes that are left. A cluster with a secret needs --secret-file FILE."
+        failed.hint = (
+            "Start the nodes that are left. A cluster with a secret needs --secret-file FILE. "
+            "The port of http.external.listen does not serve this command."
+        )
         raise failed
     if chosen is None:
         show_rows(survivor_rows(found), SURVIVOR_COLUMNS, output)

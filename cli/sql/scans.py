@@ -9,6 +9,7 @@ from typing import Any
 import pyarrow as pa
 
 from ottla.client import sync
+from ottla.client.cluster import reachability
 from ottla.client.errors import OttlaError
 from ottla.common.messages import eprint
 
@@ -94,6 +95,9 @@ class _LastWarnings(logging.Handler):
         self.messages: dict[tuple[str, str], str] = {}
 
     def emit(self, record: logging.LogRecord) -> None:
+        if record.name == reachability.log.name:  # the scan waits for this node
+            eprint(record.getMessage())
+            return
         subject = record.args[:1] if isinstance(record.args, tuple) else ()
         self.messages[str(record.msg), str(subject)] = record.getMessage().replace(_SDK_ADVICE, _ADVICE)
 

@@ -36,6 +36,7 @@ from ottla.wire.upgrade import UpgradeRefused, open_stream
 from ..errors import AuthenticationFailed, ConnectFailed, OttlaError
 from ..version import VERSION
 from .login import Login, LoginTimeout, cause_of
+from .reachability import NO_SUCH_HOST
 from .tls import scheme_of, tls_problem
 
 log = logging.getLogger("ottla.client")
@@ -86,6 +87,10 @@ class ConnectionLost(OttlaError):
 
     code = "OTTLA-CONNECTION-LOST"
     retriable = True
+
+
+class AddressUnreachable(ConnectionLost):
+    """No node responded to an attempt to connect."""
 
 
 class LoginRefused(AuthenticationFailed, ConnectionLost):
@@ -142,7 +147,7 @@ class Connection:
         except AuthenticationFailed as failed:
             raise LoginRefused(str(failed.args[0]), hint=failed.hint) from failed
         except LoginTimeout as error:
-            raise ConnectionLost(str(error)) from error
+            raise AddressUnreachable(str(error)) from error
         except UpgradeRefused as error:
             if error.status == 401:
                 raise LoginRefused(f"{address}: {error}.", hint=LOGIN_HINT) from error
@@ -152,7 +157,7 @@ class Connection:
             reason = _short(error)
             if scheme == "https" and login is None and _is_hang_up(error):
                 reason = "it closed the connection, and may refuse the client certificate"
-            raise ConnectionLost(f"{address}: {reason}.") from error
+            raise AddressUnreachable(f"{address}: {reason}.") from error
         return cls(stream, str(address))
 
     @property
@@ -340,7 +345,7 @@ def _short(error: BaseException) -> str:
     if isinstance(cause, ConnectionRefusedError):
         return "connection refused"
     if isinstance(error, aiohttp.ClientConnectorDNSError):
-        return "no such host"
+        return NO_SUCH_HOST
     if isinstance(error, TimeoutError):
         return "no answer in time"
     return str(cause) or type(cause).__name__
@@ -366,7 +371,7 @@ class ConnectionPool:
         self,
         clock: Clock,
         rng: RandomSource,
-        on_open: Callable[[], None] = lambda: None,
+        on_open: Callable[[Address], None] = lambda address: None,
         login: Login | None = None,
         dial: Dial | None = None,
         tls: ssl.SSLContext | None = None,
@@ -431,7 +436,7 @@ class ConnectionPool:
             raise
         self._failed_s.pop(address, None)
         self._connections[key] = connection
-        self._on_open()
+        self._on_open(address)
         return connection
 
     async def authorization(self, address: Address) -> dict[str, str]:

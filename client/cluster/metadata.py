@@ -21,6 +21,7 @@ from ottla.protocol.topic_patterns import matching as matching
 from ..errors import AuthenticationFailed, ConnectFailed, OttlaError, RequestFailed, TopicNotFound, error_for
 from .backoff import backoff_s
 from .connection import (
+    AddressUnreachable,
     Connection,
     ConnectionLost,
     ConnectionPool,
@@ -32,6 +33,7 @@ from .connection import (
     retrieve,
 )
 from .login import Login
+from .reachability import Reachability
 
 # --- topic cache ------------------------------------------------------------------------------------------------------
 # The topics and partition leaders that a client knows. They never regress, in whatever order responses arrive.
@@ -205,7 +207,9 @@ class Cluster:
         self._servers = tuple(servers)
         self._topics = TopicCache()
         self._outage = Outage(self.clock)
-        self._streams = ConnectionPool(self.clock, self.rng, self._outage.is_over, login, dial, tls)
+        self._reachability = Reachability(self.clock)
+        self._is_of_node = dial is not None
+        self._streams = ConnectionPool(self.clock, self.rng, self._connected, login, dial, tls)
         self._refreshing: _Refresh | None = None
         self._moving: asyncio.Task[None] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None  # the first to use the client; it owns all streams
@@ -459,6 +463,7 @@ class Cluster:
                 f"{address}: another cluster answers there ({response.cluster_id}). If it replaces the one that this "
                 "program used, start the program again."
             )
+        self._reachability.cluster_answered()
         return response
 
     def _is_foreign(self, cluster_id: str) -> bool:
@@ -491,7 +496,16 @@ class Cluster:
         endpoint = self.brokers.get(broker)
         if endpoint is None:
             raise ConnectionLost(f"broker {broker} is not known.")
-        return await self._streams.connect(Address(endpoint.host, endpoint.port), purpose)
+        try:
+            return await self._streams.connect(Address(endpoint.host, endpoint.port), purpose)
+        except AddressUnreachable as error:
+            if self.latest is not None and not self._is_of_node:
+                self._reachability.failed(endpoint, str(error), self.latest)
+            raise
+
+    def _connected(self, address: Address) -> None:
+        self._outage.is_over()
+        self._reachability.reached(address)
 
     async def authorization(self, address: Address) -> dict[str, str]:
         """Return the headers with which plain HTTP requests to a node log in as this client does. Connect before."""

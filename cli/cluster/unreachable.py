@@ -1,0 +1,44 @@
+"""Tells nodes whose advertised address cannot be reached from nodes that are down."""
+
+import asyncio
+import logging
+from typing import TYPE_CHECKING
+
+from ottla.client.cluster.reachability import FENCING_S, describe_unreachable, log
+
+from ..sdk import describe_cluster
+
+if TYPE_CHECKING:
+    from ottla.client.admin import ClusterDescription
+    from ottla.client.client import Client
+
+POLL_S = 0.25
+
+
+def unreachable_nodes(cluster: "ClusterDescription") -> dict[int, str]:
+    """Return a message for each node that runs, but cannot be reached. Without a controller, no node is fenced."""
+    return {
+        node.endpoint.broker_id: describe_unreachable(node.endpoint, node.problem or "")
+        for node in cluster.nodes
+        if node.unreachable
+        and (
+            node.endpoint.broker_id == cluster.answered_by
+            or (cluster.quorum_leader is not None and not node.endpoint.fenced)
+        )
+    }
+
+
+async def describe_after_fencing(client: "Client") -> "ClusterDescription":
+    """Describe all nodes, once those that have just failed are fenced. The caller reports the unreachable ones."""
+    deadline_s, level = client.cluster.clock.monotonic() + FENCING_S, log.level
+    log.setLevel(logging.ERROR)
+    try:
+        while True:
+            is_last = client.cluster.clock.monotonic() >= deadline_s
+            cluster = await describe_cluster(client)
+            unreachable = unreachable_nodes(cluster)
+            if is_last or not unreachable or cluster.answered_by in unreachable:
+                return cluster
+            await asyncio.sleep(POLL_S)
+    finally:
+        log.setLevel(level)
