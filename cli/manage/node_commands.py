@@ -13,7 +13,7 @@ Nodes = Annotated[
     typer.Argument(
         metavar="N|MACHINE",
         parser=node_or_machine,
-        help="Number of the node, 2 or n2, or name of a machine with several nodes.",
+        help="Number of the node, 2 or n2, its host or pod name, or name of a machine with several nodes.",
     ),
 ]
 

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -31,7 +31,7 @@ from .rebalance import COLUMNS, row_of
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription, NodeDescription
     from ottla.client.client import Client
-    from ottla.log.model import TopicPartitionKey
+    from ottla.log.model import BrokerId, TopicPartitionKey
     from ottla.protocol.metadata import TopicMetadata
 
 
@@ -306,6 +306,15 @@ async def _carry_out(client: "Client", plan: DecommissionPlan, where: str, by: i
         eprint("The replicas move in the background. To watch them: ottla partition ls --reassigning")
 
 
+def nodes_at_host(name: str, addresses: "Mapping[BrokerId, tuple[str, int]]") -> "list[BrokerId]":
+    """Return the node with this host name, which may lack its domain as a pod's name does, and its predecessors.
+
+    A name that fits several addresses selects nothing.
+    """
+    nodes = [node for node, (host, _) in addresses.items() if name in (host, host.partition(".")[0])]
+    return nodes if len({addresses[node] for node in nodes}) == 1 else []
+
+
 async def _choose(client: "Client", where: str) -> SelectedNodes:
     """Find the node with this number, or the nodes of the machine with this name. Raises NotFound."""
     cluster = await describe_cluster(client)
@@ -314,6 +323,7 @@ async def _choose(client: "Client", where: str) -> SelectedNodes:
         nodes, name, kind = [e.broker_id for e in endpoints if e.broker_id == int(where)], f"n{where}", "node"
     else:
         nodes, name, kind = [e.broker_id for e in endpoints if e.machine == where], where, "node or machine"
+        nodes = nodes or nodes_at_host(where, {e.broker_id: (e.host, e.port) for e in endpoints})
     if not nodes:
         raise NotFound(f"there is no {kind} {where}", hint="List all nodes: ottla node ls")
     return SelectedNodes(name, tuple(nodes), cluster)
