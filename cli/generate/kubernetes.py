@@ -1,9 +1,19 @@
-"""The Kubernetes manifest."""
+"""The Kubernetes manifest. A test keeps it equal to the defaults of the Helm chart in charts/ottla."""
 
 from ottla.client.version import VERSION
 
+from ..yaml_emitter import scalar
 from .nodes import addresses
 
+FOUNDERS = 3
+"""The pods in ``--join``. A list of all would change with their number, and each change restarts all nodes."""
+TLS_NAMES = (
+    "ottla",
+    "ottla.$(POD_NAMESPACE)",
+    "ottla.$(POD_NAMESPACE).svc",
+    "ottla.$(POD_NAMESPACE).svc.cluster.local",
+    "$(POD_NAME).ottla-nodes.$(POD_NAMESPACE).svc.cluster.local",
+)
 MANIFEST = """\
 # Create the secret first:
 #   head -c 32 /dev/urandom | base64 > cluster.key
@@ -45,9 +55,9 @@ kind: StatefulSet
 metadata:
   name: ottla
 spec:
-  replicas: {count}    # more may join later. Before you lower the number: ottla node decommission
+  replicas: {count}    # before you lower it, read "Scale down" in docs/guides/kubernetes-operations.md
   serviceName: ottla-nodes
-  podManagementPolicy: Parallel    # no node is ready before all of them have formed the cluster
+  podManagementPolicy: Parallel    # no node is ready before the first three have formed the cluster
   persistentVolumeClaimRetentionPolicy: {{whenDeleted: Retain, whenScaled: Retain}}
   selector:
     matchLabels: {{app: ottla}}
@@ -56,6 +66,7 @@ spec:
       labels: {{app: ottla}}
     spec:
       enableServiceLinks: false    # its variables, such as OTTLA_PORT, would be taken for settings
+      automountServiceAccountToken: false
       terminationGracePeriodSeconds: 180    # the node hands over its partitions, and syncs its logs
       securityContext:
         runAsNonRoot: true
@@ -63,6 +74,7 @@ spec:
         runAsGroup: 1000
         fsGroup: 1000
         fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {{type: RuntimeDefault}}
       affinity:
         podAntiAffinity:    # to try this on fewer machines, remove it
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -78,6 +90,10 @@ spec:
       containers:
         - name: ottla
           image: {image}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {{drop: [ALL]}}
           command:
             - ottla
             - start
@@ -89,6 +105,10 @@ spec:
             - {join}
             - --secret-file
             - /etc/ottla/cluster.key
+            - --set
+            - inflight.bytes.max=268435456    # an eighth of the memory limit
+            - --set
+            - tls.names={tls_names}
           env:
             - name: POD_NAME
               valueFrom: {{fieldRef: {{fieldPath: metadata.name}}}}
@@ -107,13 +127,17 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
           resources:    # no limit of processor time: a node that is held up looks dead to the others
-            requests: {{cpu: "1", memory: 2Gi}}
+            requests: {{cpu: "1"}}
+            limits: {{memory: 2Gi}}    # also the request
           volumeMounts:
             - {{name: data, mountPath: /data}}
             - {{name: secret, mountPath: /etc/ottla, readOnly: true}}
+            - {{name: tmp, mountPath: /tmp}}
       volumes:
         - name: secret
           secret: {{secretName: ottla, defaultMode: 0400}}
+        - name: tmp
+          emptyDir: {{medium: Memory}}
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -126,5 +150,7 @@ spec:
 
 def manifest(count: int, image: str | None) -> str:
     """Return the manifest for this many pods. Without ``image``, they use the one that the Compose file builds."""
-    pods = tuple(f"ottla-{number}.ottla-nodes.$(POD_NAMESPACE).svc" for number in range(count))
-    return MANIFEST.format(count=count, image=image or f"ottla:{VERSION}", join=addresses(pods))
+    pods = tuple(f"ottla-{number}.ottla-nodes.$(POD_NAMESPACE).svc" for number in range(min(count, FOUNDERS)))
+    return MANIFEST.format(
+        count=count, image=scalar(image or f"ottla:{VERSION}"), join=addresses(pods), tls_names=",".join(TLS_NAMES)
+    )

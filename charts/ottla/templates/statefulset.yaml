@@ -1,0 +1,157 @@
+{{- $name := .Release.Name }}
+{{- $secret := .Values.secret.name | default $name }}
+{{- if eq $secret .Values.secret.previous }}
+{{- fail (printf "secret.name and secret.previous are both %s. Name two different Secrets." $secret) }}
+{{- end }}
+{{- $optionalSecrets := dict "previous" .Values.secret.previous "remote" .Values.remote.secret -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ quote $name }}
+spec:
+  replicas: {{ .Values.replicas }}
+  serviceName: {{ $name }}-nodes
+  podManagementPolicy: Parallel    # no node is ready before the first three have formed the cluster
+  persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
+  selector:
+    matchLabels: {app: {{ quote $name }}}
+  template:
+    metadata:
+      labels: {app: {{ quote $name }}}
+      {{- with .Values.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
+    spec:
+      enableServiceLinks: false    # its variables, such as OTTLA_PORT, would be taken for settings
+      automountServiceAccountToken: false
+      terminationGracePeriodSeconds: 180    # the node hands over its partitions, and syncs its logs
+      {{- if or .Values.serviceAccountName .Values.racks.enabled }}
+      serviceAccountName: {{ .Values.serviceAccountName | default $name | quote }}
+      {{- end }}
+      {{- range $field, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" }}
+      {{- if $value }}
+      {{ $field }}: {{ toJson $value }}
+      {{- end }}
+      {{- end }}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 1000
+        runAsGroup: 1000
+        fsGroup: 1000
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      {{- if .Values.antiAffinity }}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app: {{ quote $name }}}
+      {{- end }}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: {{ quote .Values.racks.label }}
+          whenUnsatisfiable: {{ .Values.racks.enabled | ternary "DoNotSchedule" "ScheduleAnyway" }}
+          labelSelector:
+            matchLabels: {app: {{ quote $name }}}
+      {{- if .Values.racks.enabled }}
+      initContainers:
+        - name: rack
+          {{- include "ottla.container" . | nindent 10 }}
+          command:
+            - python
+            - -c
+            - |
+              {{- .Files.Get "files/rack.py" | trim | nindent 14 }}
+          env:
+            - name: MACHINE
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+            - {name: LABEL, value: {{ quote .Values.racks.label }}}
+          volumeMounts:
+            - {name: api, mountPath: /api, readOnly: true}
+            - {name: rack, mountPath: /rack}
+      {{- end }}
+      containers:
+        - name: ottla
+          {{- include "ottla.container" . | nindent 10 }}
+          command:
+            - ottla
+            - start
+            - --data
+            - /data/node
+            - --advertise
+            - $(POD_NAME).{{ $name }}-nodes.$(POD_NAMESPACE).svc
+            - --join
+            - {{ include "ottla.join" . }}
+            - --secret-file
+            - /etc/ottla/cluster.key
+            {{- if .Values.racks.enabled }}
+            - --config
+            - /rack/ottla.toml
+            {{- end }}
+            {{- include "ottla.settings" . | trim | nindent 12 }}
+          env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: POD_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+          ports:
+            - {name: http, containerPort: 7080}
+            - {name: kafka, containerPort: 9092}
+          livenessProbe:    # a node without a quorum is alive: to restart it would not help
+            httpGet: {path: /health/live, port: http}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:    # an update goes on to the next pod when the replicas of the last one are in sync again
+            httpGet: {path: /health/settled, port: http}
+            periodSeconds: 5
+            timeoutSeconds: 5
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: secret, mountPath: /etc/ottla, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
+            {{- range $volume, $source := $optionalSecrets }}
+            {{- if $source }}
+            - {name: {{ $volume }}, mountPath: /etc/ottla-{{ $volume }}, readOnly: true}
+            {{- end }}
+            {{- end }}
+            {{- if .Values.racks.enabled }}
+            - {name: rack, mountPath: /rack, readOnly: true}
+            {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
+      volumes:
+        - name: secret
+          secret: {secretName: {{ quote $secret }}, defaultMode: 0400}
+        - name: tmp
+          emptyDir: {medium: Memory}
+        {{- range $volume, $source := $optionalSecrets }}
+        {{- if $source }}
+        - name: {{ $volume }}
+          secret: {secretName: {{ quote $source }}, defaultMode: 0400}
+        {{- end }}
+        {{- end }}
+        {{- if .Values.racks.enabled }}
+        - name: rack
+          emptyDir: {medium: Memory}
+        - name: api    # only the init container gets a token
+          projected:
+            sources:
+              - serviceAccountToken: {path: token}
+              - configMap: {name: kube-root-ca.crt}
+        {{- end }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ quote .Values.storage.size }}}
