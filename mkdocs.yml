@@ -39,12 +39,15 @@ nav:
       - guides/console.md
       - guides/service.md
       - guides/operations.md
+      - guides/kubernetes.md
+      - guides/kubernetes-operations.md
       - guides/security.md
       - guides/tiered-storage.md
       - guides/alerts.md
   - Reference:
       - reference/cli.md
       - reference/configuration.md
+      - reference/helm.md
       - reference/python-api.md
       - reference/sdk-rules.md
       - reference/typed-records.md

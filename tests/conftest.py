@@ -28,6 +28,7 @@ for _variable in (
     "DEBEZIUM_JARS",
     "OPENSEARCH",
     "AZURITE",
+    "KUBERNETES",
 ):  # nodes and commands refuse unknown variables that begin with OTTLA_
     if f"OTTLA_{_variable}" in os.environ:
         os.environ[f"TESTS_{_variable}"] = os.environ.pop(f"OTTLA_{_variable}")

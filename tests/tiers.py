@@ -19,7 +19,9 @@ import pytest
 
 TESTS = Path(__file__).parent
 TIERS = ("unit", "integration", "long", "real_system", "nightly")
-REAL_SYSTEM_DIRECTORIES = tuple(TESTS / name for name in ("console", "compatibility/differential", "upgrade", "web"))
+REAL_SYSTEM_DIRECTORIES = tuple(
+    TESTS / name for name in ("console", "compatibility/differential", "kubernetes", "upgrade", "web")
+)
 QUICK_SEEDS = 5
 """The values of a parameter ``seed`` that run in ``make test``, unless the test is marked ``quick_cases`` or needs a
 real system.

@@ -1,0 +1,1 @@
+"""The Helm chart and the Kubernetes guides, on a real control plane."""

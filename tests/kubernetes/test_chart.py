@@ -1,0 +1,134 @@
+"""What Helm renders from the chart's values, and what a node makes of it."""
+
+import os
+import re
+import subprocess
+from itertools import pairwise
+from typing import Any
+
+import pytest
+import yaml
+
+from ottla.broker.config import load_settings
+from ottla.broker.settings import Settings
+from ottla.cli.generate.kubernetes import manifest
+from ottla.cli.generate.monitoring import CONFIG
+from ottla.client.version import VERSION
+
+from .container import expand
+from .control_plane import PROGRAMS, ROOT
+
+CHART = ROOT / "charts/ottla"
+
+
+def helm_template(values: Any, release: str = "ottla") -> subprocess.CompletedProcess[str]:
+    command = [PROGRAMS / "helm", "template", release, CHART, "--values", "-"]
+    environment = {"KUBECONFIG": os.devnull}
+    return subprocess.run(command, input=yaml.safe_dump(values), env=environment, capture_output=True, text=True)
+
+
+def objects_of(text: str) -> dict[str, Any]:
+    return {f"{item['kind']}/{item['metadata']['name']}": item for item in yaml.safe_load_all(text)}
+
+
+def rendered(release: str = "ottla", **values: Any) -> dict[str, Any]:
+    done = helm_template(values, release)
+    assert done.returncode == 0, done.stderr
+    return objects_of(done.stdout)
+
+
+def pod_of(release: str = "ottla", **values: Any) -> Any:
+    return rendered(release, **values)[f"StatefulSet/{release}"]["spec"]["template"]["spec"]
+
+
+def settings_of(pod: Any) -> Settings:
+    words = [expand(word, {"POD_NAME": "pod-1", "POD_NAMESPACE": "shop"}) for word in pod["containers"][0]["command"]]
+    options = [(option[2:], value) for option, value in pairwise(words) if option.startswith("--")]
+    return load_settings(dict(value.split("=", 1) if name == "set" else (name, value) for name, value in options))
+
+
+def test_the_generated_manifest_equals_the_defaults() -> None:
+    assert rendered() == objects_of(manifest(3, None))
+    for count in (1, 5):
+        assert rendered(replicas=count, image="r:5000/o:1") == objects_of(manifest(count, "r:5000/o:1"))
+    assert yaml.safe_load((CHART / "Chart.yaml").read_text())["version"] == VERSION
+
+
+@pytest.mark.parametrize(
+    ("limit", "budget"),
+    [("512Mi", 64 << 20), ("1.5Gi", 192 << 20), ("8G", 10**9), ("8e9", 10**9), (1 << 33, 1 << 30), (None, 256 << 20)],
+)
+def test_the_memory_budget_follows_the_limit(limit: object, budget: int) -> None:
+    assert settings_of(pod_of(resources={"limits": {"memory": limit}})).inflight_bytes_max == budget
+
+
+def test_settings_reach_the_node_as_they_are_written() -> None:
+    rules = r"RULE:^CN=(.*?),.*$/$1$(POD_NAME)$$/L,DEFAULT"
+    given = {"inflight.bytes.max": 10**9, "auto.create.topics.enable": False, "ssl.principal.mapping.rules": rules}
+    settings = settings_of(pod_of(settings=given))
+    assert {name: getattr(settings, name.replace(".", "_")) for name in given} == given
+
+
+def test_certificates_have_the_names_of_the_release() -> None:
+    settings = settings_of(pod_of("log", tls={"names": ["log.example"]}, clusterDomain="corp"))
+    assert settings.tls_names == "log,log.shop,log.shop.svc,log.shop.svc.corp,pod-1.log-nodes.shop.svc.corp,log.example"
+    assert settings.advertise == "pod-1.log-nodes.shop.svc"
+
+
+def test_the_keys_of_the_remote_store_are_mounted_where_the_node_reads_them() -> None:
+    store = {"url": "s3://events/ottla", "endpoint": "https://storage.example", "region": "eu-1"}
+    pod = pod_of(remote={**store, "secret": "keys"})
+    settings = settings_of(pod)
+    assert {name: getattr(settings, f"remote_storage_{name}") for name in store} == store
+    (volume,) = (volume["name"] for volume in pod["volumes"] if volume.get("secret", {}).get("secretName") == "keys")
+    (mount,) = (mount for mount in pod["containers"][0]["volumeMounts"] if mount["name"] == volume)
+    assert settings.remote_storage_key_file == f"{mount['mountPath']}/credentials"
+
+
+def test_prometheus_gets_the_jobs_that_the_alerts_expect() -> None:
+    endpoints = rendered(prometheus={"enabled": True, "secret": "s"})["PodMonitor/ottla"]["spec"]["podMetricsEndpoints"]
+    jobs = {job["job_name"]: job.get("metrics_path", "/metrics") for job in yaml.safe_load(CONFIG)["scrape_configs"]}
+    assert {endpoint["relabelings"][0]["replacement"]: endpoint["path"] for endpoint in endpoints} == jobs
+    assert {endpoint["tlsConfig"]["serverName"] for endpoint in endpoints} == {"ottla"}
+
+
+def test_scaling_does_not_change_the_pods() -> None:
+    external = {"domain": "example.com"}
+    assert pod_of(replicas=3, external=external) == pod_of(replicas=12, external=external)
+
+
+def test_values_for_kubernetes_are_passed_on() -> None:
+    fields = {"nodeSelector": {"a": "1"}, "tolerations": [{"key": "b"}], "imagePullSecrets": [{"name": "c"}]}
+    fields["serviceAccountName"] = "own"
+    volume, mount = {"name": "more", "emptyDir": {}}, {"name": "more", "mountPath": "/more"}
+    pod = pod_of(**fields, antiAffinity=False, extraVolumes=[volume], extraVolumeMounts=[mount])
+    assert {name: pod[name] for name in fields} == fields
+    assert (pod.get("affinity"), pod["volumes"][-1], pod["containers"][0]["volumeMounts"][-1]) == (None, volume, mount)
+    (claim,) = rendered(storage={"className": "fast"})["StatefulSet/ottla"]["spec"]["volumeClaimTemplates"]
+    assert claim["spec"]["storageClassName"] == "fast"
+
+
+@pytest.mark.parametrize(
+    ("values", "message"),
+    [
+        ({"replicaCount": 5}, "replicaCount"),
+        ({"storage": {"class": "fast"}}, "'class'"),
+        ({"replicas": 0}, "replicas"),
+        ({"resources": {"limits": {"memory": "2048m"}}}, "at least 512Mi"),
+        ({"secret": {"previous": "ottla"}}, "two different Secrets"),
+        ({"settings": {"secret.file": "/key"}}, "the chart controls"),
+        ({"settings": {"num": {"partitions": 3}}}, "settings/num"),
+    ],
+)
+def test_wrong_values_are_refused(values: Any, message: str) -> None:
+    done = helm_template(values)
+    assert done.returncode
+    assert message in done.stderr
+
+
+def test_the_reference_has_every_value() -> None:
+    names = set()
+    for name, value in yaml.safe_load((CHART / "values.yaml").read_text()).items():
+        names |= {f"{name}.{key}" for key in value} if value and isinstance(value, dict) else {name}
+    cells = re.findall(r"^\| (`.*?) \|", (ROOT / "docs/reference/helm.md").read_text(), re.MULTILINE)
+    assert set(re.findall(r"`(.*?)`", "".join(cells))) == names
