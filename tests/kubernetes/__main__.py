@@ -19,7 +19,7 @@ from .container import PATH
 from .control_plane import MISSING, PREFIX, PROGRAMS, ROOT, ControlPlane
 from .kubelet import Kubelet
 from .network import Network
-from .procedures import NEW_IMAGE, OLD_COMMIT, OLD_IMAGE, STEPS, Procedures
+from .procedures import NEED_HELM, NEW_IMAGE, OLD_COMMIT, OLD_IMAGE, STEPS, Procedures
 
 ISOLATED = ("setpriv", "--pdeathsig=KILL", "unshare", "--net", "--pid", "--mount-proc", "--kill-child")
 WELCOME = f"""Kubernetes runs until this shell ends. Follow docs/guides/kubernetes.md from "Install" on.
@@ -69,6 +69,8 @@ def main() -> int:
     options = parser.parse_args()
     if unknown := {*options.steps} - {*choices}:
         parser.error(f"unknown steps: {', '.join(unknown)}")
+    if "manifest" in options.steps and (others := NEED_HELM & {*options.steps}):
+        parser.error(f"manifest installs without Helm, which these steps need: {', '.join(others)}")
     if not PREFIX:
         parser.error(MISSING)
     if options.isolated and os.getpid() == 1:

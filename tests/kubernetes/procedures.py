@@ -21,6 +21,7 @@ OLD_VERSION, OLD_COMMIT = "0.2.0", "6f1a666"
 OLD_IMAGE, NEW_IMAGE = f"ottla:{OLD_VERSION}", f"ottla:{VERSION}"
 STEPS = ("secure", "upgrade", "evict", "volumes", "scale", "secret", "outside", "monitor", "recover", "reinstall")
 NEED_LOGINS = {"secret", "outside", "monitor"}
+NEED_HELM = {"all", "install", "upgrade", "volumes", "scale", "secret", "outside", "reinstall"}
 COPY_BYTES_PER_S = 500_000
 GUIDE = {
     section.partition("\n")[0]: re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
@@ -81,6 +82,8 @@ class Procedures:
         assert {node["rack"] for node in self._nodes()} == {*MACHINES.values()}
 
     def manifest(self) -> None:
+        # The pods of the old manifest do not meet the standard "restricted".
+        self._sh(f"kubectl label --overwrite namespace {NAMESPACE} pod-security.kubernetes.io/enforce=baseline")
         self._sh(GUIDE["Install"][0])
         self._sh(f"export IMAGE={OLD_IMAGE} PYTHONPATH=$PWD/../released\n", *GUIDE["Without Helm"])
         assert "tls.names" not in str(self._api.items("pods"))
