@@ -17,6 +17,7 @@ from .metrics.logs import configure_logs, set_log_level
 from .node import Node
 from .resources.file_budget import raise_file_limit
 from .resources.process_memory import GcFreezer, keep_freed_memory, return_freed_memory
+from .server.installation import InstallationWatch
 from .server.startup import DISK_ERRORS, NodeStopped, RestartRequired, disk_refused
 from .settings import Settings
 
@@ -72,6 +73,7 @@ async def _run(
     collections: GcFreezer,
 ) -> int:
     files_max = raise_file_limit()
+    installation = InstallationWatch()
     stop_signal = _SignalledStop()
     if lifeline is not None:
         stop_signal.follow_pipe(lifeline)
@@ -80,6 +82,7 @@ async def _run(
             settings,
             version=version,
             why_interpreted=compiled.WHY_INTERPRETED,
+            installation=installation,
             report=_print_status,
             set_log_level=set_log_level,
             files_max=files_max,

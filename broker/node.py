@@ -43,6 +43,7 @@ from .security.audit import SecurityLog
 from .security.http_logins import HttpLogins
 from .security.issuer.tokens import issued_tokens
 from .server.components import Components
+from .server.installation import InstallationWatch
 from .server.metadata_catch_up import catch_up
 from .server.node_certificate import NodeCertificate
 from .server.node_report import NodeReporter
@@ -94,6 +95,7 @@ class Node:
         *,
         version: str,
         why_interpreted: str | None = None,
+        installation: InstallationWatch | None = None,
         storage: Storage | None = None,
         clock: Clock | None = None,
         rng: RandomSource | None = None,
@@ -121,6 +123,7 @@ class Node:
         self.report: NodeReporter | None = None
         self.version = version
         self._why_interpreted = why_interpreted  # an argument, so that simulated messages are equal in both forms
+        self._installation = installation
         self.failed: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         self._report = report
         self._set_log_level = set_log_level
@@ -194,6 +197,9 @@ class Node:
         self._session = aiohttp.ClientSession(
             timeout=aiohttp.ClientTimeout(total=None), connector=aiohttp.TCPConnector(limit=0)
         )
+        if self._installation is not None:
+            self.metrics.add_gauges(self._installation)
+            self._spawn(self._installation.run(), "installation")
         self.state = "forming"
         formed = await self._form(handler, self._session)
         structlog.contextvars.bind_contextvars(node=formed.node_id)
@@ -452,6 +458,7 @@ class Node:
             # The further processes of a machine are not eligible, and join the first one.
             founds_alone=self.settings.quorum_eligible
             and {*self.settings.join_addresses} <= {(local.host, local.port)},
+            installation=self._installation,
             describe_tls=self._describe_tls,
         )
         self.metrics.add_gauges(report)

@@ -124,6 +124,7 @@ class DescribeNodeResponse(Message, tag="describe_node"):
     quarantined: tuple[str, ...] = ()  # some directories with damaged logs that this run has set aside
     dropped: tuple[str, ...] = ()  # the same with committed records that a new leader lacked
     why_interpreted: str | None = None  # None: its data path is compiled, or the node runs inside another program
+    installation_replaced: bool = False  # Ottla's files have changed since the node started
 
 
 # --- clients ----------------------------------------------------------------------------------------------------------

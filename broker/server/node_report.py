@@ -23,6 +23,7 @@ from ottla.raft.peers.feature_levels import KNOWN
 from ..metrics.node_metrics import ClusterView
 from ..replication.replica import Replica
 from .components import Components
+from .installation import InstallationWatch
 
 
 @dataclass(slots=True)
@@ -49,6 +50,7 @@ class NodeReporter:
         path: Path,
         version: str,
         why_interpreted: str | None = None,
+        installation: InstallationWatch | None = None,
         founds_alone: bool = False,
         describe_tls: Callable[[], TlsDescription | None] = lambda: None,
     ) -> None:
@@ -59,6 +61,7 @@ class NodeReporter:
         self._path = path
         self._version = version
         self._why_interpreted = why_interpreted
+        self._installation = installation
         self._founds_alone = founds_alone
         self._started_s = clock.monotonic()
         self._tally = PartitionTotals()
@@ -117,6 +120,7 @@ class NodeReporter:
             ),
             dropped=self._existing(components.truncation_guard.copies),
             why_interpreted=self._why_interpreted,
+            installation_replaced=self._installation is not None and self._installation.is_replaced(),
         )
 
     def _existing(self, paths: Iterable[Path]) -> tuple[str, ...]:

@@ -35,7 +35,7 @@ from .status import (
     voters_of,
 )
 from .unreachable import describe_after_fencing, unreachable_nodes
-from .upgrade import is_usable, mixed_for_s, responses_of
+from .upgrade import is_usable, mixed_for_s, replaced_installations, responses_of
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription, NodeDescription
@@ -277,11 +277,13 @@ def examine(
         *_partitions(cluster, topics),
         *_topics(cluster, topics),
         *_kafka(cluster, kafka),
-        *_interpreted(cluster),
+        *_installations(cluster),
     ]
 
 
-def _interpreted(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
+def _installations(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
+    if replaced := replaced_installations(cluster):
+        yield DoctorFinding(ERROR, *replaced)
     names: dict[str, list[str]] = {}
     for number, details in responses_of(cluster):
         if details.why_interpreted is not None:

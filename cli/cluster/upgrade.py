@@ -118,3 +118,14 @@ def _duration(seconds: float) -> str:
         if seconds >= 2 * size:
             return f"{seconds / size:.0f} {unit}"
     return f"{seconds:.0f} seconds"
+
+
+def replaced_installations(cluster: "ClusterDescription") -> tuple[str, str] | None:
+    """Return the problem and its remedy if Ottla's files were replaced under running nodes."""
+    names = [f"n{number}" for number, response in responses_of(cluster) if response.installation_replaced]
+    if not names:
+        return None
+    return (
+        f"Ottla's files have changed since {', '.join(names)} started, so requests may fail.",
+        "Restart one node at a time. Install each release into a directory of its own: see docs/guides/service.md.",
+    )

@@ -20,7 +20,7 @@ from ..problems import EXIT_DONE, EXIT_FAILED
 from ..sdk import describe_cluster, require_permission, with_client
 from .start import CONFIG_FILE, read_config
 from .status import idle_voters, replaced_nodes, summarize, voters_of
-from .upgrade import hindrances, is_usable, level_of, next_level, responses_of, superseded_nodes
+from .upgrade import hindrances, is_usable, level_of, next_level, replaced_installations, responses_of, superseded_nodes
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription
@@ -91,6 +91,8 @@ def examine(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") 
     ]
     trouble = f"{', '.join(full)} have less than {BACKUP_BYTES >> 20} MiB free for a copy. Free some disk space."
     yield UpgradeCheck("backup", not full, trouble if full else "all nodes have space for a copy of the metadata")
+    replaced = replaced_installations(cluster)
+    yield UpgradeCheck("files", not replaced, " ".join(replaced or ["no node reports that its files were replaced"]))
 
 
 def _quorum(voters: int, responding: int) -> UpgradeCheck:

@@ -90,6 +90,12 @@ def test_the_check_finds_what_would_stop_clients() -> None:
     assert "but the cluster is at level 9." in failed((2, 9), (2, 9), (2, 9), cluster_level=9)["levels"]
 
 
+def test_replaced_files_fail_the_check_and_the_doctor() -> None:
+    assert failed(OLD, OLD, OLD, installation_replaced=True).keys() == {"files"}
+    [finding] = examine(cluster(OLD, OLD, OLD, installation_replaced=True), (), {})
+    assert finding.severity == "error"
+
+
 def test_the_quorums_leader_is_the_last_to_change() -> None:
     assert upgrade_check.order_of(cluster(OLD, OLD, OLD, OLD, leader=2)) == [4, 1, 3, 2]
 
