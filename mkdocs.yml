@@ -38,6 +38,7 @@ nav:
       - guides/coming-from-kafka.md
       - guides/console.md
       - guides/service.md
+      - guides/compose.md
       - guides/operations.md
       - guides/kubernetes.md
       - guides/kubernetes-operations.md

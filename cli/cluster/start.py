@@ -38,6 +38,8 @@ def start_node(flags: Mapping[str, Any], pairs: Sequence[str], config: Path | No
     chosen = {**flags, **parse_pairs(pairs)}
     settings = load_settings(chosen, environment=os.environ, file=file, file_name=str(path))
     check_left_behind(settings)
+    if file is not None:
+        warn_of_ignored_secret(settings, file, path)
     process = None
     if settings.processes > 1:
         from .machine_processes import fork_processes
@@ -61,6 +63,15 @@ def start_node(flags: Mapping[str, Any], pairs: Sequence[str], config: Path | No
         if error.code == "OTTLA-SECRET-UNREADABLE":
             error.hint = "Copy the cluster's secret, or create one: head -c 32 /dev/urandom | base64 > cluster.key"
         raise
+
+
+def warn_of_ignored_secret(settings: "Settings", file: bytes, path: Path) -> None:
+    """Warn if an option overrides the file's secret, unless with a copy of the same name, as systemd makes one."""
+    from ottla.broker.config import read_settings_file
+
+    named = dict(read_settings_file(file, str(path))).get("secret.file")
+    if named and Path(str(named)).name != Path(settings.secret_file or "").name:
+        eprint(f"secret.file = {named} in {path} has no effect: the node was started with {settings.secret_file}.")
 
 
 def parse_pairs(pairs: Sequence[str]) -> dict[str, str]:

@@ -1,32 +1,39 @@
 """The Docker Compose file."""
 
+from ottla.broker.config import is_machine_name
 from ottla.client.version import VERSION
+from ottla.common.command_errors import UsageProblem
 
 from ..yaml_emitter import scalar
 from .nodes import HTTP_PORT, addresses
 
+KAFKA_PORT = 9092
+FOUNDERS = 3
+"""Only the first nodes are in ``--join``. If it changed with each new node, Compose would restart all at once."""
+COPY_SERVICE = "copy-secrets"
 COMPOSE = """\
-# A cluster in containers of one machine. In a clone of Ottla, create its secret and start it:
-#   head -c 32 /dev/urandom | base64 > cluster.key && chmod 600 cluster.key    # as the user with the id 1000
-#   docker compose up --build --wait
-# Containers of the same network use {first}:7080, and Kafka clients {first}:9092.
+# A cluster in containers of one machine (docs/guides/compose.md). In a clone of Ottla, create its secret and start it:
+#   mkdir -m 700 secrets && head -c 32 /dev/urandom | base64 > secrets/cluster.key
+#   docker compose up --wait
+# Programs on the host use 127.0.0.1:7080, and Kafka clients 127.0.0.1:9092.
+# Containers of the same network use {first}:7080 and {first}:9092.
+# In the file .env, NODE_RELEASE selects the image, and NODE_HOST_IP another address of the host.
 x-node: &node
-  image: ottla:{version}
-  build:
-    context: .
-    dockerfile_inline: |
-      FROM python:3.13 AS build
-      COPY . /src
-      RUN python -m venv /opt/ottla && /opt/ottla/bin/pip install --no-cache-dir /src
-      FROM python:3.13-slim
-      COPY --from=build /opt/ottla /opt/ottla
-      RUN useradd --uid 1000 ottla && install -d -o ottla /data
-      ENV PATH=/opt/ottla/bin:$$PATH
-      USER ottla
+  image: &image ottla:${{NODE_RELEASE:-{version}}}
+  pull_policy: never
+  depends_on:
+    {copy}:
+      condition: service_completed_successfully
+  entrypoint:    # previous.key exists only while the secret is changed
+    - sh
+    - -c
+    - test ! -e /run/secrets/previous.key || export OTTLA_SECRET_FILE_PREVIOUS=/run/secrets/previous.key; exec "$$@"
+    - sh
   command: [ottla, start, --data, /data, --join, "{join}", --secret-file, /run/secrets/cluster.key]
-  secrets: [cluster.key]
   init: true
-  restart: on-failure
+  read_only: true
+  tmpfs: [/tmp]
+  restart: unless-stopped    # also after a reboot
   stop_signal: SIGTERM
   stop_grace_period: 180s    # the node hands over its partitions, and syncs its logs
   ulimits:
@@ -35,36 +42,64 @@ x-node: &node
     test: [CMD, python, -c, "import urllib.request as u; u.urlopen('http://127.0.0.1:7080/health/settled')"]
     interval: 5s
     timeout: 5s
-    start_period: 60s
+    start_period: 1h    # a node with a new volume first copies its replicas
 
 services:
 {services}
+  # A mounted file keeps the owner that it has on the host, so the nodes' user gets copies.
+  {copy}:
+    image: *image
+    build: .
+    pull_policy: never
+    user: "0:0"
+    network_mode: none
+    command:
+      - sh
+      - -ec
+      - |
+        install -o 1000 -m 400 /host/cluster.key /run/secrets/
+        rm -f /run/secrets/previous.key
+        test ! -e /host/previous.key || install -o 1000 -m 400 /host/previous.key /run/secrets/
+    volumes: ["./secrets:/host:ro,z", "secrets:/run/secrets"]
+
 volumes:
-{volumes}
-secrets:
-  cluster.key:
-    file: ./cluster.key
+{volumes}  secrets:
 """
 SERVICE = """\
   {name}:
     <<: *node
     environment:
       OTTLA_ADVERTISE: {name}
-    volumes: ["{volume}:/data"]
-    ports: ["127.0.0.1:{port}:7080"]    # HTTP for this machine
+{machine}      OTTLA_HTTP_EXTERNAL_LISTEN: 0.0.0.0:17080
+      OTTLA_HTTP_EXTERNAL_ADVERTISE: {host}:{http}
+      OTTLA_KAFKA_EXTERNAL_LISTEN: 0.0.0.0:19092
+      OTTLA_KAFKA_EXTERNAL_ADVERTISE: {host}:{kafka}
+    volumes: ["{volume}:/data", "secrets:/run/secrets:ro"]
+    ports: ["{host}:{http}:17080", "{host}:{kafka}:19092"]
 """
 
 
 def compose_file(names: tuple[str, ...]) -> str:
-    """Return the file for these nodes."""
+    """Return the file for these nodes. Raises UsageProblem."""
+    if COPY_SERVICE in names:
+        raise UsageProblem(f"--nodes: {COPY_SERVICE} is the name of another service.", hint="Choose another name.")
     services = (
-        SERVICE.format(name=scalar(name), volume=f"data-{name}", port=HTTP_PORT + number)
+        SERVICE.format(
+            name=scalar(name),
+            # Commands then accept the service's name in place of the node id, which changes with the volume.
+            machine=f"      OTTLA_MACHINE: {scalar(name)}\n" if is_machine_name(name) else "",
+            volume=f"data-{name}",
+            host="${NODE_HOST_IP:-127.0.0.1}",
+            http=HTTP_PORT + number,
+            kafka=KAFKA_PORT + number,
+        )
         for number, name in enumerate(names)
     )
     return COMPOSE.format(
         first=names[0],
         version=VERSION,
-        join=addresses(names),
+        copy=COPY_SERVICE,
+        join=addresses(names[:FOUNDERS]),
         services="\n".join(services),
         volumes="".join(f"  data-{name}:\n" for name in names),
     )

@@ -12,7 +12,8 @@ SETTINGS_FILE, UNIT_FILE = "ottla.toml", "ottla.service"
 SETTINGS = """\
 advertise = "{name}"    # the name by which the other machines and all clients reach this one
 {join}data = "/var/lib/ottla"
-secret.file = "/etc/ottla/cluster.key"    # ottla.service overrides this with a copy that the node may read
+"secret.file" = "/etc/ottla/cluster.key"    # ottla.service overrides this with a copy that the node may read
+# "secret.file.previous" = "/run/credentials/ottla.service/previous.key"    # while the secret is changed
 # rack = "room-1"    # if the machines are in several rooms or zones: each then gets copies of all records
 # processes = 4    # to use four cores of this machine
 """
@@ -32,6 +33,9 @@ User=ottla
 StateDirectory=ottla
 StateDirectoryMode=0700
 LoadCredential=cluster.key:/etc/ottla/cluster.key
+# previous.key exists only while the secret is changed. With a default, systemd starts the node without the file.
+LoadCredential=previous.key:/etc/ottla/previous.key
+SetCredential=previous.key:missing
 ExecStart=/opt/ottla/bin/ottla start --config /etc/ottla/ottla.toml --secret-file ${CREDENTIALS_DIRECTORY}/cluster.key
 Restart=on-failure
 RestartSec=2

@@ -1,4 +1,4 @@
-"""Reads deployment files as systemd, Docker Compose and Kubernetes do, and runs their nodes on loopback.
+"""Reads deployment files as systemd and Kubernetes do, and runs their nodes on loopback.
 
 Each supervisor's work is done by hand here: it gives a node its volumes (folders), its secret and its environment, runs
 the command line of the file, and stops it with the file's signal.
@@ -42,11 +42,11 @@ def seconds(text: str) -> float:
 def of_systemd(directory: Path, secret: Path) -> Iterator[Planned]:
     """Return the nodes whose files are in this directory."""
     for machine in sorted(each for each in directory.iterdir() if each.is_dir()):
-        unit = configparser.ConfigParser(interpolation=None)
+        unit = configparser.ConfigParser(interpolation=None, strict=False)
         unit.optionxform = str  # type: ignore[assignment,method-assign]
         unit.read(machine / "ottla.service")
         service = unit["Service"]
-        name, _, source = service["LoadCredential"].partition(":")
+        name, _, source = re.findall("LoadCredential=(.*)", (machine / "ottla.service").read_text())[0].partition(":")
         assert source == "/etc/ottla/cluster.key"
         assert service["KillMode"] == "mixed"
         yield Planned(
@@ -61,27 +61,6 @@ def of_systemd(directory: Path, secret: Path) -> Iterator[Planned]:
             check="/health/settled",
             stop=signal.Signals[service["KillSignal"]],
             stop_s=seconds(service["TimeoutStopSec"]),
-        )
-
-
-def of_compose(text: str, directory: Path, secret: Path) -> Iterator[Planned]:
-    """Return the nodes of a Compose file. ``directory`` has its volumes."""
-    document = yaml.safe_load(text)
-    for name, service in document["services"].items():
-        volume, _, path = service["volumes"][0].partition(":")
-        assert volume in document["volumes"]
-        (key,) = service["secrets"]
-        assert document["secrets"][key]["file"] == "./cluster.key"
-        checked = re.search(r"http://127\.0\.0\.1:7080(/[a-z/]+)", service["healthcheck"]["test"][-1])
-        assert checked
-        yield Planned(
-            name=name,
-            command=service["command"],
-            environment=service["environment"],
-            paths={path: directory / volume, f"/run/secrets/{key}": secret},
-            check=checked[1],
-            stop=signal.Signals[service["stop_signal"]],
-            stop_s=seconds(service["stop_grace_period"]),
         )
 
 

@@ -2,19 +2,17 @@
 
 import configparser
 import re
-import shlex
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 import yaml
 
 import ottla.client.sync as ottla
-from ottla.cli.generate.systemd import UNIT
+from ottla.cli.generate.compose import compose_file
+from ottla.cli.generate.systemd import UNIT, settings_of
 from ottla.cli.main import run
 
-from .deployments import Machines, Planned, of_compose, of_kubernetes, of_systemd, seconds
+from .deployments import Machines, Planned, of_kubernetes, of_systemd, seconds
 
 FAILING_START_S = 4.0
 """The time that a slow machine may need to read the settings and refuse them."""
@@ -29,14 +27,13 @@ def planned(kind: str, directory: Path, capsys: pytest.CaptureFixture[str]) -> l
         assert run(["generate", "systemd", "--nodes", MACHINES, "--to", str(directory / "deploy")]) == 0
         return [*of_systemd(directory / "deploy", secret)]
     assert run(["generate", kind]) == 0
-    read = of_compose if kind == "compose" else of_kubernetes
-    return [*read(capsys.readouterr().out, directory, secret)]
+    return [*of_kubernetes(capsys.readouterr().out, directory, secret)]
 
 
 @pytest.mark.long
 @pytest.mark.quick_cases(kind=1)
 @pytest.mark.processes
-@pytest.mark.parametrize("kind", ["systemd", "compose", "k8s"])
+@pytest.mark.parametrize("kind", ["systemd", "k8s"])
 def test_the_nodes_form_a_cluster_store_records_and_stop(
     kind: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -62,7 +59,7 @@ def test_new_machines_join_a_cluster(capsys: pytest.CaptureFixture[str]) -> None
 
 
 def test_a_node_with_wrong_settings_is_not_started_for_ever(tmp_path: Path) -> None:
-    unit = configparser.ConfigParser(interpolation=None)
+    unit = configparser.ConfigParser(interpolation=None, strict=False)
     unit.read_string(UNIT)
     pause_s = seconds(unit["Service"]["RestartSec"])
     starts, limit_s = unit.getint("Unit", "StartLimitBurst"), unit.getfloat("Unit", "StartLimitIntervalSec")
@@ -72,33 +69,19 @@ def test_a_node_with_wrong_settings_is_not_started_for_ever(tmp_path: Path) -> N
     assert run(["start", "--config", str(settings), "--data", str(tmp_path / "data")]) != 0
 
 
-def test_the_image_has_what_its_containers_run(capsys: pytest.CaptureFixture[str]) -> None:
-    """There is no container engine here, so this test reads the file as one would."""
-    assert run(["generate", "compose"]) == 0
-    service = yaml.safe_load(capsys.readouterr().out)["x-node"]
-    text = service["build"]["dockerfile_inline"].replace("$$", "$")  # Compose replaces a single $
-    stages: dict[str, list[list[str]]] = {}
-    for line in text.splitlines():
-        word, _, rest = line.partition(" ")
-        assert word in ("FROM", "COPY", "RUN", "ENV", "USER"), line
-        if word == "FROM":
-            image, _, name = rest.partition(" AS ")
-            assert re.fullmatch(r"python:3\.\d+(-slim)?", image)
-            last = stages[name] = []
-        elif word == "RUN":
-            subprocess.run(["sh", "-n", "-c", rest], check=True)
-            last += [["RUN", *shlex.split(command)] for command in rest.split("&&")]
-        else:
-            last.append([word, *shlex.split(rest)])
-    assert ["RUN", "/opt/ottla/bin/pip", "install", "--no-cache-dir", "/src"] in stages["build"]
-    assert stages["build"][0] == ["COPY", ".", "/src"]
-    assert ["COPY", "--from=build", "/opt/ottla", "/opt/ottla"] in last, "its programs name this directory"
-    assert ["ENV", "PATH=/opt/ottla/bin:$PATH"] in last
-    program, user = service["command"][0], last[-1][1]
-    assert (Path(sys.executable).parent / program).exists()
-    assert ["RUN", "useradd", "--uid", "1000", user] in last
-    data = service["command"][service["command"].index("--data") + 1]
-    assert ["RUN", "install", "-d", "-o", user, data] in last
+def test_further_nodes_do_not_change_the_running_services() -> None:
+    three, five = (yaml.safe_load(compose_file(tuple(names)))["services"] for names in ("abc", "abcde"))
+    assert three == {name: five[name] for name in three}
+
+
+def test_a_node_cannot_have_the_name_of_another_service() -> None:
+    assert run(["generate", "compose", "--nodes", "a,copy-secrets"]) == 2
+
+
+@pytest.mark.parametrize("name", ["secret.file.previous", '"secret.file.previous"'])
+def test_a_second_secret_can_be_added_to_the_settings(name: str, tmp_path: Path) -> None:
+    (tmp_path / "ottla.toml").write_text(f'{settings_of(("a",), None)["a"]}{name} = "new.key"')
+    assert run(["config", "lint", str(tmp_path / "ottla.toml")]) == 0
 
 
 def test_files_that_exist_are_kept(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -130,11 +113,10 @@ def test_wrong_names_are_refused(kind: str, nodes: str, said: str, capsys: pytes
 
 @pytest.mark.parametrize("name", ["no", "1e3", "10.0.0.1"])
 def test_names_that_yaml_could_take_for_something_else_stay_names(
-    name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    name: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["generate", "compose", "--nodes", f"{name},b"]) == 0
-    first, _ = of_compose(capsys.readouterr().out, tmp_path, tmp_path / "key")
-    assert (first.name, first.environment["OTTLA_ADVERTISE"]) == (name, name)
+    assert yaml.safe_load(capsys.readouterr().out)["services"][name]["environment"]["OTTLA_ADVERTISE"] == name
 
 
 def test_the_settings_for_systemd_pass_lint(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -142,7 +124,7 @@ def test_the_settings_for_systemd_pass_lint(tmp_path: Path, capsys: pytest.Captu
     file = tmp_path / "a" / "ottla.toml"
     lint = ["config", "lint", str(file)]
     assert run(lint) == 0
-    file.write_text(re.sub(r"secret\.file.*\n", "", file.read_text()))  # as 0.1.0 wrote it
+    file.write_text(re.sub(r".*secret\.file.*\n", "", file.read_text()))  # as 0.1.0 wrote it
     assert run(lint) == 1
     assert "OTTLA-INSECURE" in capsys.readouterr().err
     assert run([*lint, "--secret-file", "cluster.key"]) == run([*lint, "--insecure"]) == 0

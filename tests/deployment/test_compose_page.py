@@ -1,0 +1,67 @@
+"""The commands of docs/guides/compose.md work in their order, and lose no record."""
+
+import json
+
+import pytest
+
+from .host import Host, blocks
+from .image import build
+
+HEALTHY = "ottla health -w --exit-when-healthy --timeout 120"
+
+
+def install(host: Host) -> dict[str, list[str]]:
+    """Install the cluster as a user whose id is not that of the nodes. Returns the remaining sections."""
+    page = blocks("compose.md")
+    del page["A single node"]  # test_image.py
+    build(host.state, "linked")
+    host.type(*page.pop("Install a cluster"))
+    assert "tea\n" in host.type(*page.pop("Connect"))
+    host.check_records()
+    return page
+
+
+@pytest.mark.real_system
+def test_clients_work_on_the_host_and_in_containers(host: Host) -> None:
+    install(host)
+
+
+def type_under_load(host: Host, *scripts: str) -> None:
+    for script in scripts:
+        with host.load():
+            host.type(script)
+
+
+@pytest.mark.slow
+def test_the_procedures_lose_nothing(host: Host) -> None:
+    page = install(host)
+    host.type(*page.pop("Secure"))
+    host.type("ottla config set leader.replication.throttled.rate=50000")
+    del page["Recover"], page["Change the secret"]
+    type_under_load(host, *map("".join, page.values()))
+
+
+@pytest.mark.slow
+def test_a_changed_secret_is_refused_and_the_cluster_survives_a_reboot(host: Host) -> None:
+    page = install(host)
+    host.type(*page["Secure"])
+    host.type(page["Upgrade"][0].splitlines(keepends=True)[0])  # defines roll
+    host.type("cp secrets/cluster.key leaked.key; ottla secure status --secret-file leaked.key")
+    type_under_load(host, *page["Change the secret"])
+    host.type("ottla secure status --secret-file secrets/cluster.key; ! ottla secure status --secret-file leaked.key")
+    assert (host.directory / "ca.pem").read_text().count("BEGIN CERTIFICATE") == 1
+
+    host.type(f"docker reboot; {HEALTHY}")
+    host.check_records()
+
+
+@pytest.mark.slow
+def test_the_cluster_recovers_from_two_lost_volumes(host: Host) -> None:
+    page = install(host)
+    host.type(*page["Secure"])
+    host.type("for node in b c; do docker compose rm --stop --force $node; docker volume rm ottla_data-$node; done")
+    inspect, recover = page["Recover"]
+    cluster_id = json.loads((host.state / "volumes/ottla_data-a/identity.json").read_text())["cluster_id"]
+    assert "recover --from 1" in host.type(inspect)
+    host.type(recover.replace("--from 1", f"--from 1 --cluster-id={cluster_id}"))
+    host.check_records()

@@ -1,0 +1,36 @@
+"""The Dockerfile's steps give a node that is usable through published ports."""
+
+import pytest
+
+from .host import Host, blocks
+from .image import REQUIRED, build, in_context, source_files
+from .isolation import CLONE
+
+
+def test_the_context_has_all_files_of_the_packages() -> None:
+    packages = tuple(f"{marker.parent.name}/" for marker in CLONE.glob("*/py.typed"))
+    needed = [name for name in source_files() if name.startswith(packages)]
+    assert in_context(needed) == set(needed)
+
+
+def test_the_context_has_no_secrets() -> None:
+    names = ("cluster.key", "secrets/admin.password", ".env", "billing.pem", "ottla.toml", ".git/config", "token")
+    assert not in_context([f"{place}{name}" for name in names for place in ("", "cli/", "broker/http/console/")])
+
+
+def test_the_build_fails_without_the_compiled_data_path() -> None:
+    assert f"RUN {REQUIRED} /opt/ottla/bin/pip install" in (CLONE / "Dockerfile").read_text()
+
+
+@pytest.mark.real_system
+@pytest.mark.parametrize("form", ["interpreted", pytest.param("compiled", marks=pytest.mark.slow)])
+def test_the_image_runs_unprivileged_with_a_read_only_root(form: str, host: Host) -> None:
+    build(host.state, form)
+    start, stop = blocks("compose.md")["A single node"]
+    host.type(start)
+    host.check_records()
+    assert (host.state / "volumes/single/identity.json").stat().st_uid == 1000
+    assert "Read-only file system" in host.type("docker exec single touch /tmp/file", code=1)
+    assert f"data path is {form}" in host.type("docker exec single ottla --version")
+    host.type("docker exec single python -c 'import jwt, obstore'")
+    host.type(stop)
