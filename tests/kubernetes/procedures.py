@@ -136,16 +136,20 @@ class Procedures:
         assert self._kubelet.pods == before, "scaling has restarted pods"
 
     def secret(self) -> None:
-        for commands, accepted in zip(GUIDE["Change the secret"], ("cluster.key", "new.key"), strict=True):
+        assert self._accepts("ottla-0", "cluster.key")
+        for commands in GUIDE["Change the secret"]:
             self._sh(commands)
             self._load.log_in()
-            self._sh(f"command ottla cert ca --servers ottla:7080 --ca ca.pem --secret-file {accepted}")
         assert Path("ca.pem").read_text().count("BEGIN CERTIFICATE") == 1
         for pod in self._kubelet.pods:
-            change = f"kubectl exec -i {pod} -c ottla -- sh -c 'cat > /tmp/key; ottla user add u-{pod} --generate"
-            change += " --secret-file /tmp/key'"
-            print(self._sh(f"! {change} < cluster.key 2>&1"))
-            self._sh(f"{change} < new.key")
+            assert not self._accepts(pod, "cluster.key")
+            assert self._accepts(pod, "new.key")
+
+    def _accepts(self, pod: str, secret: str) -> bool:
+        """Return whether the file ``secret`` can set the password of admin."""
+        change = "cat > /tmp/key; ottla user passwd admin --password-file /etc/ottla/admin.password"
+        command = f"kubectl exec -i {pod} -c ottla -- sh -c '{change} --secret-file /tmp/key' < {secret}"
+        return self._sh(f"{command} >&2 || echo refused") == ""
 
     def outside(self) -> None:
         publish, connect = GUIDE["Connect from outside"]
