@@ -55,6 +55,7 @@ nav:
       - reference/http.md
       - reference/kafka.md
       - reference/connectors.md
+      - reference/iceberg.md
       - reference/outbox.md
       - reference/django.md
       - reference/metrics.md

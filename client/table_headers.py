@@ -65,6 +65,8 @@ class TableHeader(msgspec.Struct, frozen=True, omit_defaults=True):
     """
     dialect: str = "postgresql"
     """``postgresql`` or ``sqlite``."""
+    is_partial: bool = False
+    """Whether transforms have changed ``columns``, so that a column which it lacks may still exist."""
 
 
 def header(headers: tuple[Header, ...], name: str) -> bytes | None:

@@ -29,6 +29,7 @@ BUILT_IN = {
     "http-source": "ottla.connect.connectors.http:HttpSource",
     "http-poll-source": "ottla.connect.connectors.http:HttpPollSource",
     "http-sink": "ottla.connect.connectors.http:HttpSink",
+    "iceberg-sink": "ottla.connect.connectors.iceberg:IcebergSink",
     "kafka-source": "ottla.connect.connectors.kafka:KafkaSource",
     "mqtt-source": "ottla.connect.connectors.mqtt:MqttSource",
     "objects-sink": "ottla.connect.connectors.objects:ObjectSink",

@@ -61,7 +61,7 @@ async def _of_typed_sink(sink: TypedSink, connector: Configured, servers: str, c
         sink.attach(client)
         try:
             await call(sink.open)
-            batch = await _first(connector, servers, count)
+            batch = await _first(connector, servers, count, of_each_topic=sink.previews_each_topic)
             if connector.transforms:
                 await sink.learn_schemas(batch)
                 transform = sink.keeping_schemas(chain(connector.transforms))
@@ -130,14 +130,17 @@ def _text(given: object) -> str:
     return "-" if data is None else data.decode("utf-8", "backslashreplace")
 
 
-async def _first(connector: Configured, servers: str, count: int) -> Batch:
+async def _first(connector: Configured, servers: str, count: int, *, of_each_topic: bool = False) -> Batch:
     found: list[ConsumerRecord[bytes, bytes]] = []
     async with connect(servers) as client:
         for topic in await TopicSelection(connector.name, connector.topics, connector.topics_regex).existing(client):
+            limit = len(found) + count if of_each_topic else count
+            if len(found) >= limit:
+                break
             with suppress(TopicNotFound):  # it was deleted meanwhile
                 async with client.consumer(topic) as consumer:
                     async for record in consumer.read_to_end():
                         found.append(record)
-                        if len(found) >= count:
-                            return Batch.of(RecordColumns.by_partition(found))
+                        if len(found) >= limit:
+                            break
     return Batch.of(RecordColumns.by_partition(found))

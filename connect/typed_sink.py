@@ -34,6 +34,8 @@ class TypedSink(Sink):
     it with the other records. Any other error restarts the task.
     """
 
+    previews_each_topic = False
+    """Whether `ottla connect try` reads its number of records from each topic, instead of from all together."""
     _registry: SchemaCache | None = None
     _has_warned = False
 

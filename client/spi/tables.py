@@ -3,11 +3,12 @@
 from ..tables import field_types
 from ..tables.cells import all_fit
 from ..tables.conversion import ConvertedBatch, RowConverter
+from ..tables.database_format import database_format
 from ..tables.field_types import FieldType, arrow_type
 from ..tables.formats import VALUE, FormatDecoder, Row, one_of_each_schema, schema_ids
 from ..tables.given_types import given_types
 from ..tables.layout import COLUMNS_MAX, RECORD_COLUMNS, KeyKind, TableColumn, TableLayout, free_name, text_fields
-from ..tables.values import JsonFraction
+from ..tables.values import JsonFraction, json_text, parse_json
 
 __all__ = [
     "COLUMNS_MAX",
@@ -24,10 +25,13 @@ __all__ = [
     "VALUE",
     "all_fit",
     "arrow_type",
+    "database_format",
     "field_types",
     "free_name",
     "given_types",
+    "json_text",
     "one_of_each_schema",
+    "parse_json",
     "schema_ids",
     "text_fields",
 ]

@@ -102,7 +102,8 @@ class _HeaderCorrector:
         columns = _column_types(types, kept, nulls, new)
         return {
             KEY: [kept.get(name) or (name if name in new else self._renames.get(name, name)) for name in key],
-            TABLE: table and msgspec.structs.replace(table, columns=columns),
+            TABLE: table
+            and msgspec.structs.replace(table, columns=columns, is_partial=table.is_partial or columns != types),
             NULLS: [kept[name] for name in nulls if name in kept],
             TYPES: {kept[name]: kind for name, kind in parse_types(given.get(TYPES, b"{}")).items() if name in kept},
             UNSET: [kept[name] for name in parse_names(given.get(UNSET, b"[]")) if name in kept],

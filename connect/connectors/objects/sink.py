@@ -2,7 +2,6 @@
 
 import base64
 import gzip
-import json
 import logging
 import re
 from bisect import bisect_left
@@ -25,6 +24,7 @@ from ottla.log.remote.store import AccessDenied
 from ...connector import Sink
 from ...model import Bad, Batch, Columns, DestinationError, Record
 from ...secrets import Secret
+from ..credentials import parse_credentials
 from ..days import TIMES_MS, end_of_day
 from ..parquet.options import COLUMN_SETTINGS, NAME, Headers, Keys, ParquetOptions, Values, refuse_settings
 from ..rows import line_of
@@ -35,15 +35,13 @@ log = logging.getLogger("ottla.connect")
 
 # --- connecting to an object store ------------------------------------------------------------------------------------
 
-PAIR = re.compile(r"([^\s=]+)=(\S*)\s*")
-
 
 def connected(url: str, credentials: Secret, endpoint: str, region: str, *, is_cloud_login: bool) -> Bucket:
     """Return a bucket that follows changes of the files in ``credentials``. Raises ConfigError."""
 
     def keys() -> dict[str, Any]:
         try:
-            return _parsed(credentials.reread(), EXAMPLES[kind_of(url)])
+            return parse_credentials(credentials.reread(), EXAMPLES[kind_of(url)])
         except ConfigError as error:
             raise BadAccess(str(error)) from None
 
@@ -51,24 +49,6 @@ def connected(url: str, credentials: Secret, endpoint: str, region: str, *, is_c
         return Bucket(url, keys, endpoint=endpoint, region=region, is_cloud_login=is_cloud_login)
     except BadAccess as error:
         raise ConfigError(error.message, hint=error.hint) from None
-
-
-def _parsed(text: str, example: str) -> dict[str, Any]:
-    """Return credentials by name. Spaces separate them, except within a value that is a JSON object."""
-    given: dict[str, Any] = {}
-    problem = ConfigError("credentials are no list of NAME=VALUE.", hint=f"Write {example}")
-    while text := text.strip():
-        if (pair := PAIR.match(text)) is None:
-            raise problem
-        begin, end = pair.span(2)
-        if pair[2].startswith("{"):
-            try:
-                _, end = json.JSONDecoder().raw_decode(text, begin)
-            except ValueError:
-                raise problem from None
-        name = pair[1].lower().removeprefix("aws_").removeprefix("google_").removeprefix("azure_storage_")
-        given[name], text = text[begin:end], text[end:]
-    return given
 
 
 # --- sink -------------------------------------------------------------------------------------------------------------

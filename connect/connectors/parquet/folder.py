@@ -58,8 +58,8 @@ class DirectoryFolder:
             raise DestinationError(f"{self._directory / name} cannot be accessed: {error}") from error
 
     def _create(self, path: Path, data: bytes) -> bool:
-        _make_directory(self._temporary)
-        _make_directory(path.parent)
+        make_directory(self._temporary)
+        make_directory(path.parent)
         self._remove_abandoned()
         hidden = self._temporary / f".{uuid4().hex}"
         try:
@@ -90,7 +90,7 @@ class DirectoryFolder:
 
     def _sync_parents(self, path: Path) -> None:
         for parent in path.relative_to(self._directory).parents:
-            _sync(self._directory / parent)
+            sync_directory(self._directory / parent)
 
     def _names(self, folder: Path) -> list[str]:
         def fail(error: OSError) -> None:
@@ -103,14 +103,16 @@ class DirectoryFolder:
         ]
 
 
-def _make_directory(path: Path) -> None:
+def make_directory(path: Path) -> None:
+    """Create a directory and its parents durably."""
     if not path.is_dir():
-        _make_directory(path.parent)
+        make_directory(path.parent)
         path.mkdir(exist_ok=True)
-        _sync(path.parent)
+        sync_directory(path.parent)
 
 
-def _sync(directory: Path) -> None:
+def sync_directory(directory: Path) -> None:
+    """Make the names in a directory durable."""
     descriptor = os.open(directory, os.O_RDONLY)
     try:
         sync_file(descriptor)

@@ -46,7 +46,7 @@ functions to JSON nor write it as CSV.
 """
 GROWTH_ROUNDS_MAX = 3
 """A wider type may refuse what the narrower one took: 1.0 fits an integer, but no decimal."""
-OTHER_FOLDER = "Restore the setting, or give the sink another folder."
+OTHER_FOLDER = "Restore the setting, or give the sink another folder or table."
 _PLAIN = {"text": types.STRING, "bytes": types.BINARY, "int": types.INT64}
 
 
@@ -109,7 +109,7 @@ class TopicConverter:
         """Inference is slow, so after the first batch it sees only misfits, and one record of each schema."""
         if is_new:
             layout = self._grown(layout, partitions)
-        converted = self._rows(layout, partitions)
+        converted = self.rows(layout, partitions)
         for _ in range(GROWTH_ROUNDS_MAX):
             samples = [
                 _at(records, misfits(rows).keys() | one_of_each_schema(records))
@@ -117,10 +117,11 @@ class TopicConverter:
             ]
             if (grown := self._grown(layout, samples)) == layout:
                 break
-            layout, converted = grown, self._rows(grown, partitions)
+            layout, converted = grown, self.rows(grown, partitions)
         return ConvertedTopic(layout, converted)
 
-    def _rows(self, layout: TableLayout, partitions: Sequence[Columns]) -> list[ConvertedBatch]:
+    def rows(self, layout: TableLayout, partitions: Sequence[Columns]) -> list[ConvertedBatch]:
+        """Convert records to a layout, which does not grow."""
         converted = map(RowConverter(layout, self._registry.schema, form=FORM).convert, partitions)
         if layout.key_type.kind == "null":
             return [each._replace(rows=each.rows.drop_columns("_key")) for each in converted]

@@ -44,7 +44,7 @@ def moto() -> Iterator[str]:
 
 
 @contextmanager
-def seaweedfs(directory: Path) -> Iterator[str]:
+def seaweedfs(directory: Path, iceberg_port: int = 0) -> Iterator[str]:
     """Yield the endpoint of a SeaweedFS that has BUCKET, and checks the keys."""
     pytest.importorskip("obstore", reason="obstore is not installed")
     if (weed := shutil.which("weed")) is None:
@@ -55,7 +55,8 @@ def seaweedfs(directory: Path) -> Iterator[str]:
     names = [f"{part}.port{kind}" for part in ("s3", "master", "volume", "filer") for kind in ("", ".grpc")]
     ports = dict(zip(names, free_ports(len(names)), strict=True))
     command = [weed, "server", "-s3", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", f"-dir={directory}", "-s3.config=s3.json"]
-    command += ["-master.telemetry=false", "-s3.port.iceberg=0", "-master.volumeSizeLimitMB=64", "-volume.max=50"]
+    command += ["-master.telemetry=false", "-master.volumeSizeLimitMB=64", "-volume.max=50"]
+    command += [f"-s3.port.iceberg={iceberg_port}"]
     command += [f"-{name}={port}" for name, port in ports.items()]
     with (
         (directory / "weed.log").open("wb") as log,

@@ -1,0 +1,27 @@
+"""The setting ``credentials`` of the sinks that write to object stores."""
+
+import json
+import re
+from typing import Any
+
+from ottla.client import ConfigError
+
+PAIR = re.compile(r"([^\s=]+)=(\S*)\s*")
+
+
+def parse_credentials(text: str, example: str) -> dict[str, Any]:
+    """Return credentials by name. Spaces separate them, except within a value that is a JSON object."""
+    given: dict[str, Any] = {}
+    problem = ConfigError("credentials are no list of NAME=VALUE.", hint=f"Write {example}")
+    while text := text.strip():
+        if (pair := PAIR.match(text)) is None:
+            raise problem
+        begin, end = pair.span(2)
+        if pair[2].startswith("{"):
+            try:
+                _, end = json.JSONDecoder().raw_decode(text, begin)
+            except ValueError:
+                raise problem from None
+        name = pair[1].lower().removeprefix("aws_").removeprefix("google_").removeprefix("azure_storage_")
+        given[name], text = text[begin:end], text[end:]
+    return given

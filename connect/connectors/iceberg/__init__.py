@@ -1,0 +1,22 @@
+"""``iceberg-sink``: topics as Apache Iceberg tables.
+
+===============  =======================================================================================================
+``settings``     the settings, and the names of tables
+``catalog``      opens a catalog and its warehouse
+``state``        what the sink stores in a table: its offsets, and the definition of the columns
+``migrations``   how that definition follows a captured table
+``changes``      converts the records of a topic to rows
+``schemas``      the Iceberg schema and partition spec for these rows
+``data_files``   reads and writes data files
+``upserts``      reduces rows to one change for each key, and applies the changes to data files
+``commits``      commits a snapshot, unless another writer was first
+``maintenance``  merges small files, expires snapshots, and deletes unused files
+``sink``         writes each record once
+===============  =======================================================================================================
+
+Only ``settings`` is imported before such a sink starts, since the others need pyiceberg and pyarrow.
+"""
+
+from .settings import IcebergSink
+
+__all__ = ["IcebergSink"]

@@ -1,0 +1,363 @@
+"""Converts the records of a topic to rows, and evolves the definition of its table for them. It writes nothing."""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import accumulate, compress, groupby
+from typing import Any, NamedTuple
+
+import msgspec
+import pyarrow as pa
+import pyarrow.compute as pc
+from msgspec.structs import replace
+
+from ottla.client import ConfigError
+from ottla.client.spi.schemas import ReadableCodec, SchemaCache
+from ottla.client.spi.tables import (
+    ConvertedBatch,
+    RowConverter,
+    TableColumn,
+    TableLayout,
+    arrow_type,
+    json_text,
+    parse_json,
+)
+from ottla.client.table_headers import KEY, header
+
+from ...model import Columns
+from ...tasks.calls import call
+from ..parquet.layouts import FORM, UNCHANGED_FIELDS, TopicConverter, misfits
+from ..tables.destination import TableName
+from ..tables.records import (
+    RecordError,
+    RecordRun,
+    RecordShape,
+    decode_row,
+    is_envelope,
+    key_value,
+    listed_key,
+    named_key,
+    runs_of,
+    text_of,
+)
+from ..tables.state import Fact, Facts, advance_generations, current
+from .migrations import by_declared_columns, digest, is_outdated, migrated
+from .schemas import conformed
+from .settings import IcebergSink
+from .state import REFILL, ColumnState, TablePosition
+
+REST = "_rest"
+APPEND = 'Set mode = "append".'
+
+
+class RowEffect(NamedTuple):
+    """What a record does to the row with its key."""
+
+    deletes: bool = False
+    keeps: frozenset[str] = frozenset()
+    """The columns whose fields the record lacks."""
+    needs_row: bool = False
+    """Whether the source has left out values, because it expects that the table has them."""
+    is_obsolete: bool = False
+
+
+@dataclass
+class TopicRows:
+    """The rows of a topic's records, and the state of its table after them."""
+
+    state: ColumnState
+    position: TablePosition
+    rows: pa.Table = None
+    partitions: list[int] = field(default_factory=list)  # of each row
+    offsets: list[int] = field(default_factory=list)
+    times_ms: list[int] = field(default_factory=list)  # only for upserts, like ``effects``
+    effects: list[RowEffect] = field(default_factory=list)
+    replaces_all: bool = False
+    bad: dict[tuple[int, int], str] = field(default_factory=dict)  # the reasons, by partition and offset
+    skipped: Counter[str] = field(default_factory=Counter)
+    unfit: list[list[str]] = field(default_factory=list)  # the names in ``_rest`` of each row that has any
+
+    def refuse_nulls(self, column: str, reason: str, *, in_deletions: bool = True) -> None:
+        """Mark the records as bad that give a column no value."""
+        values = self.rows[column] if column in self.rows.column_names else pa.nulls(len(self.rows))
+        for index in pc.indices_nonzero(values.is_null()).to_pylist() if values.null_count else ():
+            if in_deletions or not (self.effects and self.effects[index].deletes):
+                self.bad.setdefault((self.partitions[index], self.offsets[index]), reason)
+
+    def note(self, records: Columns, converted: ConvertedBatch) -> Columns:
+        """Account for converted records, and return those that have made rows."""
+        failed = {error.offset: f"the value makes no row: {error.__cause__}" for error in converted.errors}
+        self.bad |= {(records.partition, offset): reason for offset, reason in failed.items()}
+        records = _only(records, [offset not in failed for offset in records.offsets]) if failed else records
+        self.partitions += [records.partition] * len(records.offsets)
+        self.offsets += records.offsets
+        return records
+
+
+async def convert_topic(
+    settings: IcebergSink, registry: SchemaCache, result: TopicRows, partitions: Sequence[Columns]
+) -> TopicRows:
+    """Complete ``result``, which has the stored state, with records whose schemas are known. Raises ConfigError."""
+    stored_key, topic = result.state.key, result.position.topic
+    may_upsert = settings.mode == "auto" and settings.values == "fields"
+    upserts = may_upsert and bool(settings.keys or stored_key or any(map(_names_key, partitions)))
+    if stored_key is not None and upserts != bool(stored_key):
+        was, now = ("appended", "upserted") if upserts else ("upserted", "appended")
+        raise ConfigError(f"the table of {topic} has {was} rows, but its records would now be {now}.", hint=REFILL)
+    if upserts:
+        await _UpsertConversion(settings, registry, result).convert(partitions)
+        return result
+    converted = await TopicConverter(settings.conversion_options(), registry).convert(result.state.layout, partitions)
+    result.state = replace(result.state, layout=converted.layout, key=())
+    result.rows = pa.Table.from_batches(part.rows for part in converted.partitions)
+    for records, part in zip(partitions, converted.partitions, strict=True):
+        result.note(records, part)
+        result.unfit += misfits(part).values()
+    return result
+
+
+def _names_key(records: Columns) -> bool:
+    return any(records.headers) and any(header(headers, KEY) not in (None, b"[]") for headers in records.headers)
+
+
+def _only(records: Columns, mask: Sequence[bool]) -> Columns:
+    lists: list[Any] = [list(compress(column, mask)) for column in records[2:]]
+    return Columns(records.topic, records.partition, *lists)
+
+
+class _FieldConverter(TopicConverter):
+    """Converts only the fields of values, since an upserted row has no columns about its record."""
+
+    def rows(self, layout: TableLayout, partitions: Sequence[Columns]) -> list[ConvertedBatch]:
+        selected = [*(column.name for column in layout.columns if column.type.kind != "null"), REST]
+        return list(map(RowConverter(layout, self._registry.schema, selected, FORM).convert, partitions))
+
+
+class _UpsertConversion:
+    """The conversion of one batch for a table with a key."""
+
+    def __init__(self, settings: IcebergSink, registry: SchemaCache, result: TopicRows) -> None:
+        self._settings, self._registry, self._result = settings, registry, result
+        self._topic = result.position.topic
+        self._codec = ReadableCodec(registry)
+
+    async def convert(self, partitions: Sequence[Columns]) -> None:
+        result = self._result
+        runs: list[RecordRun] = await call(self._current_runs, partitions)
+        is_empty = result.replaces_all or not result.position.offsets
+        self._choose_key(runs, is_empty=is_empty)
+        converted: list[tuple[TableLayout | None, RecordRun, ConvertedBatch | None]] = []
+        for table, newest_ms, group in by_declared_columns(runs):
+            upserts = [run for run in map(_with_values, _joined(group)) if run.records.offsets]
+            if table is not None and is_outdated(result.state, table, newest_ms):
+                converted += ((None, run, None) for run in upserts)
+                continue
+            samples = [run.records for run in upserts]
+            if table is not None and (upserts or not table.is_partial):
+                result.state = migrated(result.state, table, newest_ms, is_empty=is_empty)
+                samples = samples or [group[0].records.part(slice(1))._replace(values=[b"{}"])]
+            if samples:
+                layout, parts = await self._converter().convert(result.state.layout, samples)
+                result.state = replace(result.state, layout=layout)
+                converted += ((layout, run, part) for run, part in zip(upserts, parts, strict=False))
+        ready = [(run, part if used == result.state.layout else None) for used, run, part in converted]
+        await call(self._collect, ready, runs)
+
+    def _converter(self) -> _FieldConverter:
+        """The setting ``columns`` applies to all topics, and must not give each captured table all these columns."""
+        state, given = self._result.state, self._settings.columns
+        takes_all = state.is_transformed or not state.declared
+        columns = {name: kind for name, kind in given.items() if takes_all or name in state.declared}
+        return _FieldConverter(
+            self._settings.conversion_options()._replace(columns=columns, keys="bytes"), self._registry
+        )
+
+    # --- generations and keys -----------------------------------------------------------------------------------------
+
+    def _runs(self, records: Columns) -> Iterator[RecordRun]:
+        records = records._replace(timestamps_ms=list(accumulate(records.timestamps_ms, max)))  # in offset order
+        begin = 0
+        for _, equal in groupby(records.headers):
+            part = records.part(slice(begin, begin := begin + len(list(equal))))
+            try:
+                (run,) = runs_of(part)
+                if run.shape.is_truncate and run.shape.table is None:
+                    raise RecordError(part, 0, "it announces a TRUNCATE, and has no header ottla.table")
+                yield run
+            except RecordError as error:
+                self._result.bad |= {(part.partition, offset): str(error) for offset in part.offsets}
+
+    def _current_runs(self, partitions: Sequence[Columns]) -> list[RecordRun]:
+        """Begin new generations, and return the records that none has superseded."""
+        result, runs = self._result, [run for records in partitions for run in self._runs(records)]
+        if any(map(_is_transformed, runs)):
+            result.state = replace(result.state, is_transformed=True)
+        runs = [
+            _as_partial(run)
+            if result.state.is_transformed or (run.has_only_keys and not run.shape.is_truncate)
+            else run
+            for run in runs
+        ]
+        if any(map(is_envelope, runs)):
+            hint = f"Let the source write rows, or unwrap them with a transform. Or keep the events: {APPEND}"
+            raise ConfigError(f"the records of {self._topic} are change events of Debezium.", hint=hint)
+        facts = Facts(TableName("", self._topic), dict(result.position.facts))
+        result.replaces_all = bool(advance_generations(facts, runs))
+        if len(tables := {".".join(origin[1:]) for origin in facts.all(Fact.GENERATION)}) > 1:
+            hint = f"Give each table its own topic. Or keep all changes: {APPEND}"
+            raise ConfigError(f"{self._topic} has rows of the tables {' and '.join(sorted(tables))}.", hint=hint)
+        result.position = replace(result.position, facts=list(facts.known.items()))
+        kept = [rest for run in runs if (rest := current(facts, run))]
+        result.skipped["superseded"] = _row_count(runs) - _row_count(kept)
+        return kept
+
+    def _choose_key(self, runs: Sequence[RecordRun], *, is_empty: bool) -> None:
+        """Rows name the key. A tombstone may have the names from before a transform."""
+        state = self._result.state
+        named = [run.shape.key for run in runs if run.shape.key and _shows_key(run)]
+        given = () if self._result.position.facts and state.key else tuple(self._settings.keys)
+        key = named[-1] if named else given or state.key
+        for other in named if is_empty else (*named, state.key):
+            if key and other and set(other) != set(key):
+                problem = f"the key of {self._topic} has changed from {', '.join(other)} to {', '.join(key)}."
+                raise ConfigError(problem, hint=REFILL)
+        self._result.state = replace(state, key=key, declared_ms=-1 if is_empty else state.declared_ms)
+
+    # --- rows ---------------------------------------------------------------------------------------------------------
+
+    def _collect(self, upserts: Sequence[tuple[RecordRun, ConvertedBatch | None]], runs: Sequence[RecordRun]) -> None:
+        result, state = self._result, self._result.state
+        if nested := [column.name for column in state.key_columns if column.type.fields]:
+            raise ConfigError(f"the key column {nested[0]} of {self._topic} is a list or an object.", hint=APPEND)
+        columns = (shown for column in state.layout.columns for shown in (state.outgoing.get(column.name), column))
+        kinds = [(column.name, arrow_type(column.type, FORM)) for column in columns if column]
+        schema = pa.schema([*((name, kind) for name, kind in kinds if kind != pa.null()), (REST, pa.string())])
+        parts = [self._upserts(run, converted) for run, converted in upserts]
+        if state.key_columns:  # otherwise the table has never had a row
+            parts += (self._deletions(run) for run in _joined(runs) if None in run.records.values)
+        result.rows = pa.concat_tables([conformed(rows, schema) for rows in parts] or [schema.empty_table()])
+        for name in state.key or ():
+            column = state.column_of(name)
+            reason = f"its key field {name} is missing, null, or of another type than the column"
+            result.refuse_nulls(column.name if column else "", reason)
+
+    def _convert_columns(self, columns: Sequence[TableColumn], records: Columns) -> ConvertedBatch:
+        """Convert some fields, also between text and numbers."""
+        given = tuple(replace(column, is_given=True) for column in columns)
+        layout, names = replace(self._result.state.layout, columns=given), [column.name for column in columns]
+        return RowConverter(layout, self._registry.schema, names, FORM).convert(records)
+
+    def _upserts(self, run: RecordRun, converted: ConvertedBatch | None) -> pa.Table:
+        result, state = self._result, self._result.state
+        converted = converted or self._converter().rows(state.layout, [run.records])[0]
+        records, rows = result.note(run.records, converted), pa.table(converted.rows)
+        result.times_ms += records.timestamps_ms
+        result.effects += self._effects(run.shape, records)
+        for successor, column in state.outgoing.items():
+            values = self._convert_columns([column], records).rows[0]
+            if run.shape.types.get(column.field) == state.declared.get(column.field):
+                values = pc.if_else(rows[successor].is_valid(), values, pa.scalar(None, values.type))
+            rows = rows.append_column(column.name, values)
+        if converted.unfit:
+            rest = pa.array(self._rest(run.shape, rows[REST].to_pylist()), pa.string())
+            rows = rows.set_column(rows.schema.get_field_index(REST), REST, rest)
+        return rows
+
+    def _rest(self, shape: RecordShape, texts: Sequence[str | None]) -> Iterator[bytes | None]:
+        """Yield ``_rest`` without the columns that were dropped since. Count the rows that no new copy replaces."""
+        state = self._result.state
+        is_former = shape.types != state.declared and digest(shape.types) in state.former
+        ignored = {UNCHANGED_FIELDS, *(shape.types.keys() - state.declared.keys() if is_former else ())}
+        retyped = {name for name, kind in shape.types.items() if is_former and state.declared.get(name) != kind}
+        for text in texts:
+            entries = {name: value for name, value in parse_json(text or "{}").items() if name not in ignored}
+            if entries.keys() - retyped:
+                self._result.unfit.append(list(entries))
+            yield json_text(entries).encode() if entries else None
+
+    def _effects(self, shape: RecordShape, records: Columns) -> Iterator[RowEffect]:
+        state = self._result.state
+        columns = [column for column in (*state.layout.columns, *state.outgoing.values()) if column.type.kind != "null"]
+        known: dict[tuple[str, ...] | None, RowEffect] = {None: RowEffect()}
+        for fields in map(_field_names, records.values):
+            if fields is not None and fields not in known:
+                keeps = frozenset(column.name for column in columns if column.field not in fields)
+                known[fields] = RowEffect(False, keeps, bool(shape.types.keys() - fields), shape.is_obsolete)
+            yield known[fields]
+
+    def _deletions(self, run: RecordRun) -> pa.Table:
+        records = _only(run.records, [value is None for value in run.records.values])
+        records = records._replace(values=[self._key_row(run.shape, key) for key in records.keys])
+        converted = self._convert_columns(self._result.state.key_columns, records)
+        records = self._result.note(records, converted)
+        self._result.times_ms += records.timestamps_ms
+        self._result.effects += [RowEffect(deletes=True)] * len(records.offsets)
+        return pa.table(converted.rows)
+
+    def _key_row(self, shape: RecordShape, key: bytes | None) -> bytes:
+        """Return the fields in a record's key as a JSON object. It is empty if the key does not have them."""
+        state = self._result.state
+        names = shape.key if set(shape.key) == set(state.key or ()) else state.key or ()
+        if key is None:
+            return b"{}"
+        readable = self._codec.decode(key) if key else key
+        if (not shape.key or len(names) > 1 or readable != key) and named_key(readable).keys() >= set(names):
+            return readable
+        try:
+            text = key.decode() if readable == key else text_of(readable)
+        except ValueError:
+            return b"{}"
+        parts = [text] if len(names) == 1 else listed_key(readable, len(names)) or []
+        kinds = shape.types if shape.dialect == "postgresql" else {}
+        pairs = zip(names, parts, strict=False)
+        return msgspec.json.encode({name: key_value(part, kinds.get(name, "text")) for name, part in pairs})
+
+
+def _is_transformed(run: RecordRun) -> bool:
+    """Whether rows declare only some of their columns. The transforms of release 0.2.0 did not mark that."""
+    table, value = run.shape.table, next(filter(None, run.records.values), None)
+    if table is None or value is None or not table.columns:
+        return False
+    return table.is_partial or not named_key(value).keys() <= table.columns.keys()
+
+
+def _as_partial(run: RecordRun) -> RecordRun:
+    table = run.shape.table
+    return run if table is None else run._replace(shape=run.shape._replace(table=replace(table, is_partial=True)))
+
+
+def _shows_key(run: RecordRun) -> bool:
+    table = run.shape.table
+    return any(run.records.values) or (run.shape.is_truncate and table is not None and not table.is_partial)
+
+
+def _row_count(runs: Sequence[RecordRun]) -> int:
+    return sum(len(run.records.offsets) for run in runs if not run.shape.is_truncate)
+
+
+def _joined(runs: Sequence[RecordRun]) -> list[RecordRun]:
+    """Join the rows and tombstones that can be converted together, since each record may have other headers."""
+    joined: dict[object, RecordRun] = {}
+    for shape, records in runs:
+        if not shape.is_truncate:
+            empty = RecordRun(shape, records.part(slice(0)))
+            kind = records.partition, shape.key, shape.is_obsolete, tuple(shape.types.items())
+            lists: Any = joined.setdefault(kind, empty).records[2:]
+            for column, values in zip(lists, records[2:], strict=True):
+                column += values
+    return list(joined.values())
+
+
+def _with_values(run: RecordRun) -> RecordRun:
+    values = run.records.values
+    return run._replace(records=_only(run.records, [value is not None for value in values])) if None in values else run
+
+
+def _field_names(value: bytes | None) -> tuple[str, ...] | None:
+    """Return the fields of a value that makes a row, or None if it has a schema, and so all of them."""
+    if not value or not value[0]:
+        return None
+    try:
+        return tuple(decode_row(value))
+    except (msgspec.MsgspecError, UnicodeError):  # such as NaN, which Python writes
+        return tuple(parse_json(value))

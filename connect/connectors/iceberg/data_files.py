@@ -1,0 +1,126 @@
+"""Reads and writes the data files of one commit, with bounded memory.
+
+The name of each file that the sink writes has a mark derived from the table's UUID, by which maintenance recognizes it.
+A data file's name also has the size of its rows in memory, which its compressed size does not bound.
+"""
+
+import hashlib
+import os
+import re
+from collections.abc import Iterator, Sequence
+from functools import cached_property
+from uuid import UUID
+
+import pyarrow as pa
+from pyiceberg.expressions import AlwaysTrue
+from pyiceberg.io.pyarrow import ArrowScan, _determine_partitions, _read_all_delete_files, write_file
+from pyiceberg.manifest import DataFile
+from pyiceberg.partitioning import PartitionKey
+from pyiceberg.schema import Schema
+from pyiceberg.table import FileScanTask, Table, WriteTask
+from pyiceberg.table.metadata import TableMetadata
+
+from .schemas import SchemaPlan, conformed
+
+UPSERTED_BYTES, APPENDED_BYTES = 32 << 20, 96 << 20
+"""The target size in memory of a file's rows. A change of one row rewrites its whole file."""
+
+
+def marked_uuid(table: Table) -> UUID:
+    """Return a new UUID for the name of a file. It begins with ``file_mark``."""
+    return UUID(bytes=hashlib.sha256(b"ottla" + table.metadata.table_uuid.bytes).digest()[:8] + os.urandom(8))
+
+
+def file_mark(table: Table) -> str:
+    """Return the text that the names of the sink's files for this table contain."""
+    return str(marked_uuid(table))[:18]
+
+
+def memory_bytes(data_file: DataFile, mark: str) -> int | None:
+    """Return the size in memory of a file's rows, or None for the file of another program."""
+    match = re.search(rf"-([0-9]+)-{mark}[^/]*$", data_file.file_path)
+    return int(match[1]) if match else None
+
+
+class DataFiles:
+    """The files that a commit adds and removes. Rows have the schema ``plan.arrow``."""
+
+    def __init__(self, table: Table, plan: SchemaPlan) -> None:
+        self.table, self.plan = table, plan
+        self.added: list[DataFile] = []
+        self.removed: list[DataFile] = []
+        self.key = [column.name for column in plan.state.key_columns]
+        self.target_bytes = UPSERTED_BYTES if self.key else APPENDED_BYTES
+        self.small_bytes = self.target_bytes // 4
+        self._buffer: list[pa.Table] = []
+        self._buffered_bytes = 0
+
+    @cached_property
+    def stored(self) -> list[FileScanTask]:
+        """The files of the current snapshot, with the position deletes that other programs have written for them."""
+        return list(self.table.scan().plan_files())
+
+    @cached_property
+    def metadata(self) -> TableMetadata:
+        """The table's metadata with the new schema, and without history, which pyiceberg would copy many times."""
+        schemas, current = self.table.schemas(), self.table.current_snapshot()
+        equal = (schema for schema in (self.table.schema(), *schemas.values()) if schema == self.plan.schema)
+        schema = next(equal, self.plan.schema.model_copy(update={"schema_id": max(schemas) + 1}))
+        history = {"snapshots": [current] if current else [], "snapshot_log": [], "metadata_log": []}
+        return self.table.metadata.model_copy(
+            update={"schemas": [schema], "current_schema_id": schema.schema_id, **history}
+        )
+
+    def read(self, task: FileScanTask, columns: Sequence[str] | None = None) -> Iterator[pa.Table]:
+        """Yield the rows of a file in parts."""
+        wanted = self.plan.arrow if columns is None else pa.schema(map(self.plan.arrow.field, columns))
+        names = {self.plan.sources[name]: name for name in wanted.names if name in self.plan.sources}
+        projection = Schema(*(field for field in self.table.schema().fields if field.name in names))
+        scan = ArrowScan(self.table.metadata, self.table.io, projection, AlwaysTrue())
+        deletes = _read_all_delete_files(self.table.io, [task])
+        # The public method keeps a whole file in memory, and another program may have written a large one.
+        for rows in scan._record_batches_from_scan_tasks_and_deletes([task], deletes):
+            yield conformed(pa.table(rows.columns, [names[name] for name in rows.schema.names]), wanted)
+
+    def remove_all(self) -> None:
+        """Remove all rows that the table has."""
+        self.removed += (task.file for task in self.stored)
+        self.stored = []
+
+    def rewrite(self, tasks: Sequence[FileScanTask]) -> None:
+        """Replace files by new ones with the same rows."""
+        for task in tasks:
+            self.removed.append(task.file)
+            for rows in self.read(task):
+                self.write(rows)
+
+    def write(self, rows: pa.Table) -> None:
+        """Add rows. ``flush`` must follow."""
+        if len(rows):
+            self._buffer.append(rows)
+            self._buffered_bytes += rows.nbytes
+            self.flush(self.target_bytes)
+
+    def flush(self, bytes_min: int = 0) -> None:
+        """Write the added rows, if they have at least this size."""
+        if not self._buffer or self._buffered_bytes < bytes_min:
+            return
+        rows = pa.concat_tables(self._buffer)
+        self._buffer, self._buffered_bytes = [], 0
+        if self.key and pa.uuid() not in rows.select(self.key).schema.types:
+            rows = rows.sort_by([(rows.schema.get_field_index(name), "ascending") for name in self.key])
+        rows = rows.rename_columns([field.name for field in self.plan.schema.fields])
+        if self.table.spec().is_unpartitioned():
+            self._write_partition(rows, None)
+            return
+        for partition in _determine_partitions(self.table.spec(), self.plan.schema, rows):
+            self._write_partition(partition.arrow_table_partition, partition.partition_key)
+
+    def _write_partition(self, rows: pa.Table, partition: PartitionKey | None) -> None:
+        rows_per_file = -(-len(rows) // max(round(rows.nbytes / self.target_bytes), 1))
+        for start in range(0, len(rows), rows_per_file):
+            part = rows.slice(start, rows_per_file)
+            # pyiceberg converts each batch on its own, and fails on slices of nested lists.
+            batches = [pa.concat_batches(part.to_batches())]
+            task = WriteTask(marked_uuid(self.table), part.nbytes, self.plan.schema, batches, partition_key=partition)
+            self.added += write_file(self.table.io, self.metadata, iter([task]))

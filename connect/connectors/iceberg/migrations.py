@@ -1,0 +1,153 @@
+"""Lets the columns of an upserted table follow those that the records of a captured table declare. It does no I/O.
+
+Partitions have no common order, so records from before a migration may follow later ones. The record with the newest
+timestamp decides the columns. After a migration that changes values the source copies the table again, so no stored
+value needs a conversion, which could differ from the migration's ``USING``.
+
+If Iceberg cannot promote a column to its new type, the column becomes *outgoing*. Readers still find it under its name,
+with its values, while the copy fills a new column. The commit after which no row has a value only in the outgoing
+column drops it, and gives its name to the new one.
+"""
+
+import zlib
+from collections.abc import Collection, Mapping, Sequence
+from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from ottla.client import ConfigError
+from ottla.client.spi.tables import FieldType, TableColumn, arrow_type, database_format, field_types as types, free_name
+from ottla.client.table_headers import TableHeader
+
+from ..parquet.layouts import FORM
+from ..tables.records import RecordRun
+from .schemas import can_promote
+from .state import REFILL, ColumnState
+
+FORMER_MAX = 50
+
+
+class DeclaredRuns(NamedTuple):
+    """Runs that declare the same columns, or none, and the newest timestamp among them."""
+
+    header: TableHeader | None
+    newest_ms: int
+    runs: list[RecordRun]
+
+
+def digest(declared: Mapping[str, str]) -> int:
+    """Return a checksum of column types, whatever their order is."""
+    return zlib.crc32(msgspec.json.encode(declared, order="sorted"))
+
+
+def by_declared_columns(runs: Sequence[RecordRun]) -> list[DeclaredRuns]:
+    """Group runs by the columns that they declare, oldest first. For equal timestamps, offsets decide."""
+    groups: dict[int, list[RecordRun]] = {}
+    ranks: dict[int, tuple[int, int]] = {}
+    previous: dict[int, tuple[int, int]] = {}  # the digest of each partition's last run, and its changes until then
+    for run in runs:
+        checksum, partition = digest(run.shape.types), run.records.partition
+        before, changes = previous.get(partition, (checksum, 0))
+        previous[partition] = checksum, changes + (before != checksum)
+        groups.setdefault(checksum, []).append(run)
+        ranks[checksum] = max(ranks.get(checksum, (-1, 0)), (max(run.records.timestamps_ms), previous[partition][1]))
+    ordered = ((ranks[checksum][0], groups[checksum]) for checksum in sorted(groups, key=ranks.__getitem__))
+    return [DeclaredRuns(own[0].shape.table if own[0].shape.types else None, at_ms, own) for at_ms, own in ordered]
+
+
+def is_outdated(state: ColumnState, header: TableHeader, newest_ms: int) -> bool:
+    """Whether records are from before a migration that the table has followed."""
+    if header.is_partial:
+        is_same = all(state.declared.get(name, kind) == kind for name, kind in header.columns.items())
+    else:
+        is_same = header.columns == state.declared
+    if is_same or newest_ms > state.declared_ms:
+        return False
+    return newest_ms < state.declared_ms or digest(header.columns) in state.former
+
+
+def migrated(state: ColumnState, header: TableHeader, newest_ms: int, *, is_empty: bool) -> ColumnState:
+    """Rename, drop and retype columns. The conversion adds the new ones. Raises ConfigError."""
+    old = state.declared
+    new = old | header.columns if header.is_partial else header.columns
+    state = replace(state, declared=new, declared_ms=max(state.declared_ms, newest_ms))
+    if not old or old == new:
+        return state
+    state = _renamed(state, _renames(old, new))
+    state = _without_fields(state, old.keys() - new.keys())
+    for field, kind in database_format(header, (), (), ())[0].fields:
+        column = state.column_of(field)
+        if column and not column.is_given and kind.kind != "null" and old.get(field, new[field]) != new[field]:
+            if field in (state.key or ()) and not is_empty and not _keeps_column(column.type, _column_type(kind)):
+                problem = f"the key column {field} of {header.table} became {new[field]} without a new generation."
+                raise ConfigError(problem, hint=REFILL)
+            state = _retyped(state, column, _column_type(kind))
+    return replace(state, former=(*state.former, digest(old))[-FORMER_MAX:])
+
+
+def _column_type(declared: FieldType) -> FieldType:
+    return types.finalized(types.observed([], declared), can_grow=True)
+
+
+def _keeps_column(present: FieldType, wanted: FieldType) -> bool:
+    if present.kind == wanted.kind == "list":
+        return _keeps_column(present.item, wanted.item)
+    if present.kind != wanted.kind and wanted.kind in ("string", "json", "uuid"):  # strings with different content
+        return False
+    return can_promote(arrow_type(present, FORM), arrow_type(wanted, FORM))
+
+
+def _renames(old: Mapping[str, str], new: Mapping[str, str]) -> dict[str, str]:
+    """Return the new names of columns. Added columns come last, so a new name before an old one is a rename."""
+    last_kept = max((index for index, name in enumerate(new) if name in old), default=0)
+    pairs = zip(old, list(new)[:last_kept], strict=False)
+    return {was: now for was, now in pairs if was not in new and now not in old and old[was] == new[now]}
+
+
+def _renamed(state: ColumnState, renames: Mapping[str, str]) -> ColumnState:
+    for was, now in renames.items():
+        column = state.column_of(was)
+        if column is None or column.name in state.outgoing or state.column_of(now):
+            continue
+        others = tuple(other for other in state.layout.columns if other is not column and other.field != now)
+        renamed = replace(state.layout, columns=others).with_fields({now: column.type}).columns[-1]
+        names = {renamed.name if name == column.name else name: stored for name, stored in state.names.items()}
+        state = replace(_with_column(state, column, renamed), names=names)
+    return state
+
+
+def _with_column(state: ColumnState, old: TableColumn, new: TableColumn) -> ColumnState:
+    columns = tuple(new if column is old else column for column in state.layout.columns)
+    return replace(state, layout=replace(state.layout, columns=columns))
+
+
+def _without_fields(state: ColumnState, fields: Collection[str]) -> ColumnState:
+    dropped = {column.name for column in state.layout.columns if column.field in fields}
+    state = without_outgoing(state, dropped)
+    columns = tuple(column for column in state.layout.columns if column.name not in dropped)
+    names = {name: stored for name, stored in state.names.items() if name not in dropped}
+    return replace(state, layout=replace(state.layout, columns=columns), names=names)
+
+
+def _retyped(state: ColumnState, column: TableColumn, wanted: FieldType) -> ColumnState:
+    state = _with_column(state, column, replace(column, type=wanted))
+    if _keeps_column(column.type, wanted):
+        return state
+    names, outgoing = dict(state.names), dict(state.outgoing)
+    stored = names.pop(column.name, None)
+    if column.name not in outgoing:  # otherwise the copy begins again, and readers keep the oldest column
+        taken = {other.name.lower() for other in state.layout.columns}
+        outgoing[column.name] = replace(column, name=free_name(f"{column.name}__outgoing", "", taken, state.declared))
+        names |= {outgoing[column.name].name: stored} if stored else {}
+    return replace(state, names=names, outgoing=outgoing)
+
+
+def without_outgoing(state: ColumnState, successors: Collection[str]) -> ColumnState:
+    """Drop the outgoing columns that these columns replace."""
+    dropped = {column.name for name, column in state.outgoing.items() if name in successors}
+    return replace(
+        state,
+        outgoing={name: column for name, column in state.outgoing.items() if name not in successors},
+        names={name: stored for name, stored in state.names.items() if name not in dropped},
+    )

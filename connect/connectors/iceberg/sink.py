@@ -1,0 +1,375 @@
+"""Writes topics into Iceberg tables, each record once.
+
+For each topic of a batch, the sink loads the table, leaves out the records before the table's offsets, converts the
+others, and commits their rows together with the new offsets. The catalog refuses the commit if the table has changed
+since it was loaded. After that, or after a lost response, all steps are repeated. So tasks need no coordinator, and a
+task that has lost its partitions can only write what the table still lacks.
+
+Invariants:
+
+* Only a table's offsets decide what it has. Nothing about its content is kept between batches.
+* If these offsets move back, as after a rollback, the task restarts from them before it writes again.
+* A topic with bad records is not written until the task has stored their dead letters. Other topics of the batch are,
+  and their offsets make the second call skip them.
+"""
+
+import asyncio
+import logging
+import random
+import time
+from bisect import bisect_left
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+
+import msgspec
+import pyarrow as pa
+from msgspec.structs import replace
+from pyiceberg import exceptions
+from pyiceberg.catalog import Catalog
+from pyiceberg.schema import Schema
+from pyiceberg.table import Table
+
+from ottla.client import ConfigError
+from ottla.client.captured_tables import CapturedTable
+from ottla.client.spi.records import TopicPartitionKey
+from ottla.client.spi.tables import given_types, schema_ids
+from ottla.client.table_headers import KEY, TABLE, TRUNCATE, header
+
+from ...model import Bad, Batch, Columns, DestinationError, Record
+from ...tasks.calls import call
+from ...typed_sink import BadRecords, TypedSink
+from ..parquet.evolution import warnings_about
+from . import maintenance
+from .catalog import CatalogAccess, CatalogMissing, destination_errors, open_catalog
+from .changes import TopicRows, convert_topic
+from .commits import commit
+from .data_files import DataFiles
+from .migrations import without_outgoing
+from .schemas import SchemaPlan, conformed, partition_spec, plan_schema
+from .settings import IcebergSink, table_identifier
+from .state import CREATED, TablePosition, as_properties, name_of, stored_columns, stored_position
+from .upserts import Upsert
+
+log = logging.getLogger("ottla.connect")
+
+ATTEMPTS, PAUSE_S = 10, 0.05
+WARN_EVERY_S = 60.0
+_CONFLICTS = (
+    exceptions.CommitFailedException,
+    exceptions.CommitStateUnknownException,
+    exceptions.TableAlreadyExistsError,
+)
+
+
+class IcebergWriter(TypedSink):
+    """The sink that runs with the settings of an IcebergSink."""
+
+    checks_topic_ids = refills_destination = applies_truncate = previews_each_topic = True
+
+    def __init__(self, settings: IcebergSink, now_s: Callable[[], float] = time.time) -> None:
+        given_types(settings.columns)
+        self._settings, self._now_s = settings, now_s
+        self.batch_s, self.batch_records = settings.every_s, settings.records
+        self.batch_bytes = settings.megabytes * 1_000_000
+        self.only_appends = settings.mode == "append"
+        self._catalog: Catalog | None = None
+        self._seen: dict[TopicPartitionKey, int] = {}  # the offsets that the tables had
+        self._warn_at_s: dict[tuple[str, str], float] = {}
+        self._sweep_at_s: dict[str, float] = {}
+
+    async def close(self) -> None:
+        catalog, self._catalog = self._catalog, None
+        if catalog is not None:
+            await call(catalog.close)
+
+    def _connected(self, *, create: bool = True) -> Catalog:
+        """Return the catalog. ``open`` must not create it, since `ottla connect try` calls that too."""
+        if self._catalog is None:
+            settings = self._settings
+            access = CatalogAccess(
+                settings.warehouse,
+                settings.catalog.reread(),
+                settings.credentials.reread(),
+                settings.cloud_login,
+                settings.endpoint,
+                settings.region,
+                settings.catalog_credentials.reread(),
+                settings.catalog_properties,
+            )
+            self._catalog = open_catalog(access, create=create)
+        return self._catalog
+
+    def _name(self, topic: str) -> str:
+        return ".".join(table_identifier(self._settings.table, topic))
+
+    def _load(self, topic: str) -> Table | None:
+        with destination_errors(f"the table {self._name(topic)} cannot be loaded"):
+            try:
+                table = self._connected().load_table(self._name(topic))
+            except (exceptions.NoSuchTableError, exceptions.NoSuchNamespaceError):
+                return None
+        if table.format_version != 2:
+            problem = f"the table {name_of(table)} has format version {table.format_version}."
+            raise ConfigError(problem, hint="The sink writes version 2. Give it another table.")
+        return table
+
+    def _position(self, table: Table | None, topic: str) -> TablePosition:
+        return stored_position(table, topic, self.topic_ids.get(topic, ""))
+
+    def schema_ids(self, batch: Batch) -> set[int]:
+        ids: set[int] = set()
+        for records in batch.columns:
+            ids |= schema_ids(records.keys) | schema_ids(records.values if self._settings.values == "fields" else ())
+        return ids
+
+    def identity_fields(self, record: Record) -> Sequence[str] | None:
+        return () if header(record.headers, KEY) else tuple(self._settings.keys)
+
+    async def offsets(self, partitions: Iterable[TopicPartitionKey]) -> Mapping[TopicPartitionKey, int]:
+        wanted, stored = set(partitions), dict[TopicPartitionKey, int]()
+        for topic in sorted({topic for topic, _ in wanted}):
+            offsets = self._position(await call(self._load, topic), topic).offsets
+            stored |= {(topic, partition): end for partition, end in offsets.items() if (topic, partition) in wanted}
+        self._seen |= dict.fromkeys(wanted, 0) | stored
+        return stored
+
+    # --- batches ------------------------------------------------------------------------------------------------------
+
+    async def write(self, batch: Batch) -> Mapping[TopicPartitionKey, int]:
+        await self.learn_schemas(batch)
+        reasons: dict[tuple[str, int, int], str] = {}
+        ends: defaultdict[str, dict[int, int]] = defaultdict(dict)
+        for (topic, partition), end in batch.ends.items():
+            ends[topic][partition] = end
+        for topic, partitions in _by_topic(batch).items():
+            bad = await self._write_topic(partitions, ends[topic])
+            reasons |= {(topic, *coordinates): reason for coordinates, reason in bad.items()}
+        if reasons:
+            refused = ((record, reasons.get(record.coordinates[:3])) for record in batch)
+            raise BadRecords([Bad(record, reason) for record, reason in refused if reason])
+        return {key: max(end, self._seen.get(key, 0)) for key, end in batch.ends.items()}
+
+    async def _write_topic(self, partitions: list[Columns], ends: dict[int, int]) -> dict[tuple[int, int], str]:
+        """Commit the records that the table lacks, or return why some are bad."""
+        topic, conflict = partitions[0].topic, ""
+        for attempt in range(ATTEMPTS):
+            table = await call(self._load, topic)
+            position = self._position(table, topic)
+            self._observe(position, ends)
+            if not (unwritten := list(_after(partitions, position))):
+                return {}
+            converted = await self._convert(table, position, unwritten)
+            if converted.bad:
+                return converted.bad
+            offsets = {partition: max(end, position.offsets.get(partition, 0)) for partition, end in ends.items()}
+            converted.position = replace(converted.position, offsets=position.offsets | offsets)
+            if not (conflict := await call(self._try_commit, table, converted)):
+                self._observe(converted.position, ends)
+                return {}
+            await asyncio.sleep(random.uniform(0, PAUSE_S * attempt**2))
+        raise DestinationError(f"{ATTEMPTS} commits to the table {self._name(topic)} have failed: {conflict}")
+
+    def _observe(self, position: TablePosition, partitions: Iterable[int]) -> None:
+        for partition in partitions:
+            stored = position.offsets.get(partition, 0)
+            if stored < self._seen.get((position.topic, partition), 0):
+                name = self._name(position.topic)
+                raise DestinationError(f"the table {name} was rolled back or dropped. The sink resumes at its offsets")
+            self._seen[position.topic, partition] = stored
+
+    async def _convert(self, table: Table | None, position: TablePosition, partitions: list[Columns]) -> TopicRows:
+        converted = TopicRows(stored_columns(table), position)
+        await convert_topic(self._settings, self.registry, converted, partitions)
+        if table is not None and CREATED not in table.properties:
+            required = {field.name for field in table.schema().fields if field.required}
+            for name, stored in converted.state.names.items():
+                if stored in required:
+                    converted.refuse_nulls(name, f"the required column {stored} gets no value", in_deletions=False)
+        return converted
+
+    def copies_empty_tables(self) -> bool:
+        return self._settings.values == "fields"
+
+    async def copy_empty_table(self, table: CapturedTable) -> None:
+        if table.has_envelope:
+            return
+        headers = (KEY, msgspec.json.encode(table.key)), (TABLE, msgspec.json.encode(table.header)), (TRUNCATE, b"")
+        announcement = Columns(table.topic, 0, [0], [0], [None], [b"{}"], [headers])
+        stored = await call(self._load, table.topic)
+        position = stored_position(stored, table.topic, table.topic_id)
+        if position.offsets:  # once it has had records, only records change it
+            return
+        converted = await self._convert(stored, position, [announcement])
+        empty = TopicRows(converted.state, position, converted.rows.slice(0, 0))
+        if empty.state != stored_columns(stored) and (conflict := await call(self._try_commit, stored, empty)):
+            raise DestinationError(f"the table {self._name(table.topic)} cannot be defined: {conflict}")
+
+    # --- commits ------------------------------------------------------------------------------------------------------
+
+    def _try_commit(self, table: Table | None, converted: TopicRows) -> str:
+        """Commit rows. Returns the reason if the table must be loaded again."""
+        with destination_errors(f"the table {self._name(converted.position.topic)} cannot be written"):
+            try:
+                files = self._commit(table, converted)
+            except _CONFLICTS as error:
+                return f"{type(error).__name__}: {error}"
+        self._report(converted, files.plan)
+        if self._maintains(files.table):
+            self._maintain(files, converted.position)
+        pa.default_memory_pool().release_unused()
+        return ""
+
+    def _commit(self, table: Table | None, converted: TopicRows) -> DataFiles:
+        plan, upsert = _planned(table, converted)
+        if table is None:
+            table = self._create(converted.position, plan)
+            plan = plan_schema(table, plan.state, pa.schema(map(converted.rows.field, plan.arrow.names)))  # its own ids
+        files, before, topic = DataFiles(table, plan), table.schema(), converted.position.topic
+        if converted.replaces_all:
+            log.info("%s empties %s, because %s begins a new generation.", self.connector_name, name_of(table), topic)
+            files.remove_all()
+        if plan.replaced:
+            text = "%s rewrites %s, because Iceberg cannot widen the type of %s."
+            log.info(text, self.connector_name, name_of(table), ", ".join(plan.replaced))
+        if upsert is None:
+            files.rewrite(files.stored if plan.replaced else ())
+            files.write(conformed(converted.rows, plan.arrow))
+        else:
+            upsert.apply(files)
+        expired = maintenance.expired_snapshots(table, self._now_s()) if self._maintains(table) else []
+        commit(files, converted.position, merges_manifests=self._maintains(table), expired=expired)
+        if changes := _schema_changes(before, plan.schema):
+            log.info("%s changes the columns of %s: %s.", self.connector_name, name_of(table), changes)
+        if upsert is not None and upsert.incomplete:
+            self.unfit_records += upsert.incomplete
+            text = "updates lack unchanged columns, and found no row. These are null until the table is copied again."
+            self._warn(topic, f"{upsert.incomplete} {text}", subject="incomplete")
+        return files
+
+    def _create(self, position: TablePosition, plan: SchemaPlan) -> Table:
+        catalog, identifier = self._connected(), table_identifier(self._settings.table, position.topic)
+        spec, unused = partition_spec(plan.schema, self._settings.partition_by)
+        for depth in range(1, len(identifier)):
+            with suppress(exceptions.ForbiddenError):  # it may exist, and the right to create tables suffices then
+                catalog.create_namespace_if_not_exists(identifier[:depth])
+        properties = as_properties(TablePosition(position.topic, position.topic_id), plan.state)
+        properties |= {CREATED: "true", "format-version": "2"}
+        properties |= maintenance.TABLE_PROPERTIES if self._settings.maintenance else {}
+        table = catalog.create_table(identifier, plan.schema, partition_spec=spec, properties=properties)
+        log.info("%s creates the table %s.", self.connector_name, name_of(table))
+        for term in unused:
+            self._warn(position.topic, f"there is no column for {term}, so it is not partitioned by that.")
+        return table
+
+    def _maintains(self, table: Table) -> bool:
+        return self._settings.maintenance and CREATED in table.properties
+
+    def _maintain(self, committed: DataFiles, position: TablePosition) -> None:
+        """A failure, such as a denied deletion, must not hold back records."""
+        table, plan, now_s = committed.table, committed.plan, self._now_s()
+        try:
+            with destination_errors("maintenance has failed, and will be repeated"), suppress(*_CONFLICTS):
+                # The catalog may have answered with a later commit of another writer.
+                if self._position(table, position.topic) != position or table.schema() != plan.schema:
+                    return
+                files = DataFiles(table, plan._replace(sources=plan.state.names, replaced=[]))
+                maintenance.merge_small_files(files)
+                if files.removed:
+                    commit(files, position, merges_manifests=True, keeps_rows=True)
+                if now_s >= self._sweep_at_s.get(position.topic, 0):
+                    self._sweep_at_s[position.topic] = now_s + maintenance.SWEEP_EVERY_S
+                    if deleted := maintenance.sweep(table, now_s):
+                        log.info("%s deletes %d unused files of %s.", self.connector_name, deleted, name_of(table))
+        except DestinationError as error:
+            self._warn(position.topic, str(error), subject="maintenance")
+
+    # --- reports ------------------------------------------------------------------------------------------------------
+
+    def _warn(self, topic: str, text: str, subject: str = "") -> None:
+        """Log a warning once, or at intervals if it has a subject."""
+        if self._now_s() >= self._warn_at_s.get((topic, subject or text), 0):
+            self._warn_at_s[topic, subject or text] = self._now_s() + WARN_EVERY_S if subject else float("inf")
+            log.warning("%s: in the table %s, %s", self.connector_name, self._name(topic), text)
+
+    def _report(self, converted: TopicRows, plan: SchemaPlan) -> None:
+        topic = converted.position.topic
+        for warning in _column_warnings(converted, plan):
+            self._warn(topic, warning)
+        for reason, count in (+converted.skipped).items():
+            self.skipped_records += count
+            self._warn(topic, f"{count} {reason} records were skipped.", subject=reason)
+        if converted.unfit:
+            self.unfit_records += len(converted.unfit)
+            fields = Counter(name for names in converted.unfit for name in names).most_common(5)
+            counts = ", ".join(f"{name!r:.60} in {count} rows" for name, count in fields)
+            self._warn(topic, f"values do not fit their columns ({counts}). _rest has them as JSON.", subject="unfit")
+
+    async def describe(self, batch: Batch) -> Iterable[str]:  # type: ignore[override]
+        await self.learn_schemas(batch)
+        with suppress(CatalogMissing):
+            await call(lambda: self._connected(create=False))
+        lines: list[str] = []
+        for topic, partitions in _by_topic(batch).items():
+            table = await call(self._load, topic) if self._catalog else None
+            converted = await self._convert(table, self._position(table, topic), partitions)
+            plan = plan_schema(table, converted.state, converted.rows.schema)
+            _, unused = partition_spec(plan.schema, () if table else self._settings.partition_by)
+            how = f"upserted by {', '.join(plan.state.key)}" if plan.state.key else "appended"
+            lines.append(f"{self._name(topic)} ({'existing' if table else 'new'} table, {how}) has the columns")
+            width = max(len(field.name) for field in plan.schema.fields)
+            lines += (f"  {field.name:{width}}  {field.field_type}" for field in plan.schema.fields)
+            lines += (f"warning: {warning}" for warning in _column_warnings(converted, plan))
+            lines += (f"warning: partition_by has {term}, but there is no such column." for term in unused)
+            lines += (f"in _rest: {', '.join(names)}" for names in converted.unfit)
+            lines += (f"dead letter: {topic}:{number}:{at} {why}" for (number, at), why in converted.bad.items())
+        return lines
+
+
+def _by_topic(batch: Batch) -> dict[str, list[Columns]]:
+    """Raises ConfigError for routed records, since a task could not find the tables that have its offsets."""
+    for record in batch if batch.read is not None else ():
+        if (record.topic, record.partition, record.offset) != record.coordinates[:3]:
+            problem = f"a transform changes the topic, partition or offset of {record.coordinates}."
+            raise ConfigError(problem, hint="Each topic has one table. Name it with the setting table.")
+    topics: defaultdict[str, list[Columns]] = defaultdict(list)
+    for records in batch.columns:
+        topics[records.topic].append(records)
+    return topics
+
+
+def _after(partitions: Sequence[Columns], position: TablePosition) -> Iterator[Columns]:
+    for records in partitions:
+        begin = bisect_left(records.offsets, position.offsets.get(records.partition, 0))
+        if begin < len(records.offsets):
+            yield records.part(slice(begin, None)) if begin else records
+
+
+def _planned(table: Table | None, converted: TopicRows) -> tuple[SchemaPlan, Upsert | None]:
+    """Return the schema after a batch, which lacks the outgoing columns that it replaces, and the changes by key."""
+    state, columns = converted.state, converted.rows.schema
+    plan = plan_schema(table, state, columns)
+    if not state.key_columns:
+        return plan, None
+    upsert = Upsert(converted, plan)
+    files = None if table is None or converted.replaces_all else DataFiles(table, plan)
+    if filled := {new: old.name for new, old in state.outgoing.items() if upsert.has_filled(new, old.name, files)}:
+        columns = pa.schema(column for column in columns if column.name not in filled.values())
+        plan = plan_schema(table, without_outgoing(state, filled), columns)
+    return plan, upsert
+
+
+def _schema_changes(before: Schema, after: Schema) -> str:
+    old, new = ({field.name: field.field_type for field in schema.fields} for schema in (before, after))
+    changed = (f"{name} is {kind!s:.100}" for name, kind in new.items() if old.get(name) != kind)
+    return ", ".join([*changed, *(f"{name} is gone" for name in old if name not in new)])
+
+
+def _column_warnings(converted: TopicRows, plan: SchemaPlan) -> Iterator[str]:
+    yield from warnings_about(plan.state.layout.columns)
+    for name in plan.state.outgoing:
+        successor = plan.state.names[name]
+        yield f"{name!r} keeps its type until the source has copied all rows again. {successor!r} has the new values."
+    for column in converted.rows.schema:
+        if "timestamp[ns" in str(column.type) or "time64[ns" in str(column.type):
+            yield f"{column.name!r:.200} has nanoseconds, which are cut to Iceberg's microseconds."
