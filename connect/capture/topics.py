@@ -200,7 +200,8 @@ def _renamed(table: CapturedTable, former: CapturedTable) -> str:
     return (
         f"its copy of {table.name} does not replace the rows of {former.header.source} in {table.topic}. Rows that "
         "were deleted since that source stopped remain, and a TRUNCATE holds the sinks. For an exact copy, use a "
-        "new topic and a new destination. Drop the slot of that source, which retains WAL."
+        "new topic and a new destination. Drop the slot of that source, which retains WAL; its unread changes "
+        "are lost then."
     )
 
 

@@ -51,7 +51,7 @@ class MemoryLocation:
     async def remove(self, name: str) -> None:
         self.files.pop(name, None)
 
-    async def settle(self) -> None: ...
+    async def sync(self) -> None: ...
 
 
 @pytest.mark.long
