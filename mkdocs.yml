@@ -22,6 +22,8 @@ not_in_nav: |
   internals/decisions/0*
 nav:
   - index.md
+  - tutorial.md
+  - concepts.md
   - Guides:
       - guides/python.md
       - guides/web-services.md

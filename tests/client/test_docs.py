@@ -23,13 +23,17 @@ FILE = "python file"
 TESTS = [
     pytest.param(code, id=f"{Path(page).stem}-{number}")
     for page, examples in EXAMPLES.items()
-    for number, (_, code) in enumerate(examples, 1)
-    if "def test_" in code
+    for number, (kind, code) in enumerate(examples, 1)
+    if "def test_" in code and "=" not in kind  # tests/manual has the blocks with options
 ]
 PROGRAMS = {
     page: programs
     for page, examples in EXAMPLES.items()
-    if (programs := [(kind, code) for kind, code in examples if "def test_" not in code and kind != FILE])
+    if (
+        programs := [
+            (kind, code) for kind, code in examples if "def test_" not in code and kind != FILE and "=" not in kind
+        ]
+    )
 }
 FOLLOWED = re.compile(r"ottla streams run .*\n?.*ottla consume (\S+) -f")
 ENDLESS_S = 0.5
