@@ -185,7 +185,7 @@ def _s3_access(properties: frozenset[tuple[str, str]]) -> PyArrowFileIO:
 class _LocalFile(PyArrowFile):
     def create(self, overwrite: bool = False) -> OutputStream:
         make_directory(Path(self._path).parent)
-        return _SyncedStream(FileIO(self._path, "w" if overwrite else "x"))  # type: ignore[return-value]
+        return _SyncedStream(FileIO(self._path, "w" if overwrite else "x"))
 
 
 class _SyncedStream(BufferedWriter):

@@ -78,10 +78,10 @@ def commit(
     updates, requirements = snapshot._commit()  # it requires that the branch still has the same snapshot
     updates = (*_schema_updates(files), *updates, update.SetPropertiesUpdate(updates=properties))
     if expired:
-        updates += (update.RemoveSnapshotsUpdate(snapshot_ids=list(expired)),)
+        updates += (update.RemoveSnapshotsUpdate.model_validate({"snapshot-ids": expired}),)
     requirements += (
         update.AssertTableUUID(uuid=table.metadata.table_uuid),
-        update.AssertCurrentSchemaId(current_schema_id=table.metadata.current_schema_id),
+        update.AssertCurrentSchemaId.model_validate({"current-schema-id": table.metadata.current_schema_id}),
     )
     table._do_commit(updates, requirements)
 
@@ -91,5 +91,5 @@ def _schema_updates(files: DataFiles) -> list[update.TableUpdate]:
     if schema.schema_id == files.table.metadata.current_schema_id:
         return []
     if schema.schema_id in files.table.schemas():
-        return [update.SetCurrentSchemaUpdate(schema_id=schema.schema_id)]
-    return [update.AddSchemaUpdate(schema=schema), update.SetCurrentSchemaUpdate(schema_id=-1)]
+        return [update.SetCurrentSchemaUpdate.model_validate({"schema-id": schema.schema_id})]
+    return [update.AddSchemaUpdate(schema=schema), update.SetCurrentSchemaUpdate.model_validate({"schema-id": -1})]

@@ -195,7 +195,7 @@ class IcebergWriter(TypedSink):
         if table.has_envelope:
             return
         headers = (KEY, msgspec.json.encode(table.key)), (TABLE, msgspec.json.encode(table.header)), (TRUNCATE, b"")
-        announcement = Columns(table.topic, 0, [0], [0], [None], [b"{}"], [headers])
+        announcement: Columns = Columns(table.topic, 0, [0], [0], [None], [b"{}"], [headers])
         stored = await call(self._load, table.topic)
         position = stored_position(stored, table.topic, table.topic_id)
         if position.offsets:  # once it has had records, only records change it

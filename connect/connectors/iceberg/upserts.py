@@ -26,7 +26,7 @@ def _identities(rows: pa.Table, key: Sequence[str]) -> pa.Array:
     columns = [column.storage if isinstance(column, pa.ExtensionArray) else column for column in columns]
     if len(columns) == 1:
         return columns[0]
-    parts = []
+    parts: list[pa.Array] = []
     for column in columns:
         if pa.types.is_timestamp(column.type):
             column = column.cast(pa.int64())

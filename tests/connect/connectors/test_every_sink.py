@@ -167,7 +167,30 @@ def singer(directory, topic):
     )
 
 
-@pytest.fixture(params=[files, sqlite, postgresql, redis, opensearch, dlt, singer])
+@contextmanager
+def iceberg(directory, topic):
+    from tests.connect.lake import Lake
+
+    lake = Lake(directory)
+
+    def ids():
+        return lake.ids(f"default.{topic}") if lake.catalog.table_exists(f"default.{topic}") and has_rows() else []
+
+    def has_rows():
+        return "id" in lake.table(f"default.{topic}").schema().column_names
+
+    trigger = "CREATE TRIGGER refuse BEFORE UPDATE ON iceberg_tables BEGIN SELECT RAISE(ABORT, 'it is paused'); END"
+    with closing(lake.catalog), closing(sqlite3.connect(directory / "catalog.db", timeout=60)) as database:
+        yield Destination(
+            {"use": "iceberg-sink", "warehouse": str(directory), "keys": "id", "every_s": 0.1},
+            ids,
+            lambda is_on: database.execute(trigger if is_on else "DROP TRIGGER refuse"),
+            "it is paused",
+            stops_at_new_topic=True,
+        )
+
+
+@pytest.fixture(params=[files, iceberg, sqlite, postgresql, redis, opensearch, dlt, singer])
 def destination(request, tmp_path, name, monkeypatch):
     monkeypatch.setenv("DLT_DATA_DIR", str(tmp_path / "dlt"))
     with request.param(tmp_path, name) as started:
