@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ottla.client.cluster.reachability import FENCING_S, REMEDY
-from ottla.client.errors import NotAuthorized
+from ottla.client.errors import ConnectFailed, NotAuthorized
 from ottla.common.messages import eprint
 
 from ..output import Output, show_document, show_table
@@ -31,9 +31,10 @@ def check(servers: str, *, watch: bool, exit_when_healthy: bool, timeout_s: floa
     seeds = [(server.host, server.port) for server in parse_servers(servers)]
     deadline_s = None if timeout_s is None else time.monotonic() + timeout_s
     waiting = watch and exit_when_healthy
+    tls_deadline_s = (deadline_s or math.inf) if watch else -math.inf
     explain_s = time.monotonic() + FENCING_S
     while True:
-        health = _observe_with_hints(servers, seeds)
+        health = _observe_with_hints(servers, seeds, tls_deadline_s)
         done = _is_done(health["healthy"], watch, exit_when_healthy, deadline_s)
         if done or not waiting:
             _show(health, output)
@@ -45,14 +46,24 @@ def check(servers: str, *, watch: bool, exit_when_healthy: bool, timeout_s: floa
         time.sleep(POLL_S if waiting else REDRAW_S)
 
 
-def _observe_with_hints(servers: str, seeds: list[HostAndPort]) -> dict[str, Any]:
-    try:
-        return observe(seeds)
-    except NotAuthorized as error:
-        from ..sdk import advise
+def _observe_with_hints(servers: str, seeds: list[HostAndPort], tls_deadline_s: float) -> dict[str, Any]:
+    """Wait until the deadline for nodes without TLS: one that starts, or has not joined, may have no certificate."""
+    is_explained = False
+    while True:
+        try:
+            return observe(seeds)
+        except NotAuthorized as error:
+            from ..sdk import advise
 
-        error.hint = advise(error, servers) or error.hint
-        raise
+            error.hint = advise(error, servers) or error.hint
+            raise
+        except ConnectFailed as error:
+            if "answers no TLS" not in str(error) or time.monotonic() >= tls_deadline_s:
+                raise
+            if not is_explained:
+                eprint(f"Waiting, in case the node is starting: {error}")
+            is_explained = True
+            time.sleep(POLL_S)
 
 
 def _is_done(healthy: bool, watch: bool, exit_when_healthy: bool, deadline_s: float | None) -> bool:

@@ -1,0 +1,23 @@
+"""`ottla health -w` waits for a node that does not accept TLS yet."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from ottla.cli.cluster import health
+from ottla.cli.main import run
+from ottla.client.errors import ConnectFailed
+
+WAIT = ["-w", "--exit-when-healthy"]
+
+
+@pytest.mark.parametrize(
+    ("problem", "flags", "succeeds"),
+    [("it answers no TLS", WAIT, True), ("it answers no TLS", [], False), ("its certificate has expired", WAIT, False)],
+)
+def test_only_missing_tls_is_awaited(
+    problem: str, flags: list[str], succeeds: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answers = [ConnectFailed([("a:7080", problem)]), {"healthy": True, "nodes": []}]
+    monkeypatch.setattr(health, "observe", Mock(side_effect=answers))
+    assert (run(["health", "-o", "json", *flags]) == 0) == succeeds
