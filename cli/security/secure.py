@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from ottla.client.administration import security_modes as modes
 from ottla.client.administration.security_modes import by_client, refused_row
-from ottla.client.errors import OttlaError
+from ottla.client.errors import AuthenticationFailed, ConnectFailed, OttlaError
 from ottla.common.command_errors import check_complete, incomplete
 from ottla.common.messages import counted, eprint, some_of
 from ottla.protocol.error_codes import ErrorCode
@@ -75,7 +75,13 @@ def switch_on(servers: str, secret_file: Path | None, *, plain_text: bool, force
         nodes = (await describe_cluster(client)).nodes
         if not force and not plain_text:
             modes.check_no_plaintext_clients(node.details for node in nodes)
-        await modes.set_mode(client.admin, "on", plain_text=plain_text)
+        was_on = await client.admin.security_mode() == "on"
+        try:
+            await modes.set_mode(client.admin, "on", plain_text=plain_text)
+        except (AuthenticationFailed, ConnectFailed) as error:
+            # A slow node ends this connection before it responds. Only mode on refuses the retry for these reasons.
+            if was_on or not any(reason in str(error) for reason in ("only clients that log in", "only TLS")):
+                raise
         return [
             (node.endpoint.broker_id, file)
             for node in nodes
