@@ -112,6 +112,14 @@ def _login(host: str, port: int) -> dict[str, str] | None:
         return None
 
 
+def _starting_state(host: str, port: int) -> str | None:
+    """Return the state of a node that has not read its users yet, and so would refuse valid logins."""
+    response = get(host, port, "/health/live")
+    if response is None:
+        return "unreachable"
+    return next((state for state in ("starting", "forming", "recovering") if state.encode() in response[1]), None)
+
+
 def describe(host: str, port: int) -> dict[str, Any] | None:
     """Return what the node reports of itself (state, quorum leader and term, voters ...), or None without a response.
 
@@ -119,6 +127,8 @@ def describe(host: str, port: int) -> dict[str, Any] | None:
     """
     response = get(host, port, "/v1/node")
     if response is not None and response[0] == 401:
+        if state := _starting_state(host, port):
+            return {"state": state}
         headers = _login(host, port)
         response = None if headers is None else get(host, port, "/v1/node", headers=headers)
     if response is not None and response[1].startswith(WRONG_PORT):
