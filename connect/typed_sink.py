@@ -20,7 +20,7 @@ LOOKUPS_MAX = 50
 
 
 class BadRecords(Exception):
-    """The error with which a TypedSink names all bad records of a batch, before it has written any record."""
+    """The error with which a TypedSink names all bad records of a batch, before it writes past any of them."""
 
     def __init__(self, bad: Sequence[Bad]) -> None:
         super().__init__(f"{len(bad)} records cannot be written")

@@ -1,6 +1,7 @@
 """``iceberg-sink``: topics as Apache Iceberg tables.
 
 ===============  =======================================================================================================
+``connector``    the class that ``use`` names
 ``settings``     the settings, and the names of tables
 ``catalog``      opens a catalog and its warehouse
 ``state``        what the sink stores in a table: its offsets, and the definition of the columns
@@ -14,9 +15,9 @@
 ``sink``         writes each record once
 ===============  =======================================================================================================
 
-Only ``settings`` is imported before such a sink starts, since the others need pyiceberg and pyarrow.
+Only the first two are imported before such a sink starts, since the others need pyiceberg and pyarrow.
 """
 
-from .settings import IcebergSink
+from .connector import IcebergSink
 
 __all__ = ["IcebergSink"]

@@ -43,7 +43,7 @@ from ..tables.records import (
 from ..tables.state import Fact, Facts, advance_generations, current
 from .migrations import by_declared_columns, digest, is_outdated, migrated
 from .schemas import conformed
-from .settings import IcebergSink
+from .settings import IcebergSettings
 from .state import REFILL, ColumnState, TablePosition
 
 REST = "_rest"
@@ -95,7 +95,7 @@ class TopicRows:
 
 
 async def convert_topic(
-    settings: IcebergSink, registry: SchemaCache, result: TopicRows, partitions: Sequence[Columns]
+    settings: IcebergSettings, registry: SchemaCache, result: TopicRows, partitions: Sequence[Columns]
 ) -> TopicRows:
     """Complete ``result``, which has the stored state, with records whose schemas are known. Raises ConfigError."""
     stored_key, topic = result.state.key, result.position.topic
@@ -136,7 +136,7 @@ class _FieldConverter(TopicConverter):
 class _UpsertConversion:
     """The conversion of one batch for a table with a key."""
 
-    def __init__(self, settings: IcebergSink, registry: SchemaCache, result: TopicRows) -> None:
+    def __init__(self, settings: IcebergSettings, registry: SchemaCache, result: TopicRows) -> None:
         self._settings, self._registry, self._result = settings, registry, result
         self._topic = result.position.topic
         self._codec = ReadableCodec(registry)

@@ -17,12 +17,8 @@ _TIME_TRANSFORM = re.compile(r"(year|month|day|hour|identity)\((.+)\)")
 _SIZED_TRANSFORM = re.compile(r"(bucket|truncate)\(\s*([1-9][0-9]{0,8})\s*,(.+)\)")
 
 
-class IcebergSink(Sink):
-    """Writes each topic into an Apache Iceberg table, exactly once. It needs the extra ``iceberg``.
-
-    A captured table follows the updates, deletions and migrations of its source. Other topics are appended, or upserted
-    by ``keys``.
-    """
+class IcebergSettings(Sink):
+    """The settings of IcebergSink."""
 
     warehouse: str
     """A directory or ``s3://bucket/folder``. For a REST catalog, its name for the warehouse."""
@@ -77,11 +73,6 @@ class IcebergSink(Sink):
             raise ConfigError("keys has a field twice.")
         for term in self.partition_by:
             partition_term(term)
-
-    def implementation(self) -> Sink:
-        from .sink import IcebergWriter
-
-        return IcebergWriter(self)
 
     def conversion_options(self) -> ParquetOptions:
         """Return the options for the conversion to Arrow, which is that of the Parquet sinks."""

@@ -47,7 +47,7 @@ from .commits import commit
 from .data_files import DataFiles
 from .migrations import without_outgoing
 from .schemas import SchemaPlan, conformed, partition_spec, plan_schema
-from .settings import IcebergSink, table_identifier
+from .settings import IcebergSettings, table_identifier
 from .state import CREATED, TablePosition, as_properties, name_of, stored_columns, stored_position
 from .upserts import Upsert
 
@@ -67,7 +67,7 @@ class IcebergWriter(TypedSink):
 
     checks_topic_ids = refills_destination = applies_truncate = previews_each_topic = True
 
-    def __init__(self, settings: IcebergSink, now_s: Callable[[], float] = time.time) -> None:
+    def __init__(self, settings: IcebergSettings, now_s: Callable[[], float] = time.time) -> None:
         given_types(settings.columns)
         self._settings, self._now_s = settings, now_s
         self.batch_s, self.batch_records = settings.every_s, settings.records

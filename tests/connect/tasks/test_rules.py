@@ -231,7 +231,7 @@ def test_a_transform_leaves_no_headers_that_are_wrong():
     assert changed(key="2") == headers[1:]
     found = dict(changed(value={"id": "1", "a": None, "b": 0}))
     assert (found[KEY], found[NULLS]) == (b'["id"]', b'["a"]')
-    assert parse_table(found[TABLE]) == TableHeader("shop", "public", "t", 3)
+    assert parse_table(found[TABLE]) == TableHeader("shop", "public", "t", 3, is_partial=True)
 
 
 # --- sources ---------------------------------------------------------------------------------------------------------
