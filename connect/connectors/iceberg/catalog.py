@@ -96,7 +96,6 @@ def _properties(access: CatalogAccess) -> dict[str, str]:
     if keys.keys() - _KEYS.keys():
         raise ConfigError(f"credentials can only have {', '.join(_KEYS)}.", hint=f"Write {_KEYS_EXAMPLE}")
     properties = {
-        "py-io-impl": f"{__name__}.{WarehouseIO.__name__}",
         "s3.endpoint": access.endpoint,
         "s3.region": access.region,
         "s3.request-timeout": str(TIMEOUT_S),
@@ -105,13 +104,18 @@ def _properties(access: CatalogAccess) -> dict[str, str]:
         **access.catalog_properties,
         **parse_credentials(access.catalog_credentials, 'catalog_credentials = "token=${env:TOKEN}"'),
     }
+    if classes := [name for name in properties if name.endswith("impl")]:  # workers import only what --allow names
+        raise ConfigError(f"the property {classes[0]} would import a class.", hint="Remove it.")
+    properties["py-io-impl"] = f"{__name__}.{WarehouseIO.__name__}"
     return {name: value for name, value in properties.items() if value}
 
 
 def _location(warehouse: str) -> str:
-    warehouse = warehouse.removeprefix("file://")
+    warehouse = re.sub("^file:///", "/", warehouse)
+    if warehouse.startswith("~"):  # workers check the paths in settings as they are written
+        raise ConfigError("warehouse begins with ~, which only a shell expands.", hint="Write the whole path.")
     try:
-        location = warehouse if is_bucket_url(warehouse) else f"file://{Path(warehouse).expanduser().resolve()}"
+        location = warehouse if is_bucket_url(warehouse) else f"file://{Path(warehouse).resolve()}"
     except BadAccess as error:
         raise ConfigError(f"warehouse: {error.message}", hint=error.hint) from None
     if re.search("[?#]|%[0-9a-fA-F]{2}", location):

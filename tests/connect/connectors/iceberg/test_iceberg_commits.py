@@ -121,6 +121,8 @@ async def test_a_bucket_needs_keys_and_always_has_a_region(lake, monkeypatch):
         {"columns": {"id": "number"}},
         {"every_s": 0},
         {"warehouse": "s3:/typo"},
+        {"warehouse": "~lake"},
+        {"catalog_properties": {"py-io-impl": "other.FileIO"}},
         {"catalog": "nothing://"},
     ],
 )
