@@ -27,8 +27,8 @@ QUICK_SEEDS = 5
 real system.
 """
 PACKAGES = {path.parent.name for path in TESTS.parent.glob("*/__init__.py")} - {TESTS.name}
-INTEGRATION_MODULES = {"subprocess", "ottla.client.testing", "tests.simulation.world"}
-"""Modules that start processes, nodes in threads, or simulated nodes."""
+INTEGRATION_MODULES = {"subprocess", "ottla.client.testing", "tests.simulation.world", "tests.connect.lake"}
+"""Modules that start processes, nodes in threads, simulated nodes, or a catalog of Iceberg."""
 
 
 def tiers_of(items: Iterable[pytest.Item]) -> Iterator[tuple[pytest.Item, str]]:

@@ -48,6 +48,8 @@ from .state import REFILL, ColumnState, TablePosition
 
 REST = "_rest"
 APPEND = 'Set mode = "append".'
+_ConvertedRun = tuple[TableLayout | None, RecordRun, ConvertedBatch | None]
+"""A run with its rows and their layout, if it was converted. Later runs may change the layout."""
 
 
 class RowEffect(NamedTuple):
@@ -146,7 +148,7 @@ class _UpsertConversion:
         runs: list[RecordRun] = await call(self._current_runs, partitions)
         is_empty = result.replaces_all or not result.position.offsets
         self._choose_key(runs, is_empty=is_empty)
-        converted: list[tuple[TableLayout | None, RecordRun, ConvertedBatch | None]] = []
+        converted: list[_ConvertedRun] = []
         for table, newest_ms, group in by_declared_columns(runs):
             upserts = [run for run in map(_with_values, _joined(group)) if run.records.offsets]
             if table is not None and is_outdated(result.state, table, newest_ms):
@@ -160,8 +162,7 @@ class _UpsertConversion:
                 layout, parts = await self._converter().convert(result.state.layout, samples)
                 result.state = replace(result.state, layout=layout)
                 converted += ((layout, run, part) for run, part in zip(upserts, parts, strict=False))
-        ready = [(run, part if used == result.state.layout else None) for used, run, part in converted]
-        await call(self._collect, ready, runs)
+        await call(self._collect, converted, runs)
 
     def _converter(self) -> _FieldConverter:
         """The setting ``columns`` applies to all topics, and must not give each captured table all these columns."""
@@ -225,14 +226,12 @@ class _UpsertConversion:
 
     # --- rows ---------------------------------------------------------------------------------------------------------
 
-    def _collect(self, upserts: Sequence[tuple[RecordRun, ConvertedBatch | None]], runs: Sequence[RecordRun]) -> None:
+    def _collect(self, upserts: Sequence[_ConvertedRun], runs: Sequence[RecordRun]) -> None:
         result, state = self._result, self._result.state
         if nested := [column.name for column in state.key_columns if column.type.fields]:
             raise ConfigError(f"the key column {nested[0]} of {self._topic} is a list or an object.", hint=APPEND)
-        columns = (shown for column in state.layout.columns for shown in (state.outgoing.get(column.name), column))
-        kinds = [(column.name, arrow_type(column.type, FORM)) for column in columns if column]
-        schema = pa.schema([*((name, kind) for name, kind in kinds if kind != pa.null()), (REST, pa.string())])
-        parts = [self._upserts(run, converted) for run, converted in upserts]
+        schema = _row_schema(state)
+        parts = [self._upserts(run, rows if layout == state.layout else None) for layout, run, rows in upserts]
         if state.key_columns:  # otherwise the table has never had a row
             parts += (self._deletions(run) for run in _joined(runs) if None in run.records.values)
         result.rows = pa.concat_tables([conformed(rows, schema) for rows in parts] or [schema.empty_table()])
@@ -296,8 +295,8 @@ class _UpsertConversion:
 
     def _key_row(self, shape: RecordShape, key: bytes | None) -> bytes:
         """Return the fields in a record's key as a JSON object. It is empty if the key does not have them."""
-        state = self._result.state
-        names = shape.key if set(shape.key) == set(state.key or ()) else state.key or ()
+        stored = self._result.state.key or ()
+        names = shape.key if set(shape.key) == set(stored) else stored
         if key is None:
             return b"{}"
         readable = self._codec.decode(key) if key else key
@@ -311,6 +310,12 @@ class _UpsertConversion:
         kinds = shape.types if shape.dialect == "postgresql" else {}
         pairs = zip(names, parts, strict=False)
         return msgspec.json.encode({name: key_value(part, kinds.get(name, "text")) for name, part in pairs})
+
+
+def _row_schema(state: ColumnState) -> pa.Schema:
+    columns = (shown for column in state.layout.columns for shown in (state.outgoing.get(column.name), column))
+    kinds = [(column.name, arrow_type(column.type, FORM)) for column in columns if column]
+    return pa.schema([*((name, kind) for name, kind in kinds if kind != pa.null()), (REST, pa.string())])
 
 
 def _is_transformed(run: RecordRun) -> bool:

@@ -15,7 +15,6 @@ from ottla.connect.connectors.iceberg.maintenance import DAY_S
 from tests.connect.lake import captured, lake  # noqa: F401
 
 # ruff: noqa: F811
-pytestmark = pytest.mark.integration
 
 
 def around_next_commit(monkeypatch, before=lambda: None, error=None):

@@ -19,7 +19,6 @@ from ottla.connect.typed_sink import BadRecords
 from tests.connect.lake import as_bytes, captured, lake  # noqa: F401
 
 # ruff: noqa: F811
-pytestmark = pytest.mark.integration
 PLAIN = captured({"id": "integer", "v": "text"})
 A_UUID = "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"
 
@@ -274,3 +273,16 @@ async def test_the_key_of_a_filled_table_cannot_be_changed_by_a_setting(lake, ke
     await lake.sink(keys=keys).write(lake.batch({"id": 1, "v": 1}))
     with pytest.raises(ConfigError, match=problem):
         await lake.sink(keys=["id"]).write(lake.batch({"id": 1, "v": 1}))
+
+
+async def test_types_that_iceberg_lacks_and_a_growing_scale(lake, caplog):
+    sink = lake.sink(columns={"at": "timestamp[ns]", "unused": "int64"})
+    headers = captured({"id": "smallint", "at": "text", "amount": "numeric"})
+    amounts = "1.5", "123456789012.5", "0.33333333333333333333"
+    for number, amount in enumerate(amounts):
+        row = {"id": number, "at": "2024-01-02T00:00:00.000001999Z", "amount": amount}
+        await sink.write(lake.batch(row, headers=headers))
+    at = datetime(2024, 1, 2, microsecond=1, tzinfo=UTC)
+    assert lake.rows("id", "at", "amount") == [(number, at, Decimal(amount)) for number, amount in enumerate(amounts)]
+    assert lake.types() == {"id": "int", "at": "timestamptz", "amount": "decimal(32, 20)"}
+    assert "nanoseconds" in caplog.text
