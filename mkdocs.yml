@@ -28,6 +28,7 @@ nav:
       - guides/python.md
       - guides/web-services.md
       - guides/tables.md
+      - guides/lake.md
       - guides/groups.md
       - guides/queues.md
       - guides/schemas.md

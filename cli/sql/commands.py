@@ -68,6 +68,13 @@ def sql_command(
     raw_csv: Annotated[
         bool, typer.Option("--raw-csv", help="With -o csv: do not escape text that a spreadsheet runs as a formula.")
     ] = False,
+    lake: Annotated[
+        str | None,
+        typer.Option(
+            metavar="DIR|FILE",
+            help="Add Iceberg tables: a warehouse as lake.NAMESPACE.TABLE, or each iceberg-sink of a file by its name.",
+        ),
+    ] = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     """`ottla sql`: run a query, in which topics are tables."""
@@ -90,4 +97,4 @@ def sql_command(
         merge=merge,
         sample=sample,
     )
-    run_query(servers, read_query(query, file), flags, shown, skips=skip_undecodable)
+    run_query(servers, read_query(query, file), flags, shown, skips=skip_undecodable, lake=lake)

@@ -6,9 +6,9 @@ without IN, every topic counts whose name stands where a table can. A needless o
 
 import json
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import duckdb
 
@@ -46,25 +46,48 @@ def check_statements(database: duckdb.DuckDBPyConnection, query: str) -> None:
         )
 
 
-def find_topics(database: duckdb.DuckDBPyConnection, query: str, listed: Collection[str]) -> dict[TableName, str]:
+class QueryTables(NamedTuple):
+    """The names of the tables in a query. Unless ``is_exact``, some of them may be other names."""
+
+    names: list[TableName]
+    is_exact: bool
+
+    def split(self, catalog: str) -> tuple["QueryTables", "QueryTables"]:
+        """Return the tables of a catalog, and the others."""
+        inside = [name for name in self.names if len(name) > 1 and name[0].lower() == catalog.lower()]
+        return self._replace(names=inside), self._replace(names=[name for name in self.names if name not in inside])
+
+
+def find_tables(database: duckdb.DuckDBPyConnection, query: str) -> QueryTables:
+    """Return the tables that a query names. Raises UsageProblem."""
+    [(text,)] = database.execute("select json_serialize_sql(?)", [query]).fetchall()
+    tree = json.loads(text)
+    names = _possible_tables(query) if tree["error"] else _tables(tree, frozenset(), query.encode())
+    return QueryTables(list(names), is_exact=not tree["error"])
+
+
+def find_topics(tables: QueryTables, listed: Collection[str]) -> dict[TableName, str]:
     """Return the topic for each name of the query that means one. Raises UsageProblem.
 
     A name that can be nothing else is returned even if it is not ``listed``, so that reading it gives the reason.
     """
-    [(text,)] = database.execute("select json_serialize_sql(?)", [query]).fetchall()
-    tree = json.loads(text)
-    found: dict[TableName, str] = {}
-    for name in _possible_tables(query) if tree["error"] else _tables(tree, frozenset(), query.encode()):
+    topics: dict[TableName, str] = {}
+    for name in tables.names:
         written = ".".join(name)
         if topic := _listed_topic(written, listed):
-            found[name] = topic
-        elif not tree["error"] and _TOPIC.fullmatch(written) and not _NOT_TOPIC.fullmatch(written):
-            found[name] = written
+            topics[name] = topic
+        elif tables.is_exact and _TOPIC.fullmatch(written) and not _NOT_TOPIC.fullmatch(written):
+            topics[name] = written
+    check_case(topic for topic in topics.values() if topic in listed)
+    return topics
+
+
+def check_case(names: Iterable[str]) -> None:
+    """Raise UsageProblem if two names differ only in case."""
     by_lower: dict[str, str] = {}
-    for topic in found.values():
-        if (other := by_lower.setdefault(topic.lower(), topic)) != topic and {topic, other} <= set(listed):
-            raise UsageProblem(f"one query cannot read both {other} and {topic}, because DuckDB ignores case")
-    return found
+    for name in names:
+        if (other := by_lower.setdefault(name.lower(), name)) != name:
+            raise UsageProblem(f"one query cannot read both {other} and {name}, because DuckDB ignores case")
 
 
 def _listed_topic(written: str, listed: Collection[str]) -> str | None:

@@ -21,9 +21,9 @@ from ottla.common.progress import Bar, progress
 
 from ..sdk import advised
 from .arguments import TableFlags, name_flags
-from .names import TableName, check_statements, find_topics, quoted
+from .names import QueryTables, TableName, check_statements, find_tables, find_topics, quoted
 from .results import ResultOptions, ResultWriter
-from .scans import ScannedTopic, warnings_at_end
+from .scans import ScannedTable, ScannedTopic, warnings_at_end
 
 _SETTINGS: dict[str, str | bool | int | float | list[str]] = {
     "autoinstall_known_extensions": False,
@@ -39,7 +39,9 @@ class QueryFailed(OttlaError):
     code = "OTTLA-QUERY-FAILED"
 
 
-def run_query(servers: str, query: str, flags: TableFlags, options: ResultOptions, *, skips: bool) -> None:
+def run_query(
+    servers: str, query: str, flags: TableFlags, options: ResultOptions, *, skips: bool, lake: str | None = None
+) -> None:
     """Run a query and write its result. Raises OttlaError."""
     topics: list[ScannedTopic] = []
     with tempfile.TemporaryDirectory(prefix="ottla-sql-") as directory, warnings_at_end(topics):
@@ -47,7 +49,7 @@ def run_query(servers: str, query: str, flags: TableFlags, options: ResultOption
         with progress("Reading", None) as bar, advised(servers, is_removal=True), _exit_on_signals(directory, bar):
             run = _QueryRun(query, flags, skips, topics, bar)
             with ThreadPoolExecutor(1) as thread:  # Python handles signals only in a main thread that is not in DuckDB
-                thread.submit(run.run, servers, directory, writer).result()
+                thread.submit(run.run, servers, lake, directory, writer).result()
         if warning := writer.warning():
             eprint(f"Warning: {warning}")
 
@@ -78,24 +80,47 @@ class _QueryRun:
 
     def __init__(self, query: str, flags: TableFlags, skips: bool, topics: list[ScannedTopic], bar: Bar) -> None:
         self._query, self._flags, self._skips, self._topics, self._bar = query, flags, skips, topics, bar
+        self._lake_tables: list[ScannedTable] = []
 
-    def run(self, servers: str, directory: str, writer: ResultWriter) -> None:
-        with ExitStack() as stack, self._own_errors():
-            client = stack.enter_context(sync.connect(servers))
+    def run(self, servers: str, lake: str | None, directory: str, writer: ResultWriter) -> None:
+        with ExitStack() as connections, ExitStack() as stack, self._own_errors():
             stack.callback(self._close_scans)  # after the database, whose threads use them
             database = stack.enter_context(duckdb.connect(config=_SETTINGS | {"temp_directory": f"{directory}/spill"}))
             database.execute("set TimeZone = 'UTC'; set enable_progress_bar = false")
             check_statements(database, self._query)
-            self._add_topics(client, database)
+            tables = find_tables(database, self._query)
+            if lake is not None:
+                tables = self._add_lake(lake, tables, database, connections)
+            client = connections.enter_context(sync.connect(servers)) if lake is None or tables.names else None
+            if client is None:
+                self._flags.check(())
+            else:
+                self._add_topics(client, database, tables)
             try:
                 result = database.sql(self._query)
             except duckdb.CatalogException as error:
-                _check_permission(client, error)
+                if client is not None:
+                    _check_permission(client, error)
                 raise
             writer.write(result, self._check_scans, self._bar.end)
 
-    def _add_topics(self, client: sync.Client, database: duckdb.DuckDBPyConnection) -> None:
-        names = find_topics(database, self._query, {each.name for each in client.admin.list_topics()})
+    def _add_lake(
+        self, lake: str, tables: QueryTables, database: duckdb.DuckDBPyConnection, stack: ExitStack
+    ) -> QueryTables:
+        """Create the views of Iceberg tables, and return the other tables."""
+        from .lakes import lake_settings, open_tables, read_errors
+
+        stack.enter_context(read_errors(QueryFailed))
+        for catalog, settings in lake_settings(lake).items():
+            own, tables = tables.split(catalog)
+            for name, table in open_tables(settings, own, stack) if own.names else ():
+                self._lake_tables.append(table)
+                database.register(source := f"ottla table {len(self._lake_tables)}", table)
+                _create_view(database, name if len(name) > 2 else (catalog, "main", name[1]), source, ".".join(name))
+        return tables
+
+    def _add_topics(self, client: sync.Client, database: duckdb.DuckDBPyConnection, tables: QueryTables) -> None:
+        names = find_topics(tables, {topic.name for topic in client.admin.list_topics()})
         sources = {topic: f"ottla topic {topic}" for topic in names.values()}
         self._flags.check(sources)
         for topic, source in sources.items():
@@ -108,13 +133,13 @@ class _QueryRun:
         self._bar.to(sum(each.done for each in self._topics), sum(each.total for each in self._topics) or None)
 
     def _check_scans(self) -> None:
-        for each in self._topics:
-            if each.error is not None:
-                raise each.error
+        for table in (*self._topics, *self._lake_tables):
+            if table.error is not None:
+                raise table.error
 
     def _close_scans(self) -> None:
-        for each in self._topics:
-            each.close()
+        for table in (*self._topics, *self._lake_tables):
+            table.close()
 
     @contextmanager
     def _own_errors(self) -> Iterator[None]:

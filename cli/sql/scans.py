@@ -1,4 +1,4 @@
-"""A topic as DuckDB scans it, and the warnings about its records."""
+"""Tables and topics as DuckDB scans them, and the warnings about records."""
 
 import logging
 import threading
@@ -18,48 +18,26 @@ from .history import HistoryCheck
 _SDK_ADVICE, _ADVICE = "give types or a larger sample", "use --type FIELD=TYPE or --sample all"
 
 
-class ScannedTopic:
+class ScannedTable:
     """A table with a new Arrow stream for each scan. DuckDB keeps only the text of a stream's error, so this keeps it.
 
     It has only Arrow's C interface, through which DuckDB requests one batch at a time.
     """
 
-    def __init__(
-        self, client: sync.Client, topic: str, arguments: dict[str, Any], skips: bool, on_progress: Callable[[], None]
-    ) -> None:
+    def __init__(self, schema: pa.Schema, batches: Callable[[], Generator[pa.RecordBatch, None, None]]) -> None:
         self.error: Exception | None = None
-        self.done = self.total = 0
-        self._on_progress = on_progress
-        self._first_skipped: OttlaError | None = None
-        self._is_latest, self._has_history = bool(arguments.get("latest")), False
+        self._schema, self._batches = schema, batches
         self._lock = threading.Lock()  # the scans of a self-join run in several threads, and share the table's counts
         self._scans: list[Generator[pa.RecordBatch, None, None]] = []
-        self._table = client.table(
-            topic, on_error=self._skip if skips else "raise", on_progress=self._advance, **arguments
-        )
-
-    def _skip(self, error: OttlaError) -> None:
-        self._first_skipped = self._first_skipped or error
-
-    def _advance(self, done: int, total: int) -> None:
-        self.done, self.total = done, total
-        self._on_progress()
 
     def __arrow_c_schema__(self) -> object:
-        return self._table.__arrow_c_schema__()
+        return self._schema.__arrow_c_schema__()
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
-        scan = self._scan()
+        scan = self._batches()
         self._scans.append(scan)
-        reader = pa.RecordBatchReader.from_batches(self._table.schema, iter(lambda: self._next(scan), None))
+        reader = pa.RecordBatchReader.from_batches(self._schema, iter(lambda: self._next(scan), None))
         return reader.__arrow_c_stream__(requested_schema)
-
-    def _scan(self) -> Generator[pa.RecordBatch, None, None]:
-        check = HistoryCheck()
-        for batch in self._table.batches():
-            if not self._is_latest and not self._has_history:
-                self._has_history = check.has_old_rows(batch)
-            yield batch
 
     def _next(self, scan: Iterator[pa.RecordBatch]) -> pa.RecordBatch | None:
         with self._lock:
@@ -74,6 +52,36 @@ class ScannedTopic:
         with self._lock:
             for scan in self._scans:
                 scan.close()
+
+
+class ScannedTopic(ScannedTable):
+    """A topic as a table, with the progress of its scans."""
+
+    def __init__(
+        self, client: sync.Client, topic: str, arguments: dict[str, Any], skips: bool, on_progress: Callable[[], None]
+    ) -> None:
+        self.done = self.total = 0
+        self._on_progress = on_progress
+        self._first_skipped: OttlaError | None = None
+        self._is_latest, self._has_history = bool(arguments.get("latest")), False
+        self._table = client.table(
+            topic, on_error=self._skip if skips else "raise", on_progress=self._advance, **arguments
+        )
+        super().__init__(self._table.schema, self._scan)
+
+    def _skip(self, error: OttlaError) -> None:
+        self._first_skipped = self._first_skipped or error
+
+    def _advance(self, done: int, total: int) -> None:
+        self.done, self.total = done, total
+        self._on_progress()
+
+    def _scan(self) -> Generator[pa.RecordBatch, None, None]:
+        check = HistoryCheck()
+        for batch in self._table.batches():
+            if not self._is_latest and not self._has_history:
+                self._has_history = check.has_old_rows(batch)
+            yield batch
 
     def warnings(self) -> Iterator[str]:
         """Yield the warnings about superseded rows and skipped records."""

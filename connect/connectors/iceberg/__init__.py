@@ -13,6 +13,7 @@
 ``commits``      commits a snapshot, unless another writer was first
 ``maintenance``  merges small files, expires snapshots, and deletes unused files
 ``sink``         writes each record once
+``reader``       reads tables, for `ottla sql`
 ===============  =======================================================================================================
 
 Only the first two are imported before such a sink starts, since the others need pyiceberg and pyarrow.

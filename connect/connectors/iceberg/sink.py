@@ -100,6 +100,10 @@ class IcebergWriter(TypedSink):
             self._catalog = open_catalog(access, create=create)
         return self._catalog
 
+    def existing_catalog(self) -> Catalog:
+        """Return the catalog for reading. Raises CatalogMissing."""
+        return self._connected(create=False)
+
     def _name(self, topic: str) -> str:
         return ".".join(table_identifier(self._settings.table, topic))
 
@@ -308,7 +312,7 @@ class IcebergWriter(TypedSink):
     async def describe(self, batch: Batch) -> Iterable[str]:  # type: ignore[override]
         await self.learn_schemas(batch)
         with suppress(CatalogMissing):
-            await call(lambda: self._connected(create=False))
+            await call(self.existing_catalog)
         lines: list[str] = []
         for topic, partitions in _by_topic(batch).items():
             table = await call(self._load, topic) if self._catalog else None
