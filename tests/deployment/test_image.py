@@ -22,8 +22,10 @@ def test_the_build_fails_without_the_compiled_data_path() -> None:
     assert f"RUN {REQUIRED} /opt/ottla/bin/pip install" in (CLONE / "Dockerfile").read_text()
 
 
-@pytest.mark.real_system
-@pytest.mark.parametrize("form", ["interpreted", pytest.param("compiled", marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    "form",
+    [pytest.param("interpreted", marks=pytest.mark.real_system), pytest.param("compiled", marks=pytest.mark.slow)],
+)
 def test_the_image_runs_unprivileged_with_a_read_only_root(form: str, host: Host) -> None:
     build(host.state, form)
     start, stop = blocks("compose.md")["A single node"]
