@@ -5,6 +5,7 @@ A sweep three days later deletes those that are still unused. Each sweep follows
 commits that were prepared before it. So no file is deleted whose commit could still succeed.
 """
 
+import logging
 from collections import defaultdict
 from contextlib import suppress
 
@@ -13,7 +14,11 @@ from pyarrow.fs import FileSelector
 from pyiceberg.io.pyarrow import PyArrowFileIO
 from pyiceberg.table import FileScanTask, Table
 
+from ottla.common.messages import show_bytes
+
 from .data_files import DataFiles, file_mark, memory_bytes
+
+log = logging.getLogger("ottla.connect")
 
 DAY_S = 86_400
 SNAPSHOT_AGE_S, SNAPSHOTS_MAX = DAY_S, 200
@@ -22,6 +27,8 @@ UNUSED_S, SWEEP_EVERY_S = 3 * DAY_S, DAY_S // 4
 MERGED_FILES = 16
 """This many small files of one partition and size class are merged. Size classes differ by the same factor."""
 TABLE_PROPERTIES = {"write.metadata.delete-after-commit.enabled": "true", "write.metadata.previous-versions-max": "50"}
+REPORTED_BYTES, REPORTED_COPIES = 1 << 30, 10
+"""A table's directory is reported if it exceeds this size, and so many times that of the current data files."""
 UNUSED_FILES = "metadata/ottla-unused-files"
 
 
@@ -78,6 +85,7 @@ def sweep(table: Table, now_s: float) -> int:
     scheme, netloc, root = table.io.parse_location(table.location())
     store, mark = table.io.fs_by_scheme(scheme, netloc), file_mark(table)
     listed = store.get_file_info(FileSelector(root, recursive=True))
+    _warn_of_copies(table, sum(entry.size or 0 for entry in listed))
     paths = {entry.base_name: entry.path for entry in listed if entry.is_file and mark in entry.base_name}
     unused = {name: last.unused_since_s.get(name, now_s) for name in paths.keys() - _used_names(table.refresh())}
     due = [name for name, since_s in unused.items() if now_s - since_s >= UNUSED_S]
@@ -88,6 +96,21 @@ def sweep(table: Table, now_s: float) -> int:
     with table.io.new_output(location).create(overwrite=True) as output:
         output.write(msgspec.json.encode(_Sweep(now_s, unused)))
     return len(due)
+
+
+def _warn_of_copies(table: Table, stored_bytes: int) -> None:
+    """Scattered updates rewrite the whole table at each commit, and can fill a disk before the first deletion."""
+    if stored_bytes < REPORTED_BYTES:
+        return
+    current_bytes = sum(task.file.file_size_in_bytes for task in table.scan().plan_files())
+    if stored_bytes > REPORTED_COPIES * current_bytes:
+        log.warning(
+            "The Iceberg table %s takes %s for %s of current rows, because the files that an upsert replaces stay for "
+            "over three days. A higher every_s makes fewer of them.",
+            ".".join(table.name()),
+            show_bytes(stored_bytes),
+            show_bytes(current_bytes),
+        )
 
 
 def _used_names(table: Table) -> set[str]:

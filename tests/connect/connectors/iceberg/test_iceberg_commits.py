@@ -184,3 +184,15 @@ async def test_a_preview_shows_the_columns_and_creates_nothing(lake):
     lines = await sink.describe(Batch([lake.record({"id": 1}, 1, captured({"id": "bigint"}))]))
     assert lines == ["shop.t (new table, upserted by id) has the columns", "  id     long", "  _rest  string"]
     assert not (lake.directory / "other").exists()
+
+
+async def test_many_replaced_files_are_reported(lake, monkeypatch, caplog):
+    monkeypatch.setattr("ottla.connect.connectors.iceberg.maintenance.REPORTED_BYTES", 0)
+    monkeypatch.setattr("ottla.connect.connectors.iceberg.maintenance.REPORTED_COPIES", 20)
+    sink = lake.sink(keys=["id"])
+    await sink.write(lake.batch({"id": 1, "v": 0}))
+    assert "default.t takes" not in caplog.text
+    for value in range(1, 12):
+        lake.ahead_s += 3600
+        await sink.write(lake.batch({"id": 1, "v": value}))
+    assert "default.t takes" in caplog.text
