@@ -16,6 +16,9 @@ REMEDY = (
     "Clients must reach every node at its advertised address. From another network, such as the host of containers, "
     "set http.external.listen and http.external.advertise on each node, and connect to that port."
 )
+REMEDY_IF_REACHED_BEFORE = (
+    "It was reached before. Unless the node is restarting, check the network and its name in DNS."
+)
 NO_SUCH_HOST = "no such host"
 FENCING_S = 6.0
 """With the default timeouts, a node that has failed is fenced within this time, even if it was the controller."""
@@ -58,4 +61,5 @@ class Reachability:
         is_wrong = address not in self._reached and (metadata.node_id == broker.broker_id or NO_SUCH_HOST in problem)
         if address not in self._logged and (is_wrong or self._answered_s - since_s >= FENCING_S):
             self._logged.add(address)
-            log.warning("%s: %s %s", CODE, describe_unreachable(broker, problem), REMEDY)
+            remedy = REMEDY_IF_REACHED_BEFORE if address in self._reached else REMEDY
+            log.warning("%s: %s %s", CODE, describe_unreachable(broker, problem), remedy)

@@ -36,3 +36,4 @@ def test_when_an_address_is_logged(facts: set[str], warnings: int, caplog: pytes
         if "outage" not in facts:
             reachability.cluster_answered()
     assert caplog.text.count("n2 advertises n2:7080") == warnings
+    assert ("http.external" in caplog.text) == (warnings > 0 and "reached before" not in facts)
