@@ -43,6 +43,16 @@ def lake_settings(location: str) -> dict[str, dict[str, Any]]:
     return sinks
 
 
+def table_names(location: str) -> Iterator[str]:
+    """Yield the tables of all catalogs, by their names in queries. Raises OttlaError and DestinationError."""
+    catalogs = lake_settings(location)  # first, since it reports a missing extra
+    from ottla.connect.connectors.iceberg.reader import CatalogReader
+
+    for catalog, settings in catalogs.items():
+        with closing(CatalogReader(settings)) as reader:
+            yield from (f"{catalog}.{name}" for name in reader.table_names())
+
+
 def open_tables(
     settings: dict[str, Any], tables: QueryTables, stack: ExitStack
 ) -> Iterator[tuple[TableName, ScannedTable]]:

@@ -58,6 +58,10 @@ class QueryTables(NamedTuple):
         return self._replace(names=inside), self._replace(names=[name for name in self.names if name not in inside])
 
 
+class ListingRefused(UsageProblem):
+    """The query is a SHOW, which would list only the tables that it names itself."""
+
+
 def find_tables(database: duckdb.DuckDBPyConnection, query: str) -> QueryTables:
     """Return the tables that a query names. Raises UsageProblem."""
     [(text,)] = database.execute("select json_serialize_sql(?)", [query]).fetchall()
@@ -111,7 +115,7 @@ def _tables(node: Any, ctes: frozenset[str], query: bytes) -> Iterator[TableName
         ctes |= {entry["key"].lower()}
     kind = node.get("type")
     if kind == "SHOW_REF" and node.get("query") is None:
-        raise UsageProblem("SHOW does not list topics", hint="List them: ottla topic ls")
+        raise ListingRefused("SHOW does not list topics", hint="List them: ottla topic ls")
     if kind == "BASE_TABLE":
         name = _name_of(node)
         is_file = query[node["query_location"] :].startswith(b"'") and Path(name[-1]).exists()

@@ -21,7 +21,7 @@ from ottla.common.progress import Bar, progress
 
 from ..sdk import advised
 from .arguments import TableFlags, name_flags
-from .names import QueryTables, TableName, check_statements, find_tables, find_topics, quoted
+from .names import ListingRefused, QueryTables, TableName, check_statements, find_tables, find_topics, quoted
 from .results import ResultOptions, ResultWriter
 from .scans import ScannedTable, ScannedTopic, warnings_at_end
 
@@ -88,7 +88,7 @@ class _QueryRun:
             database = stack.enter_context(duckdb.connect(config=_SETTINGS | {"temp_directory": f"{directory}/spill"}))
             database.execute("set TimeZone = 'UTC'; set enable_progress_bar = false")
             check_statements(database, self._query)
-            tables = find_tables(database, self._query)
+            tables = self._find_tables(database, lake)
             if lake is not None:
                 tables = self._add_lake(lake, tables, database, connections)
             client = connections.enter_context(sync.connect(servers)) if lake is None or tables.names else None
@@ -103,6 +103,18 @@ class _QueryRun:
                     _check_permission(client, error)
                 raise
             writer.write(result, self._check_scans, self._bar.end)
+
+    def _find_tables(self, database: duckdb.DuckDBPyConnection, lake: str | None) -> QueryTables:
+        try:
+            return find_tables(database, self._query)
+        except ListingRefused as error:
+            if lake is None:
+                raise
+            from .lakes import read_errors, table_names
+
+            with read_errors(QueryFailed):
+                hint = f"--lake has {', '.join(table_names(lake)) or 'no tables yet'}. List topics: ottla topic ls"
+            raise ListingRefused("SHOW is not supported", hint=hint) from error
 
     def _add_lake(
         self, lake: str, tables: QueryTables, database: duckdb.DuckDBPyConnection, stack: ExitStack

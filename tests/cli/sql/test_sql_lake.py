@@ -52,6 +52,7 @@ def test_failures_name_their_cause(warehouse, sql):
         ("from lake.t", warehouse, "default.t cannot be read"),
         ("from lake.customers", warehouse, "It has public.customers"),
         ("from lake.public.customers a, lake.public.Customers b", warehouse, "ignores case"),
+        ("show tables", warehouse, "lake.default.t, lake.lake.items"),
         ("from lake.t", ".", "no catalog"),
         ("from lake.t", "nowhere", "no directory or file"),
     ):
