@@ -27,6 +27,7 @@ from ottla.log.remote.access import BadAccess, is_bucket_url
 from ...model import DestinationError
 from ..credentials import parse_credentials
 from ..parquet.folder import make_directory, sync_directory
+from .projection import correct_projection
 
 CATALOG_FILE, CATALOG_NAME = "catalog.db", "ottla"
 TIMEOUT_S = 60
@@ -62,6 +63,7 @@ class CatalogMissing(ConfigError):
 def open_catalog(access: CatalogAccess, *, create: bool = False) -> Catalog:
     """Return the catalog, which the caller closes. Raises ConfigError, and DestinationError if it is unreachable."""
     logging.getLogger("pyiceberg.io").setLevel(logging.WARNING)  # it logs a line whenever a table is loaded
+    correct_projection()
     properties = _properties(access)
     name = properties.pop("name", CATALOG_NAME)
     with destination_errors("the catalog cannot be opened"):

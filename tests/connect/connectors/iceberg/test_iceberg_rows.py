@@ -286,3 +286,21 @@ async def test_types_that_iceberg_lacks_and_a_growing_scale(lake, caplog):
     assert lake.rows("id", "at", "amount") == [(number, at, Decimal(amount)) for number, amount in enumerate(amounts)]
     assert lake.types() == {"id": "int", "at": "timestamptz", "amount": "decimal(32, 20)"}
     assert "nanoseconds" in caplog.text
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("items", [[{"a": 1}, None], [[{"unit-price": 1}], None, []]])
+async def test_lists_of_objects_keep_nulls_and_fields_when_written_and_rewritten(lake, items):
+    sink = lake.sink(keys=["id"])
+    await sink.write(lake.batch({"id": 1, "items": items}, {"id": 2, "items": []}, {"id": 3, "items": None}))
+    await sink.write(lake.batch({"id": 2, "v": 1}))
+    assert lake.rows("id", "items") == [(1, items), (2, []), (3, None)]
+
+
+@pytest.mark.long
+async def test_a_missing_map_of_objects_stays_null(lake):
+    lake.catalog.create_namespace("default")
+    prices = pa.map_(pa.string(), pa.struct({"a": pa.int64()}))
+    lake.catalog.create_table("default.t", pa.schema({"id": pa.int64(), "m": prices}))
+    await lake.sink(keys=["id"]).write(lake.batch({"id": 1, "m": {"k": {"a": 1}}}, {"id": 2, "m": {}}, {"id": 3}))
+    assert lake.rows("id", "m") == [(1, [("k", {"a": 1})]), (2, []), (3, None)]
