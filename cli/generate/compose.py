@@ -39,7 +39,11 @@ x-node: &node
   ulimits:
     nofile: 65536    # one file for each replica and connection
   healthcheck:    # without a login, so that it also works after `ottla secure on`
-    test: [CMD, python, -c, "import urllib.request as u; u.urlopen('http://127.0.0.1:7080/health/settled')"]
+    test:    # ignores the proxy variables that Docker may set in all containers
+      - CMD
+      - python
+      - -c
+      - import urllib.request as u; u.build_opener(u.ProxyHandler({{}})).open('http://127.0.0.1:7080/health/settled')
     interval: 5s
     timeout: 5s
     start_period: 1h    # a node with a new volume first copies its replicas

@@ -132,3 +132,22 @@ def test_the_reference_has_every_value() -> None:
         names |= {f"{name}.{key}" for key in value} if value and isinstance(value, dict) else {name}
     cells = re.findall(r"^\| (`.*?) \|", (ROOT / "docs/reference/helm.md").read_text(), re.MULTILINE)
     assert set(re.findall(r"`(.*?)`", "".join(cells))) == names
+
+
+def test_labels_and_annotations_are_strings() -> None:
+    given, strings = {"internal": True, "port": 7080, "a": "b"}, {"internal": "true", "port": "7080", "a": "b"}
+    objects = rendered(
+        podAnnotations=given,
+        nodeSelector=given,
+        external={"domain": "example.com", "annotations": given},
+        prometheus={"enabled": True, "labels": given},
+    )
+    pod = objects["StatefulSet/ottla"]["spec"]["template"]
+    assert pod["metadata"]["annotations"] == pod["spec"]["nodeSelector"] == strings
+    assert objects["PodMonitor/ottla"]["metadata"]["labels"] == strings
+    assert objects["Service/ottla-0-external"]["metadata"]["annotations"].items() > strings.items()
+    assert "each dot" in helm_template({"podAnnotations": {"prometheus": {"io/scrape": True}}}).stderr
+
+
+def test_an_unknown_unit_of_memory_is_explained() -> None:
+    assert "with a unit" in helm_template({"resources": {"limits": {"memory": "2GB"}}}).stderr

@@ -8,6 +8,19 @@ securityContext:
 resources: {{ toJson .Values.resources }}
 {{- end }}
 
+{{/* Labels and annotations must be strings, but --set reads true and 7080 as other types. */}}
+{{- define "ottla.strings" -}}
+{{- $strings := dict }}
+{{- range $key, $value := . }}
+{{- if kindIs "map" $value }}
+{{- fail (printf "The label or annotation %s is a map. With --set, write each dot of a name as \\." $key) }}
+{{- else if not (kindIs "invalid" $value) }}
+{{- $_ := set $strings $key (kindIs "string" $value | ternary $value (toJson $value)) }}
+{{- end }}
+{{- end }}
+{{- toJson $strings }}
+{{- end }}
+
 {{/* Only the first three pods, so that scaling does not change the pod template, which would restart all nodes. */}}
 {{- define "ottla.join" -}}
 {{- range $number := until (int (min 3 .Values.replicas)) -}}
@@ -20,7 +33,10 @@ resources: {{ toJson .Values.resources }}
 {{- $quantity := toString . }}
 {{- $number := regexFind "^[0-9.]+([eE][+]?[0-9]+)?" $quantity }}
 {{- $units := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
-{{- $bytes := mulf $number (get $units (trimPrefix $number $quantity) | default 0) | int64 }}
+{{- if not (hasKey $units (trimPrefix $number $quantity)) }}
+{{- fail (printf "resources.limits.memory is %s, but a node needs at least 512Mi, with a unit such as Mi or Gi." $quantity) }}
+{{- end }}
+{{- $bytes := mulf $number (get $units (trimPrefix $number $quantity)) | int64 }}
 {{- if lt $bytes 536870912 }}
 {{- fail (printf "resources.limits.memory is %s, but a node needs at least 512Mi." $quantity) }}
 {{- end }}

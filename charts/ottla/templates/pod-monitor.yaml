@@ -3,7 +3,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: {{ quote .Release.Name }}
-  labels: {{ toJson .Values.prometheus.labels }}
+  labels: {{ include "ottla.strings" .Values.prometheus.labels }}
 spec:
   selector:
     matchLabels: {app: {{ quote .Release.Name }}}

@@ -29,7 +29,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $pod }}-external
-  annotations: {{ merge $dns $.Values.external.annotations | toJson }}
+  annotations: {{ merge $dns $.Values.external.annotations | include "ottla.strings" }}
 spec:
   type: LoadBalancer
   externalTrafficPolicy: Local    # keeps the clients' addresses for permissions, quotas and the audit log

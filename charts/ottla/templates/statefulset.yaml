@@ -19,7 +19,7 @@ spec:
     metadata:
       labels: {app: {{ quote $name }}}
       {{- with .Values.podAnnotations }}
-      annotations: {{ toJson . }}
+      annotations: {{ include "ottla.strings" . }}
       {{- end }}
     spec:
       enableServiceLinks: false    # its variables, such as OTTLA_PORT, would be taken for settings
@@ -28,7 +28,10 @@ spec:
       {{- if or .Values.serviceAccountName .Values.racks.enabled }}
       serviceAccountName: {{ .Values.serviceAccountName | default $name | quote }}
       {{- end }}
-      {{- range $field, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" }}
+      {{- with .Values.nodeSelector }}
+      nodeSelector: {{ include "ottla.strings" . }}
+      {{- end }}
+      {{- range $field, $value := pick .Values "imagePullSecrets" "tolerations" }}
       {{- if $value }}
       {{ $field }}: {{ toJson $value }}
       {{- end }}

@@ -2,6 +2,8 @@
 
 import configparser
 import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -11,6 +13,7 @@ import ottla.client.sync as ottla
 from ottla.cli.generate.compose import compose_file
 from ottla.cli.generate.systemd import UNIT, settings_of
 from ottla.cli.main import run
+from ottla.client.testing import cluster
 
 from .deployments import Machines, Planned, of_kubernetes, of_systemd, seconds
 
@@ -128,3 +131,11 @@ def test_the_settings_for_systemd_pass_lint(tmp_path: Path, capsys: pytest.Captu
     assert run(lint) == 1
     assert "OTTLA-INSECURE" in capsys.readouterr().err
     assert run([*lint, "--secret-file", "cluster.key"]) == run([*lint, "--insecure"]) == 0
+
+
+@pytest.mark.long
+def test_the_health_check_of_compose_ignores_proxies() -> None:
+    program = yaml.safe_load(compose_file(("a",)))["services"]["a"]["healthcheck"]["test"][-1]
+    with cluster() as servers:
+        program = program.replace("127.0.0.1:7080/health/settled", f"{next(iter(servers))}/health/live")
+        subprocess.run([sys.executable, "-c", program], env={"http_proxy": "unusable:/"}, check=True)
