@@ -191,7 +191,7 @@ class Node:
             self._peer_tls = TlsBetweenNodes(self.certificates, mode.security, secret)
             await self._certificate.begin(directory.identity, mode.security())
         issued = issued_tokens(self.settings, self.clock, self._security_log.hashing.run)
-        logins = HttpLogins(mode.security, secret, self.clock, self.rng, self._security_log, issued)
+        logins = HttpLogins(mode.security, secret, self.clock, self.rng, self._security_log, issued, mode.has_users)
         self._http = HttpServer(self, self.settings, self.metrics, self.budgets, handler, joining, recovery, logins)
         await self._open_ports(self._http)
         self._session = aiohttp.ClientSession(

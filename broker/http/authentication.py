@@ -25,7 +25,7 @@ from ..metrics.clients import OpenConnection
 from ..metrics.request_timing import current_timing
 from ..security.access import ANONYMOUS, SDK, Caller
 from ..security.accounts import LoginFailed
-from ..security.http_logins import HINT, HttpLogins
+from ..security.http_logins import HINT, HttpLogins, UsersNotLoaded
 from ..security.plain import TooManyLogins
 from ..security.tokens import CONSOLE_LIFE_MS
 from ..security.trial import TEXT_MAX
@@ -190,8 +190,8 @@ class AuthMiddleware:
                 has_tls=request.secure,
                 certified=certified_user(request.transport),
             )
-        except TooManyLogins as busy:
-            return problem(503, "OTTLA-TOO-MANY-LOGINS", str(busy), retriable=True)
+        except (TooManyLogins, UsersNotLoaded) as error:
+            return _try_later(error)
         except LoginFailed as failed:
             return _unauthorized(request, str(failed))
         if (timing := current_timing()) is not None:
@@ -300,12 +300,17 @@ class AuthMiddleware:
             else:
                 challenge = self._logins.challenge(sent.first)
                 reply = {"first": challenge.text, "made_ms": challenge.made_ms}
-        except TooManyLogins as busy:
-            return problem(503, "OTTLA-TOO-MANY-LOGINS", str(busy), retriable=True)
+        except (TooManyLogins, UsersNotLoaded) as error:
+            return _try_later(error)
         except LoginFailed as failed:
             return _unauthorized(request, str(failed))
         headers = {"Cache-Control": "no-store"}
         return web.Response(body=msgspec.json.encode(reply), content_type="application/json", headers=headers)
+
+
+def _try_later(error: TooManyLogins | UsersNotLoaded) -> web.Response:
+    code = "OTTLA-TOO-MANY-LOGINS" if isinstance(error, TooManyLogins) else "OTTLA-NOT-READY"
+    return problem(503, code, str(error), retriable=True)
 
 
 def _tls_required() -> web.Response:

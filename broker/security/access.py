@@ -347,6 +347,10 @@ class RememberedMode:
         """Whether the cluster was in mode on when this was last stored."""
         return bool(self._stored)
 
+    def has_users(self) -> bool:
+        """Return whether this node has read the cluster's users and permissions."""
+        return self._newest() is not None
+
     def security(self) -> Security:
         """Return the users and permissions that count now."""
         newest = self._newest()

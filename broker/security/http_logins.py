@@ -33,6 +33,10 @@ BY_HTTP = "HTTP"
 HINT = "Send 'Authorization: Bearer TOKEN'; see docs/guides/security.md."
 
 
+class UsersNotLoaded(Exception):
+    """The node is starting, and cannot tell valid logins from wrong ones. The client should try again."""
+
+
 class Challenge(NamedTuple):
     """The server's first message, and when it was created."""
 
@@ -51,6 +55,7 @@ class HttpLogins:
     """Authenticates the clients of the HTTP port.
 
     ``secret`` is that of the cluster, or None. ``issued`` checks the tokens of another issuer, if there is one.
+    Until ``has_users`` returns True, only the owner of the secret can log in; others get UsersNotLoaded.
     """
 
     def __init__(
@@ -61,7 +66,9 @@ class HttpLogins:
         rng: RandomSource,
         security_log: SecurityLog | None = None,
         issued: IssuedTokens | None = None,
+        has_users: Callable[[], bool] = lambda: True,
     ) -> None:
+        self._has_users = has_users
         self.access = AccessControl(security, security_log)
         self._clock = clock
         key = rng.token_bytes(KEY_BYTES) if secret is None else hmac.digest(secret, b"http logins", "sha256")
@@ -92,6 +99,10 @@ class HttpLogins:
             self._issued.close()
         self.access.log.hashing.close()
 
+    def _require_users(self, user: str) -> None:
+        if user != SECRET_OWNER and not self._has_users():
+            raise UsersNotLoaded("this node is starting, and has not read its users yet")
+
     # --- callers -----------------------------------------------------------------------------------------------------
 
     async def caller(
@@ -112,6 +123,7 @@ class HttpLogins:
             login = None if self.access.mode == "open" else certified_login(certified)
             caller = self.of_login(login, host, program, has_tls=has_tls)
             if login is not None:
+                self._require_users(login.user)
                 self.access.log.trial.logged_in(caller, ANONYMOUS)
             return caller
         kind, _, text = authorization.partition(" ")
@@ -120,6 +132,7 @@ class HttpLogins:
             try:
                 login = await self._login(kind.lower(), text.strip(), host, has_tls=has_tls)
             except LoginFailed as failed:
+                self._require_users(failed.user)
                 anonymous = self.of_login(None, host, program, has_tls=has_tls)
                 self.access.log.login_failed(anonymous, failed.user, str(failed))
                 if self.access.mode == "trial":
@@ -127,6 +140,7 @@ class HttpLogins:
                 if is_password:
                     await self._failed.wait(host, failed.user)
                 raise
+        self._require_users(login.user)
         caller = self.of_login(login, host, program, has_tls=has_tls)
         self.access.log.trial.logged_in(caller, ANONYMOUS)
         return caller
@@ -164,6 +178,7 @@ class HttpLogins:
                 name, _, password = b64decode(text, validate=True).partition(b":")
             except ValueError:
                 raise LoginFailed("", "the Authorization header is not valid") from None
+            self._require_users(name.decode(errors="replace"))  # they may arrive while the password is hashed
             login = await self._passwords.check(read_plain(b"\0" + name + b"\0" + password))
             self._failed.succeeded(host, login.user)
             return login
@@ -182,7 +197,10 @@ class HttpLogins:
     def challenge(self, first: str) -> Challenge:
         """Respond to the client's first message. Raises LoginFailed."""
         made_ms = self._clock.now_ms()
-        return Challenge(self._exchange(first, made_ms).respond(first.encode()).response.decode(), made_ms)
+        exchange = self._exchange(first, made_ms)
+        step = exchange.respond(first.encode())
+        self._require_users(exchange.user)
+        return Challenge(step.response.decode(), made_ms)
 
     async def prove(self, first: str, made_ms: int, last: str, host: str) -> ScramResult:
         """Respond to the client's last message. Raises LoginFailed or TooManyLogins."""
@@ -193,6 +211,7 @@ class HttpLogins:
                     raise LoginFailed("", "the login took too long")
                 exchange = self._exchange(first, made_ms)
                 exchange.respond(first.encode())
+                self._require_users(exchange.user)
                 step = exchange.respond(last.encode())
             except LoginFailed as failed:
                 self.access.log.login_failed(self.of_login(None, host, ""), failed.user, str(failed))

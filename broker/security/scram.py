@@ -33,7 +33,7 @@ class ScramExchange:
         self._hash = HASHES[mechanism]
         self._accounts = accounts
         self._more = nonce.encode()
-        self._user = ""
+        self.user = ""
         self._login: Authentication | None = None
         self._credential: Credential | None = None
         self._header = self._messages = b""
@@ -47,10 +47,10 @@ class ScramExchange:
         found = _FIRST.fullmatch(message)
         if found is None:
             raise LoginFailed("", "the first message of SCRAM is not valid")
-        self._user = _name(found["name"])
-        check_authzid(_name(found["authzid"] or b""), self._user)
-        self._login = self._accounts.login(self._user)
-        self._credential = credential = self._accounts.credential(self._user, self._mechanism)
+        self.user = _name(found["name"])
+        check_authzid(_name(found["authzid"] or b""), self.user)
+        self._login = self._accounts.login(self.user)
+        self._credential = credential = self._accounts.credential(self.user, self._mechanism)
         nonce = found["nonce"] + self._more
         self._header, self._nonces = found["header"], (nonce, found["nonce"] + nonce)
         response = b"r=%b,s=%b,i=%d" % (nonce, b64encode(credential.salt), credential.iterations)
@@ -61,13 +61,13 @@ class ScramExchange:
         without_proof, _, proof = message.rpartition(b",p=")  # a nonce may contain p= too, but no comma
         found = _LAST.fullmatch(without_proof)
         if found is None or _decoded(found["header"]) != self._header or found["nonce"] not in self._nonces:
-            raise LoginFailed(self._user, "the last message of SCRAM is not valid")
+            raise LoginFailed(self.user, "the last message of SCRAM is not valid")
         signed = self._messages + b"," + without_proof
         signature = hmac.digest(credential.stored_key, signed, self._hash)
         client_key = _xor(_decoded(proof), signature)
         matches = hmac.compare_digest(hashlib.new(self._hash, client_key).digest(), credential.stored_key)
         if not matches or self._login is None:
-            raise LoginFailed(self._user, "wrong user or password")
+            raise LoginFailed(self.user, "wrong user or password")
         return SaslStep(b"v=" + b64encode(hmac.digest(credential.server_key, signed, self._hash)), self._login)
 
 

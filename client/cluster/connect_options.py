@@ -34,9 +34,15 @@ def reach(
 
     Raises ConfigError.
     """
-    saved = saved_login(servers)
+    addresses = tuple(servers)
+
+    def read_saved_ca() -> str | None:
+        current = saved_login(addresses)
+        return None if current is None else current.ca
+
+    saved = saved_login(addresses)
     credentials = credentials_of(user, password, token)
-    tls = tls_context(ca, cert, key, None if saved is None else saved.ca)
+    tls = tls_context(ca, cert, key, None if saved is None else saved.ca, read_saved_ca=read_saved_ca)
     if credentials is None and cert is None and not os.environ.get("OTTLA_CERT") and saved is not None:
         credentials = Credentials(token=saved.token)
     return ConnectOptions(credentials, tls)

@@ -2,7 +2,8 @@
 
 import os
 import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from ottla.wire.tls import WORKER_URI, require_uris
@@ -23,9 +24,11 @@ def tls_context(
     key: str | Path | None,
     saved_ca: str | None = None,
     environment: Mapping[str, str] = os.environ,
+    read_saved_ca: Callable[[], str | None] = lambda: None,
 ) -> ssl.SSLContext | None:
     """Return the context for these files, or else for those in the environment, or for the text ``saved_ca``.
 
+    ``read_saved_ca`` returns the current form of that text.
     None stands for connections without TLS. Raises ConfigError.
     """
     hint = "Give ca, too."
@@ -43,11 +46,31 @@ def tls_context(
     require_uris(context, _is_no_worker, "it is that of a worker, not of a node")
     if ca != MACHINE:
         _trust(context, ca, saved_ca)
+        _reload_for_unknown_ca(context, ca, lambda: read_saved_ca() or saved_ca)
     if cert is not None:
         _show(context, cert, key)
     elif key is not None:
         raise ConfigError("the key of a client certificate is given, but no certificate.", hint="Give cert, too.")
     return context
+
+
+def _reload_for_unknown_ca(context: ssl.SSLContext, ca: str | Path | None, saved_ca: Callable[[], str | None]) -> None:
+    """Read the CAs again after a node has shown an unknown one, because a new cluster secret gives a new CA."""
+    if ca is not None and os.path.isfile(ca):
+        ca = Path(ca).absolute()  # the working directory may change
+    elif ca is not None:
+        return  # text does not change, and a pipe cannot be read twice
+
+    class Reloading(context.sslobject_class):  # type: ignore[name-defined,misc]
+        def do_handshake(self) -> None:
+            try:
+                super().do_handshake()
+            except ssl.SSLCertVerificationError:
+                with suppress(ConfigError):  # the file may be half written; the handshake's error is reported
+                    _trust(self.context, ca, saved_ca() if ca is None else None)
+                raise
+
+    context.sslobject_class = Reloading
 
 
 def _is_no_worker(uris: Sequence[str]) -> bool:

@@ -8,8 +8,10 @@ from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import aiohttp
 import pytest
 
+from ottla.broker.node import Node
 from ottla.broker.security import access
 from ottla.broker.tls.authority import authority_of, client_certificate, node_certificate
 from ottla.cli.main import run
@@ -17,9 +19,11 @@ from ottla.cli.security.certificates import fingerprints
 from ottla.cli.security.login import _trusted
 from ottla.client import ConfigError, ConnectFailed, NotAuthorized, OttlaError, connect, sync
 from ottla.client.administration.security_admin import id_of_token
+from ottla.client.cluster.connect_options import parse_servers, reach
 from ottla.client.cluster.connection import program
 from ottla.client.cluster.login import SavedLogin, read_logins, save_login
 from ottla.client.testing import LocalCluster, cluster
+from ottla.protocol.security.scram import SECRET_OWNER
 from tests.certificates import SECRET, node_files
 
 
@@ -302,3 +306,39 @@ def test_a_new_password_names_the_tokens_that_stay_valid(
     assert other not in reported
     assert run([*passwd, "--old-password-file", str(directory / "password")]) == 0
     assert "A super user can list them: ottla token ls" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("is_saved", [False, True])
+async def test_a_running_client_reads_a_new_ca(servers: LocalCluster, tmp_path: Path, is_saved: bool) -> None:
+    def distribute(pem: bytes) -> None:
+        if is_saved:
+            save_login(SavedLogin(tuple(servers), pem.decode(), "token"))
+        else:
+            (tmp_path / "ca.pem").write_bytes(pem)
+
+    old, new = authority_of(SECRET * 2).pem, authority_of(SECRET).pem
+    distribute(old)
+    addresses = parse_servers(servers)
+    context = reach(addresses, ca=None if is_saved else tmp_path / "ca.pem").tls
+    for pem in (old, b"", old + new):
+        distribute(pem)
+        with pytest.raises(ssl.SSLCertVerificationError):
+            await asyncio.open_connection(*addresses[0], ssl=context)
+    _, writer = await asyncio.open_connection(*addresses[0], ssl=context)
+    writer.close()
+    await writer.wait_closed()
+
+
+async def test_a_starting_node_calls_no_login_wrong(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    is_starting, loaded = False, Node._security
+    monkeypatch.setattr(Node, "_security", lambda node: None if is_starting else loaded(node))
+    monkeypatch.setattr(access, "NO_SECURITY", access.Security(mode="on"))
+    with cluster(secret_file=str(directory / "cluster.key")) as servers:
+        is_starting = True
+        async with aiohttp.ClientSession(f"http://{next(iter(servers))}") as session:
+            for login in ("Bearer token", "Basic YTpi"):
+                async with session.get("/v1/node", headers={"Authorization": login}) as response:
+                    assert (response.status, (await response.json())["code"]) == (503, "OTTLA-NOT-READY")
+            for user, status in (("shop", 503), (SECRET_OWNER, 200)):
+                async with session.post("/v1/login", json={"first": f"n,,n={user},r=nonce"}) as response:
+                    assert response.status == status
