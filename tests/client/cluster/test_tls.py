@@ -251,11 +251,11 @@ def test_a_login_replaces_the_one_for_the_same_servers(logins: Path) -> None:
 def test_secure_on_names_clients_that_would_be_cut_off(
     directory: Path, far: None, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ottla.client.cluster.connection.PROGRAM", program(["ottla", "secure", "on"]))
     with cluster(secret_file=str(directory / "cluster.key")) as servers:
         to = ["--servers", *servers]
         assert run(["secure", "--password-file", str(directory / "password"), *to]) == 0
         with sync.connect(servers):
+            monkeypatch.setattr("ottla.client.cluster.connection.PROGRAM", program(["ottla", "secure", "on"]))
             assert run(["secure", "forget", *to]) == 0
             assert run(["secure", "on", *to]) == 1
             assert "ANONYMOUS at 127.0.0.1" in capsys.readouterr().err
