@@ -135,7 +135,8 @@ def _database_url(catalog: str, location: str, *, create: bool) -> str:
         if create:
             path.parent.mkdir(parents=True, exist_ok=True)
         elif not path.exists():
-            raise CatalogMissing(f"there is no catalog {path}.", hint="Give the warehouse and the catalog of the sink.")
+            hint = "Give the warehouse and the catalog of the sink. Relative paths begin at the current directory."
+            raise CatalogMissing(f"there is no catalog {path}.", hint=hint)
     return re.sub("^postgres(ql)?://", "postgresql+psycopg://", url)
 
 

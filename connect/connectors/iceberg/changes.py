@@ -48,6 +48,8 @@ from .state import REFILL, ColumnState, TablePosition
 
 REST = "_rest"
 APPEND = 'Set mode = "append".'
+MISTAKEN_KEY_RECORDS = 10
+"""If a first batch has this many records and none has a key, the settings are at fault rather than the records."""
 _ConvertedRun = tuple[TableLayout | None, RecordRun, ConvertedBatch | None]
 """A run with its rows and their layout, if it was converted. Later runs may change the layout."""
 
@@ -239,6 +241,18 @@ class _UpsertConversion:
             column = state.column_of(name)
             reason = f"its key field {name} is missing, null, or of another type than the column"
             result.refuse_nulls(column.name if column else "", reason)
+            if name in self._settings.keys and not result.position.offsets:
+                self._check_given_key(name, reason)
+
+    def _check_given_key(self, name: str, reason: str) -> None:
+        """Raises ConfigError if a mistake in the settings would make dead letters of a whole topic."""
+        result = self._result
+        refused = list(result.bad.values()).count(reason)
+        if refused == len(result.rows) >= MISTAKEN_KEY_RECORDS:
+            fields = ", ".join(column.name for column in result.state.layout.columns)
+            problem = f"none of the first {refused} records of {self._topic} has a valid value in the key field {name}."
+            hint = "Correct the setting keys, or the field's type in the setting columns."
+            raise ConfigError(f"{problem} Their fields are {fields:.300}.", hint=hint)
 
     def _convert_columns(self, columns: Sequence[TableColumn], records: Columns) -> ConvertedBatch:
         """Convert some fields, also between text and numbers."""

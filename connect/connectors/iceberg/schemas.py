@@ -202,6 +202,16 @@ def partition_spec(schema: Schema, terms: Sequence[str]) -> tuple[PartitionSpec,
     return PartitionSpec(*fields), unused
 
 
+def unapplied_terms(table: Table, terms: Sequence[str]) -> Iterator[str]:
+    """Yield the terms of ``partition_by`` for which a table has a column, but no partition field."""
+    schema = table.schema()
+    applied = {(schema.find_column_name(field.source_id), str(field.transform)) for field in table.spec().fields}
+    for term in terms:
+        column, transform_name = partition_term(term)
+        if column in schema.column_names and (column, transform_name) not in applied:
+            yield term
+
+
 def conformed(rows: pa.Table, schema: pa.Schema) -> pa.Table:
     """Return rows with the columns of a schema, whose types may be wider. Missing columns are null."""
     present = dict(zip(rows.column_names, rows.columns, strict=True))

@@ -46,7 +46,7 @@ from .changes import TopicRows, convert_topic
 from .commits import commit
 from .data_files import DataFiles
 from .migrations import without_outgoing
-from .schemas import SchemaPlan, conformed, partition_spec, plan_schema
+from .schemas import SchemaPlan, conformed, partition_spec, plan_schema, unapplied_terms
 from .settings import IcebergSettings, table_identifier
 from .state import CREATED, TablePosition, as_properties, name_of, stored_columns, stored_position
 from .upserts import Upsert
@@ -113,6 +113,9 @@ class IcebergWriter(TypedSink):
                 table = self._connected().load_table(self._name(topic))
             except (exceptions.NoSuchTableError, exceptions.NoSuchNamespaceError):
                 return None
+            except FileNotFoundError as error:
+                remedy = "Restore its files, or remove it from the catalog with pyiceberg's drop_table"
+                raise FileNotFoundError(f"its metadata was deleted or moved. {remedy}. {error}") from error
         if table.format_version != 2:
             problem = f"the table {name_of(table)} has format version {table.format_version}."
             raise ConfigError(problem, hint="The sink writes version 2. Give it another table.")
@@ -219,6 +222,9 @@ class IcebergWriter(TypedSink):
             except _CONFLICTS as error:
                 return f"{type(error).__name__}: {error}"
         self._report(converted, files.plan)
+        for term in unapplied_terms(files.table, self._settings.partition_by):
+            text = f"there is no partition field for {term}, because partition_by applies only to new tables."
+            self._warn(converted.position.topic, text)
         if self._maintains(files.table):
             self._maintain(files, converted.position)
         pa.default_memory_pool().release_unused()
@@ -261,7 +267,7 @@ class IcebergWriter(TypedSink):
         properties |= {CREATED: "true", "format-version": "2"}
         properties |= maintenance.TABLE_PROPERTIES if self._settings.maintenance else {}
         table = catalog.create_table(identifier, plan.schema, partition_spec=spec, properties=properties)
-        log.info("%s creates the table %s.", self.connector_name, name_of(table))
+        log.info("%s creates the table %s in %s.", self.connector_name, name_of(table), table.location())
         for term in unused:
             self._warn(position.topic, f"there is no column for {term}, so it is not partitioned by that.")
         return table
