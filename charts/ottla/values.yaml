@@ -2,6 +2,8 @@
 image: ""    # default: ottla:VERSION
 imagePullSecrets: []
 replicas: 3    # before you lower it: ottla node decommission
+decommissioned: ""    # the pod that an upgrade may remove
+confirmRevision: 0    # the revision that skips the upgrade checks
 secret:
   name: ""    # an existing Secret with the key cluster.key. Default: the name of the release
   previous: ""    # a second one, while the secret is changed
@@ -34,6 +36,9 @@ settings: {}    # of the nodes, such as num.partitions: 12
 antiAffinity: true
 nodeSelector: {}
 tolerations: []
+userId: 1000    # auto on OpenShift
+priorityClassName: ""
+podLabels: {}
 podAnnotations: {}
 serviceAccountName: ""
 extraVolumes: []

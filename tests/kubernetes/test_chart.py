@@ -2,8 +2,10 @@
 
 import os
 import re
+import shutil
 import subprocess
 from itertools import pairwise
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -21,8 +23,8 @@ from .control_plane import PROGRAMS, ROOT
 CHART = ROOT / "charts/ottla"
 
 
-def helm_template(values: Any, release: str = "ottla") -> subprocess.CompletedProcess[str]:
-    command = [PROGRAMS / "helm", "template", release, CHART, "--values", "-"]
+def helm_template(values: Any, release: str = "ottla", chart: Path = CHART) -> subprocess.CompletedProcess[str]:
+    command = [PROGRAMS / "helm", "template", release, chart, "--values", "-"]
     environment = {"KUBECONFIG": os.devnull}
     return subprocess.run(command, input=yaml.safe_dump(values), env=environment, capture_output=True, text=True)
 
@@ -50,7 +52,9 @@ def settings_of(pod: Any) -> Settings:
 def test_the_generated_manifest_equals_the_defaults() -> None:
     assert rendered() == objects_of(manifest(3, None))
     for count in (1, 5):
-        assert rendered(replicas=count, image="r:5000/o:1") == objects_of(manifest(count, "r:5000/o:1"))
+        objects = rendered(replicas=count, image="r:5000/o:1")
+        del objects["StatefulSet/ottla"]["metadata"]["annotations"]  # only Helm reads them
+        assert objects == objects_of(manifest(count, "r:5000/o:1"))
     assert yaml.safe_load((CHART / "Chart.yaml").read_text())["version"] == VERSION
 
 
@@ -99,7 +103,7 @@ def test_scaling_does_not_change_the_pods() -> None:
 
 def test_values_for_kubernetes_are_passed_on() -> None:
     fields = {"nodeSelector": {"a": "1"}, "tolerations": [{"key": "b"}], "imagePullSecrets": [{"name": "c"}]}
-    fields["serviceAccountName"] = "own"
+    fields |= {"serviceAccountName": "own", "priorityClassName": "high"}
     volume, mount = {"name": "more", "emptyDir": {}}, {"name": "more", "mountPath": "/more"}
     pod = pod_of(**fields, antiAffinity=False, extraVolumes=[volume], extraVolumeMounts=[mount])
     assert {name: pod[name] for name in fields} == fields
@@ -117,7 +121,11 @@ def test_values_for_kubernetes_are_passed_on() -> None:
         ({"resources": {"limits": {"memory": "2048m"}}}, "at least 512Mi"),
         ({"secret": {"previous": "ottla"}}, "two different Secrets"),
         ({"settings": {"secret.file": "/key"}}, "the chart controls"),
-        ({"settings": {"num": {"partitions": 3}}}, "settings/num"),
+        ({"settings": {"num": {"partitions": 3}}}, "escape its dots"),
+        ({"external": {"domain": "192.0.2.1"}}, "a DNS domain"),
+        ({"external": {"domain": "https://example.com"}}, "a DNS domain"),
+        ({"podLabels": {"app": "shop"}}, "the chart controls"),
+        ({"imagePullSecrets": ["registry"]}, "imagePullSecrets"),
     ],
 )
 def test_wrong_values_are_refused(values: Any, message: str) -> None:
@@ -138,12 +146,14 @@ def test_labels_and_annotations_are_strings() -> None:
     given, strings = {"internal": True, "port": 7080, "a": "b"}, {"internal": "true", "port": "7080", "a": "b"}
     objects = rendered(
         podAnnotations=given,
+        podLabels=given,
         nodeSelector=given,
         external={"domain": "example.com", "annotations": given},
         prometheus={"enabled": True, "labels": given},
     )
     pod = objects["StatefulSet/ottla"]["spec"]["template"]
     assert pod["metadata"]["annotations"] == pod["spec"]["nodeSelector"] == strings
+    assert pod["metadata"]["labels"] == {"app": "ottla", **strings}
     assert objects["PodMonitor/ottla"]["metadata"]["labels"] == strings
     assert objects["Service/ottla-0-external"]["metadata"]["annotations"].items() > strings.items()
     assert "each dot" in helm_template({"podAnnotations": {"prometheus": {"io/scrape": True}}}).stderr
@@ -151,3 +161,41 @@ def test_labels_and_annotations_are_strings() -> None:
 
 def test_an_unknown_unit_of_memory_is_explained() -> None:
     assert "with a unit" in helm_template({"resources": {"limits": {"memory": "2GB"}}}).stderr
+
+
+@pytest.mark.parametrize("release", ["my.log", "1log", "a" * 53])
+def test_a_release_name_that_kubernetes_cannot_use_is_refused(release: str) -> None:
+    assert "must begin with a letter" in helm_template({}, release).stderr
+
+
+def test_the_values_of_a_parent_chart_are_accepted() -> None:
+    assert helm_template({"enabled": True, "global": {"a": 1}}).returncode == 0
+
+
+@pytest.mark.parametrize(("user", "expected"), [(1000680000, 1000680000), ("auto", None)])
+def test_the_user_can_be_chosen(user: object, expected: int | None) -> None:
+    context = pod_of(userId=user)["securityContext"]
+    assert {context.get(name) for name in ("runAsUser", "runAsGroup", "fsGroup")} == {expected}
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "refusal"),
+    [
+        ({"replicas": 4}, {}, "from 4 to 3"),
+        ({"replicas": 5}, {"decommissioned": "ottla-4"}, "from 5 to 3"),
+        ({"replicas": 4}, {"decommissioned": "ottla-3"}, ""),
+        ({"external": {"sourceRanges": ["192.0.2.0/24"]}}, {}, "unsets external.sourceRanges."),
+        ({"image": "a", "settings": {"a.b": False}}, {"confirmRevision": 2}, "unsets image, settings.a.b."),
+        ({"image": "a", "replicas": 5}, {"confirmRevision": 1}, ""),
+        ({"image": "a", "secret": {"previous": "old"}}, {"image": "b", "replicas": 5}, ""),
+    ],
+)
+def test_an_upgrade_drops_no_value_or_pod_by_mistake(before: Any, after: Any, refusal: str, tmp_path: Path) -> None:
+    # `helm template` has no API server, so a copy of the chart reads the installed StatefulSet from a file.
+    chart = shutil.copytree(CHART, tmp_path / "chart")
+    (chart / "installed").write_text(yaml.safe_dump(rendered(**before)["StatefulSet/ottla"]))
+    checks = chart / "templates/_upgrade.tpl"
+    checks.write_text(re.sub(r"lookup [^}]*", '.Files.Get "installed" | fromYaml ', checks.read_text()))
+    done = helm_template(after, chart=chart)
+    assert bool(done.returncode) == bool(refusal), done.stderr
+    assert refusal in done.stderr

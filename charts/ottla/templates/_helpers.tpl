@@ -69,6 +69,9 @@ resources: {{ toJson .Values.resources }}
 {{- $_ := set $settings "remote.storage.key.file" "/etc/ottla-remote/credentials" }}
 {{- end }}
 {{- range $key, $value := .Values.settings }}
+{{- if kindIs "map" $value }}
+{{- fail (printf "settings.%s is a map. Write the dotted name as one key, or escape its dots: --set 'settings.num\\.partitions=12'" $key) }}
+{{- end }}
 {{- if has $key (list "data" "advertise" "join" "secret.file" "processes" "tls.names") }}
 {{- fail (printf "settings has %s, which the chart controls. See docs/reference/helm.md." $key) }}
 {{- end }}

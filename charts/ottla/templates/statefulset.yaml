@@ -1,4 +1,15 @@
 {{- $name := .Release.Name }}
+{{- /* The name of a Service is a DNS label, and a pod's revision label adds 11 characters to at most 63. */}}
+{{- if not (regexMatch "^[a-z][-a-z0-9]{0,51}$" $name) }}
+{{- fail (printf "The release name %s must begin with a letter, and have no dots and at most 52 characters." $name) }}
+{{- end }}
+{{- if not (regexMatch `(?i)^(([-a-z0-9]+\.)*[a-z][-a-z0-9]*\.?)?$` (.Values.external.domain | default "")) }}
+{{- fail (printf "external.domain is %s, but must be a DNS domain such as ottla.example.com: clients connect to POD.DOMAIN." .Values.external.domain) }}
+{{- end }}
+{{- if hasKey .Values.podLabels "app" }}
+{{- fail "podLabels has app, which the chart controls." }}
+{{- end }}
+{{- include "ottla.checkUpgrade" . }}
 {{- $secret := .Values.secret.name | default $name }}
 {{- if eq $secret .Values.secret.previous }}
 {{- fail (printf "secret.name and secret.previous are both %s. Name two different Secrets." $secret) }}
@@ -8,6 +19,9 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ quote $name }}
+  {{- with include "ottla.valuesInUse" . }}
+  annotations: {ottla/values: {{ quote . }}}
+  {{- end }}
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ $name }}-nodes
@@ -17,7 +31,7 @@ spec:
     matchLabels: {app: {{ quote $name }}}
   template:
     metadata:
-      labels: {app: {{ quote $name }}}
+      labels: {{ merge (dict "app" $name) .Values.podLabels | include "ottla.strings" }}
       {{- with .Values.podAnnotations }}
       annotations: {{ include "ottla.strings" . }}
       {{- end }}
@@ -31,16 +45,18 @@ spec:
       {{- with .Values.nodeSelector }}
       nodeSelector: {{ include "ottla.strings" . }}
       {{- end }}
-      {{- range $field, $value := pick .Values "imagePullSecrets" "tolerations" }}
+      {{- range $field, $value := pick .Values "imagePullSecrets" "tolerations" "priorityClassName" }}
       {{- if $value }}
       {{ $field }}: {{ toJson $value }}
       {{- end }}
       {{- end }}
       securityContext:
         runAsNonRoot: true
-        runAsUser: 1000
-        runAsGroup: 1000
-        fsGroup: 1000
+        {{- if ne (toString .Values.userId) "auto" }}
+        runAsUser: {{ int .Values.userId }}
+        runAsGroup: {{ int .Values.userId }}
+        fsGroup: {{ int .Values.userId }}
+        {{- end }}
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       {{- if .Values.antiAffinity }}
