@@ -39,6 +39,8 @@ def schema_ids(contents: Iterable[bytes | None]) -> set[int]:
 
 def one_of_each_schema(records: RecordColumns[bytes, bytes]) -> set[int]:
     """Return the offset of one record for each schema or header that declares the types of values."""
+    if not any(records.headers) and min(filter(None, records.values), default=b"{")[0] > MAGIC:
+        return set()  # the fast path for plain JSON
     described = {headers: (header(headers, TABLE), header(headers, TYPES)) for headers in set(records.headers)}
     offsets = {
         data[:PREFIX_SIZE] if data[0] == MAGIC else described[headers]: offset

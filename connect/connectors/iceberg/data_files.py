@@ -24,6 +24,8 @@ from .schemas import SchemaPlan, conformed
 
 UPSERTED_BYTES, APPENDED_BYTES = 32 << 20, 96 << 20
 """The target size in memory of a file's rows. A change of one row rewrites its whole file."""
+FILE_PROPERTIES = {"write.parquet.dict-size-bytes": str(128 << 10)}
+"""With the default of 2 MB, unique columns such as keys and offsets get dictionaries, which cost time and space."""
 
 
 def marked_uuid(table: Table) -> UUID:

@@ -44,7 +44,7 @@ from . import maintenance
 from .catalog import CatalogAccess, CatalogMissing, destination_errors, open_catalog
 from .changes import TopicRows, convert_topic
 from .commits import commit
-from .data_files import DataFiles
+from .data_files import FILE_PROPERTIES, DataFiles
 from .migrations import without_outgoing
 from .schemas import SchemaPlan, conformed, partition_spec, plan_schema, unapplied_terms
 from .settings import IcebergSettings, table_identifier
@@ -264,7 +264,7 @@ class IcebergWriter(TypedSink):
             with suppress(exceptions.ForbiddenError):  # it may exist, and the right to create tables suffices then
                 catalog.create_namespace_if_not_exists(identifier[:depth])
         properties = as_properties(TablePosition(position.topic, position.topic_id), plan.state)
-        properties |= {CREATED: "true", "format-version": "2"}
+        properties |= {CREATED: "true", "format-version": "2", **FILE_PROPERTIES}
         properties |= maintenance.TABLE_PROPERTIES if self._settings.maintenance else {}
         table = catalog.create_table(identifier, plan.schema, partition_spec=spec, properties=properties)
         log.info("%s creates the table %s in %s.", self.connector_name, name_of(table), table.location())
