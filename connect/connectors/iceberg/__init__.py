@@ -4,6 +4,7 @@
 ``connector``    the class that ``use`` names
 ``settings``     the settings, and the names of tables
 ``catalog``      opens a catalog and its warehouse
+``time_columns`` the dates and timestamps that ``partition_by`` implies for text
 ``state``        what the sink stores in a table: its offsets, and the definition of the columns
 ``migrations``   how that definition follows a captured table
 ``changes``      converts the records of a topic to rows

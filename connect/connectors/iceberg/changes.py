@@ -168,12 +168,10 @@ class _UpsertConversion:
 
     def _converter(self) -> _FieldConverter:
         """The setting ``columns`` applies to all topics, and must not give each captured table all these columns."""
-        state, given = self._result.state, self._settings.columns
+        state, options = self._result.state, self._settings.conversion_options()
         takes_all = state.is_transformed or not state.declared
-        columns = {name: kind for name, kind in given.items() if takes_all or name in state.declared}
-        return _FieldConverter(
-            self._settings.conversion_options()._replace(columns=columns, keys="bytes"), self._registry
-        )
+        columns = {name: kind for name, kind in options.columns.items() if takes_all or name in state.declared}
+        return _FieldConverter(options._replace(columns=columns, keys="bytes"), self._registry)
 
     # --- generations and keys -----------------------------------------------------------------------------------------
 

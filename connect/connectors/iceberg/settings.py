@@ -15,6 +15,14 @@ DEFAULT_NAMESPACE = "default"
 _PLACEHOLDER = re.compile(r"\{(topic|schema|table)\}")
 _TIME_TRANSFORM = re.compile(r"(year|month|day|hour|identity)\((.+)\)")
 _SIZED_TRANSFORM = re.compile(r"(bucket|truncate)\(\s*([1-9][0-9]{0,8})\s*,(.+)\)")
+_ICEBERG_TYPES = {
+    "boolean": "bool",
+    "int": "int32",
+    "long": "int64",
+    "float": "float32",
+    "double": "float64",
+    "timestamptz": "timestamp",
+}
 
 
 class IcebergSettings(Sink):
@@ -76,7 +84,13 @@ class IcebergSettings(Sink):
 
     def conversion_options(self) -> ParquetOptions:
         """Return the options for the conversion to Arrow, which is that of the Parquet sinks."""
-        return ParquetOptions("", self.every_s, self.records, self.megabytes, self.columns, self.values, "auto", "text")
+        columns = {field: _table_type(name) for field, name in self.columns.items()}
+        return ParquetOptions("", self.every_s, self.records, self.megabytes, columns, self.values, "auto", "text")
+
+
+def _table_type(name: str) -> str:
+    """Translate Iceberg's names in a type, such as ``list<long>``, to those of topics as tables."""
+    return re.sub(r"\w+", lambda word: _ICEBERG_TYPES.get(word[0].lower(), word[0]), name)
 
 
 def require_iceberg() -> None:

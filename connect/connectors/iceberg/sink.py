@@ -49,6 +49,7 @@ from .migrations import without_outgoing
 from .schemas import SchemaPlan, conformed, partition_spec, plan_schema, unapplied_terms
 from .settings import IcebergSettings, table_identifier
 from .state import CREATED, TablePosition, as_properties, name_of, stored_columns, stored_position
+from .time_columns import implied_time_columns
 from .upserts import Upsert
 
 log = logging.getLogger("ottla.connect")
@@ -68,7 +69,7 @@ class IcebergWriter(TypedSink):
     checks_topic_ids = refills_destination = applies_truncate = previews_each_topic = True
 
     def __init__(self, settings: IcebergSettings, now_s: Callable[[], float] = time.time) -> None:
-        given_types(settings.columns)
+        given_types(settings.conversion_options().columns)
         self._settings, self._now_s = settings, now_s
         self.batch_s, self.batch_records = settings.every_s, settings.records
         self.batch_bytes = settings.megabytes * 1_000_000
@@ -188,6 +189,9 @@ class IcebergWriter(TypedSink):
     async def _convert(self, table: Table | None, position: TablePosition, partitions: list[Columns]) -> TopicRows:
         converted = TopicRows(stored_columns(table), position)
         await convert_topic(self._settings, self.registry, converted, partitions)
+        terms = self._settings.partition_by
+        if table is None and (state := await call(implied_time_columns, terms, self.registry, converted, partitions)):
+            converted = await convert_topic(self._settings, self.registry, TopicRows(state, position), partitions)
         if table is not None and CREATED not in table.properties:
             required = {field.name for field in table.schema().fields if field.required}
             for name, stored in converted.state.names.items():
