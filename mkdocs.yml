@@ -43,14 +43,24 @@ nav:
       - guides/service.md
       - guides/compose.md
       - guides/operations.md
+      - guides/backups.md
       - guides/kubernetes.md
       - guides/kubernetes-operations.md
       - guides/security.md
       - guides/tiered-storage.md
       - guides/alerts.md
+  - troubleshooting.md
+  - upgrading.md
   - Reference:
       - reference/cli.md
       - reference/configuration.md
+      - reference/cluster.md
+      - reference/security.md
+      - reference/backups.md
+      - reference/remote-store.md
+      - reference/monitoring.md
+      - reference/console.md
+      - reference/migration.md
       - reference/helm.md
       - reference/python-api.md
       - reference/sdk-rules.md

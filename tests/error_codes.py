@@ -43,7 +43,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "AUTHENTICATION-FAILED": (
         "The user, the password or the token is wrong, or the cluster serves only clients that log in.",
-        "[Log in](../guides/security.md#log-in).",
+        "[Log in](security.md#log-in).",
     ),
     "BACKUP-DAMAGED": (
         "A file of a backup is damaged or missing.",
@@ -63,15 +63,14 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "BAD-CERTIFICATE": (
         "A node cannot use the certificate in its files, or cannot make one.",
-        "The message names the reason. See [TLS](../guides/security.md#tls).",
+        "The message names the reason. See [TLS](security.md#tls).",
     ),
     "NO-CA NO-TLS TLS-REQUIRED": (
-        "One side wants [TLS](../guides/security.md#tls), and the other one uses plain text; "
-        "or there is no CA to show.",
+        "One side wants [TLS](security.md#tls), and the other one uses plain text; or there is no CA to show.",
         "`ottla secure` enables TLS. Clients use it with `--ca FILE`, or `connect(..., ca=...)`.",
     ),
     "OTHER-GENERATION": (
-        "Two nodes follow different quorums, because one was [recovered](../guides/operations.md#a-majority-is-lost).",
+        "Two nodes follow different quorums, because one was [recovered](../troubleshooting.md#a-majority-is-lost).",
         "The node with the older quorum follows automatically. If the quorum was recovered twice, move aside the "
         "data directories of one side. What was written only there is lost to the cluster.",
     ),
@@ -82,7 +81,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "RECOVERY-REFUSED": (
         "Recovery is not needed: the quorum has a leader, or can elect one.",
-        "The message names the reason. [When to recover](../guides/operations.md#a-majority-is-lost).",
+        "The message names the reason. [When to recover](../troubleshooting.md#a-majority-is-lost).",
     ),
     "RECOVERY-FAILED": (
         "A node could not begin a new quorum, for example because its disk is full. It follows the old one as before.",
@@ -94,7 +93,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "PLAIN-CLIENTS": (
         "Clients on other machines do not use TLS yet, and mode on would cut them off.",
-        "Let them use [TLS](../guides/security.md#tls), or use `ottla secure on --force`.",
+        "Let them use [TLS](security.md#tls), or use `ottla secure on --force`.",
     ),
     "WRONG-CA": ("The cluster's CA has another fingerprint than `--fingerprint` says.", "Compare both on a node."),
     "WRONG-CERTIFICATE": (
@@ -160,11 +159,11 @@ SENTENCES: dict[str, tuple[str, str]] = {
     "FORMAT-UNKNOWN": ("Another release wrote the data directory.", "Start that release."),
     "FORMING": (
         "The node is waiting for the others to form a cluster.",
-        "[A node does not join](../guides/operations.md#a-node-does-not-join)",
+        "[A node does not join](../troubleshooting.md#a-node-does-not-join)",
     ),
     "IDENTITY-DAMAGED IDENTITY-LOST SNAPSHOT-DAMAGED WAL-DAMAGED": (
         "Files of the data directory are damaged or missing.",
-        "[A lost disk](../guides/operations.md#a-lost-disk)",
+        "[A disk is lost](../troubleshooting.md#a-disk-is-lost)",
     ),
     "IN-CALLBACK": (
         "A callback called a method that waits for the callback, which would deadlock.",
@@ -219,11 +218,13 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "PYSYNCOBJ-CHANGED": ("PySyncObj is not the release that Ottla needs.", "Install Ottla again."),
     "DIRECTORY-COPIED": (
-        "Two processes run on [copies of one data directory](../guides/operations.md#a-copied-disk), so neither votes.",
+        "Two processes run on [copies of one data directory](../troubleshooting.md#a-node-runs-on-a-copied-disk), "
+        "so neither votes.",
         "Stop the one on the copy.",
     ),
     "LOG-WENT-BACK": (
-        "A voter lacks entries that it has acknowledged. It [gets them again](../guides/operations.md#a-copied-disk).",
+        "A voter lacks entries that it has acknowledged. "
+        "It [gets them again](../troubleshooting.md#a-node-runs-on-a-copied-disk).",
         "If nobody restored an old copy of its disk, replace the disk.",
     ),
     "QUORUM-UNSAFE": (
@@ -333,11 +334,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "TOO-MANY-CONNECTIONS TOO-MANY-STREAMS": (
         "The node has too many connections, or 200 event streams.",
-        "Use another node, or raise `connections.max` or the "
-        "[limit of open files](../guides/operations.md#open-files).",
+        "Use another node, or raise `connections.max` or the [limit of open files](cluster.md#open-files).",
     ),
     "MEMORY-LIMIT": (
-        "The request has waited too long for [memory](../guides/operations.md#memory). Nothing was written.",
+        "The request has waited too long for [memory](cluster.md#memory). Nothing was written.",
         "Try again, or raise `inflight.bytes.max`.",
     ),
     "CONFIG INVALID-CONFIG INVALID-REQUEST INVALID-REQUIRED-ACKS": (
@@ -359,7 +359,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Read the message.",
     ),
     "CLUSTER-AUTHORIZATION-FAILED GROUP-AUTHORIZATION-FAILED TOPIC-AUTHORIZATION-FAILED": (
-        "The user lacks a [permission](../guides/security.md#permissions).",
+        "The user lacks a [permission](security.md#permissions).",
         "`ottla acl test USER OPERATION RESOURCE` says why; `ottla acl grant` allows it.",
     ),
     "COORDINATOR-LOAD-IN-PROGRESS COORDINATOR-NOT-AVAILABLE FENCED-LEADER-EPOCH LEADER-NOT-AVAILABLE NOT-COORDINATOR "
@@ -373,7 +373,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "ELIGIBLE-LEADERS-NOT-AVAILABLE PREFERRED-LEADER-NOT-AVAILABLE": (
         "The chosen replica is down, drained or not in sync.",
-        "[No leader](../guides/operations.md#no-leader)",
+        "[No leader](../troubleshooting.md#a-partition-has-no-leader)",
     ),
     "FENCED-INSTANCE-ID UNRELEASED-INSTANCE-ID": (
         "Two processes use one `instance_id`.",

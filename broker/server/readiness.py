@@ -37,7 +37,10 @@ ISOLATED_SESSIONS = 2
 FOUNDED_S = 3.0
 """Members query a silent one every second, also during the election that its loss may cause."""
 WAIT = "Wait, and stop no other node meanwhile."
-NO_LEADER = 'There is no leader to copy from. Start the other nodes, or see "No leader" in the operations guide.'
+NO_LEADER = (
+    "There is no leader to copy from. Start the other nodes, "
+    'or see "A partition has no leader" in docs/troubleshooting.md.'
+)
 NO_CONTROLLER = "Check its network, and that a majority of the voters runs."
 
 

@@ -61,7 +61,7 @@ def read_secret(settings: Settings, storage: Storage) -> ClusterSecret | None:
         raise ConfigError(
             f"secret.file {settings.secret_file} and secret.file.previous {previous} have the same secret.",
             hint="One must have the old secret, and the other the new one. --secret-file overrides the settings file. "
-            'See "Change the secret" in docs/guides/security.md.',
+            'See "Change the secret" in docs/reference/security.md.',
         )
     return ClusterSecret.of(secret, other)
 

@@ -74,7 +74,7 @@ def certificate_problems(cluster: "ClusterDescription", now_ms: int) -> Iterator
         if tls.expires_ms is None:
             if tls.problem:
                 yield CertificateProblem(
-                    tls.needed, f"{name} does not accept TLS: {tls.problem}", "See docs/guides/security.md."
+                    tls.needed, f"{name} does not accept TLS: {tls.problem}", "See docs/reference/security.md."
                 )
             continue
         days = (tls.expires_ms - now_ms) // DAY_MS
@@ -555,7 +555,7 @@ def _quorum(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
         )
         yield DoctorFinding(ERROR, "The metadata quorum has no leader.", then)
     for problem in lost_voters(cluster):
-        yield DoctorFinding(WARNING, problem, 'See "A lost disk" in docs/guides/operations.md.')
+        yield DoctorFinding(WARNING, problem, 'See "A disk is lost" in docs/troubleshooting.md.')
     voters = voters_of(cluster)
     if len(voters) > 1 and len(voters) % 2 == 0:
         what = f"The quorum has {len(voters)} voters, which tolerate no more failures than {len(voters) - 1}."
@@ -591,9 +591,10 @@ def _leaderless(cluster: "ClusterDescription", replicas: Mapping[str, Sequence[i
         then = (
             "If a disk of log.dirs is not mounted or has failed, repair that and restart its node. If a disk was "
             "mounted late, records that were written before are below its mount point: save them first (see 'One "
-            "disk of several' in the operations guide). Restart a node that has an offline replica. A log that was "
+            "of several disks has failed' in docs/troubleshooting.md). "
+            "Restart a node that has an offline replica. A log that was "
             "renamed to TOPIC-N.*-quarantined in log.dirs is replaced by an EMPTY one, whose offsets begin at 0: put "
-            "it back first (see 'A damaged log' there). Then let a replica lead with the records that it has, and "
+            "it back first (see 'A log is damaged' there). Then let a replica lead with the records that it has, and "
             "lose the rest: ottla partition elect TOPIC --unclean"
         )
         yield DoctorFinding(ERROR, what, then)

@@ -50,7 +50,7 @@ def scrub(servers: str, topic: str, output: Output) -> int:
         eprint(f"Damaged: {some_of(damaged)}. Each is copied again if another replica leads. Scrub again after that.")
     if differing := having("differs"):
         eprint(
-            f"No majority, so nothing changed: {some_of(differing)}. See 'Compare replicas' in the operations guide."
+            f"No majority, so nothing changed: {some_of(differing)}. See 'Replicas differ' in docs/troubleshooting.md."
         )
     if unchecked := having("unchecked"):
         raise incomplete(f"the scrub has not checked {some_of(unchecked)}.")

@@ -45,7 +45,7 @@ _MAX_LENGTH = _HEAD.size + _APPEND.size + MAX_COMMAND_BYTES + 1
 
 
 WAL_DAMAGED = "OTTLA-WAL-DAMAGED"
-WAL_ADVICE = "Restore the file, or see 'A lost disk' in the operations guide."
+WAL_ADVICE = "Restore the file, or see 'A disk is lost' in docs/troubleshooting.md."
 
 
 class WalDamaged(Exception):

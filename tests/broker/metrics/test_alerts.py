@@ -1,4 +1,4 @@
-"""docs/guides/alerts.md: its rules use existing metrics, and each alert has a remedy."""
+"""The alerts use existing metrics, and each has a remedy in the manual."""
 
 import re
 import urllib.request
@@ -8,10 +8,11 @@ from typing import Any
 import yaml
 
 import ottla.client.sync as ottla
+from ottla.cli.generate.monitoring import RULES
 from ottla.client.testing import cluster
 from ottla.connect.metrics import task_metrics
 
-PAGE = (Path(__file__).parents[3] / "docs/guides/alerts.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs/reference/monitoring.md").read_text()
 FUNCTIONS = {
     "and",
     "by",
@@ -30,8 +31,7 @@ FROM_PROMETHEUS = {"up", "sum", "le", "id", "version", "user", "token", "obstacl
 
 
 def rules() -> list[dict[str, Any]]:
-    _, text = re.findall(r"^```yaml\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
-    (group,) = yaml.safe_load(text)["groups"]
+    (group,) = yaml.safe_load(RULES)["groups"]
     return list(group["rules"])
 
 

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from ottla.cli.generate.monitoring import RULES
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from tests.processes.harness import free_ports
@@ -113,8 +114,6 @@ def test_the_lag_is_that_of_the_group(prometheus: str) -> None:
 
 
 def test_alerts_are_valid(tmp_path: Path) -> None:
-    page = (Path(__file__).parents[3] / "docs/guides/alerts.md").read_text()
-    _, rules = [block.split("```")[0] for block in page.split("```yaml\n")[1:]]
-    (tmp_path / "rules.yml").write_text(rules)
+    (tmp_path / "rules.yml").write_text(RULES)
     done = subprocess.run(["promtool", "check", "rules", "rules.yml"], cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr

@@ -13,12 +13,6 @@ from ottla.broker.metrics.kafka_names import FAMILIES
 from ottla.cli.generate.monitoring import RULES, dashboard, files
 from ottla.cli.main import run
 
-PAGE = (Path(__file__).parents[3] / "docs/guides/alerts.md").read_text()
-
-
-def test_the_page_has_the_same_alerts() -> None:
-    assert f"```yaml\n{RULES}```\n" in PAGE
-
 
 def test_each_node_is_read() -> None:
     config = yaml.safe_load(files(["a", "b"])["prometheus.yml"])

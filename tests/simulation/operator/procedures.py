@@ -1,4 +1,4 @@
-"""The procedures of docs/guides/operations.md. Each step begins at the instant when the guide's signal allows it."""
+"""The procedures of the manual. Each step begins at the instant when the guide's signal allows it."""
 
 import asyncio
 import contextlib
@@ -36,7 +36,7 @@ async def restart_in_turn(terminal: Terminal, rng: Random) -> None:
 
 
 async def replace_disk(terminal: Terminal, member: Member) -> None:
-    """Section "A lost disk": start the node on an empty directory, with its usual command."""
+    """Section "A disk is lost": start the node on an empty directory, with its usual command."""
     await terminal.stop(member)
     terminal.empty_disk(member)
     terminal.start(member)

@@ -50,12 +50,12 @@ OPERATIONS = {
     "founder_begins_second_cluster": Bug(
         put(bootstrap, "is_second_cluster", lambda *_: False),
         "A founder that restarts on an empty directory does not serve as a second cluster",
-        "docs/guides/operations.md",
+        "docs/troubleshooting.md",
     ),
     "only_copy_moves_to_successor": Bug(
         put(balance_planner, "unproven_brokers", lambda _: frozenset()),
         "The only replica of a partition does not move to a node whose empty directory may be a mount point",
-        "docs/guides/operations.md",
+        "docs/reference/cluster.md",
     ),
     "log_starts_at_first_segment": Bug(
         put(partition_log, "recover", _recover_from_first_segment),
@@ -70,7 +70,7 @@ OPERATIONS = {
     "removal_searched_in_one_response": Bug(
         put(QuorumRole, "watch", _watch_one_response),
         "A replaced voter returns, however much metadata it has missed",
-        "docs/guides/operations.md",
+        "docs/reference/cluster.md",
     ),
     "decommission_leaves_vote": Bug(
         put(nodes, "VOTE_WAIT_S", 0),
