@@ -61,6 +61,13 @@ services:
       - sh
       - -ec
       - |
+        same() {{ cmp -s "/host/$$1.key" "/run/secrets/$$2.key"; }}
+        exchanged() {{ same cluster previous && same previous cluster; }}
+        if test -e /run/secrets/cluster.key && ! same cluster cluster && ! exchanged; then
+          echo "secrets/cluster.key is missing or has changed, and the nodes would refuse each other." >&2
+          echo "Restore it, and follow all rounds of 'Change the secret' in docs/guides/compose.md." >&2
+          exit 1
+        fi
         install -o 1000 -m 400 /host/cluster.key /run/secrets/
         rm -f /run/secrets/previous.key
         test ! -e /host/previous.key || install -o 1000 -m 400 /host/previous.key /run/secrets/

@@ -119,9 +119,11 @@ class Engine:
         parser.add_argument("--name")
         parser.add_argument("--read-only", action="store_true")
         parser.add_argument("-v", dest="volumes", action="append")
-        parser.add_argument("-p", dest="ports", action="append")
+        parser.add_argument("-p", dest="ports", action="append", default=[])
+        parser.add_argument("-e", dest="variables", action="append", default=[])
         parser.add_argument("image")
         service = vars(parser.parse_args(words))
+        service["environment"] = dict(pair.split("=", 1) for pair in service.pop("variables"))
         self.start(service["name"], service)
 
     def reboot(self) -> None:

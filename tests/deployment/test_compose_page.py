@@ -1,6 +1,7 @@
 """The commands of docs/guides/compose.md work in their order, and lose no record."""
 
 import json
+import sys
 
 import pytest
 
@@ -65,3 +66,23 @@ def test_the_cluster_recovers_from_two_lost_volumes(host: Host) -> None:
     assert "recover --from 1" in host.type(inspect)
     host.type(recover.replace("--from 1", f"--from 1 --cluster-id={cluster_id}"))
     host.check_records()
+
+
+@pytest.mark.real_system
+def test_no_round_of_a_secret_change_can_be_skipped(host: Host) -> None:
+    build(host.state, "linked")
+    host.type("mkdir secrets; ottla generate compose > compose.yaml")
+    script = "from tests.deployment.docker import *; job = read_services()['copy-secrets']; "
+    script += "sys.exit(subprocess.call(Engine(Path(os.environ['STATE'])).create('job', job)))"
+
+    def copy(*secrets: str, code: int = 0) -> list[str]:
+        host.type("rm -f secrets/*")
+        for name, secret in zip(("cluster.key", "previous.key"), secrets, strict=False):
+            (host.directory / "secrets" / name).write_text(secret)
+        assert ("Restore it" in host.type(f'{sys.executable} -c "{script}"', code)) == bool(code)
+        return [file.read_text() for file in sorted((host.state / "volumes/ottla_secrets").iterdir())]
+
+    assert copy("old") == copy("new", code=1) == copy("new", "old", code=1) == ["old"]
+    assert copy("old", "new") == copy("new", code=1) == ["old", "new"]
+    assert copy("new", "old") == copy("new", "old") == ["new", "old"]
+    assert copy("new") == ["new"]

@@ -1,5 +1,7 @@
 """The Dockerfile's steps give a node that is usable through published ports."""
 
+import re
+
 import pytest
 
 from .host import Host, blocks
@@ -36,3 +38,13 @@ def test_the_image_runs_unprivileged_with_a_read_only_root(form: str, host: Host
     assert f"data path is {form}" in host.type("docker exec single ottla --version")
     host.type("docker exec single python -c 'import jwt, obstore'")
     host.type(stop)
+
+
+@pytest.mark.real_system
+def test_the_node_advertises_other_published_ports(host: Host) -> None:
+    build(host.state, "linked")
+    options = " ".join(re.findall(r"`(-e \S+ -p \S+)`", (CLONE / "docs/guides/compose.md").read_text()))
+    host.type(f"docker build -t ottla .; docker run -d --name single -v single:/data {options} ottla")
+    host.type("export OTTLA_SERVERS=127.0.0.1:8080\n")
+    host.type("ottla health -w --exit-when-healthy --timeout 120; echo tea | ottla produce orders")
+    assert "127.0.0.1:9192" in host.type("ottla node ls")

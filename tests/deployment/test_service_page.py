@@ -2,6 +2,8 @@
 
 import re
 import shlex
+import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -17,6 +19,13 @@ METRICS = """python -c 'import urllib.request as u; print(u.urlopen("http://a:70
 def test_the_page_shows_the_generated_files() -> None:
     assert [*blocks("service.md", "toml").values()] == [[settings_of(("a", "b", "c"), None)["a"]]]
     assert [*blocks("service.md", "ini").values()] == [[UNIT]]
+
+
+def test_a_repeated_exchange_keeps_the_old_secret(tmp_path: Path) -> None:
+    exchange = blocks("service.md")["Change the secret"][2].partition("sudo systemctl")[0]
+    exchange = exchange.replace("sudo ", "").replace("/etc/ottla/", "")
+    script = f"echo old > cluster.key; echo new > new.key\n{exchange * 2}cat cluster.key previous.key"
+    assert subprocess.check_output(["sh", "-ec", script], cwd=tmp_path, text=True) == "new\nold\n"
 
 
 def type_on(host: Host, machines: str, script: str, code: int = 0) -> str:
