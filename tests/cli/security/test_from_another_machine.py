@@ -1,4 +1,4 @@
-"""The first commands of docs/guides/security.md work on a machine that is not a node."""
+"""The commands of docs/guides/security.md for a cluster in use work on a machine that is not a node."""
 
 import subprocess
 import sys
@@ -32,7 +32,7 @@ ANSWERS = {
 def test_the_operators_own_commands_do_not_block_mode_on(tmp_path: Path) -> None:
     if reason := why_not():
         pytest.skip(reason)
-    commands = PAGE.read_text().split("```")[1]
+    commands = PAGE.read_text().split(f"{Path(__file__).name}\n")[1].split("```")[0]
     for command, options in ANSWERS.items():
         commands = commands.replace(command, f"{command} {options} ", 1)
     script = f"PATH={Path(sys.executable).parent}:$PATH{SETUP}{commands}ottla secure status -o json"
