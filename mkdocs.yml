@@ -27,12 +27,16 @@ nav:
   - Guides:
       - guides/python.md
       - guides/web-services.md
+      - guides/django.md
       - guides/tables.md
       - guides/lake.md
       - guides/groups.md
+      - guides/transactions.md
       - guides/queues.md
       - guides/schemas.md
       - guides/streams.md
+      - guides/windows.md
+      - guides/joins.md
       - guides/connect.md
       - guides/files.md
       - guides/databases.md
@@ -65,6 +69,11 @@ nav:
       - reference/python-api.md
       - reference/sdk-rules.md
       - reference/typed-records.md
+      - reference/groups.md
+      - reference/queues.md
+      - reference/schemas.md
+      - reference/streams.md
+      - reference/event-time.md
       - reference/http.md
       - reference/kafka.md
       - reference/connectors.md

@@ -314,7 +314,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     "SCHEMA-NOT-FOUND": ("The registry has no such subject, version or id.", "`ottla schema ls`"),
     "SCHEMA-REFUSED": (
         "The schema registry refused a request for another reason.",
-        "The message names the cause: [schemas](../guides/schemas.md#errors).",
+        "The message names the cause: [schemas](schemas.md#errors).",
     ),
     "ADDRESS-UNREACHABLE": (
         "A node runs, but the client cannot connect to its advertised address.",

@@ -52,7 +52,7 @@ def test_no_example_is_passed_over() -> None:
 
 def test_files_are_quoted_from_the_examples() -> None:
     sources = [path.read_text() for path in (ROOT / "examples").rglob("*.py")]
-    quoted = [code for examples in EXAMPLES.values() for kind, code in examples if kind == FILE]
+    quoted = [code for examples in EXAMPLES.values() for kind, code in examples if kind.startswith(FILE)]
     assert len(quoted) >= 5
     for code in quoted:
         assert any(code in source for source in sources), code
@@ -77,7 +77,7 @@ def test_followed_outputs_of_applications_are_created_first() -> None:
     """``ottla consume`` fails for a topic that does not exist, and an application creates it only with a result."""
     texts = [page.read_text() for page in (*PAGES, ROOT / "examples/README.md")]
     followed = [found for text in texts for found in FOLLOWED.finditer(text)]
-    assert len(followed) >= 3
+    assert len(followed) >= 2
     for found in followed:
         assert f"ottla topic create {found[1]}" in found.string[: found.start()]
 

@@ -9,7 +9,8 @@ from ottla.streams.dsl.aggregates import Aggregate
 from ottla.streams.dsl.stream import Results, Windowed
 from ottla.streams.testing import World
 
-MANUAL = Path(__file__).parents[2] / "docs/guides/streams.md"
+DOCS = Path(__file__).parents[2] / "docs"
+PAGES = ("guides/streams", "guides/windows", "guides/joins", "reference/streams", "reference/event-time")
 OF_THE_ENGINE = {
     "App": {"is_transactional", "old_records", "written_topics"},
     "Retry": {"pauses_s"},
@@ -26,7 +27,9 @@ def methods(kind: type) -> set[str]:
 
 
 def test_every_public_name_and_method_is_documented() -> None:
-    code = " ".join(re.findall(r"```.*?```|`[^`]+`", MANUAL.read_text(), re.DOTALL))
+    manual = "".join((DOCS / f"{page}.md").read_text() for page in PAGES)
+    manual += (DOCS / "reference/python-api.md").read_text().split("\n### World\n")[1].split("\n## ")[0]
+    code = " ".join(re.findall(r"```.*?```|`[^`]+`", manual, re.DOTALL))
     words = set(re.findall(r"\w+", code))
     exported = [each for name in streams.__all__ if inspect.isclass(each := getattr(streams, name))]
     kinds = [kind for kind in (*exported, Windowed, Results, World) if not issubclass(kind, Aggregate)]
