@@ -42,6 +42,7 @@ nav:
       - guides/databases.md
       - guides/debezium.md
       - guides/services.md
+      - guides/custom-connectors.md
       - guides/coming-from-kafka.md
       - guides/console.md
       - guides/service.md
@@ -76,7 +77,13 @@ nav:
       - reference/event-time.md
       - reference/http.md
       - reference/kafka.md
+      - reference/tables.md
+      - reference/connect.md
       - reference/connectors.md
+      - reference/files.md
+      - reference/databases.md
+      - reference/debezium.md
+      - reference/services.md
       - reference/iceberg.md
       - reference/outbox.md
       - reference/django.md

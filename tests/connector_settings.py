@@ -18,8 +18,8 @@ Settings go into a [connector file](../guides/connect.md). A list can also be a 
 `ottla connect settings` shows this page, and with `MODULE:CLASS` the settings of a custom connector.
 
 Each connector also has `use` (its name) and `transforms` (functions as `MODULE:NAME`). Each sink has `topics` or
-[`topics.regex`](../guides/connect.md#topic-patterns), and each
-source `use_schema` (true: values are written [by the newest schemas](../guides/connect.md#values-with-a-schema)
+[`topics.regex`](connect.md#topic-patterns), and each
+source `use_schema` (true: values are written [by the newest schemas](connect.md#values-with-a-schema)
 of their topics).
 """
 

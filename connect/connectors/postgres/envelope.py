@@ -1,6 +1,6 @@
 """Records in the format of Debezium's connector for PostgreSQL, as its JsonConverter writes them without schemas.
 
-A value that Debezium would change or drop keeps all its information here. docs/guides/debezium.md lists these cases.
+A value that Debezium would change or drop keeps all its information here. docs/reference/debezium.md lists the cases.
 """
 
 import re

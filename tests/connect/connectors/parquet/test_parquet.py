@@ -30,8 +30,8 @@ from tests.connect.tasks.test_accounting import client, dead, drain, name, recre
 # ruff: noqa: F811
 duckdb, pl, pa, fastavro = map(pytest.importorskip, ("duckdb", "polars", "pyarrow", "fastavro"))
 ds, pq = map(pytest.importorskip, ("pyarrow.dataset", "pyarrow.parquet"))
-GUIDE = (Path(__file__).parents[4] / "docs/guides/tables.md").read_text()
-CREATE_LOG, NEWEST_ROWS = re.findall(r"```sql\n(.*?)```", GUIDE.partition("### Reading a folder")[2], re.DOTALL)[:2]
+PAGE = (Path(__file__).parents[4] / "docs/reference/tables.md").read_text()
+CREATE_LOG, NEWEST_ROWS = re.findall(r"```sql\n(.*?)```", PAGE.partition("### Reading a folder")[2], re.DOTALL)[:2]
 
 
 def sink(name, directory, /, *transforms, topic=None, **settings):

@@ -1,4 +1,4 @@
-"""The guide and the example about Iceberg run, with a real PostgreSQL server."""
+"""The guides that need PostgreSQL, and the example about Iceberg, run with a real server."""
 
 import pytest
 
@@ -24,8 +24,9 @@ def reader(tmp_path):
             print(log.read_text())
 
 
-def test_a_reader_can_follow_the_guide(reader):
-    for block in blocks_of(ROOT / "docs/guides/lake.md"):
+@pytest.mark.parametrize("page", ["databases", "debezium", "lake"])
+def test_a_reader_can_follow_the_guide(reader, page):
+    for block in blocks_of(ROOT / f"docs/guides/{page}.md"):
         if name := block.options.get("save"):
             (reader.directory / name).write_text(block.text)
         for command, shown in COMMAND.findall(block.text):
