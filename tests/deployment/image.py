@@ -11,7 +11,7 @@ from pathlib import Path
 from string import Template
 from typing import Any
 
-from .isolation import CLONE, PATH, in_root, make_root, read_only, write_script
+from .isolation import CLONE, CODE, PATH, in_root, make_root, read_only, write_script
 
 REQUIRED = "OTTLA_REQUIRE_COMPILED=1"
 WILDCARDS = {"**/": "(.*/)?", "*": "[^/]*"}
@@ -78,5 +78,5 @@ def build(directory: Path, form: str) -> None:
         else:
             assert instruction in ("USER", "WORKDIR", "VOLUME", "EXPOSE", "CMD"), instruction
             image[instruction] = json.loads(text) if instruction == "CMD" else text
-    image["mounts"] = read_only(str(CLONE), sys.prefix) if form == "linked" else []
+    image["mounts"] = read_only(*CODE) if form == "linked" else []
     (directory / "image.json").write_text(json.dumps(image))

@@ -15,6 +15,11 @@ from contextlib import suppress
 from pathlib import Path
 
 CLONE = Path(__file__).resolve().parents[2]
+CODE = [
+    sys.prefix,
+    *map(str, (CLONE / "tests", CLONE / ".editable", *(path.parent for path in CLONE.glob("*/py.typed")))),
+]
+"""What a root needs to run Ottla. In a mount of the whole clone, only its owner could enter .tox."""
 PATH = "/local:/usr/sbin:/usr/bin:/sbin:/bin"
 SUBNET = "10.88.0"
 WAIT_S = 180

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from .isolation import (
     CLONE,
+    CODE,
     PATH,
     connect,
     in_network,
@@ -41,7 +42,7 @@ def run_on(name: str, script: str) -> int:
             write_script(root / "local" / program, f'{SELF} {program} "$@"')
         if sys.base_prefix == "/usr/local":  # the mount below would hide Python
             shutil.copy(Path(sys.executable).resolve(), root / "local")
-    mounts = [*read_only(CLONE, sys.prefix), (root / "local", "/usr/local/bin", "rw"), (state, "/state", "rw")]
+    mounts = [*read_only(*CODE), (root / "local", "/usr/local/bin", "rw"), (state, "/state", "rw")]
     command = ["/usr/bin/env", "-i", "-C", "/home", f"PATH={PATH}", f"NAME={name}", "bash", "-exc", script]
     return subprocess.call(in_network(name, in_root(root, command, mounts)))
 

@@ -11,11 +11,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from .control_plane import API_PORT, ROOT
+from tests.deployment.isolation import CODE
+
+from .control_plane import API_PORT
 from .network import GATEWAY, Sandbox
 
 PATH = f"{Path(sys.executable).parent}:/usr/sbin:/usr/bin:/sbin:/bin"
-SYSTEM = ("/usr", "/bin", "/sbin", "/lib", "/lib64", "/dev", sys.prefix, sys.base_prefix, str(ROOT))
+SYSTEM = ("/usr", "/bin", "/sbin", "/lib", "/lib64", "/dev", sys.base_prefix, *CODE)
 SYSTEM_FILES = ("/etc/hosts", "/etc/resolv.conf", "/etc/nsswitch.conf", "/etc/ld.so.cache")
 
 

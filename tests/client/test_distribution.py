@@ -12,7 +12,7 @@ from packaging.requirements import Requirement
 from ottla.client.version import VERSION
 
 pytestmark = pytest.mark.long
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 
 
 def install(source: Path, target: Path) -> Path:
