@@ -27,6 +27,7 @@ class Compression(IntEnum):
     ZSTD = 4
 
 
+MAPPED_BYTES_MIN = 1 << 18
 ZSTD_WINDOW_LOG_MAX = 27
 """Largest window that zstd's own command line accepts, as a power of two.
 
@@ -258,10 +259,12 @@ def _decompress_lz4(data: Buffer, max_bytes: int) -> bytes:
     frame = memoryview(data)[:end]
     if min(bound, end * LZ4_RATIO_MAX) <= max_bytes:
         return bytes(cramjam.lz4.decompress(frame))
-    # The library's only limit is the size of a buffer. An anonymous mapping takes memory only where it is written.
-    with mmap.mmap(-1, max_bytes + 1) as buffer:
+    # The library's only limit is the size of a buffer. An anonymous mapping takes memory only where it is written,
+    # but its system calls and page faults cost more than a small batch does.
+    size = max_bytes + 1
+    with memoryview(bytearray(size) if size < MAPPED_BYTES_MIN else mmap.mmap(-1, size)) as buffer:
         try:
-            return buffer[: cramjam.lz4.decompress_into(frame, buffer)]
+            return bytes(buffer[: cramjam.lz4.decompress_into(frame, buffer)])
         except cramjam.DecompressionError as error:
             if "write whole buffer" in str(error):  # cramjam has no type for a full buffer
                 raise _too_large(Compression.LZ4, max_bytes) from None
