@@ -104,12 +104,10 @@ class _HeaderCorrector:
             KEY: [kept.get(name) or (name if name in new else self._renames.get(name, name)) for name in key],
             TABLE: table
             and msgspec.structs.replace(table, columns=columns, is_partial=table.is_partial or columns != types),
-            NULLS: [kept[name] for name in nulls if name in kept],
+            NULLS: _kept_names(nulls, kept),
             TYPES: {kept[name]: kind for name, kind in parse_types(given.get(TYPES, b"{}")).items() if name in kept},
-            UNSET: [kept[name] for name in parse_names(given.get(UNSET, b"[]")) if name in kept],
-            BLOBS: list(
-                dict.fromkeys([*(kept[name] for name in blobs if name in kept), *_binary_fields(transformed.value)])
-            ),
+            UNSET: _kept_names(parse_names(given.get(UNSET, b"[]")), kept),
+            BLOBS: list(dict.fromkeys([*_kept_names(blobs, kept), *_binary_fields(transformed.value)])),
         }
 
     def _only_in_key(self, key: Sequence[str], kept: dict[str, str], new: RawFields) -> dict[str, str]:
@@ -140,6 +138,10 @@ class _HeaderCorrector:
         if self._renames.get(name, name) in new or any(_is_equal(old[name], new[each]) for each in new.keys() - old):
             self._warned.add((topic, name))
             log.warning("a transform changes or renames %s in %s, so sinks get it without its type", name, topic)
+
+
+def _kept_names(names: Iterable[str], kept: dict[str, str]) -> list[str]:
+    return [kept[name] for name in names if name in kept]
 
 
 def _binary_fields(value: Any) -> list[str]:

@@ -187,7 +187,9 @@ async def test_a_taken_port_names_its_owner() -> None:
 def test_a_started_node_names_all_its_addresses(capsys: pytest.CaptureFixture[str]) -> None:
     from ottla.broker.settings import Settings
 
-    node: Any = SimpleNamespace(settings=Settings(), port=7080, kafka_port=9092, external_kafka=None)
+    node: Any = SimpleNamespace(
+        settings=Settings(), port=7080, kafka_port=9092, external_kafka=None, external_http=None
+    )
     _announce(node)
     node.external_kafka = Address("localhost", 9094)
     _announce(node)
