@@ -25,7 +25,6 @@ from tests.connect.lake_faults import (
 from tests.connect.postgres_server import postgres
 
 # ruff: noqa: F811
-pytestmark = pytest.mark.real_system
 FULL_SIZE = [pytest.mark.slow, pytest.mark.skipif(not find_spec("chdb"), reason="chdb-core is not installed")]
 PARTITIONS = 3
 LARGE = "(SELECT string_agg(md5(random()::text), '') FROM generate_series(1, 100))"  # a TOAST value
@@ -87,7 +86,11 @@ def rewrite_and_expire(table):
 
 
 @pytest.mark.parametrize(
-    ("kills", "read"), [(1, read_with_pyiceberg), pytest.param(50, read_with_clickhouse, marks=FULL_SIZE)]
+    ("kills", "read"),
+    [
+        pytest.param(1, read_with_pyiceberg, marks=pytest.mark.real_system),
+        pytest.param(50, read_with_clickhouse, marks=FULL_SIZE),
+    ],
 )
 def test_an_appended_table_has_each_offset_once(lake, processes, kills, read):
     topic, ids = "public.events", count()
@@ -140,7 +143,7 @@ def change_rows(database, rng, rows_min, keys, column):
 @pytest.mark.parametrize(
     ("changes", "kills", "unchanged", "read"),
     [
-        (1000, 1, "omit", read_with_pyiceberg),
+        pytest.param(1000, 1, "omit", read_with_pyiceberg, marks=pytest.mark.real_system),
         *(pytest.param(100_000, 9, unchanged, read_with_clickhouse, marks=FULL_SIZE) for unchanged in ("omit", "read")),
     ],
 )
