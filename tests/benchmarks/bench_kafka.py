@@ -1,4 +1,4 @@
-"""confluent-kafka at full speed against Ottla and, in turns, Apache Kafka and NATS JetStream R3.
+"""confluent-kafka at full speed against Ottla and, in turns, Apache Kafka.
 
     python -m tests.benchmarks.bench_kafka [--rounds 5] [--count 200000] [--size 1000] [--warm 1500000] [--jars DIR]
         [--beside OTTLA] [--beside-set NAME=VALUE] [--compression lz4]
@@ -6,7 +6,7 @@
 6 partitions, 3 replicas, acks=all, idempotent, a callback for each record; then consumed from the beginning. Before the
 first round all servers get ``--warm`` records, since a JVM becomes fast by working. Broker CPU is what the servers'
 processes used, per million records. ``--jars`` names Apache Kafka's (``python -m tests.compatibility`` fetches them);
-without, it is left out. NATS is sent prebuilt bytes. librdkafka's mock of a cluster, which neither stores nor
+without, it is left out. librdkafka's mock of a cluster, which neither stores nor
 replicates, shows how fast the client itself can be. Before each turn, the data of the turns before is written to disk.
 Otherwise one side would work while the system writes back for another. Nothing is asserted.
 
@@ -25,10 +25,9 @@ from typing import Any
 
 from ottla.client.client import connect
 from tests.benchmarks.bench_clients import Confluent, mock_brokers
-from tests.benchmarks.bench_cluster import Figures, OttlaServers, remove_topic, throughput
-from tests.benchmarks.nats_cluster import NatsServers, nats_server
+from tests.benchmarks.bench_cluster import Figures, OttlaServers, remove_topic
 from tests.compatibility.oracle import ApacheKafka
-from tests.processes.harness import Cluster, cpu_seconds_of
+from tests.processes.harness import Cluster, cpu_seconds_of, rss_bytes_of
 
 PARTITIONS = 6
 BATCH_BYTES = 1_000_000
@@ -46,6 +45,9 @@ class Kafka:
     def cpu_seconds(self) -> float:
         return sum(cpu_seconds_of(node._process.pid) for node in self.brokers.nodes if node._process is not None)
 
+    def rss_bytes(self) -> int:
+        return sum(rss_bytes_of(node._process.pid) for node in self.brokers.nodes if node._process is not None)
+
 
 async def measure(
     figures: Figures, name: str, servers: Any, client: Confluent, topic: str, count: int, size: int
@@ -59,6 +61,7 @@ async def measure(
     figures.add(f"{name} produce CPU", (between - cpu) / count * 1e6)
     figures.add(f"{name} consume", consumed.per_second)
     figures.add(f"{name} consume CPU", (servers.cpu_seconds() - between) / count * 1e6)
+    figures.add(f"{name} memory", servers.rss_bytes() / 1e6)
 
 
 async def run(options: argparse.Namespace, directory: Path) -> None:
@@ -71,8 +74,6 @@ async def run(options: argparse.Namespace, directory: Path) -> None:
         if kafka is not None:
             stack.push_async_exit(kafka.brokers.__aexit__)
             await kafka.brokers.start()
-        nats = await stack.enter_async_context(NatsServers(directory)) if nats_server() is not None else None
-        client = await nats.client() if nats is not None else None
         mock = Confluent(await stack.enter_async_context(mock_brokers()), BATCH_BYTES)
         for number in range(options.rounds + 1):
             counted, topic = figures if number else Figures(), f"bench-{number}"
@@ -90,12 +91,8 @@ async def run(options: argparse.Namespace, directory: Path) -> None:
             counted.add(
                 "mock produce", (await mock.produce(topic, [(b"x" * size, None, None)], options.count)).per_second
             )
-            if nats is not None and client is not None:
-                work = client.publish(client.prebuilt(b"x" * size), options.count, 4096)
-                await throughput(counted, "nats", nats, options.count, work)
-                await client.purge()
             print(f"round {number} of {options.rounds}", flush=True)
-    report(figures, kafka is not None, nats is not None)
+    report(figures, kafka is not None)
     for what in ("produce", "consume") if "beside" in clusters else ():
         rate, cpu = (figures.ratio(f"ottla {what}{kind}", f"beside {what}{kind}") for kind in ("", " CPU"))
         print(f"{what}: {rate:.2f} x the rate of the cluster beside it, {cpu:.2f} x its broker CPU")
@@ -109,11 +106,12 @@ def other_cluster(options: argparse.Namespace, directory: Path) -> Cluster:
     return cluster
 
 
-def report(figures: Figures, with_kafka: bool, with_nats: bool) -> None:
+def report(figures: Figures, with_kafka: bool) -> None:
     for name in ("ottla", "kafka") if with_kafka else ("ottla",):
         for what in ("produce", "consume"):
             rate, cpu = figures.median(f"{name} {what}"), figures.median(f"{name} {what} CPU")
             print(f"{name:8} {what}  {rate:10,.0f} records/s   broker CPU {cpu:5.1f} s per million")
+        print(f"{name:8} memory of three nodes {figures.median(f'{name} memory'):,.0f} MB")
     print(f"mock     produce  {figures.median('mock produce'):10,.0f} records/s")
     print(f"produce: {figures.ratio('ottla produce', 'mock produce'):.2f} x the mock's rate")
     if with_kafka:
@@ -121,12 +119,6 @@ def report(figures: Figures, with_kafka: bool, with_nats: bool) -> None:
         for what in ("produce", "consume"):
             rate, cpu = (figures.ratio(f"ottla {what}{kind}", f"kafka {what}{kind}") for kind in ("", " CPU"))
             print(f"{what}: {rate:.2f} x Apache Kafka's rate, {cpu:.2f} x its broker CPU")
-    if with_nats:
-        rate, cpu = figures.median("nats MB/s"), figures.median("nats CPU-s/M")
-        print(f"nats     produce  {rate * 1000:10,.0f} messages/s  server CPU {cpu:5.1f} s per million")
-        share = figures.ratio("ottla produce", "nats MB/s") / 1000
-        less = figures.ratio("ottla produce CPU", "nats CPU-s/M")
-        print(f"produce: {share:.2f} x NATS R3, broker CPU {less:.2f} x")
 
 
 async def main() -> None:

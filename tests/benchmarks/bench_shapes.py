@@ -25,7 +25,7 @@ ratio is the median of the rounds' ratios. CPU is that of all nodes, for each de
 Nothing is asserted.
 
 It needs Go. ``--jars`` names Apache Kafka's (``python -m tests.compatibility`` fetches them), which gets an unmeasured
-round of three times the length, since a JVM becomes fast by working. quiet-java needs them, too, or ``--client-jars``.
+round of ``--warm`` seconds, since a JVM becomes fast by working. quiet-java needs them, too, or ``--client-jars``.
 ``--beside`` and ``--beside-set`` are those of bench_kafka. ``--profile`` samples one node of this installation with
 py-spy, prints the functions with the most samples, and writes the collapsed stacks that flame graph tools read.
 """
@@ -191,7 +191,7 @@ class Benchmark:
                 await target.create(topics, PARTITIONS[shape])
                 await self.prepare(shape, target)
                 if target.name == "kafka":
-                    await self.turn(shape, target, 3 * self.options.seconds)
+                    await self.turn(shape, target, self.options.warm)
         for number in range(self.options.rounds):
             for target in reversed(targets) if number % 2 else targets:
                 with target.resumed():
@@ -407,6 +407,7 @@ def main() -> None:
     parser.add_argument("--shapes", default="", help="separated by commas; by default all that can run")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=8)
+    parser.add_argument("--warm", type=float, default=60, help="seconds of each shape that warm up Apache Kafka")
     parser.add_argument("--megabytes", type=int, default=400, help="of history for each consumer of replay")
     parser.add_argument("--offsets", type=int, default=1_000_000, help="records that the coordinator loads")
     parser.add_argument("--jars", default="")

@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 from typing import cast
 
-from tests.processes.harness import NodeProcess, free_ports
+from tests.processes.harness import cpu_seconds_of, free_ports, rss_bytes_of
 
 STREAM = "bench"
 SUBJECT = "bench.s"
@@ -63,10 +63,10 @@ class NatsServers:
 
     def cpu_seconds(self) -> float:
         """Return the CPU time of all servers so far."""
-        return sum(_cpu_seconds(process.pid) for process in self._processes)
+        return sum(cpu_seconds_of(process.pid) for process in self._processes)
 
     def rss_bytes(self) -> int:
-        return sum(_rss_bytes(process.pid) for process in self._processes)
+        return sum(rss_bytes_of(process.pid) for process in self._processes)
 
     async def client(self) -> "NatsClient":
         """Connect a client to the stream's leader, once there is one."""
@@ -85,19 +85,6 @@ class NatsServers:
             await client.ensure_stream()
             return client
         raise RuntimeError("the JetStream cluster did not form")
-
-
-def _cpu_seconds(pid: int) -> float:
-    return NodeProcess.cpu_seconds(_Pid(pid))  # type: ignore[arg-type]
-
-
-def _rss_bytes(pid: int) -> int:
-    return NodeProcess.rss_bytes(_Pid(pid))  # type: ignore[arg-type]
-
-
-class _Pid:
-    def __init__(self, pid: int) -> None:
-        self.pid = pid
 
 
 class NatsClient(asyncio.Protocol):

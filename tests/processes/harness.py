@@ -54,6 +54,13 @@ def cpu_seconds_of(pid: int) -> float:
     return time.clock_gettime(~pid << 3 | 2)  # Linux's id of the clock that clock_getcpuclockid returns
 
 
+def rss_bytes_of(pid: int) -> int:
+    for line in Path(f"/proc/{pid}/status").read_text().splitlines():
+        if line.startswith("VmRSS:"):
+            return int(line.split()[1]) * 1024
+    return 0
+
+
 def is_ready(address: str) -> bool:
     """Return whether the node at this address serves clients."""
     try:
@@ -184,10 +191,7 @@ class NodeProcess:
         return cpu_seconds_of(self.pid)
 
     def rss_bytes(self) -> int:
-        for line in Path(f"/proc/{self.pid}/status").read_text().splitlines():
-            if line.startswith("VmRSS:"):
-                return int(line.split()[1]) * 1024
-        return 0
+        return rss_bytes_of(self.pid)
 
 
 class Cluster:
