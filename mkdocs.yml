@@ -46,7 +46,9 @@ nav:
       - guides/coming-from-kafka.md
       - guides/console.md
       - guides/service.md
+      - guides/three-machines.md
       - guides/compose.md
+      - guides/compose-recovery.md
       - guides/operations.md
       - guides/backups.md
       - guides/kubernetes.md

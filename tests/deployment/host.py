@@ -34,11 +34,11 @@ WITHOUT_NAMES = """unshare --mount sh -ec 'mount --bind $STATE/own-hosts /etc/ho
 """Runs a program that cannot resolve the names of containers."""
 
 
-def blocks(page: str, language: str = "") -> dict[str, list[str]]:
+def blocks(page: str, language: str = "sh") -> dict[str, list[str]]:
     """Return the code blocks of a guide by the title of their section."""
     sections = {}
     for section in (CLONE / "docs/guides" / page).read_text().split("\n## "):
-        fenced = re.findall(r"(?ms)^```(\w*)\n(.*?)^```$", section)
+        fenced = re.findall(r"(?ms)^```(\w*)[^\n]*\n(.*?)^```$", section)
         if texts := [text for name, text in fenced if name == language]:
             sections[section.partition("\n")[0]] = texts
     return sections

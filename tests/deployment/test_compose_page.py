@@ -1,4 +1,4 @@
-"""The commands of docs/guides/compose.md work in their order, and lose no record."""
+"""The commands of docs/guides/compose.md and compose-recovery.md work, and lose no record."""
 
 import json
 import sys
@@ -13,7 +13,7 @@ HEALTHY = "ottla health -w --exit-when-healthy --timeout 120"
 
 def install(host: Host) -> dict[str, list[str]]:
     """Install the cluster as a user whose id is not that of the nodes. Returns the remaining sections."""
-    page = blocks("compose.md")
+    page = blocks("compose.md") | blocks("compose-recovery.md")
     del page["A single node"]  # test_image.py
     build(host.state, "linked")
     host.type(*page.pop("Install a cluster"))
@@ -39,7 +39,7 @@ def test_the_procedures_lose_nothing(host: Host) -> None:
     host.type(*page.pop("Secure"))
     host.type("ottla config set leader.replication.throttled.rate=50000")
     del page["Recover"], page["Change the secret"]
-    type_under_load(host, *map("".join, page.values()))
+    type_under_load(host, "".join(page.pop("Scale up and down")), *map("".join, page.values()))
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""docs/guides/service.md: its files are the generated ones, and its commands work in their order."""
+"""docs/guides/service.md and three-machines.md: their files are the generated ones, and their commands work."""
 
 import re
 import shlex
@@ -17,8 +17,8 @@ METRICS = """python -c 'import urllib.request as u; print(u.urlopen("http://a:70
 
 
 def test_the_page_shows_the_generated_files() -> None:
-    assert [*blocks("service.md", "toml").values()] == [[settings_of(("a", "b", "c"), None)["a"]]]
-    assert [*blocks("service.md", "ini").values()] == [[UNIT]]
+    assert [*blocks("three-machines.md", "toml").values()] == [[settings_of(("a", "b", "c"), None)["a"]]]
+    assert [*blocks("three-machines.md", "ini").values()] == [[UNIT]]
 
 
 def test_a_repeated_exchange_keeps_the_old_secret(tmp_path: Path) -> None:
@@ -75,10 +75,10 @@ def change_secret(host: Host, create: str, *rounds: str) -> None:
 
 @pytest.mark.slow
 def test_the_commands_of_the_page_work(host: Host) -> None:
-    page = blocks("service.md")
+    page = blocks("service.md") | blocks("three-machines.md")
     grow(host, page)
     assert "tea\n" in type_on(host, "a", *page.pop("Clients"))
-    for title in ("Three machines at once", "Alerts", "Backups"):
+    for title in ("Generate the files", "Alerts", "Backups"):
         type_on(host, "a", "".join(page.pop(title)))
     with host.load("a"):
         type_on(host, "b", "kill -9 $(cat /tmp/ottla.pid); mv /var/lib/ottla /var/lib/lost")

@@ -24,7 +24,7 @@ NEED_LOGINS = {"secret", "outside", "monitor"}
 NEED_HELM = {"all", "install", "upgrade", "volumes", "scale", "secret", "outside", "reinstall"}
 COPY_BYTES_PER_S = 500_000
 GUIDE = {
-    section.partition("\n")[0]: re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
+    section.partition("\n")[0]: re.findall(r"```sh\b[^\n]*\n(.*?)```", section, re.DOTALL)
     for page in ("kubernetes.md", "kubernetes-operations.md")
     for section in (ROOT / "docs/guides" / page).read_text().split("\n## ")
 }

@@ -1,13 +1,16 @@
 """The commands and programs of the tutorial and the guides run, and print what the pages show."""
 
+import re
 import shutil
 import subprocess
 
 import pytest
 
-from .pages import ISOLATED, ROOT, blocks_of, main, missing_lines
+from .pages import FENCE, ISOLATED, ROOT, blocks_of, main, missing_lines
 
-PAGES = [ROOT / "docs/tutorial.md", *sorted((ROOT / "docs/guides").glob("*.md"))]
+GUIDES = sorted((ROOT / "docs/guides").glob("*.md"))
+GUIDE_WORDS_MAX = 1200
+PAGES = [ROOT / "docs/tutorial.md", *GUIDES]
 FOLLOWED = [page for page in PAGES if any(block.is_followed for block in blocks_of(page))]
 
 
@@ -17,6 +20,28 @@ def test_a_reader_can_follow_the_page(page):
     if not all(map(shutil.which, ("unshare", "ip", "curl"))) or subprocess.call([*ISOLATED, "true"]):
         pytest.skip("unshare, ip or curl is not installed, or namespaces are not allowed")
     assert main(str(page)) == 0
+
+
+def is_accounted_for(block):
+    if "tested" in block.options:
+        test = ROOT / block.options["tested"]
+        return test.is_file() and test.match("test_*.py")
+    if "untested" in block.options:
+        return bool(block.options["untested"].strip())
+    is_example = block.language == "python" and block.options.keys() <= {"sync"}  # tests/client/test_docs.py
+    return block.is_followed or is_example or block.language == "text"
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+def test_every_block_is_run_or_says_why_not(page):
+    assert [block for block in blocks_of(page) if not is_accounted_for(block)] == [], "pages.py lists the fences"
+    prose = FENCE.sub("", page.read_text())
+    assert re.findall(r"(?:\n\n {4}|```|~~~).*", prose) == [], "a block needs a fence that pages.py reads"
+
+
+def test_guides_are_short():
+    words = {page.name: len(page.read_text().split()) for page in GUIDES}
+    assert {name: count for name, count in words.items() if count > GUIDE_WORDS_MAX} == {}
 
 
 def test_output_is_compared_by_whole_lines():
