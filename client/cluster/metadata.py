@@ -59,6 +59,8 @@ class TopicCache:
         # here count as known at ``_dropped_index``.
         self._indexes: dict[str, int] = {}
         self._dropped_index = 0
+        self.deleted: dict[TopicId, str] = {}
+        """The names of the latest topics that were deleted while they were cached."""
         self.new_ids = 0
         """The number of topic ids that were learned. It rises when a topic was deleted and created again."""
 
@@ -108,7 +110,7 @@ class TopicCache:
         self._indexes.pop(name, None)
         self._indexes[name] = metadata_index
         if topic.error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
-            self._forget(name)
+            self._delete(name)
         elif topic.error is not ErrorCode.NONE or topic.topic_id is None:
             self._topics[name] = topic
         else:
@@ -122,13 +124,22 @@ class TopicCache:
     def _know(self, topic: TopicMetadata, topic_id: TopicId) -> None:
         before = self._topics.get(topic.name)
         if before is not None and before.topic_id != topic_id:
-            self._forget(topic.name)
+            self._delete(topic.name)
         if before is None or before.topic_id != topic_id:
             self.new_ids += 1
+            self.deleted.pop(topic_id, None)  # a restore brings a topic back with its id
         self._topics[topic.name] = topic
         for state in topic.partitions:
             leader = None if state.leader is None else Leader(state.leader, state.leader_epoch)
             self.learn_leader(TopicIdPartition(topic_id, state.partition), leader, state.leader_epoch)
+
+    def _delete(self, name: str) -> None:
+        topic = self._topics.get(name)
+        if topic is not None and topic.topic_id is not None:
+            self.deleted[topic.topic_id] = name
+            if len(self.deleted) > TOPICS_MAX:
+                del self.deleted[next(iter(self.deleted))]
+        self._forget(name)
 
     def _forget(self, name: str) -> None:
         gone = self._topics.pop(name, None)
@@ -248,6 +259,10 @@ class Cluster:
     def topic_name(self, topic_id: TopicId) -> str:
         """Return the name of a topic for an error message, or its id if it is not cached."""
         return self._topics.name_of(topic_id) or topic_id
+
+    def deleted_topic(self, topic_id: TopicId) -> str | None:
+        """Return the name that a topic had, if metadata has shown that it was deleted."""
+        return self._topics.deleted.get(topic_id)
 
     @property
     def new_ids(self) -> int:

@@ -438,6 +438,8 @@ class Fetcher:
         self._exchange.last_problem = response
         if response.retriable:
             self._mute(partition, None)
+        elif self._cluster.deleted_topic(partition.target.topic_id) is not None:
+            self._notice_deletion(partition.topic)
         else:
             self.fail(partition, response)
 

@@ -5,13 +5,14 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 
 from ottla.log.model import BrokerId, TopicId, TopicPartition
+from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.offsets import AT_TIME, LATEST, ListOffsetsRequest, ListOffsetsResponse, OffsetQuery, OffsetResult
 from ottla.protocol.requests import ErrorResponse
 
 from ..cluster.backoff import backoff_s
 from ..cluster.connection import ConnectionLost
 from ..cluster.metadata import Cluster
-from ..errors import OttlaError, error_for
+from ..errors import OttlaError, TopicNotFound, error_for
 from .options import PartitionState
 
 REQUEST_TIMEOUT_S = 5.0
@@ -125,6 +126,9 @@ async def _send_once(
     partitions: Iterable[int],
     send: Callable[[BrokerId, list[int]], Awaitable[dict[int, Result | OttlaError]]],
 ) -> dict[int, Result | OttlaError]:
+    if (name := cluster.deleted_topic(topic_id)) is not None:
+        deleted = TopicNotFound(f"the topic {name} was deleted.", code=ErrorCode.UNKNOWN_TOPIC_ID.stable_code)
+        return dict.fromkeys(partitions, deleted)
     responses: dict[int, Result | OttlaError] = {}
     by_leader: dict[BrokerId, list[int]] = {}
     for number in partitions:

@@ -229,7 +229,7 @@ async def group_inputs(
         await ids.load()
     positions = SinkPositions(client, name, sink, ids, partial(_write_dead_letters, client, name, progress))
     inputs = SinkGroupInputs(client, name, present, sink, positions, progress)
-    async with inputs.consumer:
+    async with _rejoining_after_deletion(client, name, present), inputs.consumer:
         watching = asyncio.create_task(inputs.watch(subscription))
         try:
             yield inputs
@@ -238,6 +238,19 @@ async def group_inputs(
                 watching.cancel()
             await asyncio.wait([watching])
             progress.wait_for("transactions", "")
+
+
+@asynccontextmanager
+async def _rejoining_after_deletion(client: Client, name: str, topics: Sequence[str]) -> AsyncIterator[None]:
+    """A topic may be deleted during any request of a join or a commit. The sink continues with the others."""
+    try:
+        yield
+    except TopicNotFound as error:
+        await client.cluster.refresh(topics)
+        if all(map(client.cluster.known_topic, topics)):
+            raise
+        log.warning("%s checks its positions again: %s", name, error.args[0])
+        raise TopicsChanged from error
 
 
 async def _write_dead_letters(client: Client, name: str, progress: TaskProgress, bad: list[Bad]) -> None:

@@ -17,6 +17,7 @@ from ottla.client.testing import cluster
 from ottla.connect.capture.retention import UNLIMITED, keeping_config, retention_problem
 from ottla.connect.configuration import check_connector, read_tables
 from ottla.connect.preview import preview
+from ottla.connect.tasks.sink_positions import SinkPositions, TopicIds
 from ottla.connect.topic_selection import TopicSelection
 from ottla.connect.workers.properties import checked, is_sink, properties_of
 from ottla.protocol.error_codes import ErrorCode
@@ -267,6 +268,29 @@ async def test_a_running_sink_follows_new_deleted_and_empty_topics(client, name,
         await client.admin.delete_topic(f"{name}.users")
         await drain(client, sqlite_source(name, file, topic, "INSERT INTO late VALUES (1, 'a')", tables="late"))
         await until(lambda: rows(copy, "SELECT * FROM late") == [(1, "a")])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("step", ["load", "check", "claim", "commit"])
+@limited
+async def test_a_sink_continues_if_a_topic_is_deleted_while_it_joins_or_commits(client, name, monkeypatch, step):
+    owner, doomed = TopicIds if step in ("load", "check") else SinkPositions, [f"{name}.a"]
+    original, sink = getattr(owner, step), Appending()
+
+    async def delete_first(*arguments):
+        if doomed:
+            await client.admin.delete_topic(doomed.pop())
+        await original(*arguments)
+
+    monkeypatch.setattr(owner, step, delete_first)
+    async with client.producer() as producer:
+        for topic in "ab":
+            await producer.send(f"{name}.{topic}", b"before")
+        async with running(client, of(name, sink, [f"{name}.*"])) as (_, until):
+            await until(lambda: sink.values)
+            await producer.send(f"{name}.b", b"after")
+            await until(lambda: b"after" in sink.values)
+    assert not doomed
 
 
 @pytest.mark.long
