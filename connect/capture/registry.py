@@ -23,6 +23,7 @@ class TableRegistry:
         self._topic_id, self._next_offset = "", 0
         self._by_topic: defaultdict[str, dict[tuple[str, str, str], CapturedTable]] = defaultdict(dict)
         self.origins: set[tuple[str, str, str]] = set()  # of all tables that were ever described
+        self.written_ms: dict[tuple[str, ...], int] = {}  # the timestamp of each description, by topic and origin
 
     def tables(self, topic: str, topic_id: str) -> list[CapturedTable]:
         """Return the tables of a topic, in the order in which they have claimed it."""
@@ -54,6 +55,7 @@ class TableRegistry:
                         del tables[table.origin]  # a new claim is the last one
                     tables[table.origin] = table
                     self.origins.add(table.origin)
+                    self.written_ms[table.topic, *table.origin] = record.timestamp_ms
 
     async def put(self, table: CapturedTable) -> None:
         """Store a description, and read all that precede it."""

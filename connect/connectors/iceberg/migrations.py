@@ -17,6 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ottla.client import ConfigError
+from ottla.client.captured_tables import CapturedTable
 from ottla.client.spi.tables import FieldType, TableColumn, arrow_type, database_format, field_types as types, free_name
 from ottla.client.table_headers import TableHeader
 
@@ -65,6 +66,15 @@ def is_outdated(state: ColumnState, header: TableHeader, newest_ms: int) -> bool
     if is_same or newest_ms > state.declared_ms:
         return False
     return newest_ms < state.declared_ms or digest(header.columns) in state.former
+
+
+def needs_no_records(state: ColumnState, table: CapturedTable, written_ms: int) -> bool:
+    """Whether a definition is newer than the records, and only adds or drops columns of an upserted table."""
+    old, new = state.declared, table.header.columns
+    if not old or not new or old == new or written_ms <= state.declared_ms:
+        return False
+    keeps_types = all(old[name] == new[name] for name in old.keys() & new.keys())
+    return keeps_types and state.key == table.key and not state.is_transformed and not state.outgoing
 
 
 def migrated(state: ColumnState, header: TableHeader, newest_ms: int, *, is_empty: bool) -> ColumnState:

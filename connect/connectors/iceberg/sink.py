@@ -30,12 +30,13 @@ from pyiceberg.catalog import Catalog
 from pyiceberg.schema import Schema
 from pyiceberg.table import Table
 
-from ottla.client import ConfigError
+from ottla.client import Client, ConfigError
 from ottla.client.captured_tables import CapturedTable
 from ottla.client.spi.records import TopicPartitionKey
 from ottla.client.spi.tables import given_types, schema_ids
 from ottla.client.table_headers import KEY, TABLE, TRUNCATE, header
 
+from ...capture.registry import TableRegistry
 from ...model import Bad, Batch, Columns, DestinationError, Record
 from ...tasks.calls import call
 from ...typed_sink import BadRecords, TypedSink
@@ -45,7 +46,8 @@ from .catalog import CatalogAccess, CatalogMissing, destination_errors, open_cat
 from .changes import TopicRows, convert_topic
 from .commits import commit
 from .data_files import FILE_PROPERTIES, DataFiles
-from .migrations import without_outgoing
+from .idle_tables import IdleTables
+from .migrations import needs_no_records, without_outgoing
 from .schemas import SchemaPlan, conformed, partition_spec, plan_schema, unapplied_terms
 from .settings import IcebergSettings, table_identifier
 from .state import CREATED, TablePosition, as_properties, name_of, stored_columns, stored_position
@@ -56,6 +58,8 @@ log = logging.getLogger("ottla.connect")
 
 ATTEMPTS, PAUSE_S = 10, 0.05
 WARN_EVERY_S = 60.0
+IDLE_MARGIN_S = 5.0
+"""A table is idle if it has had no batch for this much longer than a batch may wait."""
 _CONFLICTS = (
     exceptions.CommitFailedException,
     exceptions.CommitStateUnknownException,
@@ -77,9 +81,26 @@ class IcebergWriter(TypedSink):
         self._catalog: Catalog | None = None
         self._seen: dict[TopicPartitionKey, int] = {}  # the offsets that the tables had
         self._warn_at_s: dict[tuple[str, str], float] = {}
-        self._sweep_at_s: dict[str, float] = {}
+        self._swept_s: dict[str, float] = {}
+        self._batches: Counter[str] = Counter()
+        self._committing = asyncio.Lock()
+        self._idle_tables: IdleTables | None = None
+        self._watching: asyncio.Task[None] | None = None
+
+    def attach(self, client: Client) -> None:
+        super().attach(client)
+        registry = TableRegistry(client, f"{self.connector_name} adds and drops columns only at a table's next record")
+        self._idle_tables = IdleTables(registry, self.follow_definition)
+
+    def reassigned(self) -> None:
+        if self._watching is None and self._idle_tables is not None and not self.only_appends:
+            self._watching = asyncio.create_task(self._watch(self._idle_tables))
 
     async def close(self) -> None:
+        watching, self._watching = self._watching, None
+        if watching is not None:
+            watching.cancel()
+            await asyncio.wait([watching])
         catalog, self._catalog = self._catalog, None
         if catalog is not None:
             await call(catalog.close)
@@ -150,9 +171,11 @@ class IcebergWriter(TypedSink):
         ends: defaultdict[str, dict[int, int]] = defaultdict(dict)
         for (topic, partition), end in batch.ends.items():
             ends[topic][partition] = end
-        for topic, partitions in _by_topic(batch).items():
-            bad = await self._write_topic(partitions, ends[topic])
-            reasons |= {(topic, *coordinates): reason for coordinates, reason in bad.items()}
+        self._batches.update(ends.keys())
+        async with self._committing:
+            for topic, partitions in _by_topic(batch).items():
+                bad = await self._write_topic(partitions, ends[topic])
+                reasons |= {(topic, *coordinates): reason for coordinates, reason in bad.items()}
         if reasons:
             refused = ((record, reasons.get(record.coordinates[:3])) for record in batch)
             raise BadRecords([Bad(record, reason) for record, reason in refused if reason])
@@ -199,22 +222,45 @@ class IcebergWriter(TypedSink):
                     converted.refuse_nulls(name, f"the required column {stored} gets no value", in_deletions=False)
         return converted
 
+    # --- tables without new records -----------------------------------------------------------------------------------
+
     def copies_empty_tables(self) -> bool:
         return self._settings.values == "fields"
 
     async def copy_empty_table(self, table: CapturedTable) -> None:
+        async with self._committing:
+            stored = await call(self._load, table.topic)
+            if not stored_position(stored, table.topic, table.topic_id).offsets:
+                await self._define(stored, table)
+
+    async def follow_definition(self, table: CapturedTable, written_ms: int) -> None:
+        """Add and drop columns, as the table's next record would."""
+        async with self._committing:
+            stored = await call(self._load, table.topic)
+            if needs_no_records(stored_columns(stored), table, written_ms):
+                await self._define(stored, table)
+
+    async def _define(self, stored: Table | None, table: CapturedTable) -> None:
+        """Commit the columns of a definition. Rows and offsets stay, and any later record overrides the columns."""
         if table.has_envelope:
             return
+        before = stored_columns(stored)
         headers = (KEY, msgspec.json.encode(table.key)), (TABLE, msgspec.json.encode(table.header)), (TRUNCATE, b"")
-        announcement: Columns = Columns(table.topic, 0, [0], [0], [None], [b"{}"], [headers])
-        stored = await call(self._load, table.topic)
+        announcement: Columns = Columns(table.topic, 0, [0], [max(before.declared_ms, 0)], [None], [b"{}"], [headers])
+        # A definition has no generation, so the stored position would skip it as superseded.
+        converted = await self._convert(stored, TablePosition(table.topic, table.topic_id), [announcement])
         position = stored_position(stored, table.topic, table.topic_id)
-        if position.offsets:  # once it has had records, only records change it
-            return
-        converted = await self._convert(stored, position, [announcement])
         empty = TopicRows(converted.state, position, converted.rows.slice(0, 0))
-        if empty.state != stored_columns(stored) and (conflict := await call(self._try_commit, stored, empty)):
+        if empty.state != before and (conflict := await call(self._try_commit, stored, empty)):
             raise DestinationError(f"the table {self._name(table.topic)} cannot be defined: {conflict}")
+
+    async def _watch(self, idle_tables: IdleTables) -> None:
+        while True:
+            try:
+                await idle_tables.check(self.topic_ids, self._batches)
+            except Exception as error:  # it must neither end this task nor hold back records
+                log.warning("%s cannot update the columns of an idle table yet: %s", self.connector_name, error)
+            await asyncio.sleep(self.batch_s + IDLE_MARGIN_S)
 
     # --- commits ------------------------------------------------------------------------------------------------------
 
@@ -291,8 +337,10 @@ class IcebergWriter(TypedSink):
                 maintenance.merge_small_files(files)
                 if files.removed:
                     commit(files, position, merges_manifests=True, keeps_rows=True)
-                if now_s >= self._sweep_at_s.get(position.topic, 0):
-                    self._sweep_at_s[position.topic] = now_s + maintenance.SWEEP_EVERY_S
+                if maintenance.has_many_copies(table):
+                    self._warn(position.topic, maintenance.SHORT_HISTORY)
+                if now_s >= self._swept_s.get(position.topic, 0) + maintenance.sweep_interval_s(table):
+                    self._swept_s[position.topic] = now_s
                     if deleted := maintenance.sweep(table, now_s):
                         log.info("%s deletes %d unused files of %s.", self.connector_name, deleted, name_of(table))
         except DestinationError as error:

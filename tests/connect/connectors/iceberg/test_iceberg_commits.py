@@ -186,13 +186,24 @@ async def test_a_preview_shows_the_columns_and_creates_nothing(lake):
     assert not (lake.directory / "other").exists()
 
 
-async def test_many_replaced_files_are_reported(lake, monkeypatch, caplog):
-    monkeypatch.setattr("ottla.connect.connectors.iceberg.maintenance.REPORTED_BYTES", 0)
-    monkeypatch.setattr("ottla.connect.connectors.iceberg.maintenance.REPORTED_COPIES", 20)
-    sink = lake.sink(keys=["id"])
-    await sink.write(lake.batch({"id": 1, "v": 0}))
-    assert "default.t takes" not in caplog.text
-    for value in range(1, 12):
-        lake.ahead_s += 3600
+@pytest.mark.long
+async def test_a_table_that_each_commit_replaces_keeps_few_copies(lake, monkeypatch, caplog):
+    monkeypatch.setattr(maintenance, "HISTORY_BYTES_MIN", 0)
+    sink, paths = lake.sink(keys=["id"]), []
+    for value in range(30):
+        lake.ahead_s += maintenance.COPIES_SWEEP_EVERY_S
         await sink.write(lake.batch({"id": 1, "v": value}))
-    assert "default.t takes" in caplog.text
+        paths += data_paths(lake.table())
+    table = lake.table()
+    history = [table.scan(snapshot_id=each.snapshot_id).to_arrow()["v"][0].as_py() for each in table.snapshots()]
+    assert history == list(range(18, 30))
+    assert [path for path in paths if path.exists()] == paths[14:]  # those of the last hour stay for running queries
+    assert caplog.text.count("snapshots expire early") == 1
+
+
+async def test_deleting_all_rows_expires_no_snapshot(lake, monkeypatch):
+    monkeypatch.setattr(maintenance, "HISTORY_BYTES_MIN", 0)
+    sink = lake.sink(keys=["id"])
+    for value in ({"id": 1}, None, None):
+        await sink.write(lake.batch(value, key=1))
+    assert len(lake.table().snapshots()) == 3

@@ -186,3 +186,14 @@ def test_a_table_equals_its_source_after_each_change_of_type(lake, processes, sh
             process = processes.start(connectors)
         await_equal(lake, database, "public.items", read)
         assert str(lake.table("public.items").schema().find_type(f"c{number}")) == expected
+
+
+@pytest.mark.real_system
+def test_an_idle_table_follows_added_and_dropped_columns(lake, processes, shop):
+    url, database = shop
+    database.execute("CREATE TABLE staff (id integer PRIMARY KEY, password text, name text)")
+    database.execute("INSERT INTO staff VALUES (1, 'secret', 'Ada')")
+    processes.start(connectors_of(lake, url))
+    await_equal(lake, database, "public.staff", read_with_pyiceberg)
+    database.execute("ALTER TABLE staff DROP password, ADD born date")
+    await_equal(lake, database, "public.staff", read_with_pyiceberg)

@@ -221,6 +221,26 @@ async def test_an_empty_table_is_created_once(lake, mode):
     assert lake.ids() == ([1] if mode == "auto" else [1, 1])
 
 
+@pytest.mark.parametrize(
+    ("columns", "written_ms", "expected"),
+    [
+        ({"id": "integer", "v": "text", "w": "date"}, 2000, {"id": 1, "v": "a", "w": None}),
+        ({"id": "integer"}, 2000, {"id": 1}),
+        ({"id": "integer"}, 999, {"id": 1, "v": "a"}),  # the record is newer
+        ({"id": "integer", "v": "date"}, 2000, {"id": 1, "v": "a"}),  # a new copy follows
+        ({}, 2000, {"id": 1, "v": "a"}),  # the source has transforms
+    ],
+)
+async def test_a_definition_adds_and_drops_columns_without_a_record(lake, columns, written_ms, expected):
+    sink, header = lake.sink(), TableHeader("shop", "public", "t", columns=columns)
+    await sink.write(lake.batch({"id": 1, "v": "a"}, key=1, headers=PLAIN))
+    await sink.follow_definition(CapturedTable("t", "db", header, ("id",), "first"), written_ms)
+    assert lake.table().scan().to_arrow().to_pylist() == [expected | {"_rest": None}]
+    assert await sink.offsets([("t", 0)]) == {("t", 0): 1}
+    await sink.write(lake.batch({"id": 2, "v": "b"}, key=2, headers=PLAIN))  # of a source that is behind
+    assert lake.rows("id", "v") == [(1, expected.get("v")), (2, "b")]
+
+
 async def test_similar_names_merge_neither_columns_nor_tables(lake):
     sink = lake.sink(keys=["k.1"])
     row = {"k.1": 0, "id": 1, "ID": 2, "a.b": 3, "a b": 4, "a_b": 5, "a_x20b": 6, "_rest": 7}

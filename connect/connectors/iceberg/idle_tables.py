@@ -1,0 +1,34 @@
+"""Finds the captured tables whose columns may have changed without a record.
+
+A migration that only adds or drops a column changes no row, so the topic shows it only at the next write. The source
+describes it in ``connect-tables`` at once, but that topic has no common order with the records. So a definition is
+offered only after a whole round without a commit to its table: the records of a migration that has any come first.
+"""
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping
+
+from ottla.client.captured_tables import CapturedTable
+
+from ...capture.registry import TableRegistry
+
+
+class IdleTables:
+    """Calls ``follow`` with a definition and its timestamp, once whenever its table has become idle."""
+
+    def __init__(self, registry: TableRegistry, follow: Callable[[CapturedTable, int], Awaitable[None]]) -> None:
+        self._registry, self._follow = registry, follow
+        self._previous: dict[str, tuple[CapturedTable, int]] = {}  # of the last round
+        self._followed: dict[str, tuple[CapturedTable, int]] = {}
+
+    async def check(self, topic_ids: Mapping[str, str], batches: Counter[str]) -> None:
+        """Run a round. ``batches`` counts the batches that the sink has got for each topic."""
+        await self._registry.refresh()
+        for topic, topic_id in topic_ids.items():
+            for table in self._registry.tables(topic, topic_id)[-1:]:
+                previous, current = self._previous.pop(topic, None), (table, batches[topic])
+                # After a failure ``_previous`` lacks the topic, so the next round reaches the topics behind it.
+                if previous == current != self._followed.get(topic):
+                    await self._follow(table, self._registry.written_ms[topic, *table.origin])
+                    self._followed[topic] = current
+                self._previous[topic] = current
