@@ -28,6 +28,8 @@ from .layout import RECORD_COLUMNS, TableColumn, TableLayout, text_fields
 from .value_format import NOTES
 from .values import json_text
 
+JSON_CHUNK_RECORDS = 4096
+"""Parsed at once. The parser reuses buffers of this size, while those of a whole batch cause page faults."""
 _READ_BY_ARROW = frozenset(("null", "bool", "int32", "int64", "float64", "string", "struct", "list"))
 Rest = defaultdict[int, dict[str, Any]]
 """The entries of ``_rest``, by the index of the row."""
@@ -113,16 +115,10 @@ class RowConverter:
             name in DESCRIBING_HEADERS for each in set(records.headers) for name, _ in each
         ):
             return None
-        values: list[Any] = records.values
-        if None in values:
-            values = [b"{}" if each is None else each for each in values]
+        values = records.values
+        chunks = (values[start : start + JSON_CHUNK_RECORDS] for start in range(0, len(values), JSON_CHUNK_RECORDS))
         try:
-            deque(map(_check_object, values), maxlen=0)
-            data = b"\n".join([*values, b""])
-            if not data.isascii():
-                data.decode()
-            options = pyarrow.json.ReadOptions(use_threads=False, block_size=len(data) + 1)
-            table = pyarrow.json.read_json(pa.BufferReader(data), options, self._json_options)
+            table = pa.concat_tables(_parse_objects(chunk, self._json_options) for chunk in chunks)
             arrays = [_joined(each) for each in table.columns]
             for array in arrays:
                 array.validate(full=True)
@@ -191,9 +187,9 @@ class RowConverter:
             "_timestamp": pa.array(  # -1 is Kafka's mark for a record without one
                 [None if each == -1 else each for each in times] if -1 in times else times, pa.timestamp("ms", "UTC")
             ),
-            "_deleted": pa.array([each is None for each in records.values], pa.bool_())
-            if None in records.values
-            else pa.repeat(False, count),
+            "_deleted": pa.repeat(False, count)
+            if all(records.values)
+            else pa.array([each is None for each in records.values], pa.bool_()),
         }
         if "_key" in self._wanted:
             arrays["_key"] = self._keys(records.keys, rest)
@@ -256,6 +252,17 @@ def _is_read_by_arrow(kind: FieldType) -> bool:
     if kind.field is not None or (kind.kind == "list" and kind.item.kind == "null"):
         return False
     return kind.kind in _READ_BY_ARROW and all(_is_read_by_arrow(each) for _, each in kind.fields)
+
+
+def _parse_objects(values: list[Any], options: pyarrow.json.ParseOptions) -> pa.Table:
+    if not all(values):
+        values = [b"{}" if each is None else each for each in values]
+    deque(map(_check_object, values), maxlen=0)
+    data = b"\n".join([*values, b""])
+    if not data.isascii():
+        data.decode()
+    reading = pyarrow.json.ReadOptions(use_threads=False, block_size=len(data) + 1)
+    return pyarrow.json.read_json(pa.BufferReader(data), reading, options)
 
 
 def _joined(column: pa.ChunkedArray) -> pa.Array:

@@ -1,6 +1,6 @@
 """Decodes keys and values by their formats: JSON, a schema of the registry, or a row of a database."""
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Sequence
 from functools import lru_cache
 from typing import Any
 
@@ -31,16 +31,23 @@ VALUE = "value"
 """The field of a value that has no fields."""
 
 
-def schema_ids(contents: Iterable[bytes | None]) -> set[int]:
+def _may_have_schemas(contents: Sequence[bytes | None]) -> bool:
+    """The fast path for text and plain JSON. The magic byte is zero, so data that begins with it sorts first."""
+    return min(filter(None, contents), default=b"{")[0] == MAGIC
+
+
+def schema_ids(contents: Sequence[bytes | None]) -> set[int]:
     """Return the ids of the schemas that keys or values may have. Other binary data can begin in the same way."""
+    if not _may_have_schemas(contents):
+        return set()
     found = {data[1:PREFIX_SIZE] for data in contents if data and data[0] == MAGIC and len(data) >= PREFIX_SIZE}
     return {number for each in found if 0 < (number := int.from_bytes(each)) < 1 << 31}
 
 
 def one_of_each_schema(records: RecordColumns[bytes, bytes]) -> set[int]:
     """Return the offset of one record for each schema or header that declares the types of values."""
-    if not any(records.headers) and min(filter(None, records.values), default=b"{")[0] > MAGIC:
-        return set()  # the fast path for plain JSON
+    if not any(records.headers) and not _may_have_schemas(records.values):
+        return set()
     described = {headers: (header(headers, TABLE), header(headers, TYPES)) for headers in set(records.headers)}
     offsets = {
         data[:PREFIX_SIZE] if data[0] == MAGIC else described[headers]: offset
