@@ -115,7 +115,9 @@ def test_a_value_larger_than_a_block_of_pyarrows_reader_is_a_row():
     assert column(convert([{"s": "a"}, {"s": "b" * (2 << 20)}]), "s") == ["a", "b" * (2 << 20)]
 
 
-def test_ordinary_json_takes_the_fast_path(monkeypatch):
+@pytest.mark.parametrize("chunk_records", [2, 3])
+def test_ordinary_json_takes_the_fast_path(monkeypatch, chunk_records):
+    monkeypatch.setattr("ottla.client.tables.conversion.JSON_CHUNK_RECORDS", chunk_records)
     values = [{"s": "ü", "o": {"a": [1], "b": None}, "z": None}, None, b'{\r\n "s": "x"\r\n}']
     converter = RowConverter(layout_of(chunk(values)), NO_SCHEMAS)
     monkeypatch.delattr(RowConverter, "_rows")
