@@ -43,7 +43,7 @@ log = structlog.get_logger(__name__)
 # Chooses the produced batches whose records the leader validates. No I/O.
 #
 # Kafka validates every record. Under heavy load, it costs too much to decompress every batch, or to walk over every
-# record in the interpreter (docs/reference/performance.md). So of those batches, by default a node validates:
+# record in the interpreter. So of those batches, by default a node validates:
 #
 # * every batch while that takes less than about 1 % of a core, which covers moderate traffic,
 # * the first batches of each connection, and a sample of its later ones,

@@ -20,7 +20,7 @@ from tests.processes.harness import Cluster
 
 TOPIC = "t"
 BOUND_MB = 32
-"""docs/reference/performance.md states it: twice ``prefetch_bytes``, however many records there are."""
+"""docs/reference/sdk-rules.md states it: twice ``prefetch_bytes``, however many records there are."""
 SLOW_S = 0.02
 
 

@@ -6,6 +6,8 @@ import subprocess
 
 import pytest
 
+from tests.benchmarks.charts import charts
+
 from .pages import FENCE, ISOLATED, ROOT, blocks_of, main, missing_lines
 
 GUIDES = sorted((ROOT / "docs/guides").glob("*.md"))
@@ -42,6 +44,12 @@ def test_every_block_is_run_or_says_why_not(page):
 def test_guides_are_short():
     words = {page.name: len(page.read_text().split()) for page in GUIDES}
     assert {name: count for name, count in words.items() if count > GUIDE_WORDS_MAX} == {}
+
+
+def test_the_charts_show_the_figures_of_their_tables():
+    drawn = charts()
+    assert drawn
+    assert {path: path.read_text() for path in drawn} == drawn, "run python -m tests.benchmarks.charts"
 
 
 def test_output_is_compared_by_whole_lines():
