@@ -5,6 +5,8 @@ use_directory_urls: false # so that the site can be opened from the disk
 theme:
   name: readthedocs
   highlightjs: false # it would be loaded from another site
+extra_css:
+  - site.css
 hooks:
   - docs/hooks.py
 exclude_docs: |
@@ -24,40 +26,44 @@ nav:
   - index.md
   - tutorial.md
   - concepts.md
-  - Guides:
+  - Write applications:
       - guides/python.md
+      - guides/groups.md
+      - guides/queues.md
       - guides/web-services.md
       - guides/django.md
-      - guides/tables.md
-      - guides/lake.md
-      - guides/groups.md
-      - guides/transactions.md
-      - guides/queues.md
       - guides/schemas.md
+      - guides/transactions.md
+      - guides/coming-from-kafka.md
+  - Process and analyse:
       - guides/streams.md
       - guides/windows.md
       - guides/joins.md
+      - guides/tables.md
+  - Copy data in and out:
       - guides/connect.md
       - guides/files.md
       - guides/databases.md
+      - guides/lake.md
       - guides/debezium.md
       - guides/services.md
       - guides/custom-connectors.md
-      - guides/coming-from-kafka.md
-      - guides/console.md
+  - Deploy:
       - guides/service.md
       - guides/three-machines.md
       - guides/compose.md
       - guides/compose-recovery.md
-      - guides/operations.md
-      - guides/backups.md
       - guides/kubernetes.md
       - guides/kubernetes-operations.md
+  - Operate:
+      - guides/operations.md
       - guides/security.md
+      - guides/backups.md
       - guides/tiered-storage.md
+      - guides/console.md
       - guides/alerts.md
-  - troubleshooting.md
-  - upgrading.md
+      - troubleshooting.md
+      - upgrading.md
   - Reference:
       - reference/cli.md
       - reference/configuration.md
