@@ -26,6 +26,7 @@ def test_a_chart_has_axes_and_shows_its_values(browser, servers, messages):  # n
     expect(chart.locator(".values span")).to_have_text(["40 KB/s", "20 KB/s", "0 B/s"])
     expect(chart.locator(".times span")).to_have_text(["11:50", "11:55", "12:00"])
     expect(chart.locator(".line")).to_have_attribute("d", re.compile(r"^M0\.00,100\.00h0L.*M100\.00,12\.50h0$"))
+    expect(chart.locator(".dot")).to_have_attribute("d", "M100,12.5h0")
 
     box = plot.bounding_box()
     plot.hover(position={"x": box["width"] * 90 / 179, "y": 10})

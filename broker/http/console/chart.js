@@ -59,7 +59,8 @@ export function Chart({ points, label, show, least = 2 }) {
         onKeyDown=${press} onFocus=${() => select((last) => last ?? to)} onBlur=${() => select(null)}>
       <svg viewBox="0 0 100 100" preserveAspectRatio="none" aria-hidden="true">
         <path class="grid" d="M0,0H100M0,50H100M0,100H100" /><path class="line" d=${line(points, x, y)} />
-        ${selected !== null && html`<path class="cursor" d=${`M${x(at)},0V100`} />${value !== null && html`<path class="dot" d=${`M${x(at)},${y(value)}h0`} />`}`}</svg>
+        ${selected !== null && html`<path class="cursor" d=${`M${x(at)},0V100`} />`}
+        ${value !== null && html`<path class="dot" d=${`M${x(at)},${y(value)}h0`} />`}</svg>
       ${selected !== null && html`<span class="tip">${text}</span>`}</div>
     <div class="times" aria-hidden="true">${timeTicks(from, to).map((tick) => html`<span key=${tick} style=${{ left: `${x(tick)}%` }}>${clock(tick, 'short')}</span>`)}</div></div>`;
 }
