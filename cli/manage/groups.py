@@ -138,6 +138,8 @@ def parse_targets(to: Sequence[str]) -> "dict[TopicPartitionKey, int | str] | st
                     hint="Give each partition one offset.",
                 )
             exact[topic_partition] = int(found["offset"])
+        elif re.match(r"\d{4}-\d\d-\d\d($|[T ])", text):
+            raise UsageProblem(f"--to {text!r} lacks the @ of a time", hint=f"Write --to {'@' + text!r}")
         elif len(to) > 1 or (":" in text and not text.startswith("@")):
             raise UsageProblem(f"--to {text!r} is not TOPIC:PARTITION:OFFSET, and only that may be repeated")
     if exact:

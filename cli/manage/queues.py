@@ -59,7 +59,7 @@ def list_all(servers: str, output: Output) -> None:
 def show(servers: str, topic: str, group: str, watch: bool, output: Output) -> None:
     """Print the jobs of a queue. With ``watch``, repeat this every second."""
     while True:
-        found = _find(servers, topic, group)
+        found = with_client(servers, lambda client: _describe(client, topic, group))
         from ottla.client.administration.queues import queue_document
 
         document = queue_document(found, int(time.time() * 1000))
@@ -76,10 +76,10 @@ def show(servers: str, topic: str, group: str, watch: bool, output: Output) -> N
         time.sleep(REDRAW_S)
 
 
-def _find(servers: str, topic: str, group: str) -> "QueueDescription":
+async def _describe(client: "Client", topic: str, group: str) -> "QueueDescription":
     """Return a queue. Raises NotFound."""
     try:
-        return with_client(servers, lambda client: client.admin.describe_queue(topic, group))
+        return await client.admin.describe_queue(topic, group)
     except OttlaError as error:
         if error.code == ErrorCode.GROUP_ID_NOT_FOUND.stable_code:
             raise NotFound(str(error.args[0]), hint="List all queues: ottla queue ls") from error
@@ -185,6 +185,7 @@ async def _read_dead_letters(client: "Client", topic: str, group: str) -> list[Q
     configs = {entry.name: entry.value for entry in await client.admin.group_config(group)}
     dead_letter_topic = configs.get(DEAD_LETTERS)
     if not dead_letter_topic:
+        await _describe(client, topic, group)  # a mistyped group has no settings either
         raise NotFound(
             f"{group} has no dead-letter topic, so its failed jobs are dropped",
             hint=f"Name one: ottla queue set -g {group} --dead-letters dlq.{topic}",
@@ -244,7 +245,7 @@ def _row(dead_letter: QueueDeadLetter) -> dict[str, Any]:
 
 
 def retry_dead(servers: str, topic: str, group: str, *, yes: bool) -> None:
-    """Redeliver dead jobs to the group's workers. Those that are not dead any more stay as they are."""
+    """Redeliver dead jobs to the group's workers. Those that are waiting or held stay as they are."""
 
     async def revive(client: "Client", dead_letters: list[QueueDeadLetter]) -> Counter[ErrorCode]:
         from ottla.client.administration.queues import revive_jobs
@@ -258,6 +259,8 @@ def retry_dead(servers: str, topic: str, group: str, *, yes: bool) -> None:
     if not dead_letters:
         eprint(f"{topic} has no dead letters of {group}.")
         return
+    # Below its start offset, a share partition cannot tell a job that is done from a dead one.
+    eprint("Dead letters stay listed after a retry, so jobs that succeeded in an earlier retry may run again.")
     confirm(f"Give {counted(len(dead_letters), 'dead job')} back to the workers of {group}?", yes)
     results = with_client(servers, lambda client: revive(client, dead_letters))
     eprint(f"{counted(results[ErrorCode.NONE], 'job')} can be taken again.")

@@ -94,14 +94,14 @@ def entries_for(
             raise ConfigError(
                 f"{operations} needs no permission for groups.", hint="Name groups with consume or manage."
             )
-    elif groups:
-        raise ConfigError("groups are named apart only with consume and manage.", hint="Write group:NAME.")
     else:
         for text in operations.split(","):
             if _plain(text) in BUNDLES:
                 raise ConfigError(f"{_plain(text)} cannot stand in a list.", hint="Grant one after the other.")
             if _plain(text) not in get_args(Operation):
                 raise ConfigError(f"there is no operation {text.strip()!r}.", hint=_ANY_OPERATION)
+        if groups:
+            raise ConfigError("only consume and manage take a list of groups.", hint="Add the resource group:NAME.")
         patterns = [resource_of(text) for text in resources]
         wanted += [(pattern, operation) for pattern in patterns for operation in _operations(operations, pattern)]
     if not wanted:

@@ -362,7 +362,7 @@ class _Report:
                 "The column _rest has them as JSON." if has_rest else "Select the column _rest to see them.",
                 "Updates have left these columns out; the newest rows of the whole topic have them."
                 if self._names.keys() == {"_unchanged"}
-                else "To fit them, give types or a larger sample.",
+                else "To fit them, give types or a larger sample. A time without a zone needs local_timestamp.",
             )
 
 

@@ -128,3 +128,10 @@ def test_dead_jobs_that_are_not_given_back_fail_the_command(
     monkeypatch.setattr(queues, "_read_dead_letters", letters)
     monkeypatch.setattr("ottla.client.administration.queues.revive_jobs", revive)
     assert run(["queue", "dead", "bills", "-g", "workers", "--retry", "-y", "--servers", servers.servers[0]]) == code
+
+
+def test_a_mistyped_group_is_not_said_to_drop_its_jobs(
+    servers: LocalCluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run(["queue", "dead", "bills", "-g", "wrokers", "--servers", servers.servers[0]]) == 3
+    assert "no workers of wrokers" in capsys.readouterr().err

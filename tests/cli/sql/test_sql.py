@@ -188,7 +188,7 @@ def test_skipped_and_unfit_records_are_counted_once(sql: Sql) -> None:
     skipped, unfit = done.err.splitlines()
     assert (done.code, done.out.split()[1]) == (0, "16")
     assert "skipped: 1." in skipped
-    assert all(part in unfit for part in (": 1 (", "_rest", "--sample all"))
+    assert all(part in unfit for part in (": 1 (", "_rest", "--sample all", "local_timestamp"))
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
