@@ -623,13 +623,14 @@ class InFlightRecords:
 
         ``acquisition`` is the number of times that it was acquired, from its dead letter.
         """
-        if offset >= self.end or offset in self._jobs:
+        if offset in self._jobs:
             return False
         if offset < self.start:
-            # The jobs in between were finished only by being below ``start``. They must not be delivered again.
+            # The jobs in between were finished only by being below ``start``. They must not be delivered again,
+            # and count as dead, since any of them may be revived next.
             if offset + 1 < self.start:
-                self._finished.add(Offset(offset + 1), Offset(self.start - 1))
-                self._also_changed.append(StateBatch(Offset(offset + 1), Offset(self.start - 1), StoredState.DONE, 1))
+                self._finished.add(Offset(offset + 1), Offset(self.start - 1), is_dead=True)
+                self._also_changed.append(StateBatch(Offset(offset + 1), Offset(self.start - 1), StoredState.DEAD, 1))
             self.start = offset
         elif self._finished.state_of(offset) is not StoredState.DEAD:
             return False

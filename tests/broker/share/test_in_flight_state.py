@@ -40,6 +40,22 @@ def test_a_repeated_acknowledgement_is_ok_and_a_different_one_is_not(
     assert not jobs.acknowledge(second, refused, 0.0, 0, acquisition=2) or jobs.start > second
 
 
+@pytest.mark.parametrize("has_new_leader", [False, True])
+def test_a_dead_job_after_a_revived_one_can_be_revived(has_new_leader) -> None:
+    jobs = jobs_with(4)
+    for job in offsets_of(jobs.acquire("worker", 4)):
+        jobs.acknowledge(job, AcknowledgeType.ACK if job % 2 else AcknowledgeType.REJECT, 0.0, 0, acquisition=1)
+    assert jobs.write().start == 4
+    assert jobs.revive(0, 1, 0)
+    if has_new_leader:
+        stored = tuple(sorted(jobs.write().jobs, key=lambda batch: batch.first))
+        jobs = jobs_with(0)
+        jobs.restore(StateResult(ErrorCode.NONE, jobs=stored), None, 0.0, 0)
+    assert [jobs.revive(offset, 1, 0) for offset in (2, 2, 4)] == [True, False, False]
+    jobs.add_scanned(5, range(jobs.next_scan_offset, 5), {}, 0)
+    assert offsets_of(jobs.acquire("worker", 5)) == [0, 2, 4]
+
+
 def test_a_renewal_does_not_bring_back_a_lost_job() -> None:
     jobs = jobs_with(1, ShareLimits(lock_s=10.0, attempts_max=5))
     (job,) = offsets_of(taken := jobs.acquire("slow", 1))
