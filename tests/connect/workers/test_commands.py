@@ -48,7 +48,8 @@ def worker(servers: LocalCluster, home: Path) -> Iterator[RunningWorker]:
 def _remove_connectors(servers: LocalCluster, worker: RunningWorker) -> Iterator[None]:
     yield
     for name in worker.ask("GET", "/connectors"):
-        assert ottla(servers, "rm", name, "--yes") == 0
+        assert ottla(servers, "rm", name, "--yes") in (0, 3)  # the worker may still list one that the test has removed
+    until(lambda: worker.ask("GET", "/connectors") == [], worker.said)
 
 
 def state(worker: RunningWorker, name: str) -> str | None:
@@ -87,7 +88,7 @@ def test_a_connector_from_its_file_to_its_end(
 
     assert ottla(servers, "rm", "one", "--yes") == ottla(servers, "rm", "other", "--yes") == 0
     assert [ottla(servers, command, "one") for command in ("show", "pause", "restart")] == [3, 3, 3]
-    assert worker.ask("GET", "/connectors") == []
+    until(lambda: worker.ask("GET", "/connectors") == [], worker.said)
 
 
 def test_a_source_continues_in_a_worker_where_run_has_stopped(
