@@ -130,7 +130,7 @@ def parse_targets(to: Sequence[str]) -> "dict[TopicPartitionKey, int | str] | st
     """
     exact: dict[TopicPartitionKey, int | str] = {}
     for text in to:
-        if found := _EXACT.fullmatch(text):
+        if (found := _EXACT.fullmatch(text)) and not re.fullmatch(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d", text):
             topic_partition = found["topic"], int(found["partition"])
             if topic_partition in exact:
                 raise UsageProblem(

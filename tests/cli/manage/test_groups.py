@@ -66,6 +66,7 @@ def test_positions_are_parsed_or_named_in_an_error() -> None:
         (["beginning"], "--to 'beginning' is not start, end, @TIME or TOPIC:PARTITION:OFFSET"),
         (["2026-11-01 09:30"], "Write --to '@2026-11-01 09:30'"),
         (["2026-11-01T09:30:00Z"], "Write --to '@2026-11-01T09:30:00Z'"),
+        (["2026-11-01T09:30:00"], "Write --to '@2026-11-01T09:30:00'"),
         (["2026-11-01"], "Write --to '@2026-11-01'"),
         (["5"], "Write --to TOPIC:PARTITION:OFFSET"),
         (["@2026-13-01T00:00Z"], "'@2026-13-01T00:00Z' is no time"),
