@@ -21,6 +21,7 @@ import msgspec
 
 from ottla.client import Client, ConfigError, ConsumerRecord, NotAuthorized, OttlaError, TopicNotFound, murmur2
 from ottla.client.table_headers import TABLE, TableHeader, header, parse_table
+from ottla.common.dead_letters import retry_group
 
 from .configuration import Configured
 from .model import Bad, Headers, Record
@@ -148,7 +149,7 @@ class RetryResult(NamedTuple):
 
 def _group(name: str) -> str:
     """Return the consumer group whose offsets record which dead letters were retried."""
-    return f"{dead_letter_topic(name)}-retried"
+    return retry_group(dead_letter_topic(name))
 
 
 async def _retried_offsets(client: Client, name: str) -> dict[int, int]:

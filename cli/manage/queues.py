@@ -7,8 +7,9 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ottla.client.errors import OttlaError
+from ottla.client.errors import ConfigError, NotAuthorized, OttlaError
 from ottla.common.command_errors import NotFound, UsageProblem, check_complete, incomplete
+from ottla.common.dead_letters import retry_group
 from ottla.common.messages import counted, eprint
 from ottla.common.units import DURATION, amount
 from ottla.log.model import BrokerId
@@ -25,7 +26,7 @@ from ..sdk import require_permission, with_client
 if TYPE_CHECKING:
     from ottla.client.administration.queues import QueueDescription
     from ottla.client.client import Client
-    from ottla.client.records import ConsumerRecord
+    from ottla.client.records import ConsumerRecord, TopicPartitionKey
 
 
 LIST_COLUMNS = ("topic", "group", "unfinished", "members")
@@ -162,9 +163,14 @@ def pause(servers: str, topic: str, group: str, *, paused: bool) -> None:
 
 # --- Dead letters -----------------------------------------------------------------------------------------------------
 # `ottla queue dead`: lists the dead letters of a queue, and redelivers them.
+#
+# Below its start offset, a share partition cannot tell a job that is done from a dead one. So the retried dead letters
+# are recorded, or the next retry would run their jobs again.
 
 DEAD_LETTER_COLUMNS = ("partition", "offset", "attempts", "died", "reason", "value")
 VALUE_MAX = 60
+JOBS_PER_REQUEST = 200
+RETRIED = ErrorCode.NONE, ErrorCode.INVALID_RECORD_STATE
 DEAD_LETTERS = "errors.deadletterqueue.topic.name"
 
 
@@ -178,10 +184,29 @@ class QueueDeadLetter(NamedTuple):
     died_ms: int
     reason: str
     value: bytes | None
+    stored_in: "TopicPartitionKey"
+    stored_offset: int
+
+
+def _retry_group(topic: str, group: str) -> str:
+    return retry_group(f"{group}:{topic}")  # several queues can share a dead-letter topic
+
+
+async def _retried_offsets(client: "Client", topic: str, group: str) -> "dict[TopicPartitionKey, int]":
+    try:
+        partitions = (await client.admin.describe_group(_retry_group(topic, group))).partitions
+    except (NotAuthorized, ConfigError) as error:  # a user needs only the permissions for the queue itself
+        eprint(f"warning: jobs that were retried before are included: {error.args[0]}")
+        return {}
+    except OttlaError as error:
+        if error.code != ErrorCode.GROUP_ID_NOT_FOUND.stable_code:
+            raise
+        return {}
+    return {(each.topic, each.partition): each.committed or 0 for each in partitions}
 
 
 async def _read_dead_letters(client: "Client", topic: str, group: str) -> list[QueueDeadLetter]:
-    """Return the dead letters of a queue, the newest of each job. Raises NotFound."""
+    """Return the dead letters of a queue that were not retried, each partition in order. Raises NotFound."""
     configs = {entry.name: entry.value for entry in await client.admin.group_config(group)}
     dead_letter_topic = configs.get(DEAD_LETTERS)
     if not dead_letter_topic:
@@ -192,13 +217,18 @@ async def _read_dead_letters(client: "Client", topic: str, group: str) -> list[Q
         )
     if await _is_missing(client, dead_letter_topic):
         return []
-    found: dict[tuple[int, int], QueueDeadLetter] = {}
+    found, retried = [], await _retried_offsets(client, topic, group)
     async with client.consumer(dead_letter_topic) as consumer:
         async for record in consumer.read_to_end():
             dead_letter = _parse_dead_letter(record, topic, group)
-            if dead_letter is not None:
-                found[dead_letter.partition, dead_letter.offset] = dead_letter
-    return sorted(found.values(), key=lambda dead_letter: dead_letter.died_ms)
+            if dead_letter is not None and record.offset >= retried.get(dead_letter.stored_in, 0):
+                found.append(dead_letter)
+    return found
+
+
+def _newest_of_each_job(dead_letters: list[QueueDeadLetter]) -> list[QueueDeadLetter]:
+    newest = {(each.partition, each.offset): each for each in sorted(dead_letters, key=lambda each: each.acquisition)}
+    return sorted(newest.values(), key=lambda dead_letter: dead_letter.died_ms)
 
 
 async def _is_missing(client: "Client", topic: str) -> bool:
@@ -219,15 +249,16 @@ def _parse_dead_letter(record: "ConsumerRecord[bytes, bytes]", topic: str, group
         acquisition = int(headers.get(ACQUISITION_HEADER, attempts))
     except (KeyError, ValueError):
         return None
+    reason, stored_in = about.get("message", ""), (record.topic, record.partition)
     return QueueDeadLetter(
-        partition, offset, attempts, acquisition, record.timestamp_ms, about.get("message", ""), record.value
+        partition, offset, attempts, acquisition, record.timestamp_ms, reason, record.value, stored_in, record.offset
     )
 
 
 def list_dead(servers: str, topic: str, group: str, output: Output) -> None:
     """Print the dead letters of a queue, the oldest first."""
     dead_letters = with_client(servers, lambda client: _read_dead_letters(client, topic, group))
-    show_rows([_row(dead_letter) for dead_letter in dead_letters], DEAD_LETTER_COLUMNS, output, ("died",))
+    show_rows([_row(each) for each in _newest_of_each_job(dead_letters)], DEAD_LETTER_COLUMNS, output, ("died",))
 
 
 def _row(dead_letter: QueueDeadLetter) -> dict[str, Any]:
@@ -244,25 +275,44 @@ def _row(dead_letter: QueueDeadLetter) -> dict[str, Any]:
     }
 
 
+def offsets_after_retry(
+    dead_letters: list[QueueDeadLetter], results: Mapping[tuple[int, int], ErrorCode]
+) -> "dict[TopicPartitionKey, int]":
+    """Return the offsets after the retried dead letters. They pass none whose retry can still succeed."""
+    offsets, blocked = {}, set()
+    for each in dead_letters:
+        result = results[each.partition, each.offset]
+        if result in RETRIED and each.stored_in not in blocked:
+            offsets[each.stored_in] = each.stored_offset + 1
+        elif result is not ErrorCode.OFFSET_OUT_OF_RANGE:
+            blocked.add(each.stored_in)
+    return offsets
+
+
+async def _retry(client: "Client", topic: str, group: str, dead_letters: list[QueueDeadLetter]) -> Counter[ErrorCode]:
+    from ottla.client.administration.queues import revive_jobs
+
+    jobs = [DeadJob(each.partition, each.offset, each.acquisition) for each in _newest_of_each_job(dead_letters)]
+    jobs.sort(key=lambda job: -job.offset)  # nodes of 0.2.0 refuse the dead jobs that follow a revived one
+    results: dict[tuple[int, int], ErrorCode] = {}
+    for start in range(0, len(jobs), JOBS_PER_REQUEST):
+        results |= await revive_jobs(client.cluster, topic, group, jobs[start : start + JOBS_PER_REQUEST])
+    try:
+        if offsets := offsets_after_retry(dead_letters, results):
+            await client.admin.set_offsets(_retry_group(topic, group), offsets)
+    except OttlaError as error:
+        eprint(f"warning: this retry was not recorded, so the next one runs these jobs again: {error.args[0]}")
+    return Counter(results.values())
+
+
 def retry_dead(servers: str, topic: str, group: str, *, yes: bool) -> None:
     """Redeliver dead jobs to the group's workers. Those that are waiting or held stay as they are."""
-
-    async def revive(client: "Client", dead_letters: list[QueueDeadLetter]) -> Counter[ErrorCode]:
-        from ottla.client.administration.queues import revive_jobs
-
-        jobs = [
-            DeadJob(dead_letter.partition, dead_letter.offset, dead_letter.acquisition) for dead_letter in dead_letters
-        ]
-        return Counter((await revive_jobs(client.cluster, topic, group, jobs)).values())
-
     dead_letters = with_client(servers, lambda client: _read_dead_letters(client, topic, group))
     if not dead_letters:
         eprint(f"{topic} has no dead letters of {group}.")
         return
-    # Below its start offset, a share partition cannot tell a job that is done from a dead one.
-    eprint("Dead letters stay listed after a retry, so jobs that succeeded in an earlier retry may run again.")
-    confirm(f"Give {counted(len(dead_letters), 'dead job')} back to the workers of {group}?", yes)
-    results = with_client(servers, lambda client: revive(client, dead_letters))
+    confirm(f"Give {counted(len(_newest_of_each_job(dead_letters)), 'dead job')} back to the workers of {group}?", yes)
+    results = with_client(servers, lambda client: _retry(client, topic, group, dead_letters))
     eprint(f"{counted(results[ErrorCode.NONE], 'job')} can be taken again.")
     if others := results[ErrorCode.INVALID_RECORD_STATE]:
         eprint(f"{counted(others, 'job')} had been given back before.")
@@ -270,5 +320,5 @@ def retry_dead(servers: str, topic: str, group: str, *, yes: bool) -> None:
         message = f"{counted(gone, 'record')} of {topic} had been deleted, and cannot be taken again."
         hint = "Their dead letters still have the values. With retention.groups, dead jobs are deleted as finished."
         raise incomplete(message, hint)
-    if failed := sorted(code.name for code in results.keys() - {ErrorCode.NONE, ErrorCode.INVALID_RECORD_STATE}):
+    if failed := sorted(code.name for code in results.keys() - RETRIED):
         raise incomplete(f"some jobs were not given back: {', '.join(failed)}.")

@@ -6,6 +6,7 @@ from collections import Counter, defaultdict
 from typing import Any, NamedTuple
 
 from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError, TopicNotFound
+from ottla.common.dead_letters import retry_group
 
 from ..app import App
 from ..registry.formats import FormatRecorder
@@ -47,7 +48,7 @@ class StepRetryResult(NamedTuple):
 
 def group_of(app: App) -> str:
     """Return the group whose committed offsets record which dead letters were retried."""
-    return f"{app.name}-retried"
+    return retry_group(app.name)
 
 
 async def waiting_dead_letters(client: Client, app: App) -> list[StepDeadLetter]:

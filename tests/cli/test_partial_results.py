@@ -120,7 +120,7 @@ def test_dead_jobs_that_are_not_given_back_fail_the_command(
     servers: LocalCluster, monkeypatch: pytest.MonkeyPatch, error: str, code: int
 ) -> None:
     async def letters(*_: object) -> list[queues.QueueDeadLetter]:
-        return [queues.QueueDeadLetter(0, offset, 1, 1, 0, "", None) for offset in (0, 1)]
+        return [queues.QueueDeadLetter(0, offset, 1, 1, 0, "", None, ("dlq.bills", 0), offset) for offset in (0, 1)]
 
     async def revive(*_: object) -> dict[tuple[int, int], ErrorCode]:
         return {(0, 0): ErrorCode.NONE, (0, 1): ErrorCode[error]}

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
+from ottla.common.dead_letters import records_retries
 from ottla.log.batch.markers import Marker
 from ottla.log.model import Offset, ProducerEpoch, ProducerId, TopicId, TopicPartitionKey
 from ottla.protocol.committed_offsets import (
@@ -238,6 +239,8 @@ def expired(
     old = [
         where
         for where, value in offsets.of(group_id).items()
-        if where in unread and max(value.timestamp_ms, empty_since_ms) + retention_ms <= now_ms
+        if where in unread
+        and max(value.timestamp_ms, empty_since_ms) + retention_ms <= now_ms
+        and not records_retries(group_id, where[0])
     ]
     return list(tombstones(group_id, old))

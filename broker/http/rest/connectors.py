@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from ottla.client.errors import RequestFailed
+from ottla.common.dead_letters import retry_group
 from ottla.connect import management
 from ottla.connect.management import ConnectorOverview, Overview
 from ottla.protocol.error_codes import ErrorCode
@@ -214,4 +215,4 @@ def _lag(now: ClusterSample, each: ConnectorOverview) -> int | None:
 
 async def _dead_letters(context: RestContext, now: ClusterSample, name: str) -> int:
     topic = management.dead_letter_topic(name)
-    return await waiting_dead_letters(context, now, topic, f"{topic}-retried")
+    return await waiting_dead_letters(context, now, topic, retry_group(topic))

@@ -209,3 +209,13 @@ def test_a_broker_takes_no_more_groups_than_its_limit(here: World) -> None:
     join = JoinGroupRequest("i", 10_000, 10_000, "", None, "consumer", (JoinProtocol("p", b""),))
     assert here.ask(join) is ErrorCode.GROUP_MAX_SIZE_REACHED
     assert "i" not in here.shard.all_ids()
+
+
+def test_only_the_offsets_of_retried_dead_letters_never_expire() -> None:
+    here = World(topics={name: (topic_id(name), 1) for name in ("t", "dlq.t")})
+    for group in ("g", "g-retried"):
+        here.ask(OffsetCommitRequest(group, None, "", (CommitPartition("t", 0, 1), CommitPartition("dlq.t", 0, 1))))
+    here.now_s += 2 * here.limits.retention_ms / 1000
+    sweep(here)
+    assert here.shard.all_ids() == ["g-retried"]
+    assert here.shard.offsets.of("g-retried").keys() == {("dlq.t", 0)}

@@ -1,0 +1,13 @@
+"""Connect, Streams and queues record their retries as a group's committed offsets in the dead-letter topic."""
+
+_SUFFIX = "-retried"
+
+
+def retry_group(owner: str) -> str:
+    """Return the group before whose offsets the dead letters of ``owner`` have been retried."""
+    return owner + _SUFFIX
+
+
+def records_retries(group: str, topic: str) -> bool:
+    """Whether a committed offset records retries. If it expired, the same dead letters would be retried again."""
+    return group.endswith(_SUFFIX) and topic.startswith("dlq.")

@@ -1,0 +1,75 @@
+"""`ottla queue dead --retry` delivers each dead job once."""
+
+import asyncio
+import json
+
+import pytest
+
+from ottla.cli.main import run
+from ottla.cli.manage import queues
+from ottla.client import connect
+from ottla.client.testing import cluster
+from ottla.protocol.error_codes import ErrorCode
+
+
+async def work(servers, group, new, rejected):
+    """Send a job, and work until all jobs are done or dead. Returns their values, sorted."""
+    values, has_begun = [], asyncio.Event()
+
+    async def handle(job):
+        values.append(job.value)
+        has_begun.set()
+        if job.value in rejected:
+            await job.reject("no address")
+
+    async def is_unfinished():
+        partitions = (await client.admin.describe_queue("mails", group)).partitions
+        return any(each.waiting or each.held or each.dying for each in partitions)
+
+    async with asyncio.timeout(120), connect(servers) as client, client.producer(value=str) as producer:
+        await producer.send("mails", new)
+        async with client.queue("mails", group=group, value=str) as queue:
+            working = asyncio.create_task(queue.run(handle))
+            await has_begun.wait()
+            while await is_unfinished():
+                await asyncio.sleep(0.02)
+            queue.stop()
+            await working
+    return "".join(sorted(values))
+
+
+def test_a_retry_does_not_repeat_the_jobs_of_an_earlier_one(capsys, monkeypatch):
+    def dead(group, *options):
+        capsys.readouterr()
+        assert run(["queue", "dead", "mails", "-g", group, *options]) == 0
+        return capsys.readouterr().out
+
+    def listed(group):
+        return sorted(row["value"] for row in json.loads(dead(group, "-o", "json")))
+
+    monkeypatch.setattr(queues, "JOBS_PER_REQUEST", 1)
+    with cluster(1) as servers:
+        monkeypatch.setenv("OTTLA_SERVERS", servers.servers[0])
+        assert run(["topic", "create", "mails", "--partitions", "1"]) == 0
+        assert asyncio.run(work(servers, "audit", "a", rejected="a")) == "a"
+        assert asyncio.run(work(servers, "senders", "b", rejected="ab")) == "ab"
+        dead("senders", "--retry", "-y")
+        assert (listed("senders"), listed("audit")) == ([], ["a"])
+        assert asyncio.run(work(servers, "senders", "c", rejected="b")) == "abc"
+        assert listed("senders") == ["b"]
+        dead("senders", "--retry", "-y")
+        assert asyncio.run(work(servers, "senders", "d", rejected="")) == "bd"
+
+
+@pytest.mark.parametrize(
+    ("results", "offset"),
+    [
+        ("NONE INVALID_RECORD_STATE NONE", 3),
+        ("NONE GROUP_ID_NOT_FOUND NONE", 1),
+        ("OFFSET_OUT_OF_RANGE NONE OFFSET_OUT_OF_RANGE", 2),
+    ],
+)
+def test_a_dead_letter_stays_listed_while_its_retry_can_succeed(results, offset):
+    letters = [queues.QueueDeadLetter(0, number, 1, 1, 0, "", None, ("dlq.t", 0), number) for number in range(3)]
+    codes = {(0, number): ErrorCode[name] for number, name in enumerate(results.split())}
+    assert queues.offsets_after_retry(letters, codes) == {("dlq.t", 0): offset}
