@@ -136,7 +136,22 @@ def check(servers: str, old: str, file: Path, kind: str, references: Sequence[st
 
 def _compare(servers: str, subject: str, file: Path, body: dict[str, Any]) -> None:
     path = ("compatibility", "subjects", subject, "versions")
-    _report(_request(servers, "POST", *path, query={"verbose": "true"}, body=body)["messages"], subject, file)
+    problems = _request(servers, "POST", *path, query={"verbose": "true"}, body=body)["messages"]
+    if not problems and _is_missing(servers, subject):
+        # Not an error, because CI also checks a schema before its first registration.
+        subjects = _request(servers, "GET", "subjects")
+        hint = f"Did you mean {subject}-value?" if f"{subject}-value" in subjects else "List all: ottla schema ls"
+        eprint(f"Warning: there is no subject {subject}, so {file} was compared with nothing. {hint}")
+        return
+    _report(problems, subject, file)
+
+
+def _is_missing(servers: str, subject: str) -> bool:
+    try:
+        _request(servers, "GET", "subjects", subject, "versions")
+    except NotFound:
+        return True
+    return False
 
 
 def _report(found: list[str], old: str, file: Path) -> None:

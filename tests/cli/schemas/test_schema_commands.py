@@ -32,6 +32,10 @@ def test_a_schema_is_checked_registered_shown_and_deleted(tmp_path: Path, capfd:
         assert ottla("add", "orders-value", file) == (0, "orders-value has this schema as version 1, with the id 1.\n")
         assert ottla("show", "orders-value") == (0, json.dumps(ORDER, separators=(",", ":")) + "\n")
         assert ottla("check", "orders-value", file)[0] == 0
+        code, output = ottla("check", "orders", other)
+        assert code == 0
+        assert "compared with nothing. Did you mean orders-value?" in output
+        assert "is compatible" not in output
         code, output = ottla("check", "orders-value", other)
         assert (code, output) == (1, 'Order.price is new and has no default. Give it one: "default": ...\n')
         assert "Order.price is new" in ottla("add", "orders-value", other)[1]
