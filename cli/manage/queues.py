@@ -1,6 +1,7 @@
 """`ottla queue`: shows queues, and changes how their jobs are delivered."""
 
 import asyncio
+import shlex
 import sys
 import time
 from collections import Counter
@@ -197,6 +198,9 @@ async def _retried_offsets(client: "Client", topic: str, group: str) -> "dict[To
         partitions = (await client.admin.describe_group(_retry_group(topic, group))).partitions
     except (NotAuthorized, ConfigError) as error:  # a user needs only the permissions for the queue itself
         eprint(f"warning: jobs that were retried before are included: {error.args[0]}")
+        if isinstance(error, NotAuthorized):  # the refusal names `describe`, which does not suffice to record a retry
+            resource = shlex.quote(f"group:{_retry_group(topic, group)}")
+            eprint(f"A super user can prevent that: ottla acl grant USER read {resource}")
         return {}
     except OttlaError as error:
         if error.code != ErrorCode.GROUP_ID_NOT_FOUND.stable_code:

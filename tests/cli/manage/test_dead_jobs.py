@@ -2,12 +2,14 @@
 
 import asyncio
 import json
+from unittest.mock import AsyncMock
 
 import pytest
 
 from ottla.cli.main import run
 from ottla.cli.manage import queues
 from ottla.client import connect
+from ottla.client.errors import NotAuthorized
 from ottla.client.testing import cluster
 from ottla.protocol.error_codes import ErrorCode
 
@@ -73,3 +75,10 @@ def test_a_dead_letter_stays_listed_while_its_retry_can_succeed(results, offset)
     letters = [queues.QueueDeadLetter(0, number, 1, 1, 0, "", None, ("dlq.t", 0), number) for number in range(3)]
     codes = {(0, number): ErrorCode[name] for number, name in enumerate(results.split())}
     assert queues.offsets_after_retry(letters, codes) == {("dlq.t", 0): offset}
+
+
+async def test_a_user_who_cannot_record_retries_is_told_the_grant(capsys):
+    client = AsyncMock()
+    client.admin.describe_group.side_effect = NotAuthorized(ErrorCode.GROUP_AUTHORIZATION_FAILED, "refused")
+    assert await queues._retried_offsets(client, "mails", "senders") == {}
+    assert "ottla acl grant USER read group:senders:mails-retried" in capsys.readouterr().err
