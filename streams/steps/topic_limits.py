@@ -49,6 +49,7 @@ BROKER_DEFAULTS = {
     "log.message.timestamp.before.max.ms": "message.timestamp.before.max.ms",
     "log.message.timestamp.type": "message.timestamp.type",
     "log.cleanup.policy": "cleanup.policy",
+    "log.retention.ms": "retention.ms",
     "message.max.bytes": "max.message.bytes",
 }
 """The settings of a broker that are the defaults of the topic settings in ``RecordLimits``."""

@@ -241,6 +241,7 @@ async def test_outputs_that_are_deleted_at_once_cause_a_warning(
 ) -> None:
     app = App("old")
     app.stream("old-in", value=str).to("old-out")
+    app.stream("old-in", value=str).to("uncreated-out")
     app.stream("old-in", value=str).to("kept-out")
     async with ottla.connect(servers) as client:
         await client.admin.create_topic("old-out", config={"retention.ms": 60_000})
@@ -253,5 +254,4 @@ async def test_outputs_that_are_deleted_at_once_cause_a_warning(
             await anext(consumer)
         await stopped(worker)
     warnings = [record.getMessage() for record in caplog.records if "older than its retention" in record.getMessage()]
-    assert len(warnings) == 1
-    assert warnings[0].startswith("old-out gets records")
+    assert sorted(warning.split()[0] for warning in warnings) == ["old-out", "uncreated-out"]
