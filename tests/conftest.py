@@ -4,6 +4,7 @@ Tests that need a system which is not installed are skipped. With OTTLA_REQUIRE_
 """
 
 import gc
+import logging
 import os
 import signal
 import subprocess
@@ -119,6 +120,15 @@ def _compiled_form() -> None:
     if reason := subprocess.check_output([sys.executable, "-c", question], text=True):  # pytest itself is interpreted
         end = pytest.fail if compiled.is_set("TESTS_REQUIRE_COMPILED") else pytest.skip
         end(f"the data path is not compiled: {reason}")
+
+
+@pytest.fixture(autouse=True)
+def _log_levels() -> Iterator[None]:
+    """Undo the levels that a command sets when it runs in this process. They decide what later tests capture."""
+    levels = {logger: logger.level for logger in map(logging.getLogger, (None, "ottla.client"))}
+    yield
+    for logger, level in levels.items():
+        logger.setLevel(level)
 
 
 @pytest.fixture(autouse=True)

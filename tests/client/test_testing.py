@@ -4,6 +4,7 @@ import asyncio
 import gc
 import sys
 import threading
+import warnings
 import weakref
 from importlib.metadata import entry_points
 
@@ -224,7 +225,8 @@ def test_an_ended_cluster_leaves_nothing_behind() -> None:
         gc.unfreeze()
         return weakref.WeakSet(each for each in gc.get_objects() if isinstance(each, Node))
 
-    before = nodes()
+    with warnings.catch_warnings(action="ignore"):  # this finalizes the frozen objects of all earlier tests
+        before = nodes()
     with cluster() as servers, connect_blocking(servers) as client, client.producer() as producer:
         producer.send("t", b"x")
         # Another thread may collect garbage at this moment.

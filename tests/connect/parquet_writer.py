@@ -16,7 +16,7 @@ from ottla.connect.tasks import group_inputs, sink_task
 SESSION_S = 1.0
 
 
-def write(name: str, settings: dict[str, Any], servers: str, fault: str, countdown: int) -> None:
+def write(name: str, settings: dict[str, Any], servers: str, fault: str, countdown: int, env: dict[str, str]) -> None:
     """Run until the fault, which comes at that step: ``kill``, or ``pause`` before a Parquet file is created.
 
     The steps of a kill are the moments before and after each creation, link, and write of dead letters.
@@ -44,6 +44,7 @@ def write(name: str, settings: dict[str, Any], servers: str, fault: str, countdo
         link(*paths)
         step()
 
+    os.environ.update(env)  # the fork server has the environment of the first test that used it
     logging.disable(logging.WARNING)
     os.link, group_inputs.SESSION_S = link, SESSION_S
     for folder in (DirectoryFolder, ObjectFolder):

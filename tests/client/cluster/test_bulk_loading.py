@@ -111,13 +111,17 @@ def test_the_collector_is_afterwards_as_it_was(was_on: bool) -> None:
         gc.enable()
 
 
-@pytest.mark.long
+FREEZING_PROGRAM = """
+import gc
+from ottla.client.cluster.bulk_loading import without_collector
+gc.freeze()
+frozen = gc.get_freeze_count()
+with without_collector():
+    pass
+assert gc.get_freeze_count() > frozen // 2  # unfreeze() makes it 0
+"""
+
+
 def test_what_a_program_has_frozen_stays_so() -> None:
-    gc.freeze()
-    try:
-        frozen = gc.get_freeze_count()
-        with without_collector():
-            pass
-        assert gc.get_freeze_count() > frozen // 2  # unfreeze() makes it 0; meanwhile other threads may free a few
-    finally:
-        gc.unfreeze()
+    """In this process, unfreezing would finalize the objects of all earlier tests."""
+    subprocess.run([sys.executable, "-c", FREEZING_PROGRAM], check=True)

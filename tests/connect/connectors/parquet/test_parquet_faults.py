@@ -154,7 +154,8 @@ async def test_fifty_kills_a_paused_process_and_lost_responses_repeat_nothing(ar
 
     def start(fault, countdown):
         given = archive.settings | {"records": random.randint(3, 15)}
-        processes.append(context.Process(target=write, args=(archive.name, given, ",".join(servers), fault, countdown)))
+        arguments = archive.name, given, ",".join(servers), fault, countdown, dict(os.environ)
+        processes.append(context.Process(target=write, args=arguments))
         processes[-1].start()
         return processes[-1]
 

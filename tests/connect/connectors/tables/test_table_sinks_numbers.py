@@ -26,6 +26,7 @@ def plain(*values, more=()):
 @pytest.mark.parametrize(("kind", "zeros"), [("numeric(5,2)", ""), ("numeric", ""), ("numeric(65,30)", "0" * 28)])
 @limited
 async def test_decimals_compare_as_numbers(lite, kind, zeros, caplog):
+    caplog.set_level("WARNING")
     await lite.write(*amounts(kind, f"9.99{zeros}", f"11.99{zeros}", f"3.00{zeros}"), **FOLLOWS)
     assert await lite.rows("max(v), sum(v > 5), min(v) / 2") == [(11.99, 2, 1.5)]
     assert not caplog.messages
