@@ -80,7 +80,9 @@ def test_produce_requests_are_read_as_kio_writes_them(version: int, data: st.Dat
         ),
     )
     found = decode_produce(memoryview(b"head" + body_of(entity)), 4, version)
-    assert found == (transactional_id, acks, timeout_ms, [topic for topic in topics if topic[1]])
+    names = dict.fromkeys(name for name, of_topic in topics if of_topic)  # as in Kafka, a repeated topic is merged
+    merged = [(name, [each for other, of_topic in topics if other == name for each in of_topic]) for name in names]
+    assert found == (transactional_id, acks, timeout_ms, merged)
 
 
 @pytest.mark.parametrize("version", versions(ApiKey.PRODUCE))
