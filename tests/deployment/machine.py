@@ -54,7 +54,8 @@ def install(prefix: str) -> None:
     packages = next(Path(prefix).glob("lib/*/site-packages"))
     (packages / "ottla").mkdir(exist_ok=True)
     sources = [marker.parent for marker in Path(ottla.common.__file__).parents[1].glob("*/py.typed")]
-    subprocess.run(["cp", "-rLp", *sources, packages / "ottla"], check=True)
+    # pip unlinks old files. Overwriting an extension in place would crash the node that has mapped it.
+    subprocess.run(["cp", "-rLp", "--remove-destination", *sources, packages / "ottla"], check=True)
     (packages / "ottla/broker/server/installation.py").touch()  # the other modules keep their valid bytecode
     (packages / "dependencies.pth").write_text(sysconfig.get_path("purelib"))
     Path(prefix, "bin/ottla").write_text(f"#!{prefix}/bin/python\nfrom ottla.cli.main import main\nmain()\n")
