@@ -16,12 +16,14 @@ from typing import Any
 import pytest
 
 from ottla.broker.errors import ApiError
+from ottla.broker.remote.deletions import HELD_S
 from ottla.broker.remote.leader_jobs import JobContext
 from ottla.broker.replication.replica import Replica, check_position
 from ottla.broker.resources.environment import Executors
 from ottla.cli.remote.check import check_store
 from ottla.client.errors import OttlaError
 from ottla.log.errors import RemoteUnavailable
+from ottla.log.remote.deletion_notes import NOTES
 from ottla.log.remote.part import PartName
 from ottla.log.remote.reader import RemoteAccess, RemoteLog
 from ottla.protocol.fetch import DivergingEpoch, FetchPartition
@@ -524,6 +526,8 @@ def test_kills_during_uploads_trims_and_deletions_leave_nothing_missing_or_unuse
         assert await t.read() == t.written_from(t.pointer.start_offset)
         assert [name for name in t.image().topics if name.startswith("brief")] == []
         assert len({name.split("/")[1] for name in t.store.created[1:]}) > 1, "deleted topics had parts"
+        # After so many failed requests, the backoff of delayed deletions may have reached its maximum.
+        await t.cluster.until(lambda: not any(name.startswith(NOTES) for name in t.store.objects), "deleted", HELD_S)
 
     run_checked(story, seed)
 

@@ -28,7 +28,10 @@ def _keeps_in_sync(partition: Any, *, change: Any = recovered_image._without_lea
 
 RECOVERY = {
     "generation_not_checked": Bug(
-        put(Generation, "name_of", lambda generation, cluster_id: cluster_id),
+        together(
+            put(Generation, "name_of", lambda generation, cluster_id: cluster_id),
+            put(generations, "NOTIFY_S", 1e6),  # harmless by itself; these notifications would hide the bug
+        ),
         "Nodes of another generation are neither heard nor counted",
         "etcd #13848",
     ),
