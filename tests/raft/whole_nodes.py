@@ -199,7 +199,7 @@ class Memory:
     async def remove(self, name: str) -> None:
         self._files.pop(name, None)
 
-    async def settle(self) -> None:
+    async def sync(self) -> None:
         """Do nothing, because memory has no power cuts."""
 
 
