@@ -36,17 +36,17 @@ test-systems: $(BIN)/tox
 	$(BIN)/tox run -e tests -- -n 3 -m "long or real_system"
 	$(CLIENTS) --ci
 
-# Each part runs even if another has failed. Most fault tests use virtual time, so they take the CPU that the others leave.
+# Each part runs even if another has failed. Most fault tests use virtual time, so they can run at a lower priority.
 test-all: $(BIN)/tox $(SEAWEEDFS)/bin/weed
 	$(BIN)/tox run -e tests,chaos-nightly --notest
 	$(MAKE) --keep-going --jobs 2 all-tiers-and-clients fault-suite
 
 # The two halves of test-all, which installs their environments first.
 all-tiers-and-clients:
-	PATH="$$PATH:$(abspath $(SEAWEEDFS))/bin" $(BIN)/tox run -e checks,docs,lowest,nightly; code=$$?; $(CLIENTS) --no-page && exit $$code
+	$(CLIENTS) --no-page; code=$$?; PATH="$$PATH:$(abspath $(SEAWEEDFS))/bin" $(BIN)/tox run -e checks,docs,lowest,nightly && exit $$code
 
 fault-suite:
-	nice -n 15 $(BIN)/tox run -e chaos-nightly --skip-pkg-install
+	nice -n 5 $(BIN)/tox run -e chaos-nightly --skip-pkg-install
 
 # A real S3 server. Without micromamba, its tests use a `weed` in the PATH, or are skipped with its name.
 $(SEAWEEDFS)/bin/weed:

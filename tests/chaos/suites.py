@@ -32,6 +32,7 @@ SUITES: dict[str, list[list[str]]] = {
     ],
     "nightly": [
         ["selftest", "--operations", "2000", "--injections", "10", "--valid", "20"],
+        ["bugs", "--recorded", "--jobs", "2"],
         ["run", "--workload", "queue", "--seeds", "1000:1100", "--time", "60", "--jobs", "2"],
         *(["run", "--workload", name, "--seeds", "1000:1017", "--time", "60", "--jobs", "2"] for name in WORKLOADS[1:]),
         ["run", "--workload", "flush", "--seeds", "1000:1010", "--time", "60", "--jobs", "2"],
@@ -43,7 +44,6 @@ SUITES: dict[str, list[list[str]]] = {
         ),
         ["run", "--workload", "deletion", "--nemesis", DELETION, "--seeds", "1000:1020", "--time", "40", "--jobs", "2"],
         *(["run", "--remote", "--workload", name, "--seeds", "0:15", "--time", "30", "--jobs", "2"] for name in TIERED),
-        ["bugs", "--recorded", "--jobs", "2"],
         ["run", "--backend", "proc", "--seeds", "2", "--time", "60"],
         ["run", "--backend", "proc", "--workload", "group", "--seeds", "2", "--time", "60"],
     ],
