@@ -46,6 +46,8 @@ SNAPPY_RATIO_MAX = 22
 LZ4_RATIO_MAX = 255
 """Each further byte of a length copies at most so many."""
 LZ4_MAGIC, ZSTD_MAGIC, ZSTD_SKIPPABLE_MAGIC = 0x184D2204, 0xFD2FB528, 0x184D2A5
+LZ4_PLAIN_HEADER = struct.pack("<IBBB", LZ4_MAGIC, 0x60, 0x40, 0x82)
+"""Begins a frame of independent blocks of 64 KiB, without options. The last byte is the header's checksum."""
 ZSTD_BLOCK_BYTES_MAX = 128 << 10
 BLOCKS_MAX = 4096
 UNBOUNDED = 1 << 62
@@ -240,12 +242,24 @@ def _snappy_block(block: memoryview, capacity: int, max_bytes: int) -> bytes:
 
 
 def _compress_lz4(data: Buffer, level: int | None) -> bytes:
-    """Compress in independent blocks: Kafka's Java reader accepts no others."""
+    """Compress in independent blocks without checksums, as Kafka's Java client does.
+
+    That client cannot read linked blocks, and Go clients with pierrec/lz4 4.1.19 cannot read block checksums. cramjam
+    has no option for those, so they are removed from its frame.
+    """
     import cramjam
 
     compressor = cramjam.lz4.Compressor(level=level or 0, content_checksum=False, block_linked=False)
     compressor.compress(bytes(data))
-    return bytes(compressor.finish())
+    frame = bytes(compressor.finish())
+    parts = [LZ4_PLAIN_HEADER]
+    position, checksum_bytes = len(LZ4_PLAIN_HEADER), 4 if frame[4] & 0x10 else 0
+    while (length := _UINT32.unpack_from(frame, position)[0]) != 0:
+        end = position + 4 + (length & 0x7FFFFFFF)
+        parts.append(frame[position:end])
+        position = end + checksum_bytes
+    parts.append(frame[position:])
+    return b"".join(parts)
 
 
 def _decompress_lz4(data: Buffer, max_bytes: int) -> bytes:

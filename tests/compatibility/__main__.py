@@ -25,6 +25,7 @@ CACHE = Path.home() / ".cache" / "ottla-compatibility"
 CASES = sorted(str(path) for path in Path(__file__).parent.glob("test_*.py") if "kafka_reads" not in path.name)
 SELECTION = (
     "test_records.py::test_produce_and_consume_with_every_codec",
+    "test_records.py::test_what_the_sdk_writes_the_client_reads",
     "test_records.py::test_low_level_interfaces_write_and_read",
     "test_compacted.py",
     "test_groups.py::test_a_group_reads_commits_and_continues_where_it_was",

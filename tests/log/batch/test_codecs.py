@@ -2,6 +2,7 @@
 
 import contextlib
 import gzip
+import random
 import subprocess
 import sys
 
@@ -71,6 +72,16 @@ def test_lz4_blocks_stand_alone(size: int) -> None:
     """Java's Lz4BlockInputStream refuses blocks that refer to earlier ones."""
     header = lz4.frame.get_frame_info(compress(Compression.LZ4, bytes(range(100)) * (size // 100)))
     assert not header["block_linked"]
+
+
+@pytest.mark.parametrize("level", [None, 17])
+@pytest.mark.parametrize("size", [0, 100, 1 << 16, 300_000])
+def test_lz4_blocks_have_no_checksums(size: int, level: int | None) -> None:
+    """The Go clients stop at a batch that has them."""
+    content = random.Random(0).randbytes(size) + bytes(size)  # blocks that are stored as they are, then compressed ones
+    packed = compress(Compression.LZ4, content, level)
+    assert not lz4.frame.get_frame_info(packed)["block_checksum"]
+    assert lz4.frame.decompress(packed, return_bytes_read=True) == (content, len(packed))
 
 
 def test_what_other_clients_write_is_read() -> None:
