@@ -188,7 +188,7 @@ SEARCHES: dict[str, SeedSearch] = {
     ),
     "cleaner_drops_newest": SeedSearch("kill", workload="compact", seed=0, found_by="lost-key, views-differ"),
     "cleans_above_high_watermark": SeedSearch("kill,partition,comeback,pause", workload="compact", rate=60.0),
-    "tombstone_goes_at_once": SeedSearch("kill", workload="compact", rate=40.0, seed=2, found_by="lost-key"),
+    "tombstone_goes_at_once": SeedSearch("kill", workload="compact", rate=40.0, seed=0, found_by="lost-tombstone"),
     "swap_undone_half": SeedSearch(
         "power,failpoint",
         workload="compact",

@@ -78,6 +78,12 @@ def test_what_must_not_be(records, kind: str) -> None:
     assert kind in written().scan(*records).found()
 
 
+@pytest.mark.parametrize(("stay_s", "found"), [(1, ["lost-tombstone"]), (1e-9, [])])
+def test_a_tombstone_is_read_until_it_expires(stay_s: float, found: list[str]) -> None:
+    assert written().scan(*EVERYTHING, tombstones_stay_s=stay_s).found() == []
+    assert written().scan((2, 1, 11), (4, 3, 30), tombstones_stay_s=stay_s).found() == found
+
+
 def test_a_value_may_go_before_a_tombstone_of_which_nobody_knows() -> None:
     assert written().put(None, 3, None).scan(*EVERYTHING[:4]).found() == []
 

@@ -4,6 +4,7 @@ Operations: ``put`` of a key and a value that is used once (null: a tombstone), 
 ``scan``, all of a partition from its beginning, as ``[[offset, key, value], ...]``; ``view``, the final value of each
 key for a reader that has read along all the time, in the same form. ``final``: after the end of all writing. ``end``:
 the offset that a scan must have reached. A failed ``put`` was aborted, and no reader may get it.
+``tombstones_stay_s``: the topic's ``delete.retention.ms``.
 
 A record may be gone where its key has a newer one (``kept`` false), or where it is older than the log's ``start`` and
 not among the last KEPT_MIN (``kept`` true).
@@ -30,6 +31,7 @@ class _Place:
 
     sent: dict[tuple[Key, Value], bool] = field(default_factory=dict)  # whether the outcome is unknown
     acked: dict[int, tuple[Key, Value, int]] = field(default_factory=dict)  # offset -> key, value, when
+    sent_ns: dict[int, int] = field(default_factory=dict)  # by offset
     scans: list[Pair] = field(default_factory=list)
     view: Pair | None = None
 
@@ -42,6 +44,7 @@ def check_compact(ops: Iterable[Op]) -> Findings:
     * ``disorder``: offsets do not rise;
     * ``lost-key``: the last value of a key is gone;
     * ``lost-record``: retention removed a record too early;
+    * ``lost-tombstone``: compaction removed a tombstone too early;
     * ``tombstone-stays``: a deleted key is there long after;
     * ``views-differ``: a reader that read along knows another value.
     """
@@ -68,6 +71,7 @@ def _places(ops: Iterable[Op]) -> dict[str, _Place]:
             place.sent[value["key"], value["value"]] = pair.type == "info"
             if pair.type == "ok" and pair.end is not None:
                 place.acked[value["offset"]] = (value["key"], value["value"], pair.end.time_ns)
+                place.sent_ns[value["offset"]] = pair.begin.time_ns
         elif pair.type == "ok" and pair.begin.f == "scan":
             place.scans.append(pair)
         elif pair.type == "ok" and pair.begin.f == "view":
@@ -103,6 +107,8 @@ def _check_last_values(name: str, place: _Place, scan: Pair, findings: Findings)
             continue
         if _is_replaced(place, key, offset):
             continue
+        if value is None and _is_young(place, offset, scan):
+            findings.fault("lost-tombstone", place=name, key=key, offset=offset, op=scan.begin.index)
         # A tombstone may be gone with all records before it. So may a value before a tombstone with an unknown outcome.
         if there is None and (value is None or place.sent.get((key, None))):
             continue
@@ -111,6 +117,12 @@ def _check_last_values(name: str, place: _Place, scan: Pair, findings: Findings)
     for key, (offset, value) in seen.items():
         if value is None and limit is not None and offset < limit:
             findings.fault("tombstone-stays", place=name, key=key, offset=offset, limit=limit, op=scan.begin.index)
+
+
+def _is_young(place: _Place, offset: int, scan: Pair) -> bool:
+    """Return whether the scan ended before a tombstone at this offset could expire."""
+    assert scan.end is not None
+    return scan.end.time_ns - place.sent_ns[offset] < scan.begin.value.get("tombstones_stay_s", 0) * 1e9
 
 
 def _is_replaced(place: _Place, key: Key, offset: int) -> bool:

@@ -135,7 +135,8 @@ class CompactWorkload:
     ) -> None:
         final = tombstones_below is not None
         content = {"place": f"{topic}-{partition}", "kept": topic == KEPT, "final": final, "records": []}
-        op = self._stage.history.invoke(process, "scan", {**content, "tombstones_below": tombstones_below})
+        tombstones = {"tombstones_below": tombstones_below, "tombstones_stay_s": DELETE_RETENTION_S}
+        op = self._stage.history.invoke(process, "scan", content | tombstones)
         try:
             async with _reader(client, topic, partition) as consumer:
                 if self.has_transactions and not final:
