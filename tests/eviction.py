@@ -16,3 +16,5 @@ def evict(file: SystemFile, position: int = 0, size: int = 0) -> None:
     os.posix_fadvise(file.descriptor, position, size, os.POSIX_FADV_DONTNEED)
     if is_resident(file.descriptor, position, size or file.size()):
         pytest.skip("this file system keeps its files in memory")
+    if not hasattr(os, "RWF_NOWAIT"):  # as in conda's Python, where the bytes that were appended last count as cached
+        file._opened_size = file.size()
