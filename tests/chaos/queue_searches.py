@@ -15,7 +15,7 @@ QUEUE_SEARCHES: dict[str, SeedSearch] = {
     ),
     "late_write_counts": SeedSearch("held-request@keep", workload="jobs", rate=60.0),
     "any_taking_acks": SeedSearch("delay", workload="jobs", seed=1, found_by="count-torn, resurrected"),
-    "ack_answered_early": SeedSearch("kill,partition,frozen-view", workload="jobs", seed=1, found_by="count-torn"),
+    "ack_answered_early": SeedSearch("kill,partition,frozen-view", workload="jobs", seed=2, found_by="resurrected"),
     "timer_survives_ack": SeedSearch(
         "delay", workload="jobs", seed=1, found_by="count-torn, resurrected, taking-twice"
     ),

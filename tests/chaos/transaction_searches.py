@@ -9,7 +9,7 @@ TXN_SEARCHES: dict[str, SeedSearch] = {
     "txn_answered_early": SeedSearch(
         "coordinator", workload="txn", seed=2, found_by="int-poll-skip, lost-write, poll-skip"
     ),
-    "deposed_txn_coordinator_acks": SeedSearch("coordinator", workload="txn", seed=0, found_by="G1a"),
+    "deposed_txn_coordinator_acks": SeedSearch("coordinator", workload="txn", seed=2, found_by="G1a"),
     "prepare_forgotten": SeedSearch(
         "failpoint@transaction.decided.before", workload="txn", seed=0, found_by="every transaction ends"
     ),
@@ -27,7 +27,7 @@ TXN_SEARCHES: dict[str, SeedSearch] = {
         "kill,delay", workload="txn", seed=0, found_by="G1a, G1c, G1c-process, int-poll-skip, precommitted-read"
     ),
     "lso_ignores_high_watermark": SeedSearch("kill,partition,frozen-view", workload="txn"),
-    "aborted_list_from_offset": SeedSearch("coordinator", workload="txn", seed=1, found_by="G1a"),
+    "aborted_list_from_offset": SeedSearch("coordinator", workload="txn", seed=0, found_by="G1a, int-poll-skip"),
     "aborted_list_too_long": SeedSearch("kill,delay", workload="txn"),
     "filter_hides_a_producer": SeedSearch(
         "kill,delay", workload="txn", seed=0, found_by="int-poll-skip, lost-write, poll-skip"
@@ -53,15 +53,13 @@ TXN_SEARCHES: dict[str, SeedSearch] = {
         rate=60.0,
         test="tests/broker/coordinator/transaction/test_table.py::test_end",
     ),
-    "late_end_accepted": SeedSearch("held-request@end_transaction", workload="txn", rate=60.0, seed=4, found_by="G1a"),
+    "late_end_accepted": SeedSearch("held-request@end_transaction", workload="txn", rate=60.0, seed=1, found_by="G1a"),
     "next_id_not_written": SeedSearch("coordinator,last-epochs", workload="txn"),
     "no_verification": SeedSearch("delay", workload="txn", seed=0, found_by="every transaction ends"),
     "deposed_coordinator_verifies": SeedSearch("coordinator", workload="txn"),
     "marker_tears_all_tickets": SeedSearch("delay", workload="txn"),
     "unknown_topic_is_gone": SeedSearch("delay", workload="txn", rate=60.0),
-    "marker_repeat_refused": SeedSearch(
-        "held-request,kill", workload="txn", seed=17, found_by="every transaction ends"
-    ),
+    "marker_repeat_refused": SeedSearch("held-request,kill", workload="txn", seed=2, found_by="every transaction ends"),
     "marker_repeat_answered_early": SeedSearch("lagging-leader,held-request@markers", workload="txn", nodes=5),
     "marker_epoch_equal_ok": SeedSearch(
         "held-request@markers",
@@ -69,7 +67,7 @@ TXN_SEARCHES: dict[str, SeedSearch] = {
         rate=150.0,
         test="tests/log/partition/test_transactions.py::test_a_late_marker_does_not_end_the_next_transaction",
     ),
-    "marker_skipped_if_empty": SeedSearch("held-request@joined", workload="txn", rate=60.0, seed=1, found_by="G1a"),
+    "marker_skipped_if_empty": SeedSearch("held-request@joined", workload="txn", rate=60.0, seed=0, found_by="G1a"),
     "ticket_survives_marker": SeedSearch(
         "held-request@joined",
         workload="txn",
@@ -92,7 +90,7 @@ TXN_SEARCHES: dict[str, SeedSearch] = {
         test="tests/log/partition/test_transactions.py::test_a_snapshot_has_the_open_transactions",
     ),
     "cleaner_drops_abort_marker": SeedSearch(
-        "kill,partition", workload="compact-txn", seed=1, found_by="producers as the log has them"
+        "kill,partition", workload="compact-txn", seed=2, found_by="producers as the log has them"
     ),
     "aborted_keys_shadow": SeedSearch("kill", workload="compact-txn", seed=0, found_by="lost-key, views-differ"),
     "cleans_open_transactions": SeedSearch(
