@@ -2,8 +2,9 @@
 
 import asyncio
 import contextlib
-import resource
+import re
 from collections import Counter
+from pathlib import Path
 
 import aiohttp
 import pytest
@@ -154,7 +155,8 @@ async def test_a_start_with_too_few_files_leaves_replicas_offline_until_the_next
             await node.stop()
             node.command = with_file_limit(hard, soft=100)
             await cluster.start()
-            assert resource.prlimit(node.pid, resource.RLIMIT_NOFILE) == (hard, hard)
+            limits = Path(f"/proc/{node.pid}/limits").read_text()  # conda's Python lacks resource.prlimit
+            assert re.search(rf"Max open files +{hard} +{hard} ", limits)
             assert (await metrics_of(node))["ottla_partitions_offline"] in offline
         assert "limit of 200 open files" in node.log
         async with connect(cluster.servers) as client, client.consumer("large", start="earliest") as consumer:
