@@ -78,6 +78,8 @@ class CoordinatorConnection:
         return error_for(error, message)
 
     async def _find(self) -> BrokerId:
+        if self.cluster.is_replaced:  # as a member of its group, this client would own partitions that it cannot read
+            await self.cluster.refresh()
         if self._broker is not None and self._is_there(self._broker):
             return self._broker
         pending = await self.cluster.ask_any(self._find_request, timeout_s=FIND_TIMEOUT_S)

@@ -30,6 +30,7 @@ from .connection import (
     LoginRefused,
     Outage,
     ReceivedResponse,
+    log,
     retrieve,
 )
 from .login import Login
@@ -166,6 +167,12 @@ TOPIC_NAME_MAX = 1024
 """The longest topic name that a node decodes, in characters. Valid names have at most 249."""
 
 
+class ClusterReplaced(ConnectFailed):
+    """Another cluster responds at the addresses of all known brokers, as after a restore."""
+
+    retriable = False
+
+
 class NodeResponse(NamedTuple):
     """The response to a request that any node could handle.
 
@@ -215,6 +222,9 @@ class Cluster:
         self.changes = 0  # rises with each change of brokers, topics or leaders; invalidates derived caches
         self.brokers: dict[BrokerId, BrokerEndpoint] = {}
         self.latest: MetadataResponse | None = None
+        self.is_replaced = False  # a refresh has raised ClusterReplaced, and none has succeeded since
+        self._refresh_failed = False
+        self._logged_cluster_ids: set[str] = set()
         self._servers = tuple(servers)
         self._topics = TopicCache()
         self._outage = Outage(self.clock)
@@ -355,9 +365,14 @@ class Cluster:
 
         Raises ConnectFailed, BadPattern.
         """
-        response = (
-            await self.ask_any(MetadataRequest(None, False, self.metadata_index), timeout_s=REQUEST_TIMEOUT_S)
-        ).response
+        if self._refresh_failed:
+            await self.refresh()  # notices if the cluster was replaced
+        try:
+            request = MetadataRequest(None, False, self.metadata_index)
+            response = (await self.ask_any(request, timeout_s=REQUEST_TIMEOUT_S)).response
+        except OttlaError:
+            self._refresh_failed = True
+            raise
         if isinstance(response, ErrorResponse):
             raise error_for(response.error, response.message)
         assert isinstance(response, MetadataResponse)
@@ -370,13 +385,19 @@ class Cluster:
         request = MetadataRequest(tuple(sorted(names)), auto_create, self.metadata_index)
         timeout_s = CREATE_TIMEOUT_S if auto_create else METADATA_TIMEOUT_S
         attempts: list[tuple[str, str]] = []
+        foreign: set[Address] = set()
         for address in self._addresses():
             try:
+                if self._refresh_failed and request.min_metadata_index:
+                    # A new cluster may never reach that index, and would then not respond with its id.
+                    await self._send_to_address(address, MetadataRequest(()), METADATA_TIMEOUT_S)
                 response = await self._send_to_address(address, request, timeout_s)
             except LoginRefused as refused:
                 raise _login_failed(refused) from refused
             except OttlaError as error:
                 attempts.append((str(address), str(error)))
+                if isinstance(error, _OtherCluster):
+                    foreign.add(address)
                 continue
             if isinstance(response, MetadataResponse):
                 first = self.latest is None
@@ -386,6 +407,10 @@ class Cluster:
                 return
             assert isinstance(response, ErrorResponse)
             attempts.append((str(address), response.message))
+        self._refresh_failed = True
+        if self.brokers and {Address(broker.host, broker.port) for broker in self.brokers.values()} <= foreign:
+            self.is_replaced = True
+            raise ClusterReplaced(attempts)
         failed = ConnectFailed(attempts)
         self._outage.goes_on(failed)
         raise failed
@@ -404,6 +429,7 @@ class Cluster:
         """Apply the new parts of a response. Other responses may have brought newer ones while it was in flight."""
         index = response.metadata_index
         self.saw_index(index)
+        self._refresh_failed = self.is_replaced = False
         if self.latest is None or index >= self.latest.metadata_index:
             self.latest = response
             self.brokers = {broker.broker_id: broker for broker in response.brokers}
@@ -471,20 +497,26 @@ class Cluster:
         except ConnectionLost:
             self._streams.failed(address)
             raise
-        if isinstance(response, MetadataResponse) and self._is_foreign(response.cluster_id):
-            self._streams.failed(address)
-            self._streams.drop(connection)
-            raise ConnectionLost(
-                f"{address}: another cluster answers there ({response.cluster_id}). If it replaces the one that this "
-                "program used, start the program again."
-            )
+        if isinstance(response, MetadataResponse):
+            self._check_cluster_id(address, connection, response.cluster_id)
         self._reachability.cluster_answered()
         return response
 
-    def _is_foreign(self, cluster_id: str) -> bool:
-        """Return whether this is not the cluster that responded first, whose offsets mean nothing to another one."""
+    def _check_cluster_id(self, address: Address, connection: Connection, cluster_id: str) -> None:
+        """Raise ConnectionLost unless this cluster responded first. Its offsets mean nothing to another one."""
         known = "" if self.latest is None else self.latest.cluster_id
-        return bool(known and cluster_id) and cluster_id != known
+        if not known or cluster_id in ("", known):
+            return
+        self._streams.failed(address)
+        self._streams.drop(connection)
+        problem = (
+            f"{address}: another cluster answers there ({cluster_id}). If it replaces the one that this program used, "
+            "start the program again."
+        )
+        if cluster_id not in self._logged_cluster_ids:
+            self._logged_cluster_ids.add(cluster_id)
+            log.warning("%s", problem)
+        raise _OtherCluster(problem)
 
     def _addresses(self) -> list[Address]:
         """Return all addresses to try: nodes with an open stream first, nodes that failed recently last."""
@@ -586,6 +618,10 @@ def check_topic_name(name: str) -> None:
 
 class _NotConnected(ConnectionLost):
     """No connection could be opened, so the request was certainly not applied."""
+
+
+class _OtherCluster(ConnectionLost):
+    """The node belongs to another cluster."""
 
 
 def _is_unknown(response: ErrorResponse) -> bool:

@@ -39,7 +39,7 @@ from ottla.protocol.offsets import EARLIEST, OffsetResult
 
 from ..cluster.backoff import LONGEST_S, backoff_s
 from ..cluster.connection import ConnectionLost
-from ..cluster.metadata import Cluster
+from ..cluster.metadata import Cluster, ClusterReplaced
 from ..cluster.tasks import TaskSupervisor
 from ..errors import AuthenticationFailed, NotAuthorized, OttlaError, TopicNotFound
 from .fetch_exchange import METADATA_AGE_S, FetchBuffer, FetchExchange, FetchTarget
@@ -366,7 +366,7 @@ class Fetcher:
             await self._cluster.refresh(topics)
         except OttlaError as error:
             self._exchange.last_problem = error
-            if isinstance(error, AuthenticationFailed):
+            if isinstance(error, AuthenticationFailed | ClusterReplaced):
                 for partition in self.partitions.values():
                     self.fail(partition, error)
             return

@@ -46,7 +46,7 @@ from ottla.protocol.requests import ErrorResponse
 
 from ..cluster.backoff import LONGEST_S, backoff_s
 from ..cluster.connection import ConnectionLost
-from ..cluster.metadata import Cluster
+from ..cluster.metadata import Cluster, ClusterReplaced
 from ..cluster.tasks import TaskSupervisor
 from ..errors import LockLost, OttlaError, error_for
 from .job import AcquiredJob, Lock, QueueTopic, jobs_in
@@ -628,7 +628,9 @@ class JobFetcher:
     async def _refresh(self) -> None:
         try:
             await self._cluster.refresh(topic.name for topic in self._topics)
-        except OttlaError:
+        except OttlaError as error:
+            if isinstance(error, ClusterReplaced):
+                self._failed(error)
             await asyncio.sleep(LONGEST_S)
         else:
             for topic in self._topics:

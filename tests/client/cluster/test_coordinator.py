@@ -18,6 +18,7 @@ class FakeCluster:
         self.named = BrokerId(1)
         self.asked: list[BrokerId] = []
         self.searches = self.refreshes = 0
+        self.is_replaced = False
 
     async def ask_any(self, request: Any, *, timeout_s: float) -> Any:
         self.searches += 1
