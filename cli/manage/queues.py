@@ -219,14 +219,16 @@ async def _read_dead_letters(client: "Client", topic: str, group: str) -> list[Q
             f"{group} has no dead-letter topic, so its failed jobs are dropped",
             hint=f"Name one: ottla queue set -g {group} --dead-letters dlq.{topic}",
         )
-    if await _is_missing(client, dead_letter_topic):
-        return []
-    found, retried = [], await _retried_offsets(client, topic, group)
-    async with client.consumer(dead_letter_topic) as consumer:
-        async for record in consumer.read_to_end():
-            dead_letter = _parse_dead_letter(record, topic, group)
-            if dead_letter is not None and record.offset >= retried.get(dead_letter.stored_in, 0):
-                found.append(dead_letter)
+    found = []
+    if not await _is_missing(client, dead_letter_topic):
+        retried = await _retried_offsets(client, topic, group)
+        async with client.consumer(dead_letter_topic) as consumer:
+            async for record in consumer.read_to_end():
+                dead_letter = _parse_dead_letter(record, topic, group)
+                if dead_letter is not None and record.offset >= retried.get(dead_letter.stored_in, 0):
+                    found.append(dead_letter)
+    if not found:  # the topic may be mistyped. The dead letters of a deleted topic are still listed
+        await client.cluster.topic(topic)
     return found
 
 

@@ -55,6 +55,9 @@ def test_a_retry_does_not_repeat_the_jobs_of_an_earlier_one(capsys, monkeypatch)
         assert run(["topic", "create", "mails", "--partitions", "1"]) == 0
         assert asyncio.run(work(servers, "audit", "a", rejected="a")) == "a"
         assert asyncio.run(work(servers, "senders", "b", rejected="ab")) == "ab"
+        for options in ([], ["--retry", "-y"]):
+            assert run(["queue", "dead", "mail", "-g", "senders", *options]) == 3
+            assert "no topic mail" in capsys.readouterr().err
         dead("senders", "--retry", "-y")
         assert (listed("senders"), listed("audit")) == ([], ["a"])
         assert asyncio.run(work(servers, "senders", "c", rejected="b")) == "abc"
