@@ -107,7 +107,7 @@ def _check_last_values(name: str, place: _Place, scan: Pair, findings: Findings)
             continue
         if _is_replaced(place, key, offset):
             continue
-        if value is None and _is_young(place, offset, scan):
+        if value is None and _is_unexpired(place, offset, scan):
             findings.fault("lost-tombstone", place=name, key=key, offset=offset, op=scan.begin.index)
         # A tombstone may be gone with all records before it. So may a value before a tombstone with an unknown outcome.
         if there is None and (value is None or place.sent.get((key, None))):
@@ -119,7 +119,7 @@ def _check_last_values(name: str, place: _Place, scan: Pair, findings: Findings)
             findings.fault("tombstone-stays", place=name, key=key, offset=offset, limit=limit, op=scan.begin.index)
 
 
-def _is_young(place: _Place, offset: int, scan: Pair) -> bool:
+def _is_unexpired(place: _Place, offset: int, scan: Pair) -> bool:
     """Return whether the scan ended before a tombstone at this offset could expire."""
     assert scan.end is not None
     return scan.end.time_ns - place.sent_ns[offset] < scan.begin.value.get("tombstones_stay_s", 0) * 1e9
