@@ -13,8 +13,7 @@ import pytest
 from tests.simulation.planted import BUGS
 
 ROOT = Path(__file__).parents[2]
-TIMEOUT_S = 1800
-"""Ends a test that hangs. In ``make test-all``, a test may get only a tenth of a core."""
+TIMEOUT_S = 300
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
