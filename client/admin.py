@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from msgspec.structs import replace
@@ -561,7 +562,13 @@ class Admin(GroupAdmin, SecurityAdmin):
         response, unsure = await self._cluster.ask_any(request, timeout_s=TIMEOUT_S, attempt_s=CHANGE_TIMEOUT_S)
         if isinstance(response, TopicChanged):
             self._cluster.saw_index(response.metadata_index)
-        elif not (unsure and isinstance(response, ErrorResponse) and response.error is done_already):
+            return
+        code = response.error if isinstance(response, ErrorResponse) else ErrorCode.NONE
+        if code in (done_already, ErrorCode.TOPIC_ALREADY_EXISTS):
+            # An error has no metadata index, and the next request may go to a node that lacks the earlier change.
+            with suppress(OttlaError):
+                await self._metadata((), current=True)
+        if not (unsure and code is done_already):
             raise refusal(response)
 
 

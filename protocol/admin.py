@@ -10,7 +10,7 @@ import msgspec
 from ottla.log.model import BrokerId, Offset, TopicId
 
 from .error_codes import ErrorCode
-from .message import GroupId, Int32, Many, Message, Name
+from .message import FetchOffset, GroupId, Int32, Many, Message, Name
 
 # --- topics ----------------------------------------------------------------------------------------------------------
 
@@ -256,12 +256,13 @@ class ConfigsAltered(Message, tag="configs_altered"):
 class DescribeConfigsRequest(Message, tag="describe_configs"):
     """Request the configs of a group, of a topic, or of a broker if both are None.
 
-    Only the broker itself knows the settings it was started with.
+    Only the broker itself knows the settings it was started with. ``min_metadata_index`` is as in MetadataRequest.
     """
 
     topic: Name | None
     broker: BrokerName = ""
     group: GroupId | None = None
+    min_metadata_index: FetchOffset = 0
 
 
 class ConfigEntry(Message):

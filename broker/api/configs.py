@@ -181,8 +181,12 @@ class ConfigsApi:
     async def describe(self, request: DescribeConfigsRequest) -> DescribeConfigsResponse:
         """Return all configs of a group, of a topic, of a broker, or of the cluster.
 
-        Raises ApiError: UNKNOWN_TOPIC_OR_PARTITION, BROKER_ID_NOT_REGISTERED.
+        Raises ApiError: UNKNOWN_TOPIC_OR_PARTITION, BROKER_ID_NOT_REGISTERED, REQUEST_TIMED_OUT.
         """
+        # A node that is cut off from the quorum still reports its own configs, because those are in effect on it.
+        is_own = request.broker == str(self._manager.local)
+        if not await self._controller.reaches(request.min_metadata_index) and not is_own:
+            raise ApiError(ErrorCode.REQUEST_TIMED_OUT, "this node does not have the newest configs; try another one")
         if request.group is not None:
             own = self._manager.image.group_configs.get(request.group, {})
             return DescribeConfigsResponse(describe_configs(own, self._settings, level_to_use(self._manager.image)))
@@ -191,7 +195,7 @@ class ConfigsApi:
         if request.broker != ALL_BROKERS and int(request.broker) not in self._manager.image.brokers:
             raise ApiError(ErrorCode.BROKER_ID_NOT_REGISTERED, f"there is no broker {request.broker}")
         entries = self._of_broker(request.broker)
-        if request.broker == str(self._manager.local):
+        if is_own:
             entries += self._of_settings()
         return DescribeConfigsResponse(tuple(entries))
 

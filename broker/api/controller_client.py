@@ -16,6 +16,8 @@ from ..errors import ApiError
 from ..peers.controller_channel import ControllerChannel, ControllerUnavailable
 from ..replication.replica_manager import ReplicaManager
 
+LAG_S = 3.0
+"""How long a response waits for committed metadata. It is shorter than the SDK's timeout for one node."""
 _REQUESTER_BYTES = 300
 """The bytes that the broker and the client's change id add to a command."""
 
@@ -61,6 +63,8 @@ class ControllerClient:
         try:
             result, index = await self._channel.submit(body, self._timeout_s, change_id=change_id or None)
             if isinstance(result, QuorumRefused):
+                # Otherwise this node could refuse to create a topic because it exists, and then not find it.
+                await self.reaches(index)
                 raise ApiError(ErrorCode.named(result.code), result.message)
             self._changed(body, result, before)
             await self._wait_applied(index, self._timeout_s)
@@ -90,6 +94,15 @@ class ControllerClient:
         if topic is None:
             raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}")
         return topic
+
+    async def reaches(self, index: int) -> bool:
+        """Wait up to LAG_S for this node to apply a metadata index, and return whether it has."""
+        if index > self._manager.image.index:
+            try:
+                await self._wait_applied(index, LAG_S)
+            except TimeoutError:
+                return False
+        return True
 
     async def catch_up(self) -> None:
         """Apply everything that was committed before the call. Raises ApiError."""

@@ -82,7 +82,7 @@ async def describe_configs(
 
     A broker's configs come from that broker, since only it knows its own settings.
     """
-    request = DescribeConfigsRequest(topic, "" if broker is None else str(broker), group)
+    request = DescribeConfigsRequest(topic, "" if broker is None else str(broker), group, cluster.metadata_index)
     if broker is None:
         response, _ = await cluster.ask_any(request, timeout_s=TIMEOUT_S)
     else:

@@ -208,7 +208,8 @@ async def test_a_standby_continues_without_reading_everything(
         workers = [ApplicationWorker(app, ",".join(servers), None, str(tmp_path)) for _ in range(2)]
         running = [asyncio.create_task(worker.run()) for worker in workers]
         while sorted(map(standby_tasks, await read_registry(client, "safe"))) != [(2, 2), (2, 2)]:
-            await asyncio.sleep(0.05)
+            ended, _ = await asyncio.wait(running, timeout=0.05)
+            await asyncio.gather(*ended)  # raises the error of a worker that could not start
         async with client.consumer("safe-out", key=int, value=int) as consumer:
             for key in range(COUNT):
                 producer.send_nowait("safe-in", 1, key=key)

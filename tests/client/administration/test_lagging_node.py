@@ -1,0 +1,142 @@
+"""A client never sees older metadata than a response has shown it, even on a node that applies changes late."""
+
+import asyncio
+import itertools
+import uuid
+from functools import partial
+
+import pytest
+
+import ottla.client as ottla
+from ottla.broker.api import controller_client
+from ottla.client.administration.configs import alter_group_configs
+from ottla.client.cluster.metadata import Cluster
+from ottla.client.testing import cluster
+from ottla.protocol.admin import CreateTopicRequest, DescribeConfigsRequest
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.metadata import MetadataRequest
+from ottla.raft.consensus.codec import AppendEntries
+from ottla.raft.consensus.transport import RaftTransport
+from ottla.streams import App
+from ottla.streams.runtime.internal_topics import create_internal_topics
+
+LAG_S = 0.1
+
+
+@pytest.fixture(scope="module")
+def servers():
+    with cluster(nodes=3) as running:
+        yield running
+
+
+@pytest.fixture
+async def client(servers):
+    async with ottla.connect(servers) as client:
+        yield client
+
+
+@pytest.fixture
+async def lagging(client, monkeypatch):
+    """Delay the quorum's entries for one follower, and return its id."""
+    follower = 1 if (await client.admin.describe_cluster()).quorum_leader != 1 else 2
+    deliver = RaftTransport.deliver
+
+    def delayed(self, node, message):
+        if node.id != follower or not isinstance(message, AppendEntries):
+            return deliver(self, node, message)
+        asyncio.get_running_loop().call_later(LAG_S, deliver, self, node, message)
+        return True
+
+    monkeypatch.setattr(RaftTransport, "deliver", delayed)
+    return follower
+
+
+@pytest.fixture
+def route(servers, lagging):
+    """Return a function that makes a client prefer or avoid the lagging node."""
+
+    def route(client, *, to_lagging):
+        def is_avoided(address):
+            return (str(address) == servers.servers[lagging - 1]) != to_lagging
+
+        client.cluster._addresses = lambda: sorted(Cluster._addresses(client.cluster), key=is_avoided)
+
+    return route
+
+
+@pytest.fixture
+async def other(servers, route):
+    async with ottla.connect(servers) as other:
+        route(other, to_lagging=False)
+        yield other
+
+
+@pytest.fixture
+def name():
+    return f"t{uuid.uuid4().hex}"
+
+
+async def test_a_node_knows_a_topic_once_it_has_refused_to_create_it(client, other, route, name):
+    route(client, to_lagging=True)
+    await other.admin.create_topic(name)
+    refused, _ = await client.cluster.ask_any(CreateTopicRequest(name))
+    assert refused.error is ErrorCode.TOPIC_ALREADY_EXISTS
+    metadata, _ = await client.cluster.ask_any(MetadataRequest((name,)))  # without an index, as from a Kafka client
+    assert metadata.topics[0].error is ErrorCode.NONE
+
+
+@pytest.mark.parametrize("method", ["create_topic", "validate_topic"])
+async def test_a_topic_that_exists_is_found_on_every_node(client, other, route, name, method):
+    route(client, to_lagging=False)
+    await other.admin.create_topic(name)
+    with pytest.raises(ottla.TopicExists):
+        await getattr(client.admin, method)(name)
+    route(client, to_lagging=True)
+    assert name in [topic.name for topic in await client.admin.list_topics()]
+
+
+async def test_a_streams_worker_starts_if_another_one_creates_its_changelog_first(client, other, route, name):
+    app = App(name)
+    app.stream(name, key=int, value=int).count("counts")
+    await other.admin.create_topic(name, partitions=2)
+    route(client, to_lagging=True)
+    create = client.admin.create_topic
+
+    async def second(*arguments, **keywords):
+        await other.admin.create_topic(*arguments, **keywords)
+        return await create(*arguments, **keywords)
+
+    client.admin.create_topic = second
+    assert await create_internal_topics(client, app.graph) == {name: 2, f"{name}-counts-changelog": 2}
+
+
+VALUES = itertools.count(50_000)
+
+
+@pytest.mark.parametrize("scope", ["topic", "cluster", "broker", "group"])
+async def test_a_client_reads_the_config_that_it_has_set(other, route, lagging, name, scope):
+    admin, value = other.admin, str(next(VALUES))
+    alter, read, target, key = {
+        "topic": (admin.alter_topic_config, admin.topic_config, name, "retention.ms"),
+        "cluster": (admin.alter_broker_config, admin.broker_config, None, "log.retention.ms"),
+        "broker": (admin.alter_broker_config, admin.broker_config, lagging, "log.retention.ms"),
+        "group": (partial(alter_group_configs, other.cluster), admin.group_config, name, "consumer.session.timeout.ms"),
+    }[scope]
+    route(other, to_lagging=True)
+    await admin.create_topic(name)
+    route(other, to_lagging=False)
+    await alter(target, {key: value})
+    route(other, to_lagging=scope != "broker")
+    assert {entry.name: entry.value for entry in await read(target)}[key] == value
+
+
+async def test_a_node_that_stays_behind_reports_only_its_own_configs(client, monkeypatch):
+    monkeypatch.setattr(controller_client, "LAG_S", 0.01)
+    await client.cluster.refresh()
+    connection = await client.cluster.connection(1, "main")
+
+    async def describe(broker):
+        return (await connection.request(DescribeConfigsRequest(None, broker, None, 2**40), timeout_s=60)).message
+
+    assert (await describe("")).error is ErrorCode.REQUEST_TIMED_OUT
+    assert (await describe("1")).configs
