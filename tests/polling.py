@@ -11,6 +11,7 @@ The first pauses are shorter than ``interval_s``. Raise it for a condition that 
 """
 
 import asyncio
+import functools
 import inspect
 import itertools
 import time
@@ -76,6 +77,18 @@ async def until(
     raise _failure(condition, what, last, explain, timeout_s)
 
 
+def while_running(task: "asyncio.Future[Any]", condition: Callable[[], Any]) -> Callable[[], Any]:
+    """Return a condition that raises the error of the task, instead of waiting for what a failed task cannot do."""
+
+    @functools.wraps(condition)
+    def checked() -> Any:
+        if not (value := condition()) and task.done():
+            task.result()
+        return value
+
+    return checked
+
+
 def _pauses(interval_s: float) -> Iterator[float]:
     return itertools.chain((interval_s / 8, interval_s / 4, interval_s / 2), itertools.repeat(interval_s))
 
@@ -85,7 +98,7 @@ def _failure(
 ) -> AssertionError:
     lines = [f"not within {timeout_s:g} s: {what or _source(condition)}"]
     lines.append(f"last value: {last[0]!r:.2000}" if last else "the condition never returned")
-    if inspect.isfunction(condition):
+    if inspect.isfunction(condition := inspect.unwrap(condition)):
         for name, cell in zip(condition.__code__.co_freevars, condition.__closure__ or (), strict=True):
             try:
                 lines.append(f"{name} = {cell.cell_contents!r:.500}")

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from . import polling
-from .polling import until, wait_until
+from .polling import until, wait_until, while_running
 
 
 async def blocking(*arguments, **options):
@@ -48,6 +48,13 @@ async def test_only_the_asyncio_form_accepts_a_coroutine():
     assert await until(lambda: asyncio.sleep(0, next(values))) == 7
     with pytest.raises(TypeError, match="await until"):
         wait_until(lambda: asyncio.sleep(0))
+
+
+async def test_the_error_of_a_watched_task_ends_the_wait():
+    task = asyncio.create_task(asyncio.to_thread(int, "x"))
+    with pytest.raises(ValueError):
+        await until(while_running(task, lambda: False))
+    assert await until(while_running(task, lambda: 7)) == 7
 
 
 async def test_the_deadline_ends_a_condition_that_hangs():

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 
 import ottla.client as ottla
 from ottla.client import ConsumerRecord
+from tests.polling import until
 
 Row = tuple[int, int, int, bytes | None, bytes | None, tuple[tuple[str, bytes | None], ...]]
 """Partition, offset, timestamp, key, value and headers."""
@@ -48,8 +49,7 @@ class Clients:
     async def until(self, steps: int) -> None:
         """Return after so many more steps of the clients."""
         wanted = self.steps + steps
-        while self.steps < wanted:
-            await asyncio.sleep(0.01)
+        await until(lambda: self.steps >= wanted)
 
     async def _order(self) -> None:
         async with self._client.producer() as producer:

@@ -22,10 +22,10 @@ import statistics
 import sys
 import tempfile
 import time
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from ottla.client.client import Client, connect
+from tests.polling import until
 from tests.processes.harness import Cluster
 
 RECORD_BYTES, WINDOW, ROUND_MB = 100_000, 200, 500
@@ -42,12 +42,6 @@ DirectoryStore.read = delayed
 sys.argv[1:1] = ["start"]
 runpy.run_module("ottla.cli.main", run_name="__main__")
 """
-
-
-async def until(condition: Callable[[], Awaitable[bool]]) -> None:
-    async with asyncio.timeout(600):
-        while not await condition():
-            await asyncio.sleep(0.05)
 
 
 async def write(client: Client, topic: str, megabytes: int, partitions: int = 1) -> None:
@@ -70,7 +64,7 @@ async def until_uploaded(client: Client, topic: str, *, left: int, on_disk: int 
             for each in (await client.admin.describe_topic(topic)).partitions
         )
 
-    await until(is_done)
+    await until(is_done, interval_s=0.05, timeout_s=600)
 
 
 async def read(client: Client, topic: str, count: int) -> tuple[float, float]:
@@ -123,7 +117,7 @@ async def change_leader(client: Client) -> int:
         return await leader() not in (old, None)
 
     await client.admin.drain_node(old := await leader())
-    await until(has_changed)
+    await until(has_changed, interval_s=0.05, timeout_s=600)
     return old
 
 
@@ -164,7 +158,7 @@ async def empty_replica(cluster: Cluster, client: Client) -> None:
     async def is_in_sync() -> bool:
         return any(new in each.partitions[0].isr for each in await client.admin.list_topics() if each.name == "history")
 
-    await until(is_in_sync)
+    await until(is_in_sync, interval_s=0.05, timeout_s=600)
     received = megabytes_in(node.directory, "logs/history-0*/*")
     print(f"replica  in sync {time.perf_counter() - began_s:.1f} s after the node's start, with {received:.0f} MB")
 
@@ -225,7 +219,7 @@ async def main(directory: Path, options: argparse.Namespace) -> None:
 
     async with cluster, connect(cluster.servers) as client:
         admin = client.admin
-        await until(has_begun)
+        await until(has_begun, interval_s=0.05, timeout_s=600)
         local_rate = await compare_writes(client, options.rounds)
         await history(cluster, client, options.megabytes, delay, local_rate)
         await empty_replica(cluster, client)

@@ -1,7 +1,7 @@
 """A consumer in a group skips nothing, commits only handled records, shares no partition, and leaves quickly."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from typing import Any
 
 import pytest
@@ -14,6 +14,7 @@ from ottla.client.group_consumer import GroupConsumer
 from ottla.protocol.error_codes import ErrorCode
 from tests.client.fake_broker import FakeCluster
 from tests.client.test_consumer import fill
+from tests.polling import until
 
 from ..nobody import NOBODY
 
@@ -23,12 +24,6 @@ QUICK = {"commit_interval_s": 0.01}
 
 async def soon(work: Awaitable[Any]) -> Any:
     return await asyncio.wait_for(work, SECONDS_MAX)
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(SECONDS_MAX):
-        while not condition():
-            await asyncio.sleep(0.002)
 
 
 async def take(consumer: GroupConsumer, count: int) -> list[tuple[int, int]]:

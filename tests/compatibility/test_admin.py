@@ -1,9 +1,8 @@
 """Topics, configs and offsets through each client's admin calls, and the refusal of wrong requests."""
 
-import time
-from collections.abc import Callable
-
 import pytest
+
+from tests.polling import wait_until
 
 from .target import Target
 from .test_records import not_offered_is_a_skip
@@ -19,13 +18,6 @@ def create(client: Worker, target: Target, partitions: int = 2, replicas: int = 
     return topic
 
 
-def eventually(holds: Callable[[], bool]) -> None:
-    """Wait until the condition is true. Any node may answer, and each learns of a change in its own time."""
-    deadline = time.monotonic() + 120
-    while not holds():
-        assert time.monotonic() < deadline
-
-
 @not_offered_is_a_skip
 def test_a_topic_is_made_described_grown_and_deleted(client: Worker, target: Target) -> None:
     topic = create(client, target, **{"retention.ms": "123456789"})
@@ -34,9 +26,9 @@ def test_a_topic_is_made_described_grown_and_deleted(client: Worker, target: Tar
     assert all(each["leader"] in each["isr"] for each in described)
     assert client.admin("configs", topic=topic)["retention.ms"] == "123456789"
     client.admin("grow", topic=topic, partitions=3)
-    eventually(lambda: len(client.admin("describe_topic", topic=topic)["partitions"]) == 3)
+    wait_until(lambda: len(client.admin("describe_topic", topic=topic)["partitions"]) == 3)
     client.admin("delete_topic", topic=topic)
-    eventually(lambda: topic not in client.admin("topics"))
+    wait_until(lambda: topic not in client.admin("topics"))
 
 
 @not_offered_is_a_skip
@@ -44,7 +36,7 @@ def test_a_config_is_changed(client: Worker, target: Target) -> None:
     topic = create(client, target)
     assert client.admin("configs", topic=topic)["cleanup.policy"] == "delete"
     client.admin("set_config", topic=topic, name="max.message.bytes", value="2000000")
-    eventually(lambda: client.admin("configs", topic=topic)["max.message.bytes"] == "2000000")
+    wait_until(lambda: client.admin("configs", topic=topic)["max.message.bytes"] == "2000000")
 
 
 @not_offered_is_a_skip

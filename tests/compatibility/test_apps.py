@@ -5,12 +5,13 @@ Each reads a topic, keeps a sum for each key in a state with a changelog, and wr
 
 import json
 import subprocess
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+
+from tests.polling import wait_until
 
 from .conftest import note, start
 from .registry import APPS, installed
@@ -70,10 +71,14 @@ def test_a_stream_is_mapped_with_state(target: Target, other: Worker, tmp_path: 
 
 def until_ready(script: str, directory: Path, starts: int) -> None:
     """Wait until the app has reported each of its starts."""
-    deadline_s = time.monotonic() + READY_S_MAX
-    while script in READY and (directory / "app.log").read_text().count(READY[script]) < starts:
-        assert time.monotonic() < deadline_s, "the app does not become ready"
-        time.sleep(0.1)
+    if script in READY:
+        log = directory / "app.log"
+        wait_until(
+            lambda: log.read_text().count(READY[script]) >= starts,
+            "the app is ready",
+            interval_s=0.1,
+            timeout_s=READY_S_MAX,
+        )
 
 
 def feed_and_check(target: Target, other: Worker, directory: Path, script: str) -> None:

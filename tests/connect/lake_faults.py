@@ -8,7 +8,6 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from itertools import count
 
 import pyarrow as pa
@@ -18,16 +17,14 @@ from pyiceberg.exceptions import CommitFailedException, CommitStateUnknownExcept
 
 from ottla.connect.configuration import check_connector
 from ottla.connect.run import run
+from tests.polling import wait_until
 
 KILLS = ("kill after", "kill before", "kill later")
 TIMEOUT_S = 180
 
 
 def wait_until_none(problem):
-    deadline = time.monotonic() + TIMEOUT_S
-    while text := problem():
-        assert time.monotonic() < deadline, text
-        time.sleep(0.3)
+    wait_until(problem, accept=lambda text: not text, interval_s=0.3, timeout_s=TIMEOUT_S)
 
 
 def _run_with_faults(servers, connectors, fault, seed, paused):

@@ -23,7 +23,9 @@ from typing import Any
 
 import yaml
 
-from .isolation import Mount, connect, in_network, in_root, is_running, shell, spawn, terminate, wait_until
+from tests.polling import wait_until
+
+from .isolation import WAIT_S, Mount, connect, in_network, in_root, is_running, shell, spawn, terminate
 
 Service = dict[str, Any]
 
@@ -112,7 +114,7 @@ class Engine:
         for name in sorted(services.keys() - self.pids.keys()):
             self.start(name, services[name])
         for name in services if "--wait" in flags else ():
-            wait_until(lambda name=name: self.is_healthy(name), f"the health of {name}")
+            wait_until(lambda name=name: self.is_healthy(name), f"the health of {name}", interval_s=3, timeout_s=WAIT_S)
 
     def run(self, words: list[str]) -> None:
         parser = argparse.ArgumentParser()

@@ -9,10 +9,11 @@ import shlex
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
+
+from tests.polling import wait_until
 
 CLONE = Path(__file__).resolve().parents[2]
 CODE = [
@@ -29,13 +30,6 @@ Mount = tuple[str | Path, str, str]
 
 def shell(script: str) -> None:
     subprocess.run(["sh", "-ec", script], check=True)
-
-
-def wait_until(condition: Callable[[], object], what: str, interval_s: float = 3) -> None:
-    deadline = time.monotonic() + WAIT_S
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out: {what}"
-        time.sleep(interval_s)
 
 
 def write_script(path: Path, text: str) -> None:
@@ -112,4 +106,4 @@ def is_running(pid: int) -> bool:
 def terminate(pid: int, name: str = "SIGTERM") -> None:
     if is_running(pid):
         os.kill(pid, signal.Signals[name])
-        wait_until(lambda: not is_running(pid), f"the end of process {pid}", 0.1)
+        wait_until(lambda: not is_running(pid), f"the end of process {pid}", interval_s=0.1, timeout_s=WAIT_S)

@@ -8,9 +8,10 @@ from pathlib import Path
 import pytest
 
 from ottla.cli.generate.systemd import UNIT, settings_of
+from tests.polling import wait_until
 
 from .host import Host, blocks
-from .isolation import wait_until
+from .isolation import WAIT_S
 
 LOGIN = "ottla login 127.0.0.1:7080 --user admin --password-file /state/ottla/secrets/admin.password -y"
 METRICS = """python -c 'import urllib.request as u; print(u.urlopen("http://a:7080/metrics").read().decode())'"""
@@ -38,7 +39,12 @@ def grow(host: Host, page: dict[str, list[str]]) -> None:
     type_on(host, "bc", "".join(re.findall(r"(?m)^sudo .*\n", install)))
     type_on(host, "a", install + start + copy)
     type_on(host, "bc", start.partition("sudo systemctl")[0].replace("deploy/a/", "") + enable)
-    wait_until(lambda: "3 voters, 1 may fail" in type_on(host, "a", "ottla quorum ls"), "three voters")
+    wait_until(
+        lambda: "3 voters, 1 may fail" in type_on(host, "a", "ottla quorum ls"),
+        "three voters",
+        interval_s=3,
+        timeout_s=WAIT_S,
+    )
     type_on(host, "a", name_others + add_replicas)
 
 

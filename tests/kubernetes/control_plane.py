@@ -5,11 +5,11 @@ import os
 import secrets
 import ssl
 import subprocess
-import time
 import urllib.request
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+
+from tests.polling import wait_until
 
 from .network import GATEWAY, SERVICES, run
 
@@ -18,21 +18,13 @@ PREFIX = os.environ.get("TESTS_KUBERNETES") or os.environ.get("OTTLA_KUBERNETES"
 PROGRAMS = Path(PREFIX or "").absolute() / "bin"
 MISSING = "Kubernetes is not installed: OTTLA_KUBERNETES is the prefix of its control plane, etcd, kubectl and helm"
 API_PORT = 6443
+WAIT_S = 300
 NAMESPACE = "shop"
 CORE = f"/api/v1/namespaces/{NAMESPACE}"
 CONTROLLERS = (
     "statefulset,disruption,endpointslice,garbagecollector,serviceaccount,root-ca-cert-publisher,"
     "persistentvolume-binder,pvc-protection"
 )
-
-
-def until(condition: Callable[[], Any], what: str, timeout_s: float = 300) -> Any:
-    """Return the first true result of ``condition``."""
-    deadline = time.monotonic() + timeout_s
-    while not (result := condition()):
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(0.5)
-    return result
 
 
 class ControlPlane:
@@ -56,7 +48,7 @@ class ControlPlane:
             # The WebSocket of `kubectl exec` then reaches the kubelet as it is, and not as SPDY.
             "--feature-gates=TranslateStreamCloseWebsocketRequests=false",
         )
-        until(self._is_ready, "the API server is ready")
+        wait_until(self._is_ready, "the API server is ready", interval_s=0.5, timeout_s=WAIT_S)
         common = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0"
         self._start("kube-scheduler", common)
         self._start(

@@ -9,8 +9,9 @@ from pathlib import Path
 import confluent_kafka
 
 import ottla.client.sync as ottla
+from tests.polling import wait_until
 
-from .control_plane import NAMESPACE, until
+from .control_plane import NAMESPACE, WAIT_S
 
 TOPIC, PARTITIONS = "orders", 6
 BACKLOG_RECORDS, BACKLOG_RECORD_BYTES = 600, 10_000
@@ -82,7 +83,12 @@ class Load:
 
     def _until_both_write(self) -> None:
         before = {client: len(keys) for client, keys in self._acknowledged.items()}
-        until(lambda: all(len(self._acknowledged[client]) > count for client, count in before.items()), "both write")
+        wait_until(
+            lambda: all(len(self._acknowledged[client]) > count for client, count in before.items()),
+            "both write",
+            interval_s=0.5,
+            timeout_s=WAIT_S,
+        )
 
     def verify(self) -> int:
         """Check that both clients still write, and read each acknowledged record once. Returns their number."""

@@ -11,8 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from ottla.client.version import VERSION
+from tests.polling import wait_until
 
-from .control_plane import NAMESPACE, ROOT, ControlPlane, until
+from .control_plane import NAMESPACE, ROOT, WAIT_S, ControlPlane
 from .kubelet import MACHINES, Kubelet
 from .load import Load
 from .network import Network
@@ -108,7 +109,12 @@ class Procedures:
             self._assert_version(version)
         self._sh(finalize)
         self._sh("! change --set image=mistyped --timeout 5s")
-        until(lambda: "ErrImagePull" in str(self._api.items("pods")), "the update is stuck")
+        wait_until(
+            lambda: "ErrImagePull" in str(self._api.items("pods")),
+            "the update is stuck",
+            interval_s=0.5,
+            timeout_s=WAIT_S,
+        )
         self._sh(roll_back)
         self._assert_version(VERSION)
 
@@ -130,7 +136,12 @@ class Procedures:
         before = dict(self._kubelet.pods)
         for _ in range(2):  # the second time, the names of removed nodes are used again
             self._sh(*GUIDE["Scale up"])
-            until(lambda: sum(bool(node["holds"]) for node in self._nodes()) == 5, "all five nodes have replicas")
+            wait_until(
+                lambda: sum(bool(node["holds"]) for node in self._nodes()) == 5,
+                "all five nodes have replicas",
+                interval_s=0.5,
+                timeout_s=WAIT_S,
+            )
             self._sh(*GUIDE["Scale down"])
             assert len(self._nodes()) == len(json.loads(self._sh("ottla quorum ls -o json"))) == 3
         assert self._kubelet.pods == before, "scaling has restarted pods"
@@ -180,6 +191,6 @@ class Procedures:
 
     def reinstall(self) -> None:
         self._sh("helm get values ottla -o yaml > values.yaml\n", *GUIDE["Uninstall"])
-        until(lambda: not self._kubelet.pods, "all pods have stopped")
+        wait_until(lambda: not self._kubelet.pods, "all pods have stopped", interval_s=0.5, timeout_s=WAIT_S)
         self._kubelet.overlaps.clear()
         self._sh(GUIDE["Install"][1].splitlines()[-1])

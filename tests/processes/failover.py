@@ -15,6 +15,7 @@ import time
 from pathlib import Path
 
 from ottla.client.client import connect
+from tests.polling import until
 
 from .harness import Cluster
 from .load import Load, LoadReport, verify
@@ -61,10 +62,10 @@ async def kill_in_turn(cluster: Cluster, topic: str, kills: int) -> tuple[LoadRe
 async def resumed(load: Load) -> None:
     """Wait until every producer has had another record acknowledged."""
     before = {number: len(values) for number, values in load.report.acknowledged.items()}
-    async with asyncio.timeout(60):
-        # Twice the pipeline is more than the killed node may have acknowledged already.
-        while any(len(load.report.acknowledged[n]) < count + 64 for n, count in before.items()):
-            await asyncio.sleep(0.005)
+    # Twice the pipeline is more than the killed node may have acknowledged already.
+    await until(
+        lambda: all(len(load.report.acknowledged[n]) >= count + 64 for n, count in before.items()), interval_s=0.005
+    )
 
 
 async def roll(cluster: Cluster, topic: str, rounds: int) -> LoadReport:

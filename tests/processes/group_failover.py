@@ -18,6 +18,7 @@ from pathlib import Path
 from ottla.client.client import Client, connect
 from ottla.client.cluster.coordinator import GroupCoordinatorClient
 from ottla.client.group_consumer import GroupConsumer
+from tests.polling import until
 
 from .failover import make_topic, until_in_sync
 from .harness import Cluster, NodeProcess
@@ -90,17 +91,11 @@ class Readers:
 
     async def until_drained(self) -> None:
         """Wait until the group has committed the ends of all partitions."""
-        async with asyncio.timeout(60):
-            while (await self.client.admin.describe_group(GROUP)).lag:
-                await asyncio.sleep(0.1)
+        await until(lambda: self.client.admin.describe_group(GROUP), accept=lambda group: not group.lag, interval_s=0.1)
 
     async def until_shared(self) -> None:
-        async with asyncio.timeout(60):
-            while (
-                len(self.consumers) < self._count
-                or sorted(len(each.assignment) for each in self.consumers) != [PARTITIONS // self._count] * self._count
-            ):
-                await asyncio.sleep(0.01)
+        shares = [PARTITIONS // self._count] * self._count
+        await until(lambda: [len(each.assignment) for each in self.consumers], accept=lambda sizes: sizes == shares)
 
 
 async def coordinator_node(cluster: Cluster, client: Client) -> NodeProcess:

@@ -146,6 +146,9 @@ class NodeProcess:
                 start_new_session=True,
             )
 
+    def log_tail(self) -> str:
+        return self.log[-4000:]
+
     async def until_ready(self) -> None:
         """Wait until it serves clients. Raises an error with its log if it ends or needs three minutes."""
         deadline = time.monotonic() + START_TIMEOUT_S

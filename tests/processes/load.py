@@ -15,6 +15,7 @@ from typing import Any
 from ottla.client.client import Client, connect
 from ottla.client.consumer import ConsumerRecord
 from ottla.client.errors import OttlaError
+from tests.polling import until
 
 PIPELINE = 32
 
@@ -90,9 +91,7 @@ class Load:
     async def until_acknowledged(self, count: int) -> None:
         """Wait until ``count`` more records are acknowledged."""
         target = self.report.total + count
-        async with asyncio.timeout(60):
-            while self.report.total < target:
-                await asyncio.sleep(0.01)
+        await until(lambda: self.report.total >= target)
 
 
 @dataclass

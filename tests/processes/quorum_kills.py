@@ -19,6 +19,8 @@ from collections import Counter
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from tests.polling import until
+
 from .quorum_cluster import QuorumCluster, Voter
 
 IN_FLIGHT = 256
@@ -100,9 +102,7 @@ class Proposers:
     async def until_ok(self, count: int) -> None:
         """Wait until ``count`` more requests are OK."""
         target = self.outcomes.responses["ok"] + count
-        async with asyncio.timeout(60):
-            while self.outcomes.responses["ok"] < target:
-                await asyncio.sleep(0.002)
+        await until(lambda: self.outcomes.responses["ok"] >= target, interval_s=0.002)
 
 
 async def kill_leaders(cluster: QuorumCluster, kills: int, in_flight: int) -> tuple[Outcomes, list[float]]:

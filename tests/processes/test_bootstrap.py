@@ -3,12 +3,13 @@
 import asyncio
 import contextlib
 import shutil
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import pytest
 
 from ottla.client.client import connect
+from tests.polling import until
 
 from .harness import Cluster, NodeProcess, free_ports
 
@@ -23,21 +24,12 @@ async def cluster(tmp_path):
         yield cluster
 
 
-async def until(happened: Callable[[], bool], what: str, node: NodeProcess) -> None:
-    try:
-        async with asyncio.timeout(TIMEOUT_S):
-            while not happened():
-                await asyncio.sleep(0.02)
-    except TimeoutError:
-        raise AssertionError(f"not within {TIMEOUT_S:g} s: {what}\n{node.log[-4000:]}") from None
-
-
 async def ending(node: NodeProcess) -> str:
     """Start a node that ends by itself with exit code 1, and return its output."""
     logged_before = len(node.log)
     await node.start()
     try:
-        await until(lambda: not node.running, "the node ends", node)
+        await until(lambda: not node.running, "the node ends", explain=node.log_tail)
     finally:
         if node.running:
             await node.kill()
@@ -105,7 +97,11 @@ async def test_three_nodes_form_in_any_order(tmp_path, order):
         for number in order[:-1]:
             node = cluster.node(number)
             await node.start()
-            await until(lambda node=node: "OTTLA-FORMING: waiting for" in node.log, "it says that it waits", node)
+            await until(
+                lambda node=node: "OTTLA-FORMING: waiting for" in node.log,
+                "it says that it waits",
+                explain=node.log_tail,
+            )
             assert cluster.node(order[-1]).address in node.log
         assert not any((tmp_path / f"n{number}" / "wal").exists() for number in order)
         await cluster.node(order[-1]).start()
@@ -123,7 +119,7 @@ async def test_nodes_that_are_killed_while_they_form_still_form(tmp_path):
         for number in (1, 2):
             node = cluster.node(number)
             await node.start()
-            await until(lambda node=node: "OTTLA-FORMING" in node.log, "it says that it waits", node)
+            await until(lambda node=node: "OTTLA-FORMING" in node.log, "it says that it waits", explain=node.log_tail)
             await node.kill()
         await cluster.start()
         await assert_one_cluster(cluster)
@@ -140,7 +136,9 @@ async def test_a_bootstrapping_node_with_another_list_is_waited_for_by_name(tmp_
         await cluster.node(3).start()
         async with started(node_with(cluster, 2, "--join", others)):
             output = f"{cluster.node(2).address} (it was started with another list: {others})"
-            await until(lambda: output in cluster.node(1).log, "node 1 names the other list", cluster.node(1))
+            await until(
+                lambda: output in cluster.node(1).log, "node 1 names the other list", explain=cluster.node(1).log_tail
+            )
             assert cluster.node(1).running
         await cluster.node(2).start()
         for node in cluster:

@@ -12,6 +12,7 @@ import pytest
 from ottla.client.client import connect
 from ottla.client.errors import OttlaError
 from tests.certificates import node_files, trusting
+from tests.polling import until
 
 from .crowd import KINDS, SINK, kafka_request, prepared, read_kafka, reset_peak, status_bytes
 from .harness import Cluster, NodeProcess, is_ready, ottla, with_file_limit
@@ -28,11 +29,6 @@ async def metrics_of(node: NodeProcess) -> Counter[str]:
     return Counter(
         {name: float(value) for name, _, value in (each.rpartition(" ") for each in lines if each[0] != "#")}
     )
-
-
-async def until(condition) -> None:
-    while not await condition():
-        await asyncio.sleep(0.1)
 
 
 @pytest.mark.long
@@ -63,7 +59,7 @@ async def test_a_crowd_of_slow_and_fast_clients_stays_within_the_budget(tmp_path
             counted = sum(value for name, value in metrics.items() if name.startswith("ottla_inflight_bytes"))
             return counted < MB and node.rss_bytes() < idle + 70 * MB
 
-        await until(is_returned)
+        await until(is_returned, interval_s=0.1, timeout_s=TIME_S)
         assert "memory.clients_disconnected" in node.log
         assert '"level": "error"' not in node.log
 
@@ -86,7 +82,7 @@ async def test_a_node_rejoins_a_leader_whose_files_a_crowd_has_taken(tmp_path) -
             await witness.write_until(lambda: sum(crowd.results.values()) > 1000)
             await other.start()
             await other.until_ready()
-            await until(is_settled)
+            await until(is_settled, interval_s=0.1, timeout_s=TIME_S)
         assert (node.running, await witness.lost(crowd), '"level": "error"' in node.log) == (True, 0, False)
 
 
@@ -115,7 +111,7 @@ async def test_clients_and_partitions_beyond_the_limit_of_files_are_refused(tmp_
             for _ in range(100):  # these say nothing, so they could be nodes
                 _, writer = await asyncio.open_connection("127.0.0.1", node.port)
                 clients.callback(writer.close)
-            await until(lambda: asyncio.to_thread(is_ready, node.address))
+            await until(lambda: asyncio.to_thread(is_ready, node.address), interval_s=0.1, timeout_s=TIME_S)
 
             async def fill() -> None:
                 for _ in range(256):  # each record begins a segment
@@ -134,7 +130,7 @@ async def test_clients_and_partitions_beyond_the_limit_of_files_are_refused(tmp_
         async def has_files() -> bool:
             return 0 < (await metrics_of(node))["ottla_log_files"] < 10
 
-        await until(has_files)
+        await until(has_files, interval_s=0.1, timeout_s=TIME_S)
         await admin.create_topic("next", partitions=50)
         async with client.producer() as producer:
             await producer.send("next", b"again", partition=49)

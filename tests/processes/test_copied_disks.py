@@ -1,6 +1,5 @@
 """Somebody copies a voter's data directory, and starts a node on the copy."""
 
-import asyncio
 import shutil
 import signal
 from pathlib import Path
@@ -8,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from ottla.client.client import Client, connect
+from tests.polling import until
 
 from .harness import Cluster, NodeProcess, free_ports
 
@@ -29,9 +29,7 @@ def copy_disk(node: NodeProcess, to: Path) -> Path:
 
 
 async def until_logged(node: NodeProcess, text: str) -> None:
-    async with asyncio.timeout(60):
-        while text not in node.log:
-            await asyncio.sleep(0.05)
+    await until(lambda: text in node.log, explain=node.log_tail, interval_s=0.05)
 
 
 async def test_a_voter_on_an_old_copy_gets_its_entries_again_and_then_votes(tmp_path: Path) -> None:

@@ -6,9 +6,10 @@ import json
 import pytest
 
 from ottla.client.client import connect
+from tests.polling import until
 
 from .harness import Cluster, NodeProcess, free_ports, ottla
-from .test_bootstrap import refusal, started, until, writes_and_reads
+from .test_bootstrap import refusal, started, writes_and_reads
 
 pytestmark = pytest.mark.processes
 
@@ -82,7 +83,9 @@ async def test_a_wiped_voter_comes_back_with_a_new_id_and_a_new_vote(cluster, tm
         return [voter[0] for voter in node.describe()["voters"]]
 
     survivor, third = cluster.node(1), cluster.node(3)
-    await until(lambda: all(voters(node) == [1, 3, 4] for node in cluster), "n4 votes in place of n2", survivor)
+    await until(
+        lambda: all(voters(node) == [1, 3, 4] for node in cluster), "n4 votes in place of n2", explain=survivor.log_tail
+    )
     await third.kill()
     await writes_and_reads([wiped.address], "without-the-third")
     await third.start()
@@ -113,7 +116,7 @@ async def test_who_cannot_prove_to_belong_is_given_nothing(tmp_path):
         arguments = ["--join", cluster.servers[0], "--secret-file", str(other)]
         stranger = NodeProcess(4, port, tmp_path / "stranger", arguments)
         async with started(stranger):
-            await until(lambda: "another cluster secret" in stranger.log, "it says why", stranger)
+            await until(lambda: "another cluster secret" in stranger.log, "it says why", explain=stranger.log_tail)
             assert identity(stranger)["state"] == "forming"
 
 

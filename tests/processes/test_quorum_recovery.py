@@ -8,6 +8,7 @@ from collections.abc import Iterable
 import pytest
 
 from ottla.client.client import Client, connect
+from tests.polling import until
 
 from .harness import Cluster, NodeProcess, free_ports, ottla
 from .test_bootstrap import started
@@ -39,15 +40,13 @@ async def in_sync(client: Client) -> list[set[int]]:
 
 
 async def until_in_sync(client: Client, count: int) -> None:
-    async with asyncio.timeout(90):
-        while not all(len(members) >= count for members in await in_sync(client)):
-            await asyncio.sleep(0.2)
+    await until(lambda: in_sync(client), accept=lambda isrs: all(len(isr) >= count for isr in isrs), interval_s=0.2)
 
 
 async def until_without_leader(node: NodeProcess) -> None:
-    async with asyncio.timeout(120):
-        while (await asyncio.to_thread(node.describe))["quorum_leader"] is not None:
-            await asyncio.sleep(0.1)
+    await until(
+        lambda: asyncio.to_thread(node.describe), accept=lambda state: state["quorum_leader"] is None, interval_s=0.1
+    )
 
 
 async def recover(node: NodeProcess, *arguments: str) -> str:

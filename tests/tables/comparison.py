@@ -16,7 +16,6 @@ import sqlite3
 import subprocess
 import sys
 import tempfile
-import time
 from collections import Counter
 from contextlib import closing, contextmanager, suppress
 from datetime import UTC, date, datetime
@@ -36,11 +35,11 @@ from ottla.common.clock import SystemClock
 from ottla.connect.configuration import read_file
 from ottla.connect.run import run
 from tests.connect.postgres_server import postgres
+from tests.polling import wait_until
 
 CAPTURED = ["in_postgres", "in_sqlite"]
 TOPICS = ["in_arrow", "in_polars", "in_pandas", "in_csv", "in_jsonl", "in_produce", *CAPTURED]
 MONTH_MS = 31 * 86_400_000
-TIMEOUT_S = 120
 COMMAND = [sys.executable, "-c", "from ottla.cli.main import main; main()"]
 
 
@@ -75,13 +74,6 @@ def is_same(expected, actual):
         is_exact = isinstance(expected, int) or float not in (type(expected), type(actual))
         return expected == actual or (not is_exact and math.isclose(expected, actual, rel_tol=1e-11, abs_tol=1e-11))
     return expected == actual
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.3)
 
 
 class Comparison(logging.Handler):
@@ -127,7 +119,7 @@ class Comparison(logging.Handler):
         async def until_done():
             async with asyncio.TaskGroup() as group:
                 running = group.create_task(run(read_file(path), self.servers))
-                await asyncio.to_thread(wait_until, is_over)
+                await asyncio.to_thread(wait_until, is_over, interval_s=0.3)
                 running.cancel()
 
         asyncio.run(until_done())
@@ -242,7 +234,7 @@ class Comparison(logging.Handler):
                 with suppress(ottla.OttlaError):  # retention has overtaken the read
                     return not any(self.rows_of(topic) for topic in TOPICS if topic not in CAPTURED)
 
-            wait_until(has_expired)
+            wait_until(has_expired, interval_s=0.3)
             yield
 
     def run(self):

@@ -6,7 +6,7 @@ from enum import IntEnum
 
 import psycopg
 
-from .programs import until
+from tests.polling import wait_until
 
 
 class Step(IntEnum):
@@ -44,7 +44,11 @@ class Database:
         """Enter once a process is at this step. None gets past it until the block ends."""
         self._connection.execute(f"SELECT pg_advisory_lock({step:d})")
         try:
-            until(lambda: self._column(f"SELECT pid {BLOCKED.format(step)}"), f"a process is at {step.name}")
+            wait_until(
+                lambda: self._column(f"SELECT pid {BLOCKED.format(step)}"),
+                f"a process is at {step.name}",
+                interval_s=0.02,
+            )
             yield
         finally:
             self._connection.execute(f"SELECT pg_advisory_unlock({step:d})")
@@ -52,7 +56,7 @@ class Database:
     def abort(self, step: Step) -> None:
         """End the blocked statements of a killed process. In autocommit mode, PostgreSQL would complete them."""
         blocked = f"SELECT pg_terminate_backend(pid) {BLOCKED.format(step)}"
-        until(lambda: not self._column(blocked), "the blocked statements have ended")
+        wait_until(lambda: not self._column(blocked), "the blocked statements have ended", interval_s=0.02)
 
     def orders(self) -> list[dict]:
         """Return the committed orders in the form of their records."""

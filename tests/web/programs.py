@@ -5,20 +5,13 @@ import re
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+from tests.polling import wait_until
+
 TIMEOUT_S = 120.0
 WEB_WORKERS = 2
-
-
-def until(condition: Callable[[], object], what: str) -> None:
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline, f"waited in vain until {what}"
-        time.sleep(0.02)
 
 
 class Program:
@@ -95,4 +88,4 @@ class WebServer(Program):
             assert self.is_running, self.log[-4000:]
             return len(workers := self.workers()) == WEB_WORKERS and workers.isdisjoint(old)
 
-        until(is_replaced, "the web server has new workers")
+        wait_until(is_replaced, "the web server has new workers", interval_s=0.02)

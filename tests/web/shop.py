@@ -9,10 +9,11 @@ from pathlib import Path
 
 import psycopg
 
+from tests.polling import wait_until
 from tests.processes.harness import free_ports
 
 from .database import Database, Step
-from .programs import TIMEOUT_S, WEB_WORKERS, Program, Relay, WebServer, until
+from .programs import TIMEOUT_S, WEB_WORKERS, Program, Relay, WebServer
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 
@@ -116,7 +117,7 @@ class Shop:
 
     def kill_relay_in_batch(self) -> None:
         """Kill it at any point between a claim and the deletion."""
-        until(self.database.has_batch, "the relay has claimed a batch")
+        wait_until(self.database.has_batch, "the relay has claimed a batch", interval_s=0.02)
         self.relay.kill()
         self.relay.start()
 

@@ -17,10 +17,11 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, TopicPartiti
 import ottla.client.sync as ottla
 from tests.connect import postgres_server
 from tests.examples import examples
+from tests.polling import wait_until
 from tests.processes.harness import Cluster
 
 from .load import Load
-from .programs import TIMEOUT_S, until
+from .programs import TIMEOUT_S
 from .shop import Shop
 
 SERVERS = {
@@ -83,8 +84,8 @@ def test_each_committed_order_gives_one_record_and_is_handled(name, connection, 
             for fault in faults:
                 fault()
                 until_progress(shop, load)
-        until(lambda: not shop.database.has_backlog(), "the outbox is empty")
-        until(lambda: not shop.database.unhandled(), "every order is handled")
+        wait_until(lambda: not shop.database.has_backlog(), "the outbox is empty", interval_s=0.02)
+        wait_until(lambda: not shop.database.unhandled(), "every order is handled", interval_s=0.02)
         for program in shop.programs:
             program.stop()
 
@@ -113,7 +114,7 @@ def until_progress(shop, load):
         assert all(program.is_running for program in shop.programs), [each.log[-2000:] for each in shop.programs]
         return min(len(load.created) - created, shop.database.count_handled() - handled) >= ORDERS_BETWEEN_FAULTS
 
-    until(has_progressed, "more orders are placed and handled")
+    wait_until(has_progressed, "more orders are placed and handled", interval_s=0.02)
 
 
 def check_responses(shop, load):

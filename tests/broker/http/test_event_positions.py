@@ -16,9 +16,10 @@ from ottla.common.clock import SystemClock
 from ottla.connect.workers.rest.problems import problems
 from tests.client.fake_broker import FakeCluster
 from tests.client.test_consumer import fill
+from tests.polling import until
 
 from .test_events import EVENTS, parsed
-from .test_memory import MB, RECORDS, body_of, exhausted, post, served, until, waiting
+from .test_memory import MB, RECORDS, body_of, exhausted, post, served, waiting
 
 
 async def test_a_trim_during_a_stream_gives_a_gap(tmp_path) -> None:

@@ -17,6 +17,7 @@ from ottla.broker.settings import Settings
 from ottla.client.client import connect
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
+from tests.polling import until
 from tests.processes.crowd import batch_of, kafka_produce, read_kafka
 
 MB = 1 << 20
@@ -37,11 +38,6 @@ async def served(tmp_path, **settings):
             await until(lambda: not any(map(node.budgets.memory.held_bytes, node.budgets.memory.queues)))
     finally:
         await node.stop()
-
-
-async def until(condition) -> None:
-    while not condition():
-        await asyncio.sleep(0.01)
 
 
 def waiting(budget: MemoryBudget, purpose: str) -> int:

@@ -17,7 +17,7 @@ from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.primitives import Malformed
 from tests.broker.http.rest.test_api import ask
-from tests.connect.workers.running import until
+from tests.connect.workers.running import until_answered
 from tests.fuzz.messages import uvarint
 
 from .kio_bytes import request_class
@@ -105,7 +105,7 @@ def test_a_client_of_librdkafka_reports_once_it_is_asked(
     with sync.connect(servers) as client:
         client.admin.create_topic("orders", partitions=2)
         client.admin.alter_broker_config(None, {"telemetry.clients": "on"})
-    until(lambda: {71, 72} <= advertised(servers))
+    until_answered(lambda: {71, 72} <= advertised(servers))
     producer = confluent_kafka.Producer({"bootstrap.servers": ",".join(servers.kafka_servers), "client.id": "billing"})
 
     def reported() -> Any:
@@ -114,7 +114,7 @@ def test_a_client_of_librdkafka_reports_once_it_is_asked(
         rows = ask(servers, "/v1/client-metrics?match=billing")["clients"]
         return [row for row in rows if row["count"]]
 
-    (row,) = until(reported)
+    (row,) = until_answered(reported)
     assert row["software"].startswith(("librdkafka", "confluent-kafka"))
     found = ask(servers, f"/v1/client-metrics/{row['instance']}")
     names = {each["name"] for each in found["metrics"]}
@@ -125,7 +125,7 @@ def test_a_client_of_librdkafka_reports_once_it_is_asked(
 
     with sync.connect(servers) as client:
         client.admin.alter_broker_config(None, {"telemetry.clients": None})
-    until(lambda: advertised(servers).isdisjoint({71, 72}))
+    until_answered(lambda: advertised(servers).isdisjoint({71, 72}))
 
 
 def test_reports_that_nobody_wants_are_refused(servers: LocalCluster) -> None:

@@ -11,9 +11,10 @@ from ottla.broker.kafka.versions import ApiKey
 from ottla.client import sync
 from ottla.client.testing import cluster
 from ottla.log.batch.batch_format import MAX_DECOMPRESSED_BYTES
+from tests.polling import wait_until
 
 from ...compatibility.differential.batches import GZIP, ZSTD, Batch, Record, decode
-from ...compatibility.differential.pair import CLOSED, Broker, creation, errors_in, until
+from ...compatibility.differential.pair import CLOSED, Broker, creation, errors_in
 from ...compatibility.differential.scenarios import fetch_request, offsets_request, produce_request, produced
 
 FRAME_BYTES_MAX = 200_000
@@ -132,7 +133,7 @@ def test_a_fetch_passes_over_segments_that_compaction_has_emptied(node, broker, 
             consumer.seek(name, 0, 0)
             return next(iter(consumer)).offset
 
-        until(first_offset, lambda offset: offset == 6)
+        wait_until(first_offset, accept=lambda offset: offset == 6)
     assert fetch(broker, name, 0, version=4) == fetch(broker, name, 0, version=13) == [6]
     [newest] = broker.ask(ApiKey.LIST_OFFSETS, 7, offsets_request(name, -3))["topics"][0]["partitions"]
     assert (newest["offset"], newest["timestamp"]) == (6, NOW_MS - 6)

@@ -3,7 +3,6 @@
 import asyncio
 import json
 import shutil
-import time
 import urllib.request
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -29,6 +28,7 @@ from ottla.client.testing import cluster
 from ottla.raft.consensus.wal import WriteAheadLog
 from ottla.raft.metadata.image import Broker, Token, empty_image
 from tests.certificates import node_files
+from tests.polling import wait_until
 
 DEADLINE_S = 60.0
 
@@ -156,14 +156,12 @@ def test_metrics_and_commands_agree_while_voters_fail(capfd: pytest.CaptureFixtu
 
     def agree_on(spare: int, silent: float | None) -> None:
         """Wait until both have noticed the last failure. ``silent`` is the metric of node 3."""
-        until_s = time.monotonic() + DEADLINE_S
-        while True:
+
+        def observe() -> tuple[float, int, float | None]:
             found, status = scrape(address), json.loads(output("status", "-o", "json").out)
-            seen = (found["ottla_quorum_spare"], status["spare_voters"], found.get("ottla_node_silent 3"))
-            if seen == (max(0, spare), spare, silent):
-                return
-            assert time.monotonic() < until_s, seen
-            time.sleep(0.05)
+            return found["ottla_quorum_spare"], status["spare_voters"], found.get("ottla_node_silent 3")
+
+        wait_until(observe, accept=lambda seen: seen == (max(0, spare), spare, silent), interval_s=0.05)
 
     with cluster(nodes=3) as running:
         address = running.servers[0]

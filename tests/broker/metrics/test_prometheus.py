@@ -3,7 +3,6 @@
 import json
 import shutil
 import subprocess
-import time
 import urllib.parse
 import urllib.request
 from collections.abc import Iterator
@@ -15,6 +14,7 @@ import pytest
 from ottla.cli.generate.monitoring import RULES
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
+from tests.polling import wait_until
 from tests.processes.harness import free_ports
 
 PROMETHEUS = shutil.which("prometheus")
@@ -23,7 +23,6 @@ pytestmark = [
     pytest.mark.real_system,
     pytest.mark.skipif(PROMETHEUS is None, reason="prometheus is not installed"),
 ]
-DEADLINE_S = 60.0
 CONFIG = """
 global: {{scrape_interval: 1s}}
 scrape_configs:
@@ -91,16 +90,15 @@ def prometheus(servers: LocalCluster, tmp_path_factory: pytest.TempPathFactory) 
 def ask(address: str, query: str) -> list[Any]:
     """Return the result of a query, once there is one."""
     url = f"http://{address}/api/v1/query?{urllib.parse.urlencode({'query': query})}"
-    until_s = time.monotonic() + DEADLINE_S
-    while time.monotonic() < until_s:
+
+    def result() -> list[Any]:
         try:
             with urllib.request.urlopen(url) as response:
-                if found := json.load(response)["data"]["result"]:
-                    return list(found)
+                return list(json.load(response)["data"]["result"])
         except OSError:  # it has not started yet
-            pass
-        time.sleep(0.2)
-    raise AssertionError(f"no data for {query}")
+            return []
+
+    return wait_until(result, f"data for {query}", interval_s=0.2)
 
 
 @pytest.mark.parametrize("query", QUERIES)

@@ -2,8 +2,6 @@
 
 import json
 import shutil
-import time
-from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, get_args
 from urllib.request import urlopen
@@ -26,6 +24,7 @@ from ottla.raft.controller.balance_planner import Obstacle
 from ottla.raft.controller.sessions import DirectoryStatus, DiskUsage, Heartbeat, PauseReason
 from ottla.raft.metadata.commands import AutomaticMove, RetireNode
 from ottla.raft.metadata.image import MoveReason, empty_image
+from tests.polling import wait_until
 from tests.raft.controller.test_balance_planner import Cluster
 
 from .test_doctor import node, three, topic
@@ -184,13 +183,6 @@ def test_audit_lines_of_automatic_changes() -> None:
     assert automatic_change(RetireNode(2), image) == ("delete", "node:2", "reason=replace")
 
 
-def until(is_done: Callable[[], object]) -> None:
-    deadline = time.monotonic() + DEADLINE_S
-    while not is_done():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
-
-
 @pytest.mark.long
 def test_pins_more_replicas_and_a_lost_disk(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     def ottla(words: str, code: int = 0) -> str:
@@ -230,7 +222,7 @@ def test_pins_more_replicas_and_a_lost_disk(capfd: pytest.CaptureFixture[str], m
         running._node(3).until_ended()
         shutil.rmtree(running._directory / "n3")
         running.start(3)
-        until(lambda: [sorted(replicas) for replicas in partitions("replicas")] == [[1, 2, 4]] * 3)
+        wait_until(lambda: [sorted(replicas) for replicas in partitions("replicas")] == [[1, 2, 4]] * 3, interval_s=0.1)
         assert "replaced by n4" in ottla("node ls")
         assert "decommission" not in ottla("status") + ottla("doctor")
         state, metrics = json.loads(get("/v1/cluster")), get("/metrics")

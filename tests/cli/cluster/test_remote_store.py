@@ -1,8 +1,6 @@
 """What the commands and the REST API show of tiered storage."""
 
 import json
-import time
-from collections.abc import Callable
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -13,10 +11,10 @@ import ottla.client.sync as ottla
 from ottla.cli.main import run
 from ottla.client.testing import cluster
 from ottla.protocol.remote_storage import RemoteStoreDescription, remote_problems
+from tests.polling import wait_until
 
 HEALTHY = RemoteStoreDescription("A", True, True, "an old error", 899.0, 0, 0)
 NOT_BEGUN = replace(HEALTHY, is_in_use=False)
-DEADLINE_S = 60.0
 
 
 @pytest.mark.parametrize(
@@ -48,13 +46,6 @@ def test_problems(nodes: dict, expected: list[tuple[str, bool]]) -> None:
     assert [(each.text, each.is_urgent) for each in remote_problems(nodes)] == expected
 
 
-def until(condition: Callable[[], object]) -> None:
-    deadline_s = time.monotonic() + DEADLINE_S
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.05)
-
-
 @pytest.mark.long
 def test_uploads_and_an_outage_are_shown(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     def command(*arguments: str) -> tuple[int, str]:
@@ -75,7 +66,9 @@ def test_uploads_and_an_outage_are_shown(tmp_path: Path, capsys: pytest.CaptureF
         client.admin.create_topic("local", 1, config={"remote.storage.enable": "false"})
         with client.producer() as producer:
             write()
-            until(lambda: (get("topics/t")["partitions"][0]["remote"] or {}).get("local_start") == 2)
+            wait_until(
+                lambda: (get("topics/t")["partitions"][0]["remote"] or {}).get("local_start") == 2, interval_s=0.05
+            )
             (row,) = json.loads(command("topic", "show", "t", "--output", "json")[1])["partitions"]
             names = ("start", "local_start", "remote_end", "end", "not_uploaded")
             assert [row[name] for name in names] == [0, 2, 2, 3, 1]
@@ -86,7 +79,7 @@ def test_uploads_and_an_outage_are_shown(tmp_path: Path, capsys: pytest.CaptureF
 
             store.rename(tmp_path / "unmounted")
             write()
-            until(lambda: get("cluster")["problems"])
+            wait_until(lambda: get("cluster")["problems"], interval_s=0.05)
         assert [each["code"] for each in get("cluster")["problems"]] == ["OTTLA-REMOTE-STORE"]
         code, text = command("doctor")
         assert (code, "n1 cannot use the remote store" in text) == (1, True)

@@ -4,7 +4,6 @@ import json
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,6 +13,7 @@ from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from tests import connector_settings
+from tests.polling import wait_until
 
 CONFIGURATION = """
 [logs]
@@ -54,11 +54,7 @@ def start(configuration: Path, servers: LocalCluster) -> "subprocess.Popen[str]"
 
 
 def wait_for(path: Path, text: str) -> None:
-    for _ in range(600):
-        if path.exists() and path.read_text() == text:
-            return
-        time.sleep(0.05)
-    raise AssertionError(path.read_text() if path.exists() else "no file")
+    wait_until(lambda: path.read_text() if path.exists() else None, accept=lambda found: found == text)
 
 
 @pytest.mark.long

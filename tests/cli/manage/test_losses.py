@@ -6,8 +6,7 @@ from ottla.cli.main import run
 from ottla.cli.manage.losses import setting_losses
 from ottla.client import sync
 from ottla.client.testing import cluster
-
-from ..cluster.test_remote_store import until
+from tests.polling import wait_until
 
 BEFORE = {"cleanup.policy": "delete", "retention.ms": "1000", "retention.bytes": "-1"}
 
@@ -41,7 +40,9 @@ def test_commands_name_what_they_delete(tmp_path, capsys, monkeypatch):
             for _ in range(2):
                 producer.send("t", bytes(60_000))
                 producer.flush()
-        until(lambda: getattr(client.admin.describe_topic("t").partitions[0].remote, "size_bytes", 0))
+        wait_until(
+            lambda: getattr(client.admin.describe_topic("t").partitions[0].remote, "size_bytes", 0), interval_s=0.05
+        )
         assert "set retention.ms=604800000 again" in command("topic set t retention.ms=1d")[1]
         assert "Warning" not in command("topic set t retention.ms=2d")[1]
         assert "the lower log.retention.ms deletes" in command("config set log.retention.ms=1d")[1]

@@ -1,8 +1,6 @@
 """Callbacks of the blocking SDK run in a thread of their own, may use the SDK, and delay nothing else."""
 
 import threading
-import time
-from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
@@ -14,16 +12,10 @@ from ottla.client.sync import GroupConsumer, connect
 from ottla.log.model import TopicPartition
 from tests.client.fake_broker import FakeCluster
 from tests.client.test_consumer import fill
+from tests.polling import wait_until
 
 SECONDS_MAX = 120
 KEY = TopicPartition("t", 0)
-
-
-def until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + SECONDS_MAX
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.002)
 
 
 def threads() -> list[str]:
@@ -60,7 +52,7 @@ def test_on_revoked_commits_before_the_partition_goes(fake: FakeCluster) -> None
             assert [next(consumer).offset for _ in range(4)] == [3, 4, 5, 6]
             take_away(fake)
             seen = len(fake.groups.heartbeats)
-            until(lambda: len(fake.groups.heartbeats) > seen + 3)
+            wait_until(lambda: len(fake.groups.heartbeats) > seen + 3)
             assert len(consumer.assignment) == 1  # 6 is in hand
 
             def read_on() -> None:
@@ -69,7 +61,7 @@ def test_on_revoked_commits_before_the_partition_goes(fake: FakeCluster) -> None
 
             reader = threading.Thread(target=read_on)
             reader.start()  # the handler is done with 6
-            until(lambda: not consumer.assignment)
+            wait_until(lambda: not consumer.assignment)
             assert fake.groups.offsets["t", 0] == 7
             consumer.close()
             reader.join(SECONDS_MAX)
@@ -115,7 +107,7 @@ def test_while_a_callback_waits_the_member_stays_and_others_read(fake: FakeClust
     with connect(fake.servers) as client, client.consumer("t", group="g", on_assigned=on_assigned) as consumer:
         assert entered.wait(SECONDS_MAX)
         seen = len(fake.groups.heartbeats)
-        until(lambda: len(fake.groups.heartbeats) > seen + 3)
+        wait_until(lambda: len(fake.groups.heartbeats) > seen + 3)
         with client.consumer("t") as other:
             assert next(other).offset == 0
         may_go.set()
@@ -160,7 +152,7 @@ def test_a_callback_that_never_returns_holds_up_neither_ctrl_c_nor_the_end(fake:
         assert not fake.groups.members
     assert threads() == ["ottla-callbacks"]
     may_go.set()
-    until(lambda: not threads())
+    wait_until(lambda: not threads())
 
 
 async def test_an_assignor_of_ones_own_may_be_awaited() -> None:

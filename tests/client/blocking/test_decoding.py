@@ -12,9 +12,10 @@ from ottla.client.client import connect as connect_async
 from ottla.client.produce.encoding import OutgoingRecord
 from ottla.client.serializers import UndecodableRecord, UnencodableRecord
 from ottla.client.sync import connect
-from tests.client.blocking.test_callbacks import SECONDS_MAX, take_away, until
+from tests.client.blocking.test_callbacks import SECONDS_MAX, take_away
 from tests.client.fake_broker import FakeCluster
 from tests.client.test_consumer import fill
+from tests.polling import wait_until
 
 Offsets = list[int]
 Read = Callable[[Any], Iterator[int]]
@@ -68,7 +69,7 @@ def test_heartbeats_do_not_wait_for_the_users_code(
         assert threading.get_ident() == me
         if not waited:
             seen = len(fake.groups.heartbeats)
-            until(lambda: len(fake.groups.heartbeats) > seen + 2)
+            wait_until(lambda: len(fake.groups.heartbeats) > seen + 2)
             waited.append(1)
         return record
 
@@ -157,7 +158,7 @@ def test_what_is_revoked_while_it_is_decoded_is_for_others(fake: FakeCluster, re
     def lose(number: int) -> None:
         if number == 3 and not revoked.is_set():
             take_away(fake)
-            until(lambda: not consumer.assignment)
+            wait_until(lambda: not consumer.assignment)
             revoked.set()
 
     with connect(fake.servers) as client:

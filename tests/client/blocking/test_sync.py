@@ -6,7 +6,6 @@ import inspect
 import signal
 import socket
 import threading
-import time
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from types import SimpleNamespace
@@ -28,6 +27,7 @@ from ottla.log.model import TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from tests.client.fake_broker import FakeCluster
 from tests.client.test_consumer import fill
+from tests.polling import wait_until
 
 from ...nobody import NOBODY
 
@@ -138,11 +138,11 @@ def test_a_group_commits_what_was_finished_and_no_more(fake: FakeCluster) -> Non
     with connect(fake.servers) as client:
         with client.consumer("t", group="g", commit_interval_s=0.01) as consumer:
             assert [next(consumer).offset for _ in range(8)] == list(range(8))
-            _until(lambda: fake.groups.offsets.get(("t", 0)) == 7)  # 7 is in hand, the others of its batch unseen
+            wait_until(lambda: fake.groups.offsets.get(("t", 0)) == 7)  # 7 is in hand, the others of its batch unseen
             consumer.commit()
             assert fake.groups.offsets["t", 0] == 8
             seen = len(fake.groups.heartbeats)
-            _until(lambda: len(fake.groups.heartbeats) > seen + 3)
+            wait_until(lambda: len(fake.groups.heartbeats) > seen + 3)
             assert fake.groups.offsets["t", 0] == 8
             assert consumer.position("t", 0) == 8
             assert [record.offset for record in next(consumer.batches(max_records=3))] == [8, 9, 10]
@@ -160,7 +160,7 @@ def test_what_is_revoked_is_handed_out_no_more(fake: FakeCluster) -> None:
         next(iter(fake.groups.members.values())).target = set()
         fake.groups.epoch += 1
         seen = len(fake.groups.heartbeats)
-        _until(lambda: len(fake.groups.heartbeats) > seen + 3)
+        wait_until(lambda: len(fake.groups.heartbeats) > seen + 3)
         assert len(consumer.assignment) == 1  # record 4 is in hand
 
         def wait() -> None:
@@ -169,7 +169,7 @@ def test_what_is_revoked_is_handed_out_no_more(fake: FakeCluster) -> None:
 
         waiting = threading.Thread(target=wait)
         waiting.start()
-        _until(lambda: not consumer.assignment)
+        wait_until(lambda: not consumer.assignment)
         assert fake.groups.offsets["t", 0] == 5
         consumer.close()
         waiting.join(SECONDS_MAX)
@@ -224,13 +224,6 @@ def test_ctrl_c_ends_a_wait(fake: FakeCluster) -> None:
         timer.start()
         with pytest.raises(KeyboardInterrupt):
             next(consumer)
-
-
-def _until(condition: Any) -> None:
-    deadline = time.monotonic() + SECONDS_MAX
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.002)
 
 
 class LoopBetween(Lease):

@@ -12,10 +12,11 @@ from ottla.client.errors import OttlaError
 from ottla.client.sync import connect as connect_sync
 from ottla.client.testing import cluster as real_cluster
 from ottla.log.model import TopicPartition
-from tests.client.blocking.test_callbacks import take_away, until as until_sync
+from tests.client.blocking.test_callbacks import take_away
 from tests.client.fake_broker import FakeCluster
 from tests.client.test_consumer import fill
-from tests.client.test_group_consumer import QUICK, soon, take, until
+from tests.client.test_group_consumer import QUICK, soon, take
+from tests.polling import until, wait_until
 
 
 def broken(*_: Any) -> Any:
@@ -172,11 +173,11 @@ def test_in_the_blocking_sdk_it_is_the_same(fake: FakeCluster) -> None:
             assert [next(consumer).offset for _ in range(3)] == [0, 1, 2]
             take_away(fake)
             seen = len(fake.groups.heartbeats)
-            until_sync(lambda: len(fake.groups.heartbeats) > seen + 3)
+            wait_until(lambda: len(fake.groups.heartbeats) > seen + 3)
             with pytest.raises(CallbackFailed) as raised:
                 list(consumer)
             assert is_reported(raised, "on_revoked")
-            until_sync(lambda: not fake.groups.members)
+            wait_until(lambda: not fake.groups.members)
         with pytest.raises(CallbackFailed) as raised, client.consumer("t", group="g", on_revoked=broken) as consumer:
             next(consumer)
         assert is_reported(raised, "on_revoked")

@@ -10,7 +10,8 @@ from ottla.client.consume.options import NotAssigned
 from ottla.client.errors import ConfigError, OttlaError
 from tests.client.fake_broker import FakeCluster
 from tests.client.test_consumer import fill
-from tests.client.test_group_consumer import QUICK, in_group, soon, until
+from tests.client.test_group_consumer import QUICK, in_group, soon
+from tests.polling import until
 
 from ...nobody import NOBODY
 

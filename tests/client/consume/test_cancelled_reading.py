@@ -15,7 +15,8 @@ from ottla.client.consumer import Consumer
 from ottla.client.group_consumer import GroupConsumer
 from tests.client.fake_broker import FakeCluster
 from tests.client.test_consumer import fill
-from tests.client.test_group_consumer import SECONDS_MAX, in_group, soon, until
+from tests.client.test_group_consumer import SECONDS_MAX, in_group, soon
+from tests.polling import until
 
 PARTITIONS, RECORDS = 2, 40
 AnyConsumer = Consumer[Any, Any] | GroupConsumer[Any, Any]

@@ -12,7 +12,8 @@ from ottla.common.clock import SystemClock
 from ottla.log.model import TopicPartition
 from tests.client.fake_broker import FakeCluster
 from tests.client.test_consumer import fill
-from tests.client.test_group_consumer import QUICK, in_group, soon, until
+from tests.client.test_group_consumer import QUICK, in_group, soon
+from tests.polling import until
 
 
 @pytest.mark.parametrize("kind", [bytes, str])

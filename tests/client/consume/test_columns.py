@@ -13,7 +13,8 @@ from ottla.client.serializers import UndecodableRecord
 from ottla.log.batch.batch_builder import BatchBuilder
 from tests.client.fake_broker import FakeCluster, Partition
 from tests.client.test_consumer import fill
-from tests.client.test_group_consumer import QUICK, in_group, soon, take, until
+from tests.client.test_group_consumer import QUICK, in_group, soon, take
+from tests.polling import until
 
 HEADERS = (("h", b"x"), ("none", None))
 

@@ -14,7 +14,8 @@ from ottla.log.model import LeaderEpoch, Offset, TopicId
 from ottla.protocol.fetch import FetchRequest
 from tests.client.fake_broker import FakeCluster
 from tests.client.test_consumer import fill
-from tests.client.test_group_consumer import in_group, soon, take, until
+from tests.client.test_group_consumer import in_group, soon, take
+from tests.polling import until
 
 BATCH = st.tuples(st.integers(1, 4), st.integers(0, 1))  # the number of records, and the rise of the epoch
 STEPS = st.lists(st.one_of(BATCH, st.integers(0, 30)), max_size=30)  # a batch, or a jump to an offset

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 from collections import Counter
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -14,6 +13,7 @@ from ottla.client.group import classic_membership, membership as alone
 from ottla.client.group_consumer import GroupConsumer
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.model import TopicPartition
+from tests.polling import until
 
 SECONDS_MAX = 60
 RECORDS = 60
@@ -22,12 +22,6 @@ PROTOCOLS: list[dict[str, Any]] = [
     {"protocol": "classic", "assignors": ("cooperative-sticky",), "session_timeout_s": 3.0},
     {"protocol": "classic", "assignors": ("range", "roundrobin"), "session_timeout_s": 3.0},
 ]
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(SECONDS_MAX):
-        while not condition():
-            await asyncio.sleep(0.01)
 
 
 async def send(client: Client, topic: str, begin: int) -> None:

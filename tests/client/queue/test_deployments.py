@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.polling import until
+
 from . import mixed_jobs
 from .mixed_jobs import FAILING, FATAL, GOOD
 from .test_queue import client as client, dead_letters, put, servers as servers
@@ -50,8 +52,7 @@ class Workers:
         return [(job, int(attempt), int(pid)) for found, job, attempt, pid in lines if found == event]
 
     async def until(self, event: str, count: int = 1) -> None:
-        while len(self.noted(event)) < count:
-            await asyncio.sleep(0.02)
+        await until(lambda: len(self.noted(event)) >= count, interval_s=0.02)
 
 
 @asynccontextmanager

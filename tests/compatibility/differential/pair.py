@@ -3,7 +3,6 @@
 import dataclasses
 import enum
 import reprlib
-import time
 from datetime import datetime, timedelta
 from typing import NamedTuple
 from uuid import UUID
@@ -11,8 +10,8 @@ from uuid import UUID
 from ottla.broker.kafka.versions import SUPPORTED_VERSIONS, ApiKey
 from tests.broker.kafka.kio_bytes import frame_of, inner, read_response, request_class, split_header
 from tests.broker.kafka.node import Raw
+from tests.polling import wait_until
 
-WAIT_S_MAX = 120
 CLOSED = "the connection was closed"
 LOADING = {5, 6, 14, 15, 16, 51}
 """Errors of a leader or coordinator that is not ready, and CONCURRENT_TRANSACTIONS. The request is sent again."""
@@ -56,7 +55,7 @@ class Broker:
         return self.ask_until(key, version, fields, lambda response: not LOADING & set(errors_in(response)))
 
     def ask_until(self, key, version, fields, is_done):
-        return until(lambda: self.ask(key, version, fields), is_done)
+        return wait_until(lambda: self.ask(key, version, fields), accept=is_done)
 
     def _entity(self, schema, given):
         made = {}
@@ -87,15 +86,6 @@ class Broker:
 
     def producer_name(self, producer_id):
         return next((name for name, (known, _) in self.producers.items() if known == producer_id), producer_id)
-
-
-def until(observe, is_done):
-    """Return the first observation that is done. The other process offers no event to await."""
-    deadline = time.monotonic() + WAIT_S_MAX
-    while not is_done(found := observe()):
-        assert time.monotonic() < deadline, f"still {found!r:.2000}"
-        time.sleep(0.01)
-    return found
 
 
 def errors_in(value):

@@ -3,10 +3,11 @@
 import time
 
 from ottla.broker.kafka.versions import ApiKey
+from tests.polling import wait_until
 
 from .batches import CODECS, CONTROL, DELETE_HORIZON, LOG_APPEND_TIME, TRANSACTIONAL, ZSTD, Batch, Record, decode
 from .odd_batches import DAY_MS, ODDITIES
-from .pair import CLOSED, creation, errors_in, until
+from .pair import CLOSED, creation, errors_in
 
 EVERYTHING = 1 << 20
 SEGMENT_MS = 10_001
@@ -243,7 +244,7 @@ class Transactions:
         request = lambda broker: self._session(broker, name) | {"committed": commits}  # noqa: E731
         pair.both("end transaction", ApiKey.END_TXN, pair.rng.randint(0, 4), request)
         for broker, end in zip(pair.brokers, ends, strict=True):  # the marker is written after the response
-            until(lambda broker=broker: end_of(broker, self._topic), end.__lt__)
+            wait_until(lambda broker=broker: end_of(broker, self._topic), accept=end.__lt__)
 
     def _session(self, broker, name):
         return dict(zip(("producer_id", "producer_epoch"), broker.producers[name], strict=True), transactional_id=name)
@@ -378,7 +379,9 @@ def compacted_reads(pair, *, transactions=False):
     end = end_of(pair.kafka, topic)
     alter(pair, topic, {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0"})
     for broker in pair.brokers:
-        until(lambda broker=broker: _first_record(broker, 12, topic, end - 3, 0), lambda found: found[0] > end - 3)
+        wait_until(
+            lambda broker=broker: _first_record(broker, 12, topic, end - 3, 0), accept=lambda found: found[0] > end - 3
+        )
     for offset in sorted(rng.sample(range(end), min(end, 150))):
         version, limit = pair.version(ApiKey.FETCH), rng.choice((1, EVERYTHING))
         found = [_first_record(broker, version, topic, offset, limit) for broker in pair.brokers]

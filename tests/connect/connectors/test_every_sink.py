@@ -9,6 +9,7 @@ import sqlite3
 import sys
 from collections.abc import Callable
 from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
 from typing import NamedTuple
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
@@ -16,6 +17,7 @@ from urllib.request import Request, urlopen
 import pytest
 
 from ottla.connect import dead_letters
+from tests import polling
 from tests.connect import servers as real
 from tests.connect.postgres_server import postgres
 from tests.connect.tasks.test_accounting import client, name, recreate, servers  # noqa: F401
@@ -228,13 +230,7 @@ async def test_a_refusal_more_partitions_and_a_new_topic_lose_and_repeat_nothing
         async with client.producer() as producer:
             await producer.send(name, b'{"id":%d,"v":"a"}' % number, partition=partition)  # without a key
 
-    async def until(condition):
-        try:
-            async with asyncio.timeout(120):
-                while not condition():
-                    await asyncio.sleep(0.5)
-        except TimeoutError:
-            pytest.fail(f"{destination.ids()}\n{log.read_text()[-3000:]}")
+    until = partial(polling.until, explain=lambda: f"{destination.ids()}\n{log.read_text()[-3000:]}", interval_s=0.5)
 
     async with client.producer() as producer:
         await producer.send(name, None, b"9")

@@ -25,6 +25,7 @@ from ottla.connect.tasks.offset_store import ClusterOffsetStore, forget_position
 from ottla.connect.tasks.sink_task import SinkTask
 from ottla.connect.tasks.subscription import SinkSubscription
 from ottla.connect.topic_selection import TopicSelection
+from tests import polling
 from tests.client.time_limit import limited
 
 NUMBERS = itertools.count()
@@ -91,10 +92,7 @@ async def running(client, configured):
     work = asyncio.create_task(task.run())
 
     async def until(condition):
-        while not condition():
-            if work.done():
-                work.result()
-            await asyncio.sleep(0.01)
+        await polling.until(polling.while_running(work, condition))
 
     try:
         yield task, until

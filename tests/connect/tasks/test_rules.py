@@ -23,16 +23,12 @@ from ottla.connect.tasks.supervisor import Supervisor
 from ottla.connect.tasks.transforms import UNCHANGED, chain
 from ottla.connect.testing import MemoryOffsetStore, check_sink, check_source
 from tests.client.time_limit import limited
+from tests.polling import until
 from tests.simulation.loop import SimulatedLoop
 
 
 def batch(*values, topic="t"):
     return Batch(Record(topic, value, partition=0, offset=offset) for offset, value in enumerate(values))
-
-
-async def until(condition):
-    while not condition():
-        await asyncio.sleep(0.001)
 
 
 @asynccontextmanager

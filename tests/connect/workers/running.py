@@ -8,6 +8,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import wraps
 from pathlib import Path
 from typing import Any
 from urllib.error import HTTPError
@@ -18,6 +19,7 @@ from ottla.client import OttlaError
 from ottla.client.testing import LocalCluster
 from ottla.connect.workers.task_process import PROCESSES
 from ottla.connect.workers.task_program import listen
+from tests.polling import wait_until
 
 WAIT_S = 120.0
 ROOT = str(Path(__file__).parents[3])
@@ -53,7 +55,7 @@ class RunningWorker:
         arguments = ",".join(servers), directory, self._log, options
         self.process = process(work, *arguments)
         self.process.start()
-        self.url = until(lambda: self._url(), self.said)
+        self.url = until_answered(lambda: self._url(), self.said)
 
     def _url(self) -> str | None:
         assert self.process.is_alive(), self.said()
@@ -85,22 +87,22 @@ class RunningWorker:
         return list(self.ask("GET", f"/connectors/{name}/status").get("tasks", []))
 
 
-def until(look: Callable[[], Any], explain: Callable[[], Any] = lambda: "it has not happened") -> Any:
+def until_answered(look: Callable[[], Any], explain: Callable[[], Any] | None = None) -> Any:
     """Wait until a function returns something true, and return that. A busy node may fail to answer it."""
-    until_s = time.monotonic() + WAIT_S
-    while not (found := _answered(look)):
-        assert time.monotonic() < until_s, explain()
-        time.sleep(0.2)
-    return found
+    return wait_until(_ignoring_retriable_errors(look), explain=explain, interval_s=0.2)
 
 
-def _answered(look: Callable[[], Any]) -> Any:
-    try:
-        return look()
-    except OttlaError as error:
-        if not error.retriable:
-            raise
-        return None
+def _ignoring_retriable_errors(look: Callable[[], Any]) -> Callable[[], Any]:
+    @wraps(look)
+    def answered() -> Any:
+        try:
+            return look()
+        except OttlaError as error:
+            if not error.retriable:
+                raise
+            return None
+
+    return answered
 
 
 @contextmanager

@@ -20,7 +20,7 @@ from ottla.client.testing import LocalCluster, cluster
 from ottla.connect.configuration import read_file
 from ottla.connect.run import run as run_connectors
 from tests.connect.workers.beating import configuration, ottla, starts, values, write
-from tests.connect.workers.running import RunningWorker, until, workers
+from tests.connect.workers.running import RunningWorker, until_answered, workers
 
 pytestmark = pytest.mark.processes
 
@@ -49,7 +49,7 @@ def _remove_connectors(servers: LocalCluster, worker: RunningWorker) -> Iterator
     yield
     for name in worker.ask("GET", "/connectors"):
         assert ottla(servers, "rm", name, "--yes") in (0, 3)  # the worker may still list one that the test has removed
-    until(lambda: worker.ask("GET", "/connectors") == [], worker.said)
+    until_answered(lambda: worker.ask("GET", "/connectors") == [], worker.said)
 
 
 def state(worker: RunningWorker, name: str) -> str | None:
@@ -65,22 +65,22 @@ def test_a_connector_from_its_file_to_its_end(
     assert "[one] is new\n  + connector.class = beating:Beating\n" in capsys.readouterr().out
     assert worker.ask("GET", "/connectors") == []
     assert ottla(servers, "apply", path, "--yes") == 0
-    until(lambda: state(worker, "one") == state(worker, "other") == "RUNNING", worker.said)
+    until_answered(lambda: state(worker, "one") == state(worker, "other") == "RUNNING", worker.said)
     capsys.readouterr()
     assert ottla(servers, "ls") == 0
     assert capsys.readouterr().out.split()[6:10] == ["one", "source", "beating:Beating", "RUNNING"]
 
     assert ottla(servers, "restart", "one") == 0
-    until(lambda: len(starts(home, "one")) == 2, worker.said)
+    until_answered(lambda: len(starts(home, "one")) == 2, worker.said)
     assert ottla(servers, "pause", "one") == 0
-    until(lambda: state(worker, "one") == "PAUSED", worker.said)
+    until_answered(lambda: state(worker, "one") == "PAUSED", worker.said)
     assert ottla(servers, "resume", "one") == 0
-    until(lambda: state(worker, "one") == "RUNNING" and len(starts(home, "one")) == 3, worker.said)
+    until_answered(lambda: state(worker, "one") == "RUNNING" and len(starts(home, "one")) == 3, worker.said)
 
     Path(path).write_text(Path(path).read_text().replace('topic = "beats"', 'topic = "changed"', 1))
     assert ottla(servers, "apply", path, "--yes") == 0
     assert "[one]\n  - topic = beats\n  + topic = changed\n" in capsys.readouterr().out
-    until(lambda: len(starts(home, "one")) == 4, worker.said)
+    until_answered(lambda: len(starts(home, "one")) == 4, worker.said)
     assert ottla(servers, "stop", "one") == 0
     assert ottla(servers, "show", "one", "-o", "json") == 0
     assert json.loads(capsys.readouterr().out)["state"] == "STOPPED"
@@ -88,7 +88,7 @@ def test_a_connector_from_its_file_to_its_end(
 
     assert ottla(servers, "rm", "one", "--yes") == ottla(servers, "rm", "other", "--yes") == 0
     assert [ottla(servers, command, "one") for command in ("show", "pause", "restart")] == [3, 3, 3]
-    until(lambda: worker.ask("GET", "/connectors") == [], worker.said)
+    until_answered(lambda: worker.ask("GET", "/connectors") == [], worker.said)
 
 
 def test_a_source_continues_in_a_worker_where_run_has_stopped(
@@ -98,17 +98,17 @@ def test_a_source_continues_in_a_worker_where_run_has_stopped(
 
     async def run_for_a_while() -> None:
         running = asyncio.create_task(run_connectors(read_file(path), ",".join(servers)))
-        await asyncio.to_thread(until, lambda: ottla(servers, "offsets", "moved") == 0)
+        await asyncio.to_thread(until_answered, lambda: ottla(servers, "offsets", "moved") == 0)
         running.cancel()
         await asyncio.wait([running])
 
     asyncio.run(run_for_a_while())
     assert ottla(servers, "apply", str(path), "--yes") == 0
     write(home, "three")
-    until(lambda: b"three" in values(servers, "moved"), worker.said)
+    until_answered(lambda: b"three" in values(servers, "moved"), worker.said)
     assert values(servers, "moved") == [b"one", b"two", b"three"]
     assert ottla(servers, "offsets", "moved", "--reset", "--yes") == 0
-    until(lambda: len(values(servers, "moved")) == 6, worker.said)  # it begins anew by itself
+    until_answered(lambda: len(values(servers, "moved")) == 6, worker.said)  # it begins anew by itself
 
 
 def test_a_password_is_nowhere_after_a_failed_login_and_a_new_one_heals_the_task(
@@ -117,33 +117,35 @@ def test_a_password_is_nowhere_after_a_failed_login_and_a_new_one_heals_the_task
     (home / "secrets").write_text("key=top-secret-word\n")
     path = configuration(home, "locked", use="Locked", topic="locked", password=f"${{file:{home}/secrets:key}}")
     assert ottla(servers, "apply", str(path), "--yes") == 0
-    (task,) = until(lambda: [each for each in worker.tasks("locked") if each["state"] == "RESTARTING"], worker.said)
+    (task,) = until_answered(
+        lambda: [each for each in worker.tasks("locked") if each["state"] == "RESTARTING"], worker.said
+    )
     assert "ConnectionError: login failed: user=me password=***" in task["trace"]
-    until(lambda: "locked-0 failed, and tries again" in worker.said())
+    until_answered(lambda: "locked-0 failed, and tries again" in worker.said())
     places = [worker.said(), json.dumps(worker.ask("GET", "/connectors?expand=info&expand=status"))]
     places += [str(values(servers, topic)) for topic in ("connect-configs", "connect-status")]
     places += [file.read_text() for file in Path("/proc").glob("[0-9]*/cmdline") if os.access(file, os.R_OK)]
     assert [place for place in places if "top-secret-word" in place] == []
     (home / "secrets").write_text("key=open sesame\n")
-    until(lambda: state(worker, "locked") == "RUNNING", worker.said)
+    until_answered(lambda: state(worker, "locked") == "RUNNING", worker.said)
 
 
 def test_a_stuck_connector_delays_no_other_one_and_a_killed_one_starts_again(
     servers: LocalCluster, home: Path, worker: RunningWorker
 ) -> None:
     assert ottla(servers, "apply", str(configuration(home, "stuck", use="Stuck")), "--yes") == 0
-    until(lambda: starts(home, "stuck"), worker.said)
+    until_answered(lambda: starts(home, "stuck"), worker.said)
     assert ottla(servers, "apply", str(configuration(home, "quick", topic="quick")), "--yes") == 0
-    until(lambda: state(worker, "quick") == "RUNNING", worker.said)
+    until_answered(lambda: state(worker, "quick") == "RUNNING", worker.said)
     os.kill(starts(home, "quick")[0], signal.SIGKILL)
-    until(lambda: len(starts(home, "quick")) == 2 and state(worker, "quick") == "RUNNING", worker.said)
+    until_answered(lambda: len(starts(home, "quick")) == 2 and state(worker, "quick") == "RUNNING", worker.said)
     assert "the task's process was killed by SIGKILL" in worker.said()
     page = worker.page("/metrics")
     assert 'ottla_connect_restarts_total{connector="quick",task="0"} 1.0' in page
     assert 'ottla_connect_running{connector="stuck",task="0"} 0.0' in page
     (stuck,) = starts(home, "stuck")
     assert ottla(servers, "rm", "stuck", "--yes") == 0
-    until(lambda: not Path(f"/proc/{stuck}").exists(), worker.said)
+    until_answered(lambda: not Path(f"/proc/{stuck}").exists(), worker.said)
 
 
 def test_a_sink_reports_that_it_waits_for_its_topic(
@@ -152,12 +154,12 @@ def test_a_sink_reports_that_it_waits_for_its_topic(
     path = home / "early.toml"
     path.write_text('[early]\nuse = "files-sink"\ntopics = ["later"]\ndirectory = "early"\n')
     assert ottla(servers, "apply", str(path), "--yes") == 0
-    (task,) = until(lambda: [each for each in worker.tasks("early") if "waiting" in each], worker.said)
+    (task,) = until_answered(lambda: [each for each in worker.tasks("early") if "waiting" in each], worker.said)
     assert (task["state"], task["waiting"]) == ("RUNNING", "the topic later to be created")
     assert 'ottla_connect_waiting{connector="early",task="0"} 1.0' in worker.page("/metrics")
     assert ottla(servers, "show", "early") == 0
     assert "Task 0 is waiting for the topic later to be created." in capsys.readouterr().out
-    until(lambda: "early is waiting for the topic later to be created." in worker.said(), worker.said)
+    until_answered(lambda: "early is waiting for the topic later to be created." in worker.said(), worker.said)
     assert ottla(servers, "rm", "early", "--yes") == 0
 
 
@@ -197,13 +199,13 @@ def test_a_refused_sink_is_reported_with_the_code_of_the_store_until_it_writes(
                 f'credentials = "access_key_id=${{file:{home}/keys:key}} secret_access_key=${{file:{home}/keys:key}}"\n'
             )
             assert ottla(servers, "apply", str(path), "--yes") == 0
-            until(lambda: state(worker, "archive") == "RESTARTING", worker.said)
-            until(lambda: state(worker, "archive") == "RUNNING", worker.said)  # it collects its next batch
+            until_answered(lambda: state(worker, "archive") == "RESTARTING", worker.said)
+            until_answered(lambda: state(worker, "archive") == "RUNNING", worker.said)  # it collects its next batch
             failing = 'ottla_connect_failing{code="ExpiredToken",connector="archive",task="0"} 1.0'
             assert failing in worker.page("/metrics")
             assert re.search("warning +The connector archive fails: .*ExpiredToken", doctor())
             is_repaired.set()
-            until(lambda: "connector" not in doctor(), worker.said)
+            until_answered(lambda: "connector" not in doctor(), worker.said)
             assert "ottla_connect_failing{" not in worker.page("/metrics")
         finally:
             store.shutdown()
@@ -215,12 +217,12 @@ def test_a_task_runs_in_another_python_and_restarts_when_it_needs_too_much_memor
     path = configuration(home, "elsewhere", topic="elsewhere")
     path.write_text(path.read_text() + f'python = "{sys.executable}"\n')
     assert ottla(servers, "apply", str(path), "--yes") == 0
-    until(lambda: state(worker, "elsewhere") == "RUNNING", worker.said)
+    until_answered(lambda: state(worker, "elsewhere") == "RUNNING", worker.said)
     (pid,) = starts(home, "elsewhere")
     assert "ottla.connect.workers.task_program" in Path(f"/proc/{pid}/cmdline").read_text()
     path.write_text(path.read_text() + 'memory.max = "1 MiB"\n')
     assert ottla(servers, "apply", str(path), "--yes") == 0
-    until(lambda: len(starts(home, "elsewhere")) > 2, worker.said)
+    until_answered(lambda: len(starts(home, "elsewhere")) > 2, worker.said)
     assert "the task's process needs more than memory.max" in worker.said()
     assert ottla(servers, "rm", "elsewhere", "--yes") == 0
 
@@ -247,7 +249,7 @@ def test_web_pages_of_others_may_not_use_the_port(worker: RunningWorker) -> None
 def test_a_secret_protects_the_port(servers: LocalCluster, home: Path) -> None:
     (home / "key").write_text("0123456789abcdef")
     with workers(servers, home, 1, secret_file=str(home / "key")) as (worker,):
-        assert until(lambda: worker.ask("GET", "/health")["status"] == "healthy")
+        assert until_answered(lambda: worker.ask("GET", "/health")["status"] == "healthy")
         assert worker.ask("GET", "/connectors")["error_code"] == 401
         assert worker.ask("GET", "/connectors", authorization="Bearer 0123456789abcdeX")["error_code"] == 401
         assert isinstance(worker.ask("GET", "/connectors", authorization="Bearer 0123456789abcdef"), list)

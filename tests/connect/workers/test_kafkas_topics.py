@@ -14,7 +14,7 @@ from ottla.connect.workers.configs import Configs, TargetState, created, removed
 from ottla.connect.workers.overview import encoded
 from ottla.connect.workers.statuses import Status, Statuses, status_record, topic_record
 from tests.connect.kafka_connect.story import ANSWERS, LINES
-from tests.connect.workers.running import until, workers
+from tests.connect.workers.running import until_answered, workers
 
 TOPICS: dict[str, list[list[str | None]]] = json.loads(ANSWERS.read_text())["topics"]
 CONFIGS, OFFSETS, STATUS = TOPICS.values()
@@ -86,7 +86,7 @@ def test_a_worker_continues_where_kafka_connect_has_stopped(tmp_path: Path) -> N
                     here = [text.replace("{directory}", str(tmp_path)).encode() for text in (key, value)]
                     producer.send(topic, here[1], key=here[0])
         with workers(servers, tmp_path, 1, group="old=old-configs,old-offsets,old-status") as (worker,):
-            until(
+            until_answered(
                 lambda: worker.ask("GET", "/connectors/lines/topics") == {"lines": {"topics": ["lines"]}}, worker.said
             )
             with client.consumer("lines") as consumer:

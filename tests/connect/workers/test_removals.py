@@ -7,7 +7,7 @@ import pytest
 
 from ottla.client.testing import LocalCluster, cluster
 from tests.connect.workers.beating import ottla
-from tests.connect.workers.running import until, workers
+from tests.connect.workers.running import until_answered, workers
 
 pytestmark = pytest.mark.processes
 
@@ -49,9 +49,9 @@ def test_a_removed_source_takes_its_slot_and_its_positions_away_although_it_was_
     file.write_text(f'[shop]\nuse = "slotted:Slotted"\nslot = "{slot}"\n')
     with workers(servers, tmp_path, 1) as (worker,):
         assert ottla(servers, "apply", str(file), "--yes") == 0
-        until(lambda: ottla(servers, "offsets", "shop") == 0, worker.said)
+        until_answered(lambda: ottla(servers, "offsets", "shop") == 0, worker.said)
         assert ottla(servers, "stop", "shop") == 0
-        until(lambda: worker.tasks("shop") == [], worker.said)
+        until_answered(lambda: worker.tasks("shop") == [], worker.said)
         assert slot.exists()
         assert ottla(servers, "rm", "shop", "--yes") == 0
-        until(lambda: not slot.exists() and ottla(servers, "offsets", "shop") == 3, worker.said)
+        until_answered(lambda: not slot.exists() and ottla(servers, "offsets", "shop") == 3, worker.said)

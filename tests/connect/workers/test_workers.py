@@ -13,7 +13,7 @@ import pytest
 from ottla.client.testing import LocalCluster, cluster
 from ottla.connect.workers.task_program import ORPHANED
 from tests.connect.workers.beating import configuration, ottla, starts, values, write
-from tests.connect.workers.running import RunningWorker, process, speak_and_listen, until, workers
+from tests.connect.workers.running import RunningWorker, process, speak_and_listen, until_answered, workers
 
 pytestmark = pytest.mark.processes
 
@@ -46,9 +46,9 @@ def test_the_tasks_of_a_killed_worker_continue_elsewhere_and_no_other_one_restar
 ) -> None:
     names = ("a", "b", "c", "d")
     with workers(servers, tmp_path, 2) as (first, second):
-        until(lambda: len(set(_slots(servers).values())) == 2)
+        until_answered(lambda: len(set(_slots(servers).values())) == 2)
         assert ottla(servers, "apply", str(configuration(tmp_path, *names)), "--yes") == 0
-        places = until(lambda: running_on(first, *names), first.said)
+        places = until_answered(lambda: running_on(first, *names), first.said)
         ids = sorted(places.values())
         assert ids[0] == ids[1] != ids[2] == ids[3]
         port = second.url.rpartition(":")[2]
@@ -56,7 +56,7 @@ def test_the_tasks_of_a_killed_worker_continue_elsewhere_and_no_other_one_restar
         before = {name: starts(tmp_path, name) for name in names}
         second.process.kill()
         second.process.join(20)
-        until(lambda: len(set((running_on(first, *names) or {"": "", " ": " "}).values())) == 1, first.said)
+        until_answered(lambda: len(set((running_on(first, *names) or {"": "", " ": " "}).values())) == 1, first.said)
         after = {name: starts(tmp_path, name) for name in names}
         assert {name for name in names if after[name] != before[name]} == its
         assert not any(is_alive(before[name][0]) for name in its)
@@ -64,23 +64,23 @@ def test_the_tasks_of_a_killed_worker_continue_elsewhere_and_no_other_one_restar
 
 def test_a_frozen_worker_repeats_nothing_when_it_wakes(servers: LocalCluster, tmp_path: Path) -> None:
     with workers(servers, tmp_path, 2) as pair:
-        until(lambda: len(set(_slots(servers).values())) == 2)
+        until_answered(lambda: len(set(_slots(servers).values())) == 2)
         assert ottla(servers, "apply", str(configuration(tmp_path, "frozen", topic="frozen")), "--yes") == 0
-        place = until(lambda: running_on(pair[0], "frozen"), pair[0].said)["frozen"]
+        place = until_answered(lambda: running_on(pair[0], "frozen"), pair[0].said)["frozen"]
         owner, other = sorted(pair, key=lambda worker: not place.endswith(worker.url.rpartition(":")[2]))
         assert owner.process.pid is not None
         frozen = owner.process.pid, starts(tmp_path, "frozen")[0]
         try:
             for pid in frozen:
                 os.kill(pid, signal.SIGSTOP)
-            until(lambda: (running_on(other, "frozen") or {"frozen": place})["frozen"] != place, other.said)
+            until_answered(lambda: (running_on(other, "frozen") or {"frozen": place})["frozen"] != place, other.said)
             write(tmp_path, "three")
-            until(lambda: b"three" in values(servers, "frozen"), other.said)
+            until_answered(lambda: b"three" in values(servers, "frozen"), other.said)
         finally:
             for pid in frozen:
                 os.kill(pid, signal.SIGCONT)
         write(tmp_path, "four")
-        until(lambda: b"four" in values(servers, "frozen") and not is_alive(frozen[1]), owner.said)
+        until_answered(lambda: b"four" in values(servers, "frozen") and not is_alive(frozen[1]), owner.said)
         assert values(servers, "frozen") == [b"one", b"two", b"three", b"four"]
 
 
@@ -88,13 +88,13 @@ def test_a_frozen_worker_repeats_nothing_when_it_wakes(servers: LocalCluster, tm
 def test_a_worker_outlives_a_restart_of_the_cluster(tmp_path: Path) -> None:
     with cluster(num_partitions=1) as servers, workers(servers, tmp_path, 1) as (worker,):
         assert ottla(servers, "apply", str(configuration(tmp_path, "beat")), "--yes") == 0
-        until(lambda: b"two" in values(servers, "beats"), worker.said)
+        until_answered(lambda: b"two" in values(servers, "beats"), worker.said)
         servers.kill(1)
         write(tmp_path, "three")
         servers.start(1)
-        until(lambda: b"three" in values(servers, "beats"), worker.said)
+        until_answered(lambda: b"three" in values(servers, "beats"), worker.said)
         assert ottla(servers, "apply", str(configuration(tmp_path, "later", topic="later")), "--yes") == 0
-        until(lambda: b"three" in values(servers, "later"), worker.said)
+        until_answered(lambda: b"three" in values(servers, "later"), worker.said)
         assert values(servers, "beats") == [b"one", b"two", b"three"]
 
 

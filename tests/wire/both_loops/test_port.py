@@ -6,7 +6,6 @@ import itertools
 import os
 import socket
 import ssl
-from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
 from itertools import accumulate
 from pathlib import Path
@@ -22,6 +21,7 @@ from ottla.wire.tls import DRAIN_INTERVAL, has_tls, server_certificate
 from tests.calls import counted_calls
 from tests.certificates import node_files
 from tests.eviction import evict
+from tests.polling import until
 
 TIME_S = 30
 
@@ -74,12 +74,6 @@ async def echoes(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, out
     writer.write(output)
     async with asyncio.timeout(TIME_S):
         return await reader.readexactly(len(output)) == output
-
-
-async def until(true: Callable[[], object]) -> None:
-    async with asyncio.timeout(TIME_S):
-        while not true():
-            await asyncio.sleep(0.001)
 
 
 def hello_of_a_client() -> bytes:

@@ -1,7 +1,7 @@
 """Share groups on a broker: workers begin after the progress is stored, in spite of failures before that."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 
 import pytest
 from msgspec.structs import replace
@@ -27,17 +27,12 @@ from ottla.protocol.share_groups import (
     ShareStart,
 )
 from ottla.raft.metadata.commands import CreatePartitions, DeleteTopic
+from tests.polling import until
 
 from .share_world import JOBS, MAILS, Sharing, sharing
 
 OPEN = OpenQueueRequest("workers", ("jobs",))
 JOIN = ShareGroupHeartbeatRequest("workers", "m", 0, subscribed_topic_names=("jobs",), client_id="c")
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(120):
-        while not condition():
-            await asyncio.sleep(0)
 
 
 @pytest.fixture
@@ -74,7 +69,7 @@ async def test_progress_in_new_partitions_begins_at_their_first_record(here: Sha
 async def test_storing_is_repeated_until_it_succeeds(here: Sharing) -> None:
     here.progress.problem = ApiError(ErrorCode.NOT_COORDINATOR, "the keeper moves")
     opening = asyncio.create_task(here.ask(OPEN))
-    await until(lambda: here.progress.asked >= 9)
+    await until(lambda: here.progress.asked >= 9, interval_s=0)
     assert not opening.done()
     here.progress.problem = None
     assert (await opening).error is ErrorCode.NONE
@@ -90,12 +85,13 @@ async def test_a_request_does_not_wait_for_ever(here: Sharing, monkeypatch: pyte
 async def test_a_new_coordinator_finishes_what_the_last_one_began(here: Sharing) -> None:
     here.progress.open.clear()
     opening = asyncio.create_task(here.ask(OPEN))
-    await until(lambda: here.progress.asked >= 3)
+    await until(lambda: here.progress.asked >= 3, interval_s=0)
     await here.coordinator.stop()
     opening.cancel()
     here.progress.open.set()
     after = here.successor()
-    await until(lambda: after.coordinator.sync_shards() or len(here.progress.starts()) == 3)  # without any request
+    # No request is needed.
+    await until(lambda: after.coordinator.sync_shards() or len(here.progress.starts()) == 3, interval_s=0)
     await after.coordinator.stop()
 
 
@@ -131,7 +127,7 @@ async def test_progress_in_deleted_topics_is_removed(here: Sharing) -> None:
     here.quorum.decide(DeleteTopic(JOBS))
     await here.see()
     here.coordinator.shard_of("workers").sweep()
-    await until(lambda: here.coordinator.sync_shards() or not here.progress.starts())
+    await until(lambda: here.coordinator.sync_shards() or not here.progress.starts(), interval_s=0)
     assert here.progress.starts(topic_id=MAILS)
 
 
@@ -170,7 +166,7 @@ async def test_the_deletion_of_a_group_removes_its_progress_first(here: Sharing)
     epochs = [epoch for epoch, _ in here.progress.stored.values()]
     here.progress.open.clear()
     deleting = asyncio.create_task(here.api.handle(DeleteGroupsRequest(("workers", "none"))))
-    await until(lambda: here.progress.asked >= 6)
+    await until(lambda: here.progress.asked >= 6, interval_s=0)
     assert here.coordinator.coordinates("workers")
     here.progress.open.set()
     response = await deleting
@@ -199,7 +195,7 @@ async def test_a_member_joins_even_if_progress_cannot_be_stored(here: Sharing, m
     joined = await here.ask(JOIN)
     assert (joined.error, joined.assignment) == (ErrorCode.NONE, ())
     here.progress.problem = None
-    await until(lambda: "workers" not in here.coordinator.shard_of("workers").state.pending_share_groups)
+    await until(lambda: "workers" not in here.coordinator.shard_of("workers").state.pending_share_groups, interval_s=0)
     later = await here.ask(ShareGroupHeartbeatRequest("workers", "m", joined.member_epoch))
     assert later.assignment == (TopicPartitions(JOBS, (0, 1, 2)),)
 
@@ -281,9 +277,9 @@ async def test_a_change_of_offsets_waits_for_the_one_before(here: Sharing) -> No
     await here.ask(OPEN)
     here.progress.open.clear()
     first = asyncio.create_task(here.ask(SEEK))
-    await until(lambda: here.progress.asked == 4)
+    await until(lambda: here.progress.asked == 4, interval_s=0)
     second = asyncio.create_task(here.ask(AlterShareOffsetsRequest("workers", (ShareStart("jobs", 1, 70),))))
-    await until(lambda: len(here.coordinator.shard_of("workers")._waiting) == 0)
+    await until(lambda: len(here.coordinator.shard_of("workers")._waiting) == 0, interval_s=0)
     here.progress.open.set()
     assert [(await first).error, (await second).error] == [ErrorCode.NONE, ErrorCode.NONE]
     assert here.progress.starts()[1] == 70

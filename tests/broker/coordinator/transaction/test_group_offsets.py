@@ -1,6 +1,5 @@
 """Requests that commit offsets in a transaction, as the SDK sends them to a node."""
 
-import asyncio
 from typing import Any
 
 from ottla.client import connect
@@ -15,16 +14,18 @@ from ottla.protocol.committed_offsets import (
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_admin import FindCoordinatorRequest
 from ottla.protocol.transactions import EndTransactionRequest, InitTransactionsRequest
+from tests.polling import until
 
 STARTING = (ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.NOT_COORDINATOR)
 
 
 async def ask(client: Any, request: Any) -> Any:
     """Return the answer of the only node, once its coordinators have loaded."""
-    async with asyncio.timeout(120):
-        while (response := (await client.cluster.ask_any(request, timeout_s=10)).response).error in STARTING:
-            await asyncio.sleep(0.01)
-    return response
+    answer = await until(
+        lambda: client.cluster.ask_any(request, timeout_s=10),
+        accept=lambda answer: answer.response.error not in STARTING,
+    )
+    return answer.response
 
 
 async def fetched(client: Any, *, stable: bool = False) -> int | ErrorCode | None:

@@ -7,7 +7,7 @@ import pytest
 from ottla.broker.metrics import topic_traffic
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
-from tests.connect.workers.running import until
+from tests.connect.workers.running import until_answered
 
 from .test_api import ask, refused
 
@@ -30,8 +30,10 @@ def test_it_exists_before_the_first_request(servers: LocalCluster) -> None:
         client.admin.create_topic("orders", partitions=4)  # so that both nodes lead some
         for number in range(4):
             producer.send("orders", b"x" * 10_000, partition=number)
-        until(lambda: all(any(written(servers, node)) for node in (1, 2)))
-        until(lambda: sum(written(servers)) == pytest.approx(sum(written(servers, 1)) + sum(written(servers, 2))))
+        until_answered(lambda: all(any(written(servers, node)) for node in (1, 2)))
+        until_answered(
+            lambda: sum(written(servers)) == pytest.approx(sum(written(servers, 1)) + sum(written(servers, 2)))
+        )
         found = ask(servers, "/v1/history?minutes=15")
         assert (found["unanswered"], len(found["series"]["cpu"])) == ([], 180)
         topic = ask(servers, "/v1/history?minutes=1&topic=orders", node=1)["series"]

@@ -19,7 +19,8 @@ from ottla.connect.testing import MemoryOffsetStore
 from tests.client.time_limit import limited
 from tests.compatibility.oracle import ApacheKafka
 from tests.connect.connectors.kafka.test_kafka import ALONE, confluent
-from tests.connect.tasks.test_rules import running as running_task, until
+from tests.connect.tasks.test_rules import running as running_task
+from tests.polling import until
 from tests.processes.harness import ottla
 
 pytestmark = pytest.mark.real_system

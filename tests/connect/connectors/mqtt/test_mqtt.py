@@ -13,6 +13,7 @@ from ottla.connect.configuration import check_connector
 from ottla.connect.settings import configured
 from ottla.connect.tasks.source_task import SourceTask
 from ottla.connect.testing import MemoryOffsetStore, MemorySourceOutputs
+from tests import polling
 from tests.client.time_limit import limited
 from tests.connect.servers import mosquitto
 
@@ -32,10 +33,7 @@ def begin(url: str, offset_store: MemoryOffsetStore) -> "asyncio.Task[None]":
 
 
 async def until(offset_store: MemoryOffsetStore, task: "asyncio.Task[None]", count: int) -> list[Any]:
-    while len(offset_store.seen) < count:
-        if task.done():
-            task.result()
-        await asyncio.sleep(0.01)
+    await polling.until(polling.while_running(task, lambda: len(offset_store.seen) >= count))
     return offset_store.seen
 
 

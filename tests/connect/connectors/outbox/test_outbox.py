@@ -28,7 +28,8 @@ from tests.connect.postgres_server import server
 from tests.connect.servers import pgbouncer
 from tests.connect.tasks.test_accounting import client, drain, name, running, servers  # noqa: F401
 from tests.connect.tasks.test_values_with_schemas import register
-from tests.connect.workers.running import until as until_true, workers
+from tests.connect.workers.running import until_answered, workers
+from tests.polling import until
 
 # ruff: noqa: F811
 
@@ -103,11 +104,6 @@ async def all_ended(consumer, raw):
 
 async def values(client, topic):
     return [record.value for record in await records(client, topic)]
-
-
-async def until(condition):
-    while not (await found if asyncio.iscoroutine(found := condition()) else found):
-        await asyncio.sleep(0.01)
 
 
 @asynccontextmanager
@@ -597,7 +593,7 @@ async def test_a_worker_runs_it_also_if_its_first_record_is_too_large(servers, c
     shop.send(bytes(2 << 20), b"0")
     with workers(servers, tmp_path, 1) as (worker,):
         assert "error_code" not in worker.ask("PUT", f"/connectors/{name}/config", shop.settings())
-        until_true(lambda: shop.count() == 0, worker.said)
+        until_answered(lambda: shop.count() == 0, worker.said)
     assert await values(client, name) == [b"0"]
     assert await values(client, f"dlq.connect-{name}") == [bytes(2 << 20)]
 

@@ -17,6 +17,7 @@ from ottla.connect.settings import configured
 from ottla.connect.tasks.bisect_batch import write_bisecting
 from ottla.connect.tasks.source_task import SourceTask
 from ottla.connect.testing import MemoryOffsetStore, check_sink
+from tests import polling
 from tests.client.time_limit import limited
 
 TABLE = """
@@ -37,10 +38,7 @@ async def until(
     offset_store: MemoryOffsetStore, task: "asyncio.Task[None]", count: int
 ) -> list[tuple[str | None, Any]]:
     """Wait for so many records, and return their keys and values."""
-    while len(offset_store.seen) < count:
-        if task.done():
-            task.result()
-        await asyncio.sleep(0.01)
+    await polling.until(polling.while_running(task, lambda: len(offset_store.seen) >= count))
     return [(key and key.decode(), value and json.loads(value, parse_float=str)) for _, key, value in offset_store.seen]
 
 

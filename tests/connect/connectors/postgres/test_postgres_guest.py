@@ -14,6 +14,7 @@ from ottla.connect.configuration import check_connector
 from ottla.connect.tasks.encoding import position_value, unit_key
 from ottla.connect.tasks.source_task import SourceTask
 from ottla.connect.testing import MemoryOffsetStore
+from tests import polling
 from tests.client.time_limit import limited
 from tests.connect.postgres_server import server
 
@@ -56,10 +57,7 @@ class Reading:
         raise AssertionError(bad)
 
     async def until(self, condition):
-        while not condition():
-            if self.running.done():
-                self.running.result()
-            await asyncio.sleep(0.005)
+        await polling.until(polling.while_running(self.running, condition), interval_s=0.005)
 
     async def has(self, expected, topic="things"):
         await self.until(lambda: self.table(topic) == expected and self.task.is_idle)
