@@ -19,6 +19,7 @@ from .cluster.dev_commands import dev_app
 from .cluster.upgrade_commands import upgrade_app
 from .connect.commands import connect_app
 from .generate.commands import generate_app
+from .help import use_help_layout
 from .logins import add_login_options
 from .manage.config_commands import config_app
 from .manage.group_commands import group_app
@@ -70,6 +71,7 @@ def make_app(arguments: Sequence[str] = ()) -> typer.Typer:
     if "completion" not in arguments[:2]:  # its script lists all commands
         _keep_only(app, arguments)
     add_login_options(app)
+    use_help_layout(app)
     return app
 
 
@@ -139,7 +141,7 @@ def _add_security(app: typer.Typer) -> None:
     app.add_typer(cert_app(), name="cert")
     app.command(
         "login",
-        help="Log in once, for all further commands and Python programs of yours on this machine.",
+        help="Log in once, for all your commands and programs on this machine.",
         epilog=examples("ottla login a:7080", "ottla login a:7080 --user ci --password-file ci.password -y"),
     )(login_command)
     app.command(
@@ -149,7 +151,8 @@ def _add_security(app: typer.Typer) -> None:
     )(logout_command)
     app.command(
         "audit",
-        help="Show refused requests, failed logins, and changes of users, permissions, quotas, topics and settings.",
+        help="Show refused requests, failed logins and administrative changes. Those are changes of users, "
+        "permissions, quotas, topics and settings.",
         epilog=examples("ottla audit -f", "ottla audit --from @-1h -o json"),
     )(audit_command)
 
@@ -299,7 +302,7 @@ def _health(
     ] = False,
     timeout: Annotated[
         float | None,
-        typer.Option(metavar="S", parser=seconds, help="With -w: timeout in seconds, or a duration such as 5m."),
+        typer.Option(metavar="DURATION", parser=seconds, help="With -w: timeout, such as 30s or 5m."),
     ] = None,
     output: OutputOption = Output.table,
 ) -> int:
@@ -331,9 +334,9 @@ def _top(
         typer.Option(
             "-i",
             "--interval",
-            metavar="S",
+            metavar="DURATION",
             parser=interval,
-            help="Refresh interval in seconds, or a duration such as 1m.",
+            help="Refresh interval, such as 5s or 1m.",
         ),
     ] = 2.0,
     iterations: Annotated[

@@ -90,7 +90,7 @@ DevDirectory = Annotated[
     Path | None,
     typer.Option("--data", metavar="DIR", help="Directory of the cluster. Default: ./ottla-dev", show_default=False),
 ]
-DevNumber = Annotated[int, typer.Argument(metavar="N", parser=node_number, help="Number of the node: 2 or n2.")]
+DevNumber = Annotated[int, typer.Argument(metavar="NODE", parser=node_number, help="Number of the node: 2 or n2.")]
 
 
 def examples(*commands: str) -> str:

@@ -13,7 +13,7 @@ from ..options import DevDirectory, DevNumber, Yes, confirm, examples
 def dev_app() -> typer.Typer:
     """Build the command group `ottla dev`, which starts the cluster if no other command follows."""
     app = typer.Typer(
-        help="Run a cluster on this machine for development, with a process for each node.",
+        help="Run a cluster on this machine for development. Each node is a process.",
         epilog=examples("ottla dev -n 3", "ottla dev --ephemeral --base-http 0"),
         invoke_without_command=True,
         rich_markup_mode=None,

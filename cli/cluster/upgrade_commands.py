@@ -37,7 +37,8 @@ def upgrade_app() -> typer.Typer:
 
 def _finalize(
     without: Annotated[
-        str | None, typer.Option(metavar="N,...", help="Nodes that never come back. They are removed from the cluster.")
+        str | None,
+        typer.Option(metavar="NODE,...", help="Nodes that never come back. They are removed from the cluster."),
     ] = None,
     yes: Yes = False,
     servers: Servers = DEFAULT_SERVERS,

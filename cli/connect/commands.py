@@ -168,7 +168,7 @@ def _new(
 def connect_app() -> typer.Typer:
     """Build the command group `ottla connect`."""
     app = typer.Typer(
-        help="Copy data from other systems into topics, and from topics into other systems.",
+        help="Copy data between topics and other systems.",
         epilog=examples("ottla connect try shop.toml", "ottla connect run shop.toml"),
         no_args_is_help=True,
         rich_markup_mode=None,

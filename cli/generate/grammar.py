@@ -3,6 +3,8 @@
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
+from ..help import first_sentence
+
 HELP_MAX = 90
 PATHS = ("FILE", "DIR")
 """Values with these names are paths."""
@@ -83,5 +85,5 @@ def _value(parameter: Any) -> CliValue:
 
 def _short(text: str | None) -> str:
     """Return the first sentence of a help text, on one line."""
-    sentence = " ".join((text or "").split()).partition(". ")[0].rstrip(".")
+    sentence = first_sentence(text)
     return sentence if len(sentence) <= HELP_MAX else f"{sentence[: HELP_MAX - 3].rstrip()}..."

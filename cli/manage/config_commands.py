@@ -10,7 +10,7 @@ from ..output import Output
 
 Node = Annotated[
     int | None,
-    typer.Option("--node", metavar="N", parser=node_number, help="Only this node. Default: the whole cluster"),
+    typer.Option("--node", metavar="NODE", parser=node_number, help="Only this node. Default: the whole cluster"),
 ]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Validate the change, but do not apply it.")]
 ConfigFile = Annotated[

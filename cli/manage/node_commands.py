@@ -7,11 +7,11 @@ import typer
 from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, Yes, examples, node_number, node_or_machine
 from ..output import Output
 
-Node = Annotated[int, typer.Argument(metavar="N", parser=node_number, help="Number of the node: 2 or n2.")]
+Node = Annotated[int, typer.Argument(metavar="NODE", parser=node_number, help="Number of the node: 2 or n2.")]
 Nodes = Annotated[
     str,
     typer.Argument(
-        metavar="N|MACHINE",
+        metavar="NODE|MACHINE",
         parser=node_or_machine,
         help="Number of the node, 2 or n2, its host or pod name, or name of a machine with several nodes.",
     ),
@@ -83,7 +83,7 @@ def _decommission(
 
 def _replace(
     node: Node,
-    by: Annotated[int, typer.Option(metavar="N", parser=node_number, help="The node that takes over.")],
+    by: Annotated[int, typer.Option(metavar="NODE", parser=node_number, help="The node that takes over.")],
     watch: Annotated[bool, typer.Option("-w", "--watch", help="Wait until all replicas are moved.")] = False,
     dry_run: DryRun = False,
     yes: Yes = False,

@@ -81,7 +81,7 @@ def _move(
         str | None,
         typer.Option(
             "--to",
-            metavar="N,N,...",
+            metavar="NODE,...",
             help="Nodes of the new replicas, the preferred leader first. Pins the partitions.",
         ),
     ] = None,
@@ -96,7 +96,7 @@ def _move(
     ] = False,
     node: Annotated[
         int | None,
-        typer.Option("--node", metavar="N", parser=node_number, help="With --dir or --cancel: the replica's node."),
+        typer.Option("--node", metavar="NODE", parser=node_number, help="With --dir or --cancel: the replica's node."),
     ] = None,
     directory: Annotated[
         str | None,
@@ -142,7 +142,7 @@ def _elect(
     ] = False,
     leader: Annotated[
         int | None,
-        typer.Option("--to", metavar="N", parser=node_number, help="With --unclean: the node that is to lead."),
+        typer.Option("--to", metavar="NODE", parser=node_number, help="With --unclean: the node that is to lead."),
     ] = None,
     dry_run: DryRun = False,
     yes: Yes = False,

@@ -199,7 +199,7 @@ def move_partitions(
     if cancel == (to is not None):
         raise UsageProblem(
             "the command needs either --to or --cancel",
-            hint="Use --to N,N,..., --node N --dir PATH, --replicas COUNT, --unpin or --cancel.",
+            hint="Use --to NODE,..., --node NODE --dir PATH, --replicas COUNT, --unpin or --cancel.",
         )
     target = None if to is None else parse_nodes(to)
 

@@ -13,7 +13,7 @@ Group = Annotated[str, typer.Option("-g", "--group", help="Name of the group tha
 def queue_app() -> typer.Typer:
     """Build the command group `ottla queue`."""
     app = typer.Typer(
-        help="Use topics as work queues: each record goes to one worker of a group.",
+        help="Use topics as work queues. Each record goes to one worker of a group.",
         epilog=examples("ottla queue work jobs -g workers -- ./resize.sh", "ottla queue show jobs -g workers"),
         no_args_is_help=True,
         rich_markup_mode=None,
@@ -81,9 +81,7 @@ def _put(
     topic: Topic,
     delay: Annotated[
         float | None,
-        typer.Option(
-            "--delay", metavar="S", parser=seconds, help="Delay delivery by S seconds, or a duration such as 10m."
-        ),
+        typer.Option("--delay", metavar="DURATION", parser=seconds, help="Delay delivery, such as 30s or 10m."),
     ] = None,
     separator: Annotated[
         str | None, typer.Option("-k", "--key-separator", metavar="TEXT", help="Each line is KEY, TEXT and the value.")
@@ -111,15 +109,15 @@ def _work(
     timeout: Annotated[
         float | None,
         typer.Option(
-            metavar="S",
+            metavar="DURATION",
             parser=seconds,
-            help="Timeout of a job: S seconds, or a duration such as 5m. Its process is killed.",
+            help="Timeout of a job, such as 30s or 5m. Its process is killed.",
         ),
     ] = None,
     rate: Annotated[float | None, typer.Option(metavar="N", help="Start at most N jobs per second.")] = None,
     grace: Annotated[
         float | None,
-        typer.Option(metavar="S", parser=seconds, help="After SIGTERM, running jobs have S seconds (default: 25)."),
+        typer.Option(metavar="DURATION", parser=seconds, help="Time for running jobs after SIGTERM. Default: 25s"),
     ] = None,
     limit: Annotated[int | None, typer.Option("-n", "--limit", min=1, metavar="N", help="Exit after N jobs.")] = None,
     around: Annotated[
@@ -160,14 +158,14 @@ def _set(
     lock: Annotated[
         float | None,
         typer.Option(
-            metavar="S",
+            metavar="DURATION",
             parser=seconds,
             help="Lock duration, such as 2m: a worker that is silent this long loses its job.",
         ),
     ] = None,
     retry: Annotated[
         str | None,
-        typer.Option(metavar="S,S", help="Initial and maximum retry backoff, such as 1s,10m."),
+        typer.Option(metavar="DURATION,DURATION", help="Initial and maximum retry backoff, such as 1s,10m."),
     ] = None,
     dead_letters: Annotated[
         str | None, typer.Option(metavar="TOPIC", help="Dead-letter topic. Its name begins with dlq.")

@@ -12,7 +12,7 @@ from ..output import Output
 def quorum_app() -> typer.Typer:
     """Build the command group `ottla quorum`."""
     app = typer.Typer(
-        help="Show the voters of the metadata quorum, or recover it after a majority was lost.",
+        help="Show the metadata quorum, or recover it from a lost majority.",
         epilog=examples("ottla quorum ls"),
         no_args_is_help=True,
         rich_markup_mode=None,
@@ -37,7 +37,7 @@ def _recover(
     chosen: Annotated[
         int | None,
         typer.Option(
-            "--from", metavar="N", parser=node_number, help="Node that becomes the only voter, with its metadata."
+            "--from", metavar="NODE", parser=node_number, help="Node that becomes the only voter, with its metadata."
         ),
     ] = None,
     cluster_id: Annotated[

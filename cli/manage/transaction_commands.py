@@ -70,7 +70,7 @@ def _abort(
     producer: Annotated[
         int | None,
         typer.Option(
-            "--producer", metavar="N", min=0, help="Abort this producer's hanging transaction in a partition."
+            "--producer", metavar="ID", min=0, help="Abort this producer's hanging transaction in a partition."
         ),
     ] = None,
     dry_run: DryRun = False,

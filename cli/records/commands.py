@@ -203,14 +203,17 @@ def bench_app() -> typer.Typer:
 def _bench_produce(
     topic: Annotated[str, typer.Option("-t", "--topic", help="Topic to write to. It is created if it is missing.")],
     size: Annotated[
-        int, typer.Option(parser=size_in_bytes, help="Size of a record's value in bytes, or 10KiB.")
+        int, typer.Option(metavar="SIZE", parser=size_in_bytes, help="Size of a record's value in bytes, or 10KiB.")
     ] = 1000,
     count: Annotated[int, typer.Option(min=1, help="Number of records.")] = 1_000_000,
     acks: AcksOption = AcksChoice.all,
-    batch_size: Annotated[int, typer.Option(parser=size_in_bytes, help="Size of a batch in bytes, or 1MiB.")] = 64
-    << 10,
+    batch_size: Annotated[
+        int, typer.Option(metavar="SIZE", parser=size_in_bytes, help="Size of a batch in bytes, or 1MiB.")
+    ] = 64 << 10,
     compression: CodecOption = CompressionChoice.none,
-    in_flight: Annotated[int, typer.Option(min=1, max=5, help="Maximum of in-flight requests per node.")] = 5,
+    in_flight: Annotated[
+        int, typer.Option(metavar="N", min=1, max=5, help="Maximum of in-flight requests per node.")
+    ] = 5,
     rate: Annotated[
         float | None, typer.Option(min=0.001, metavar="N", help="Send N records per second. Default: no limit")
     ] = None,
@@ -240,7 +243,9 @@ def _bench_consume(
 
 def _bench_end_to_end(
     topic: Annotated[str, typer.Option("-t", "--topic", help="Topic to use. It is created if it is missing.")],
-    size: Annotated[int, typer.Option(parser=size_in_bytes, help="Size of a record's value, from 8 bytes on.")] = 100,
+    size: Annotated[
+        int, typer.Option(metavar="SIZE", parser=size_in_bytes, help="Size of a record's value, from 8 bytes on.")
+    ] = 100,
     count: Annotated[int, typer.Option(min=1, help="Number of records.")] = 5_000,
     rate: Annotated[float, typer.Option(min=0.001, metavar="N", help="Send N records per second.")] = 1_000,
     acks: AcksOption = AcksChoice.all,

@@ -12,7 +12,7 @@ from ..output import Output
 def remote_app() -> typer.Typer:
     """Build the command group `ottla remote`."""
     app = typer.Typer(
-        help="Check the remote store of tiered topics, and bring back or purge deleted parts.",
+        help="Check the remote store, and bring back or purge deleted parts.",
         epilog=examples("ottla remote check"),
         no_args_is_help=True,
         rich_markup_mode=None,

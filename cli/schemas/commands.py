@@ -79,13 +79,17 @@ def _ls(
     list_all(servers, pattern, output, deleted=deleted)
 
 
-Version = Annotated[str, typer.Option("-v", "--version", metavar="N", help="A version instead of the newest one.")]
+Version = Annotated[
+    str, typer.Option("-v", "--version", metavar="VERSION", help="A version instead of the newest one.")
+]
 
 
 def _show(
     subject: Subject,
     version: Version = "latest",
-    since: Annotated[str, typer.Option("--diff", metavar="N", help="Show what has changed since this version.")] = "",
+    since: Annotated[
+        str, typer.Option("--diff", metavar="VERSION", help="Show what has changed since this version.")
+    ] = "",
     python: Annotated[bool, typer.Option("--python", help="Show an Avro schema as Python classes.")] = False,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
@@ -152,7 +156,7 @@ def _copy(
 
 def _rm(
     subject: Subject,
-    version: Annotated[str, typer.Option("-v", "--version", metavar="N", help="Only this version.")] = "",
+    version: Annotated[str, typer.Option("-v", "--version", metavar="VERSION", help="Only this version.")] = "",
     for_good: Annotated[
         bool, typer.Option("--for-good", help="Delete permanently: old records cannot be decoded any more.")
     ] = False,

@@ -266,7 +266,11 @@ def _client(
     expires: Annotated[
         float,
         typer.Option(
-            "--expires", metavar="TIME", parser=seconds, show_default="365d", help="How long it is valid, such as 90d."
+            "--expires",
+            metavar="DURATION",
+            parser=seconds,
+            show_default="365d",
+            help="How long it is valid, such as 90d.",
         ),
     ] = 365 * 86_400.0,
 ) -> None:
@@ -293,7 +297,7 @@ def login_command(
     expires: Annotated[
         float,
         typer.Option(
-            "--expires", metavar="TIME", parser=seconds, show_default="90d", help="How long the login is valid."
+            "--expires", metavar="DURATION", parser=seconds, show_default="90d", help="How long the login is valid."
         ),
     ] = 90 * 86_400.0,
     fingerprint: Annotated[
@@ -384,7 +388,8 @@ def _list_quotas(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Outp
 def secure_app() -> typer.Typer:
     """Build the command group `ottla secure`. Without a subcommand it creates a super user."""
     app = typer.Typer(
-        help="Create the super user admin, and let clients try their logins (mode trial).",
+        help="Secure a running cluster with logins and TLS. This creates the super user admin, and lets clients try "
+        "their logins (mode trial).",
         epilog=examples("ottla secure", "ottla secure on"),
         invoke_without_command=True,
         rich_markup_mode=None,
@@ -487,7 +492,7 @@ def _add_token(
         float,
         typer.Option(
             "--expires",
-            metavar="TIME",
+            metavar="DURATION",
             parser=seconds,
             show_default="90d",
             help="How long the token is valid, such as 90d.",

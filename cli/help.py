@@ -1,0 +1,89 @@
+"""The layout of `--help`: commands grouped by task, whole summaries, and a metavar for each option.
+
+Releases of typer differ in where click's classes are, so contexts, formatters and parameters are ``Any`` here.
+"""
+
+import re
+from typing import Any
+
+import typer
+from typer.core import TyperCommand, TyperGroup
+
+TASKS = {
+    "Get started": ("dev", "topic", "produce", "consume", "sql"),
+    "Build applications": ("group", "queue", "txn", "schema", "streams", "connect"),
+    "Monitor a cluster": ("status", "health", "doctor", "top", "bench"),
+    "Run a cluster": ("start", "node", "config", "partition", "rebalance", "quota", "upgrade", "generate"),
+    "Back up and recover": ("backup", "remote", "quorum", "log"),
+    "Control access": ("secure", "login", "logout", "user", "acl", "token", "cert", "audit"),
+}
+"""The sections of `ottla --help`, with all commands in the order in which they are shown."""
+
+_REWORDINGS = (
+    (r"\\\[", "["),  # older releases of typer escape brackets for rich, even if it is not used
+    (r"([\d.]+)<=x<=([\d.]+)", r"from \1 to \2"),
+    (r"\s*\[x>=[\d.]+\]|x>=[\d.]+; |; x>=[\d.]+", ""),  # the minimum of a count or an index needs no mention
+)
+
+
+def use_help_layout(app: typer.Typer) -> None:
+    """Give the layout to ``app`` and to all commands below it."""
+    app.info.cls = _Group
+    for command in app.registered_commands:
+        command.cls = _Command
+    for group in app.registered_groups:
+        if group.typer_instance is not None:
+            use_help_layout(group.typer_instance)
+
+
+def first_sentence(text: str | None) -> str:
+    """Return the first sentence of a help text, on one line and without its period."""
+    return " ".join((text or "").split()).partition(". ")[0].rstrip(".")
+
+
+class _Command(TyperCommand):
+    def collect_usage_pieces(self, ctx: Any) -> list[str]:
+        # Newer releases of typer put required arguments in braces, which look like a set of choices.
+        return [piece.strip("{}") for piece in super().collect_usage_pieces(ctx)]
+
+    def format_options(self, ctx: Any, formatter: Any) -> None:
+        _write_parameters(self, ctx, formatter)
+
+
+class _Group(TyperGroup):
+    def format_options(self, ctx: Any, formatter: Any) -> None:
+        sections = TASKS if ctx.parent is None else {"Commands": tuple(self.commands)}
+        shown = {name: command for name, command in self.commands.items() if not command.hidden}
+        width = max(map(len, shown))
+        for title, names in sections.items():
+            rows = [(name.ljust(width), f"{first_sentence(shown[name].help)}.") for name in names if name in shown]
+            _write_section(formatter, title, rows)
+        _write_parameters(self, ctx, formatter)
+
+
+def _write_parameters(command: Any, context: Any, formatter: Any) -> None:
+    for title, kind in (("Arguments", "argument"), ("Options", "option")):
+        parameters = [each for each in command.get_params(context) if each.param_type_name == kind and not each.hidden]
+        _write_section(formatter, title, [_row(each, context) for each in parameters])
+
+
+def _write_section(formatter: Any, title: str, rows: list[tuple[str, str]]) -> None:
+    if rows:
+        with formatter.section(title):
+            formatter.write_dl(rows)
+
+
+def _row(parameter: Any, context: Any) -> tuple[str, str]:
+    parameter.metavar = parameter.metavar or _default_metavar(parameter)
+    names, text = parameter.get_help_record(context)
+    for pattern, replacement in _REWORDINGS:
+        text = re.sub(pattern, replacement, text)
+    return names, text
+
+
+def _default_metavar(parameter: Any) -> str:
+    """Return the choices of a parameter, or else its name: PARTITIONS for --partitions."""
+    if choices := getattr(parameter.type, "choices", None):
+        return "|".join(str(getattr(choice, "value", choice)) for choice in choices)
+    name: str = next((option for option in parameter.opts if option.startswith("--")), parameter.name)
+    return name.lstrip("-").upper()
