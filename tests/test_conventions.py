@@ -109,3 +109,59 @@ def test_nodes_start_no_module_of_the_command_line():
     """The layer check sees imports, but not the arguments of a process."""
     sources = [path for package in ("broker", "backup") for path in (ROOT / package).rglob("*.py")]
     assert [path for path in sources if re.search(r"ottla\.cli\b", path.read_text())] == []
+
+
+def modules_of_the_tests(pattern):
+    """Yield the path and the tree of each module that matches. The programs of released commits are never edited."""
+    for path in sorted((ROOT / "tests").rglob("*.py")):
+        if not path.match("released/*/*") and re.search(pattern, source := path.read_text()):
+            yield path.relative_to(ROOT), ast.parse(source)
+
+
+def imported_test_files(path, tree):
+    names = set(imports_of(".".join(path.with_suffix("").parts), tree, is_package=False))
+    names |= {each.name for node in ast.walk(tree) if isinstance(node, ast.Import) for each in node.names}
+    return sorted(name for name in names if re.match(r"tests\.(.*\.)?test_", name))
+
+
+def test_no_module_imports_a_test_file():
+    """Move what test files share into a helper module."""
+    candidates = modules_of_the_tests(r"(?m)^ *(from|import) .*\btest_|^ +test_\w+( as \w+)?,$")
+    assert {str(path): names for path, tree in candidates if (names := imported_test_files(path, tree))} == {}
+
+
+@pytest.mark.parametrize(
+    "line", ["from .test_a import b", "from . import test_a", "from tests.log.test_a import b", "import tests.test_a"]
+)
+def test_each_form_of_importing_a_test_file_is_found(line):
+    assert imported_test_files(Path("tests/log/test_b.py"), ast.parse(line))
+
+
+IN_VIRTUAL_TIME = ("tests/simulation/", "tests/chaos/workloads/", "tests/raft/kept_voters.py")
+"""Their pauses are part of the history that a seed repeats."""
+POLLING_LOOPS = {
+    "tests/polling.py: until",
+    "tests/polling.py: wait_until",
+    # These produce load between the calls.
+    "tests/benchmarks/bench_cluster.py: latencies",
+    "tests/connect/connectors/parquet/test_parquet_faults.py: produce_until",
+    "tests/processes/crowd.py: write_until",
+}
+
+
+def polling_helpers(tree):
+    """Yield the functions that call one of their parameters in a loop that sleeps."""
+    for function in ast.walk(tree):
+        if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef) and not function.name.startswith("test_"):
+            parameters = {each.arg for each in function.args.args}
+            for loop in (node for node in ast.walk(function) if isinstance(node, ast.While | ast.For)):
+                calls = [node for node in ast.walk(loop) if isinstance(node, ast.Call)]
+                sleeps = any(ast.unparse(call.func).endswith("sleep") for call in calls)
+                if sleeps and any(getattr(call.func, "id", None) in parameters and not call.args for call in calls):
+                    yield function.name
+
+
+def test_there_is_one_polling_helper():
+    """Use ``until`` or ``wait_until`` of tests/polling.py."""
+    found = {f"{path}: {name}" for path, tree in modules_of_the_tests(r"sleep\(") for name in polling_helpers(tree)}
+    assert {each for each in found if not each.startswith(IN_VIRTUAL_TIME)} == POLLING_LOOPS

@@ -10,7 +10,7 @@ from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.schemas import prefix_of
-from tests.schemas.test_registry import add, ask, schema
+from tests.schemas.registry_requests import add, ask, schema
 
 from .backed_up import newest
 

@@ -30,8 +30,8 @@ from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.protocol.fetch import FetchPartition, FetchRequest
 from ottla.protocol.primitives import topic_id_bytes
 from ottla.protocol.produce import ProducePartition, ProduceRequest
+from tests.broker.kafka.both_paths import fetch, produce
 from tests.broker.kafka.node import Raw
-from tests.broker.kafka.test_data_path import fetch, produce
 from tests.processes.harness import Cluster, NodeProcess
 
 ROOT = Path(__file__).parents[2]

@@ -20,19 +20,7 @@ from ottla.protocol.fetch import FetchRequest
 from tests.client.fake_broker import FakeCluster, Topic
 
 from ..nobody import NOBODY
-
-SECONDS_MAX = 120
-
-
-def fill(topic: Topic, partition: int, count: int, *, per_batch: int = 5, size: int = 1) -> None:
-    """Store records whose values are their offsets."""
-    state = topic.partitions[partition]
-    end = state.end + count
-    while state.end < end:
-        builder = BatchBuilder()
-        for offset in range(state.end, min(end, state.end + per_batch)):
-            builder.append(None, (b"%d" % offset).ljust(size), timestamp_ms=1)
-        state.append(builder.build())
+from .consumers import SECONDS_MAX, fill
 
 
 async def take(consumer: Consumer, count: int) -> list[ConsumerRecord]:

@@ -1,37 +1,21 @@
 """A consumer in a group skips nothing, commits only handled records, shares no partition, and leaves quickly."""
 
 import asyncio
-from collections.abc import Awaitable
 from typing import Any
 
 import pytest
 
-from ottla.client.client import Client, connect
+from ottla.client.client import connect
 from ottla.client.consume.options import NotAssigned
 from ottla.client.errors import ConfigError, OttlaError
 from ottla.client.group.commits import CommitFailed
-from ottla.client.group_consumer import GroupConsumer
 from ottla.protocol.error_codes import ErrorCode
+from tests.client.consumers import fill
 from tests.client.fake_broker import FakeCluster
-from tests.client.test_consumer import fill
 from tests.polling import until
 
 from ..nobody import NOBODY
-
-SECONDS_MAX = 120
-QUICK = {"commit_interval_s": 0.01}
-
-
-async def soon(work: Awaitable[Any]) -> Any:
-    return await asyncio.wait_for(work, SECONDS_MAX)
-
-
-async def take(consumer: GroupConsumer, count: int) -> list[tuple[int, int]]:
-    return [(r.partition, r.offset) for r in [await soon(consumer.__anext__()) for _ in range(count)]]
-
-
-def in_group(client: Client, **options: Any) -> GroupConsumer:
-    return client.consumer("t", group="g", **QUICK, **options)
+from .consumers import QUICK, SECONDS_MAX, in_group, soon, take
 
 
 async def test_a_member_alone_reads_everything_and_the_next_continues_where_it_left() -> None:

@@ -10,9 +10,8 @@ from ottla.client.cluster.tasks import CallbackFailed
 from ottla.client.consume.reader import BadInterceptor
 from ottla.client.records import ConsumerRecord
 from ottla.client.serializers import UndecodableRecord
+from tests.client.consumers import QUICK, fill, soon
 from tests.client.fake_broker import FakeCluster
-from tests.client.test_consumer import fill
-from tests.client.test_group_consumer import QUICK, soon
 
 
 class Fails:

@@ -4,8 +4,8 @@ import pytest
 
 from tests.polling import wait_until
 
+from .records import not_offered_is_a_skip
 from .target import Target
-from .test_records import not_offered_is_a_skip
 from .worker import ClientFailed, Sent, Worker
 
 pytestmark = pytest.mark.processes

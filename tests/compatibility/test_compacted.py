@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 import pytest
 
+from .records import not_offered_is_a_skip
 from .target import Target
-from .test_records import not_offered_is_a_skip
 from .worker import Worker
 
 pytestmark = pytest.mark.processes

@@ -11,10 +11,10 @@ import pytest
 from ottla.client import sync
 
 from .conftest import KAFKA, note, start
+from .records import CODECS, various
 from .registry import installed
 from .table import failed_with_kafka, name_of
 from .target import OurTarget, Target
-from .test_records import CODECS, various
 from .worker import ClientFailed, Got, NotOffered, Sent, Worker, encode
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]

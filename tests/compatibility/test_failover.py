@@ -10,12 +10,11 @@ from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw
 
 from .conftest import start
+from .records import TRIES, not_offered_is_a_skip
 from .target import Target
-from .test_records import not_offered_is_a_skip
 from .worker import Sent, Worker
 
 pytestmark = pytest.mark.processes
-TRIES = 300
 
 
 def coordinator_of(group: str, target: Target) -> int:

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 import pytest
 
 from .conftest import KAFKA, start
+from .records import not_offered_is_a_skip
 from .target import SOON_FORGOTTEN_MS, Target, running
-from .test_records import not_offered_is_a_skip
 from .worker import NotOffered, Sent, Worker
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]

@@ -19,7 +19,7 @@ from ottla.log.model import TopicPartition
 from ottla.protocol.subscriptions import MemberSubscription, encode_assignment, encode_subscription
 from tests.broker.kafka.kio_bytes import inner, request_class
 from tests.broker.kafka.node import Raw
-from tests.broker.metrics.test_request_errors import http, samples
+from tests.broker.metrics.scraping import http, samples
 
 from .kafka_tools import run_tool
 from .registry import TOOLS

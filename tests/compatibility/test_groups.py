@@ -5,8 +5,8 @@ from collections import Counter
 
 import pytest
 
+from .records import not_offered_is_a_skip
 from .target import Target
-from .test_records import not_offered_is_a_skip
 from .worker import Got, Sent, Worker
 
 pytestmark = pytest.mark.processes

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 import pytest
 
 from .conftest import KAFKA, start
+from .records import not_offered_is_a_skip
 from .target import Target, running
-from .test_records import not_offered_is_a_skip
 from .worker import Worker
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]

@@ -1,48 +1,17 @@
 """Records written by any client and read by any other are the same, byte for byte."""
 
-import functools
 import itertools
-from collections.abc import Callable
-from typing import Any, TypeVar
 
 import pytest
 
 from ottla.client import sync
 
+from .records import CODECS, not_offered_is_a_skip, various
 from .stored import codecs_of
 from .target import OurTarget, Target
 from .worker import ClientFailed, NotOffered, Sent, Worker
 
 pytestmark = pytest.mark.processes
-CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
-T = TypeVar("T")
-
-
-def not_offered_is_a_skip(case: Callable[..., T]) -> Callable[..., T]:
-    """Skip a case if the client cannot do it."""
-
-    @functools.wraps(case)
-    def run(*arguments: Any, **named: Any) -> T:
-        try:
-            return case(*arguments, **named)
-        except NotOffered as reason:
-            pytest.skip(f"not offered: {reason}")
-
-    return run
-
-
-def various() -> list[Sent]:
-    """Return records with and without keys, headers, timestamps and values, and with large ones."""
-    return [
-        Sent(b"plain", partition=0, timestamp=1_700_000_000_000),
-        Sent(b"keyed", key=b"k", partition=0, timestamp=1_700_000_000_001),
-        Sent(b"headed", None, (("a", b"1"), ("a", b"2"), ("empty", b"")), 1_700_000_000_002, 0),
-        Sent("ü€😀".encode(), "ключ".encode(), (("ü", b"\x00\xff"),), 1_700_000_000_003, 0),
-        Sent(b"", b"", (), 1_700_000_000_004, 0),
-        Sent(None, b"tombstone", (), 1_700_000_000_005, 0),
-        Sent(bytes(range(256)) * 300, b"large", (), 1_700_000_000_006, 0),
-        *(Sent(b"%d" % number, b"%d" % (number % 7), (), 1_700_000_001_000 + number, 1) for number in range(200)),
-    ]
 
 
 @pytest.mark.every_client

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from .records import not_offered_is_a_skip
 from .target import Target
-from .test_records import not_offered_is_a_skip
 from .worker import Sent, Worker
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]

@@ -7,9 +7,8 @@ import pytest
 
 from ottla.client import sync
 
+from .records import TRIES, not_offered_is_a_skip
 from .target import OurTarget, Target
-from .test_failover import TRIES
-from .test_records import not_offered_is_a_skip
 from .worker import ClientFailed, Worker
 
 pytestmark = pytest.mark.processes

@@ -16,7 +16,7 @@ from tests.broker.kafka_client import connected  # noqa: E402
 
 from .browser import CHROMIUM, open_page  # noqa: E402
 from .looks import check_looks  # noqa: E402
-from .test_console import browser, by_sdk  # noqa: E402, F401
+from .pages import browser, by_sdk  # noqa: E402, F401
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
 

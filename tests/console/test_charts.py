@@ -10,7 +10,7 @@ from playwright.sync_api import expect  # noqa: E402
 
 from .browser import CHROMIUM, open_page  # noqa: E402
 from .looks import check_looks  # noqa: E402
-from .test_console import browser, messages, page, servers, url  # noqa: E402, F401
+from .pages import browser, messages, page, servers, url  # noqa: E402, F401
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
 

@@ -14,7 +14,7 @@ from playwright.sync_api import expect  # noqa: E402
 
 from .browser import CHROMIUM  # noqa: E402
 from .looks import check_looks  # noqa: E402
-from .test_console import EXACT, browser, by_sdk, messages, page, url  # noqa: E402, F401
+from .pages import EXACT, browser, by_sdk, messages, page, url  # noqa: E402, F401
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
 

@@ -6,7 +6,7 @@ playwright = pytest.importorskip("playwright.sync_api", reason="playwright is no
 from playwright.sync_api import expect  # noqa: E402
 
 from .browser import CHROMIUM, open_page  # noqa: E402
-from .test_console import browser, by_sdk, messages, page, servers, url  # noqa: E402, F401
+from .pages import browser, by_sdk, messages, page, servers, url  # noqa: E402, F401
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
 

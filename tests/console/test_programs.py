@@ -21,7 +21,7 @@ from playwright.sync_api import Browser, Locator, Page, expect  # noqa: E402
 
 from .browser import CHROMIUM, open_page  # noqa: E402
 from .looks import check_looks  # noqa: E402
-from .test_console import browser, by_sdk, url  # noqa: E402, F401
+from .pages import browser, by_sdk, url  # noqa: E402, F401
 
 pytestmark = [pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed"), pytest.mark.processes]
 

@@ -3,8 +3,6 @@
 import asyncio
 import contextlib
 import shutil
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 
 import pytest
 
@@ -12,10 +10,9 @@ from ottla.client.client import connect
 from tests.polling import until
 
 from .harness import Cluster, NodeProcess, free_ports
+from .node_checks import TIMEOUT_S, refusal, started, writes_and_reads
 
 pytestmark = pytest.mark.processes
-
-TIMEOUT_S = 120.0
 
 
 @pytest.fixture
@@ -24,52 +21,10 @@ async def cluster(tmp_path):
         yield cluster
 
 
-async def ending(node: NodeProcess) -> str:
-    """Start a node that ends by itself with exit code 1, and return its output."""
-    logged_before = len(node.log)
-    await node.start()
-    try:
-        await until(lambda: not node.running, "the node ends", explain=node.log_tail)
-    finally:
-        if node.running:
-            await node.kill()
-    assert await node.stop() == 1
-    return node.log[logged_before:]
-
-
-async def refusal(node: NodeProcess) -> str:
-    """Return the one line with a code with which the node ends."""
-    output = await ending(node)
-    assert "Traceback" not in output, output
-    line = output.splitlines()[-1]
-    assert line.startswith("OTTLA-"), output
-    return line
-
-
-@asynccontextmanager
-async def started(node: NodeProcess) -> AsyncIterator[NodeProcess]:
-    await node.start()
-    try:
-        yield node
-    finally:
-        if node.running:
-            await node.kill()
-
-
 def node_with(cluster: Cluster, number: int, *arguments: str) -> NodeProcess:
     """Return a node on the directory and port of one of the cluster's, with other arguments."""
     former = cluster.node(number)
     return NodeProcess(number, former.port, former.directory, list(arguments))
-
-
-async def writes_and_reads(servers: list[str], topic: str) -> None:
-    """Check that a record can be read after every in-sync replica has stored it."""
-    async with asyncio.timeout(TIMEOUT_S), connect(servers) as client:
-        await client.admin.create_topic(topic, partitions=1, replication=3)
-        async with client.producer() as producer:
-            await producer.send(topic, b"value")
-        async with client.consumer(topic) as consumer:
-            assert [record.value async for record in consumer.read_to_end()] == [b"value"]
 
 
 async def identity(node: NodeProcess) -> tuple[str, int]:

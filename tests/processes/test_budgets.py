@@ -15,20 +15,13 @@ from tests.certificates import node_files, trusting
 from tests.polling import until
 
 from .crowd import KINDS, SINK, kafka_request, prepared, read_kafka, reset_peak, status_bytes
-from .harness import Cluster, NodeProcess, is_ready, ottla, with_file_limit
+from .harness import Cluster, is_ready, ottla, with_file_limit
+from .node_checks import metrics_of
 
 pytestmark = pytest.mark.processes
 
 MB = 1 << 20
 TIME_S = 240
-
-
-async def metrics_of(node: NodeProcess) -> Counter[str]:
-    async with aiohttp.ClientSession() as session, session.get(f"http://{node.address}/metrics") as response:
-        lines = (await response.text()).splitlines() if response.ok else []
-    return Counter(
-        {name: float(value) for name, _, value in (each.rpartition(" ") for each in lines if each[0] != "#")}
-    )
 
 
 @pytest.mark.long

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from .harness import Cluster, ottla
-from .test_budgets import metrics_of
+from .node_checks import metrics_of
 
 pytestmark = pytest.mark.processes
 

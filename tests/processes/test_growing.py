@@ -8,19 +8,9 @@ import pytest
 from ottla.client.client import Client, connect
 
 from .harness import Cluster, NodeProcess, free_ports
-from .test_bootstrap import started
+from .node_checks import started, until_voters
 
 pytestmark = pytest.mark.processes
-
-
-async def until_voters(client: Client, *wanted: int) -> None:
-    async with asyncio.timeout(60):
-        while True:
-            nodes = (await client.admin.describe_cluster()).nodes
-            reported = {node.details.node_id: node.details.voters for node in nodes if node.details is not None}
-            if all(tuple(number for number, _, _ in voters) == wanted for voters in reported.values()):
-                return
-            await asyncio.sleep(0.1)
 
 
 async def keep_writing(client: Client, over: asyncio.Event) -> int:

@@ -15,8 +15,8 @@ from ottla.client.errors import OttlaError
 
 from .harness import NodeProcess, ottla
 from .machine import Machine
+from .node_checks import started
 from .nursery import pidfd_open
-from .test_bootstrap import started
 
 pytestmark = pytest.mark.processes
 

@@ -9,7 +9,7 @@ from ottla.client.client import connect
 from tests.polling import until
 
 from .harness import Cluster, NodeProcess, free_ports, ottla
-from .test_bootstrap import refusal, started, writes_and_reads
+from .node_checks import refusal, started, writes_and_reads
 
 pytestmark = pytest.mark.processes
 

@@ -11,8 +11,7 @@ from ottla.client.client import Client, connect
 from tests.polling import until
 
 from .harness import Cluster, NodeProcess, free_ports, ottla
-from .test_bootstrap import started
-from .test_growing import until_voters
+from .node_checks import started, until_voters
 
 pytestmark = pytest.mark.processes
 

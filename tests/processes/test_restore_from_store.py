@@ -17,7 +17,7 @@ from ottla.protocol.security.scram import SECRET_OWNER, password_of_secret
 from tests.log.remote import servers
 
 from .harness import Cluster, NodeProcess
-from .test_tiered_storage import SMALL, VALUES, bucket_at, check_with_librdkafka, fill, get, read_all
+from .tiered_topic import SMALL, VALUES, bucket_at, check_with_librdkafka, fill, get, read_all
 
 pytestmark = pytest.mark.processes
 

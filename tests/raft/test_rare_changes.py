@@ -8,8 +8,8 @@ from tests.simulation.recovery import Operator
 from tests.simulation.world import CLIENT, SimulatedCluster, seeded
 
 from .cluster import World
-from .consensus.test_voter_changes import change, grown, set_of
-from .controller.test_voter_planner import members, then
+from .consensus.voter_sets import change, grown, set_of
+from .controller.quorum_members import members, then
 from .whole_nodes import FORGOTTEN_S, QuorumRoles, live
 
 DEAD = {"silent_s": 400.0, "behind": None}

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.raft.metadata.test_transcripts import TRANSCRIPTS
+from tests.raft.metadata.transcript_files import TRANSCRIPTS
 
 from .decisions import FILE, describe_tables, transcript_digest
 from .histories import LEVELS, SEEDS, digest_of_history, recorded_by

@@ -27,10 +27,10 @@ import pytest
 
 from ottla.raft.peers.feature_levels import KNOWN
 
+from .releases import COMMITS, HERE
+
 pytestmark = pytest.mark.processes
 
-HERE = Path(__file__).parent
-COMMITS = sorted(path.parent.name for path in HERE.glob("*/program.py"))
 OTTLA = Path(sysconfig.get_path("scripts"), "ottla")
 """The installed command, as users type it."""
 HTTP_PORT, KAFKA_PORT = 27_480, 27_490

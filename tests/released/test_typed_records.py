@@ -1,7 +1,6 @@
 """Typed records that 0.2.0 has written are read as they were sent, and are still written in the same way."""
 
 import json
-from pathlib import Path
 
 import jsonschema
 import pydantic
@@ -12,12 +11,12 @@ from ottla.client.schemas.codec import KnownSchema
 from ottla.client.schemas.json_schema import JsonFormat
 from ottla.client.serializers import codec_for
 from ottla.streams.state.codecs import store_codec
+from tests.released.releases import TYPED_RECORDS as RELEASED
 from tests.released.typed_records import VALUES, written
 
 pytestmark = pytest.mark.skipif(
     "serialize_by_alias" not in pydantic.ConfigDict.__annotations__, reason="the records are of pydantic 2.11 or later"
 )
-RELEASED = json.loads((Path(__file__).parent / "6f1a666/typed_records.json").read_text())
 
 
 @pytest.mark.parametrize("name", VALUES)

@@ -13,7 +13,7 @@ from ottla.client.schemas.readable import Readable
 from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.schemas import prefix_of
 
-from .test_registry import ask
+from .registry_requests import ask
 
 
 def body(field: str, **more: object) -> dict[str, Any]:

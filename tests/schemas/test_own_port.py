@@ -4,7 +4,7 @@ import socket
 
 from ottla.client.testing import cluster
 
-from .test_registry import add, ask
+from .registry_requests import add, ask
 
 
 def test_programs_with_another_port_built_in_find_the_registry() -> None:

@@ -1,11 +1,7 @@
 """The registry of three real nodes, with requests as clients of Confluent's registry send them."""
 
 import json
-import urllib.request
-from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
-from urllib.error import HTTPError
 
 import pytest
 
@@ -14,23 +10,9 @@ from ottla.client import sync
 from ottla.client.schemas.codec import SchemaCache
 from ottla.client.testing import LocalCluster
 
-ORDER = {"type": "record", "name": "Order", "namespace": "shop", "fields": [{"name": "number", "type": "long"}]}
+from .registry_requests import ORDER, add, ask, schema
+
 NOTE = {"name": "note", "type": ["null", "string"]}
-
-
-def ask(servers: Iterable[str], method: str, path: str, body: object = None, node: int = 0) -> Any:
-    """Return the answer, or the code of the error."""
-    data = None if body is None else json.dumps(body).encode()
-    request = urllib.request.Request(f"http://{list(servers)[node]}{path}", data=data, method=method)
-    try:
-        with urllib.request.urlopen(request) as response:
-            return json.load(response)
-    except HTTPError as error:
-        return json.load(error).get("error_code", error.code)
-
-
-def schema(*more: object, **changes: object) -> dict[str, str]:
-    return {"schema": json.dumps(ORDER | {"fields": [*ORDER["fields"], *more]} | changes)}
 
 
 def test_a_history_of_versions(servers: LocalCluster) -> None:
@@ -44,10 +26,6 @@ def test_a_history_of_versions(servers: LocalCluster) -> None:
         assert ask(servers, "GET", "/subjects/history-value/versions", node=node) == [1, 2]
         assert ask(servers, "GET", "/subjects/history-value/versions/latest", node=node)["version"] == 2
         assert json.loads(ask(servers, "GET", f"/schemas/ids/{first['id']}", node=node)["schema"]) == ORDER
-
-
-def add(servers: Iterable[str], subject: str, body: object, node: int = 0) -> Any:
-    return ask(servers, "POST", f"/subjects/{subject}/versions", body, node)
 
 
 def test_an_id_belongs_to_a_schema_and_not_to_a_subject(servers: LocalCluster) -> None:

@@ -6,11 +6,9 @@ import json
 import subprocess
 import sys
 import urllib.request
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
-from enum import Enum
-from typing import Annotated
 from uuid import UUID
 
 import msgspec
@@ -25,44 +23,10 @@ from pydantic import BaseModel
 
 import ottla.client as ottla
 from ottla.client import sync
-from tests.released.test_typed_records import RELEASED
+from tests.polling import until
+from tests.released.releases import TYPED_RECORDS as RELEASED
 from tests.released.typed_records import CAMEL, ByName, Camel, Required
-
-
-@dataclass
-class Order:
-    number: int
-    item: str
-    note: str | None = None
-
-
-class Size(Enum):
-    SMALL = "S"
-    LARGE = "L"
-
-
-@dataclass
-class Address:
-    street: str
-    since: date
-
-
-@dataclass
-class Everything:
-    number: int
-    share: float
-    sure: bool
-    data: bytes
-    at: datetime
-    on: date
-    who: UUID
-    price: Annotated[Decimal, ottla.Digits(10, 2)]
-    size: Size
-    home: Address
-    work: Address | None
-    tags: list[str] = field(default_factory=list)
-    counts: dict[str, int] = field(default_factory=dict)
-
+from tests.schemas.record_classes import Address, Everything, Order, Size
 
 ALL = Everything(
     number=2**53 + 1,
@@ -295,16 +259,19 @@ async def test_a_topic_refuses_records_without_a_registered_schema(servers, regi
             await producer.send("checked", b"bare", headers=headers)
             strategy = "io.confluent.kafka.serializers.subject.RecordNameStrategy"
             await client.admin.alter_topic_config("checked", {"confluent.value.subject.name.strategy": strategy})
-            await eventually(lambda: producer.send("checked", b"\0" + own.to_bytes(4, "big")))
+            await until_accepted(lambda: producer.send("checked", b"\0" + own.to_bytes(4, "big")))
 
 
-async def eventually(send):
+async def until_accepted(send):
     """Send until each node has learnt of the topic's new config."""
-    while True:
+
+    async def attempt():
         try:
             return await send()
-        except ottla.RequestFailed:
-            await asyncio.sleep(0.01)
+        except ottla.RequestFailed as refusal:
+            return refusal
+
+    return await until(attempt, accept=lambda result: not isinstance(result, ottla.RequestFailed))
 
 
 @dataclass

@@ -14,7 +14,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.consensus.engine import SafeSyncObj
 
 from .group_client import GroupClient
-from .test_groups import SETTINGS, begin, commit_surely, coordinator_of
+from .groups import SETTINGS, begin, commit_surely, coordinator_of
 from .world import CLIENT, SimulatedCluster, simulate
 
 

@@ -25,7 +25,7 @@ from ottla.raft.metadata import remote_decisions, replay
 from ottla.raft.metadata.image_codec import decode_image, encode_image
 
 from .remote_store import StoreFaults
-from .test_restore_from_store import back_up, folder_of, lost, parts_in, restore_into, run_new, store_of, trim
+from .restoring import back_up, folder_of, lost, parts_in, restore_into, run_new, store_of, trim
 from .tiered import CONFIG, Tiered, run_tiered
 
 GRACE_S, DAY_S = 30, 10

@@ -5,7 +5,7 @@ import contextlib
 from ottla.protocol.offsets import MAX_TIME
 
 from .patches import EPOCH_S
-from .test_restore_from_store import Abort, back_up, restore_into, run_new
+from .restoring import Abort, back_up, restore_into, run_new
 from .tiered import Tiered, run_tiered
 
 

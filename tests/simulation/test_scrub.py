@@ -18,7 +18,7 @@ from ottla.client.errors import NotAuthorized
 from ottla.log.model import Offset, ProducerId
 from ottla.protocol.scrub import PartitionScrub
 
-from .test_absent_replicas import LIVE, Scene, parts, play, replica_on
+from .absent_replicas import LIVE, Scene, parts, play, replica_on
 from .world import Member
 
 PLAIN = {"segment.bytes": 2000}

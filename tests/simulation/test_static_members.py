@@ -8,7 +8,7 @@ import pytest
 from ottla.client.client import connect
 from ottla.log.model import TopicPartition
 
-from .test_groups import begin
+from .groups import begin
 from .world import CLIENT, SimulatedCluster, simulate
 
 PARTITIONS_EACH = 3

@@ -28,7 +28,7 @@ from ottla.protocol.backups import DescribeLogsRequest, DescribeLogsResponse, Re
 from ottla.raft.metadata.config_tables import FETCH_RATE
 
 from .remote_store import StoreFaults
-from .test_restore_from_store import folder_of, parts_in, store_of, trim, write_transaction
+from .restoring import folder_of, parts_in, store_of, trim, write_transaction
 from .tiered import Tiered, run_tiered
 from .world import CLIENT, SimulatedCluster, simulate
 

@@ -23,7 +23,7 @@ from ottla.streams.state.store import EntryChange
 from ottla.streams.state.task_file import StoreCache, TaskFile
 from ottla.streams.testing import BEGAN_MS, World
 
-from .state.test_store_files import open_store, spec_of
+from .state.stores import open_store, spec_of
 
 COUNT = 2_000
 TEN_YEARS_MS = 10 * 365 * 86_400_000

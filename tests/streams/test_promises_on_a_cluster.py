@@ -17,7 +17,7 @@ from ottla.streams.runtime import cluster_io, engine, transactional_engine, work
 from ottla.streams.state.changelog import ClusterChangelogs
 from tests.client.time_limit import limited
 
-from .runtime.test_workers import stopped
+from .runtime.stopping import stopped
 
 
 @pytest.fixture(scope="module")

@@ -16,7 +16,7 @@ from ottla.client import sync
 from ottla.client.testing import LocalCluster
 from ottla.connect.configuration import check_connector
 from tests.connect.postgres_server import postgres
-from tests.connect.tasks.test_accounting import running
+from tests.connect.tasks.harness import running
 from tests.tables.judge import Row, differences, fields_of, parse, rows_of, sql
 
 MICROS = pa.timestamp("us", "UTC")

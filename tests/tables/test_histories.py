@@ -16,7 +16,7 @@ from ottla.client import sync
 from ottla.client.testing import LocalCluster
 from ottla.connect.configuration import check_connector
 from ottla.connect.dead_letters import waiting_dead_letters
-from tests.connect.tasks.test_accounting import running
+from tests.connect.tasks.harness import running
 from tests.tables.histories import FORMATS, Sent, send_history
 from tests.tables.judge import OF_RECORDS, Row, differences, fields_of, parse, rows_of, sql
 

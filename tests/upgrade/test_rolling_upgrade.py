@@ -15,7 +15,7 @@ from tests.compatibility.stored import codecs_of
 from tests.conftest import NIGHTLY
 from tests.processes.failover import make_topic, resumed, until_in_sync
 from tests.processes.harness import Cluster, NodeProcess, free_ports, ottla
-from tests.released.test_stored_data import COMMITS
+from tests.released.releases import COMMITS
 
 from .clients import Clients, KafkaClients
 from .releases import Release, exchange

@@ -5,7 +5,7 @@ import asyncio
 from hypothesis import given, settings, strategies as st
 
 from ottla.wire.deadlines import SLACK, Deadlines
-from tests.simulation.loop import SimulatedLoop
+from tests.wire.virtual_time import on_virtual_time
 
 STEPS = st.lists(
     st.one_of(
@@ -15,14 +15,6 @@ STEPS = st.lists(
     ),
     max_size=60,
 )
-
-
-def on_virtual_time(coroutine) -> None:
-    loop = SimulatedLoop(0)
-    try:
-        loop.run_until_complete(coroutine)
-    finally:
-        loop.close()
 
 
 @settings(deadline=None)

@@ -10,8 +10,8 @@ from ottla.broker.kafka.codec.frames import GROWN_FROM_BYTES, RequestFrameReader
 from ottla.wire.frames import SPARE_BYTES_MAX, SPARE_BYTES_MIN, Opcode, SpareBuffer
 
 from .fake_transport import give
-from .test_frames import encode
-from .test_stream import End
+from .reference_frames import encode
+from .server_end import End
 
 SIZE = 1 << 20
 

@@ -5,6 +5,7 @@ import re
 from unittest.mock import AsyncMock, Mock
 
 import aiohttp
+import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer, make_mocked_request
 
@@ -14,12 +15,14 @@ from ottla.broker.http.records import RecordHandlers
 from ottla.client.client import connect
 from ottla.common.clock import SystemClock
 from ottla.connect.workers.rest.problems import problems
+from tests.client.consumers import fill
 from tests.client.fake_broker import FakeCluster
-from tests.client.test_consumer import fill
 from tests.polling import until
 
-from .test_events import EVENTS, parsed
-from .test_memory import MB, RECORDS, body_of, exhausted, post, served, waiting
+from .event_stream import EVENTS, parsed
+from .memory_budget import MB, RECORDS, body_of, exhausted, post, served, waiting
+
+pytestmark = pytest.mark.integration
 
 
 async def test_a_trim_during_a_stream_gives_a_gap(tmp_path) -> None:

@@ -8,7 +8,6 @@ import urllib.error
 import urllib.request
 from collections.abc import Mapping
 from types import SimpleNamespace
-from typing import NamedTuple
 
 import pytest
 from hypothesis import given, strategies as st
@@ -18,14 +17,9 @@ from ottla.broker.http.read_options import BadEventId, EventPosition, id_of_part
 from ottla.client import sync
 from ottla.client.testing import LocalCluster
 
-EVENTS = {"accept": "text/event-stream"}
+from .event_stream import EVENTS, Event, parsed
+
 TIMEOUT_S = 120
-
-
-class Event(NamedTuple):
-    name: str
-    identity: str
-    data: object
 
 
 def get(cluster: LocalCluster, path: str, headers: Mapping[str, str] = EVENTS) -> str:
@@ -33,17 +27,6 @@ def get(cluster: LocalCluster, path: str, headers: Mapping[str, str] = EVENTS) -
     request = urllib.request.Request(f"http://{next(iter(cluster))}{path}", headers=dict(headers))
     with urllib.request.urlopen(request, timeout=TIMEOUT_S) as response:
         return response.read().decode()
-
-
-def parsed(text: str) -> list[Event]:
-    """Parse events as a browser does: an id is valid until the next one, and an event without data is ignored."""
-    found, identity = [], ""
-    for block in text.split("\n\n"):
-        fields = dict(line.split(": ", 1) for line in block.splitlines() if not line.startswith(":"))
-        identity = fields.get("id", identity)
-        if "data" in fields:
-            found.append(Event(fields.get("event", "message"), identity, json.loads(fields["data"])))
-    return found
 
 
 def stream(cluster: LocalCluster, query: str, seen: str | None = None) -> list[Event]:

@@ -8,7 +8,7 @@ import pytest
 from ottla.client import sync
 from ottla.client.testing import cluster
 
-from .test_record_texts import JSON, ask
+from .record_requests import JSON, ask
 
 LEASES = "/v1/queues/jobs/groups/workers/leases"
 

@@ -3,37 +3,15 @@
 import json
 import urllib.error
 import urllib.request
-from collections.abc import Mapping
 
 import pytest
 
 from ottla.client import sync
 from ottla.client.testing import LocalCluster
 
-JSON = {"content-type": "application/json"}
-V3 = "/v3/clusters/-/topics/t/records"
-READ = "/v1/topics/t/records"
-TIMEOUT_S = 120
+from .record_requests import READ, V3, ask, topic, values
 
-
-def ask(cluster: LocalCluster, path: str, body: bytes | None = None, headers: Mapping[str, str] = JSON) -> bytes:
-    request = urllib.request.Request(f"http://{next(iter(cluster))}{path}", body, dict(headers))
-    with urllib.request.urlopen(request, timeout=TIMEOUT_S) as response:
-        return response.read()
-
-
-def values(cluster: LocalCluster) -> list[bytes | None]:
-    """Return the values in the log, in the order in which they were written."""
-    with sync.connect(cluster) as client, client.consumer("t") as consumer:
-        return [record.value for record in consumer.read_to_end()]
-
-
-@pytest.fixture
-def topic(ottla_cluster: LocalCluster) -> LocalCluster:
-    """Return a cluster with the topic t of one partition."""
-    with sync.connect(ottla_cluster) as client:
-        client.admin.create_topic("t", partitions=1)
-    return ottla_cluster
+__all__ = ["topic"]  # fixtures
 
 
 NUMBERS = [b"1.10", b"1e5", b"12345678901234567.891", b"12345678901234567890123", b'{"wei":0.123456789012345678}']

@@ -14,7 +14,7 @@ from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from tests.inside_node import one_node
 
-from .test_record_texts import JSON, ask
+from .record_requests import JSON, ask
 
 PATH = "/v1/transactions"
 

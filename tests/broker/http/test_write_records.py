@@ -8,7 +8,7 @@ import pytest
 from ottla.client import sync
 from ottla.client.testing import LocalCluster
 
-from .test_record_texts import JSON, READ, V3, ask, topic, values
+from .record_requests import JSON, READ, V3, ask, topic, values
 
 __all__ = ["topic"]
 

@@ -14,8 +14,8 @@ from ottla.client.testing import cluster
 from ottla.common.compiled import IS_COMPILED
 
 from ..small_quorum import a_batch
+from .both_paths import Paths, create, fetch, produce
 from .node import Raw
-from .test_data_path import Paths, create, fetch, produce
 
 REQUESTS = 50
 PACKAGES = ("ottla.broker", "ottla.log", "ottla.protocol", "ottla.wire")

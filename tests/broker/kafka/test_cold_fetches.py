@@ -7,7 +7,7 @@ from ottla.log.environment import page_cache
 from ottla.protocol.error_codes import ErrorCode
 
 from ...calls import counted_calls
-from .test_fetch_sessions import WAIT, Consumer, Node, by_partition, request
+from .fetch_sessions import WAIT, Consumer, Node, by_partition, request
 
 
 async def cold_node(partitions=2, size=100):

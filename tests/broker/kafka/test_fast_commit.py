@@ -22,11 +22,11 @@ from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.error_codes import ErrorCode
 
 from ..small_quorum import a_batch
+from .both_paths import create, produce
+from .damaged_frames import spoilt
 from .kio_bytes import frame_of, inner, on_the_wire, read_response, request_class, split_header
 from .node import Raw
-from .test_data_path import create, produce
-from .test_fuzz import spoilt
-from .test_permissions import connected
+from .secured_node import connected
 
 VERSIONS = range(5, SUPPORTED_VERSIONS[ApiKey.OFFSET_COMMIT].newest + 1)
 Topic = tuple[str, UUID]

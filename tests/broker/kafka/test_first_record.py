@@ -16,9 +16,9 @@ from ottla.protocol.offsets import OffsetQuery
 
 from ...compatibility.differential.pair import Broker
 from ...compatibility.differential.scenarios import offsets_request
+from .data_requests import batch, create, error_of, fetch, found, produce, result_of
 from .kio_bytes import frame_of, read_response, split_header
 from .node import Raw
-from .test_responses import batch, create, error_of, fetch, found, produce, result_of
 
 
 @pytest.fixture(scope="module")

@@ -21,38 +21,18 @@ from ottla.client.testing import cluster
 from ottla.protocol.primitives import Malformed
 
 from ...examples import examples
+from .damaged_frames import spoilt
 from .examples import example
 from .kio_bytes import every_version, frame_of, on_the_wire, request_class
 from .node import Raw
 
 INPUTS = examples(100_000, quick=25_000)
 MEMORY_MAX = 256 << 20
-EDGES = (b"\xff\xff\xff\xff", b"\x7f\xff\xff\xff", b"\x80\x00\x00\x00", b"\xff\xff\xff\xff\x0f", b"\x00", b"\xff" * 10)
 
 
 def corpus(rng: random.Random) -> list[bytes]:
     """Return whole requests of every kind."""
     return [frame_of(example(request_class(*each), rng)) for each in every_version() for _ in range(3)]
-
-
-def spoilt(frame: bytes, rng: random.Random) -> bytes:
-    """Return a frame with some bytes changed, cut, doubled, or replaced by an extreme length."""
-    data = bytearray(frame)
-    for _ in range(rng.choice((1, 1, 2, 5))):
-        at = rng.randrange(8, max(9, len(data))) if rng.random() < 0.9 else rng.randrange(len(data) or 1)
-        match rng.randrange(5):
-            case 0:
-                data[at : at + 1] = bytes([rng.randrange(256)])
-            case 1:
-                del data[at : at + rng.randrange(1, 9)]
-            case 2:
-                data[at:at] = data[at : at + rng.randrange(1, 30)]
-            case 3:
-                edge = rng.choice(EDGES)
-                data[at : at + len(edge)] = edge
-            case _:
-                data = data[:at]
-    return bytes(data)
 
 
 def swallow(frame: bytes) -> None:

@@ -1,7 +1,6 @@
 """In a cluster in mode ``on``, the Kafka port permits each user only the granted operations."""
 
 import random
-from collections.abc import Iterator
 from dataclasses import fields, is_dataclass
 from datetime import timedelta
 from typing import Any
@@ -12,14 +11,16 @@ import pytest
 from ottla.broker.kafka.permissions import PERMISSIONS
 from ottla.broker.kafka.versions import OF_LOGINS, SUPPORTED_VERSIONS, ApiKey
 from ottla.broker.security.authorizer import Filtered, NoPermission
-from ottla.client import sync
-from ottla.client.testing import LocalCluster, cluster
+from ottla.client.testing import LocalCluster
 from ottla.protocol.primitives import topic_id_bytes
 from tests.log.builders import batch
 
 from .examples import TOPIC, example
 from .kio_bytes import frame_of, inner, read_response, request_class, split_header
 from .node import Raw
+from .secured_node import as_admin, connected, servers
+
+__all__ = ["servers"]  # fixtures
 
 REFUSALS = {29, 30, 31, 53}
 OTHERS = {0, 42, 55, 70, 71, 100}
@@ -30,36 +31,6 @@ FILTERED = {key for key, needs in PERMISSIONS.items() if any(isinstance(need, Fi
 
 def test_every_served_request_has_its_permissions() -> None:
     assert set(PERMISSIONS) == set(SUPPORTED_VERSIONS)
-
-
-@pytest.fixture(scope="module")
-def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    file = tmp_path_factory.mktemp("secret") / "cluster.key"
-    file.write_text("0123456789abcdef0123456789abcdef\n")
-    with cluster(kafka=True, offsets_topic_num_partitions=1, secret_file=str(file)) as running:
-        with sync.connect(running) as client:
-            for name in (TOPIC, "other"):
-                client.admin.create_topic(name, partitions=1)
-            client.admin.add_user("nobody", "secret")
-            client.admin.add_user("a", "secret")
-            client.admin.add_user("admin", "secret", is_super=True)
-            client.admin.grant("a", "produce", TOPIC)
-            client.admin.grant("a", "consume", TOPIC, groups="g")
-            client.admin.revoke("a", "create", f"topic:{TOPIC}")
-            client.admin.set_security_mode("on")
-        yield running
-
-
-def as_admin(servers: LocalCluster) -> sync.Client:
-    return sync.connect(servers, user="admin", password="secret")
-
-
-def connected(servers: LocalCluster, name: str) -> Raw:
-    raw = Raw(servers.kafka_servers[0])
-    assert raw.ask(request_class(ApiKey.SASL_HANDSHAKE, 1)(mechanism="PLAIN")).error_code == 0
-    login = request_class(ApiKey.SASL_AUTHENTICATE, 1)(auth_bytes=f"\0{name}\0secret".encode())
-    assert raw.ask(login).error_code == 0
-    return raw
 
 
 def codes(response: Any) -> set[int]:

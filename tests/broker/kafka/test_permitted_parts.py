@@ -10,9 +10,10 @@ import pytest
 from ottla.broker.kafka.versions import ApiKey
 from ottla.client.testing import LocalCluster
 
+from .examples import TOPIC
 from .kio_bytes import frame_of, inner, on_the_wire, read_response, request_class, split_header
 from .node import Raw
-from .test_permissions import TOPIC, as_admin, connected, servers
+from .secured_node import as_admin, connected, servers
 
 __all__ = ["servers"]  # the fixture
 

@@ -11,14 +11,11 @@ import pytest
 
 from ottla.broker.kafka.versions import ApiKey
 from ottla.client.testing import LocalCluster, cluster
-from ottla.log.batch.batch_builder import BatchBuilder
-from ottla.log.batch.records import batches_in
-from ottla.log.model import ProducerEpoch, ProducerId
 
+from .data_requests import LONG, NOTHING, batch, create, error_of, fetch, found, produce, result_of
 from .kio_bytes import frame_of, inner, read_response, request_class, split_header
 from .node import Raw
 
-LONG, NOTHING = timedelta(minutes=5), timedelta(0)
 NAMES = (f"answers-{number}" for number in count())
 
 
@@ -44,52 +41,6 @@ def topic(three: LocalCluster) -> str:
 def raw(three: LocalCluster, topic: str) -> Iterator[Raw]:
     with Raw(three.kafka_servers[0]) as connection:
         yield connection
-
-
-def batch(*timestamps: int, producer: tuple[int, int, int] | None = None, value: bytes = b"x") -> bytes:
-    builder = BatchBuilder()
-    for timestamp in timestamps or (1,):
-        builder.append(None, value, timestamp_ms=timestamp)
-    if producer is None:
-        return builder.build()
-    return builder.build(ProducerId(producer[0]), ProducerEpoch(producer[1]), producer[2])
-
-
-def produce(topic: str, records: bytes | None, version: int = 8, partition: int = 0, **fields: Any) -> Any:
-    schema = request_class(ApiKey.PRODUCE, version)
-    data = inner(schema, "topic_data", "partition_data")(index=partition, records=records)
-    named = inner(schema, "topic_data")(name=topic, partition_data=(data,))
-    given = {"transactional_id": None, "acks": -1, "timeout": LONG} | fields
-    return schema(**given, topic_data=(named,))
-
-
-def fetch(topic: str | UUID, offset: int = 0, version: int = 12, wait: timedelta = NOTHING, **fields: Any) -> Any:
-    schema = request_class(ApiKey.FETCH, version)
-    epoch = fields.pop("epoch", -1)
-    asked = inner(schema, "topics", "partitions")(
-        partition=0, current_leader_epoch=epoch, fetch_offset=offset, partition_max_bytes=1 << 20
-    )
-    name = {"topic": topic} if version < 13 else {"topic_id": topic}
-    topics = (inner(schema, "topics")(**name, partitions=(asked,)),)
-    given = {"min_bytes": 1, "max_bytes": 1 << 20} | fields
-    return schema(**given, max_wait=wait, topics=topics, forgotten_topics_data=())
-
-
-def result_of(response: Any) -> Any:
-    """Return the result of the one partition."""
-    topics = response.responses if hasattr(response, "responses") else response.topics
-    [topic] = topics
-    [partition] = topic.partition_responses if hasattr(topic, "partition_responses") else topic.partitions
-    return partition
-
-
-def error_of(response: Any) -> int:
-    return int(result_of(response).error_code)
-
-
-def found(response: Any) -> list[int]:
-    """Return the offsets of the received batches."""
-    return [each.base_offset for each in batches_in(bytes(result_of(response).records or b""))]
 
 
 # --- produce ---------------------------------------------------------------------------------------------------------
@@ -252,14 +203,6 @@ def test_offsets_are_found_by_position_and_by_time_to_the_record(raw: Raw, topic
 
 
 # --- topics ----------------------------------------------------------------------------------------------------------
-
-
-def create(*names: str, dry: bool = False, places: tuple[int, ...] = (1,)) -> Any:
-    schema = request_class(ApiKey.CREATE_TOPICS, 7)
-    assignments = (inner(schema, "topics", "assignments")(partition_index=0, broker_ids=places),)
-    left_out = {"num_partitions": -1, "replication_factor": -1, "configs": ()}
-    topics = tuple(inner(schema, "topics")(name=name, assignments=assignments, **left_out) for name in names)
-    return schema(topics=topics, timeout=LONG, validate_only=dry)
 
 
 def test_topics_are_made_once_and_only_where_they_are_meant(raw: Raw) -> None:

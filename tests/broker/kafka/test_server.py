@@ -18,8 +18,8 @@ from ottla.broker.metrics.node_metrics import Metrics
 from ottla.broker.security.quotas import QuotaManager
 from tests.budgets import budgets
 
+from .fake_server import FakeServer, Story
 from .kio_bytes import frame_of, request_class
-from .test_connection import FakeServer, Story
 
 MAX = 1 << 20
 

@@ -16,7 +16,7 @@ from ottla.broker.metrics.clients import ClientTelemetry, DataPoint, Reporter
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.primitives import Malformed
-from tests.broker.http.rest.test_api import ask
+from tests.broker.http.rest.requests import ask
 from tests.connect.workers.running import until_answered
 from tests.fuzz.messages import uvarint
 

@@ -4,8 +4,6 @@ import base64
 import json
 import random
 import struct
-import urllib.error
-import urllib.request
 from collections import Counter
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import fields, is_dataclass, replace
@@ -16,7 +14,6 @@ import aiohttp
 import msgspec
 import pytest
 from kio.schema.errors import ErrorCode as KafkaError
-from prometheus_client.parser import text_string_to_metric_families
 
 from ottla.broker.kafka.versions import OF_LOGINS, SUPPORTED_VERSIONS, ApiKey
 from ottla.broker.metrics.request_metrics import errors_in
@@ -33,12 +30,13 @@ from ottla.protocol.schemas import SchemasResponse
 from tests.log.builders import batch
 from tests.released.typed_messages import Channel, examples
 
+from ..kafka.both_paths import create, fetch, produce
 from ..kafka.examples import TOPIC, example
 from ..kafka.kio_bytes import frame_of, inner, read_response, request_class, split_header
 from ..kafka.node import Raw
-from ..kafka.test_data_path import create, fetch, produce
-from ..kafka.test_permissions import connected
-from ..security.test_permissions_of_the_sdk import sample
+from ..kafka.secured_node import connected
+from ..security.sample_requests import sample
+from .scraping import http, samples
 
 SETTINGS = {"offsets_topic_num_partitions": 1, "transaction_state_log_num_partitions": 1}
 
@@ -63,32 +61,6 @@ def secured(tmp_path_factory):
             client.admin.set_security_mode("on")
         running.user = "admin"
         yield running
-
-
-def http(servers, path, body=None, *, user=None):
-    """Return the status and the body of a response."""
-    headers = {"Content-Type": "application/json"}
-    if user:
-        headers["Authorization"] = "Basic " + base64.b64encode(f"{user}:secret".encode()).decode()
-    request = urllib.request.Request(f"http://{servers.servers[0]}{path}", body, headers)
-    try:
-        response = urllib.request.urlopen(request, timeout=30)
-    except urllib.error.HTTPError as refusal:
-        response = refusal
-    with response:
-        return response.status, response.read().decode()
-
-
-def samples(servers, name, *labels, path="/metrics"):
-    """Return the values of a metric, summed by these labels."""
-    _, page = http(servers, path, user=getattr(servers, "user", None))
-    found = Counter()
-    for family in text_string_to_metric_families("\n".join(line for line in page.splitlines() if name in line)):
-        for each in family.samples:
-            if each.name == name:
-                key = tuple(each.labels[label] for label in labels)
-                found[key[0] if len(key) == 1 else key] += each.value
-    return found
 
 
 @contextmanager

@@ -39,13 +39,14 @@ from ottla.protocol.requests import Request
 from tests.log.builders import batch
 from tests.released.typed_messages import Channel, examples
 
-from ..http import test_streams as sdk
-from ..kafka import test_data_path as kafka
+from ..http import stream_server as sdk
+from ..kafka import both_paths as kafka
 from ..kafka.examples import example
+from ..kafka.fake_server import Story, settle
 from ..kafka.kio_bytes import request_class
 from ..kafka.node import Raw
-from ..kafka.test_connection import Story, settle
-from .test_request_errors import http, samples
+from ..small_quorum import TOPIC as SDK_TOPIC
+from .scraping import http, samples
 
 CLIENT = SimpleNamespace(host="10.0.0.9", principal="User:shop", program="till-7")
 
@@ -180,7 +181,7 @@ async def test_requests_of_the_sdk():
         return begin(*arguments, **options)
 
     api.begin_produce = slowly
-    fetch = FetchRequest(0, 0, 100, (FetchPartition(sdk.TOPIC, 0, 0),))
+    fetch = FetchRequest(0, 0, 100, (FetchPartition(SDK_TOPIC, 0, 0),))
     async with server.open() as socket:
         for frame, response in (
             (encode_frame(1, sdk.produce(), [b"xyz"]), ProduceResponse(())),

@@ -9,7 +9,7 @@ from ottla.raft.controller.sessions import Heartbeat, HeartbeatResult
 from ottla.wire.frames import Opcode
 from ottla.wire.stream import WRITE_BUFFER_BYTES, WebSocketStream
 from tests.wire.fake_transport import FakeHttp, FakeTransport, give
-from tests.wire.test_frames import encode
+from tests.wire.reference_frames import encode
 
 ANSWER = HeartbeatResult(active=True, leader_id=BrokerId(1), commit_index=7, fenced=False, draining=False)
 

@@ -6,7 +6,7 @@ import pytest
 
 from ottla.broker.peers.controller_channel import LinkLost
 from ottla.broker.peers.node_streams import RESPONSE_TIMEOUT_S, RpcChannel
-from tests.wire.test_deadlines import on_virtual_time
+from tests.wire.virtual_time import on_virtual_time
 
 
 class FakeStream:

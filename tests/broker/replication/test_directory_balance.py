@@ -13,7 +13,7 @@ from ottla.raft.controller.sessions import BalanceStatus, DirectoryStatus, DiskU
 from tests.log.directory.moving import SOURCE, TARGET
 
 from ..small_quorum import OTHER
-from .test_directory_moves import TwoDisks, broker
+from .two_disks import TwoDisks, broker
 
 __all__ = ["broker"]
 BALANCE = BalanceStatus("balance")

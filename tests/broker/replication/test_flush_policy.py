@@ -6,52 +6,20 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from ottla.broker.api.batch_validator import BatchSource
-from ottla.broker.api.produce import DelayedProduce
 from ottla.broker.replication.replica_fetcher import ReplicaFetcher
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.model import LeaderEpoch
 from ottla.log.partition.durability import FLUSH_MARKER_FILE
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResult, ReplicaFetchRequest
-from ottla.protocol.produce import ProduceRequest
-from ottla.raft.metadata.commands import AlterConfigs, ConfigChange, UnfenceBroker
+from ottla.raft.metadata.commands import UnfenceBroker
 
 from ...simulation.crashing_storage import CrashingStorage
-from ..producing import context_of, response_to
-from ..small_quorum import TOPIC, A, B, OneBroker, SmallQuorum, a_batch
-from .test_replica_fetcher import FakeLink, leaders_batch, named
+from ..small_quorum import TOPIC, A, B, OneBroker, SmallQuorum
+from .fake_link import FakeLink, leaders_batch, named
+from .flushing import a_broker, idle, produce, set_config
 
 FLUSH_MARKER = Path("/data/logs/t-0") / FLUSH_MARKER_FILE
-
-
-def set_config(broker: OneBroker, **configs: str | None) -> None:
-    changes = tuple(
-        ConfigChange(key.replace("_", "."), "set" if value else "delete", value or "") for key, value in configs.items()
-    )
-    broker.quorum.decide(AlterConfigs(TOPIC, "", changes))
-    broker.manager.apply_image(broker.quorum.image)
-
-
-async def a_broker(*replicas, **configs: str) -> OneBroker:  # type: ignore[no-untyped-def]
-    quorum = SmallQuorum(*(replicas or (A,)))
-    quorum.create("t", TOPIC, *(replicas or (A,)))
-    broker = OneBroker(quorum)
-    await broker.start()
-    set_config(broker, **configs)
-    await idle()
-    return broker
-
-
-async def idle() -> None:
-    for _ in range(20):
-        await asyncio.sleep(0)
-
-
-def produce(broker: OneBroker, acks: int = -1) -> asyncio.Task:
-    pending = DelayedProduce(context_of(broker), ProduceRequest(acks, 60_000, ()), BatchSource())
-    pending.append(TOPIC, 0, a_batch())
-    return asyncio.create_task(response_to(pending))
 
 
 @pytest.mark.parametrize("config", [{"flush": "ack"}, {"flush_messages": "1"}])

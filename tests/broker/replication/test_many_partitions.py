@@ -15,7 +15,7 @@ from ottla.log.model import Offset, TopicId, TopicIdPartition, TopicPartition
 from ottla.log.partition.checkpoint import OffsetCheckpoint
 from ottla.raft.metadata.commands import DeleteTopic
 from tests.log.builders import TOPIC_ID
-from tests.log.directory.test_directories import ONE, TWO, name, opened
+from tests.log.directory.two_directories import ONE, TWO, name, opened
 from tests.simulation.crashing_storage import CrashingStorage
 
 from ..small_quorum import OTHER, TOPIC, A, OneBroker, SmallQuorum, a_batch

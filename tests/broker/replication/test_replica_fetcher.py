@@ -1,89 +1,22 @@
 """The follower's stream reports its progress first, repeats failed partitions, and ignores old answers."""
 
 import asyncio
-from collections.abc import Callable, Sequence
 
-import msgspec
 import pytest
 
 from ottla.broker.replication import log_tasks, replica_fetcher
 from ottla.broker.replication.replica_fetcher import ReplicaFetcher, ReplicaFetcherManager
 from ottla.broker.replication.throttle import TokenBucket
-from ottla.log.batch.batch_builder import BatchBuilder
-from ottla.log.model import LeaderEpoch, Offset, TopicIdPartition
+from ottla.log.model import LeaderEpoch, Offset
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.fetch import DivergingEpoch, FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
+from ottla.protocol.fetch import DivergingEpoch, FetchResult, ReplicaFetchRequest
 from ottla.protocol.frames import (
-    BadFrame,
-    CompactPosition,
-    CompactResponse,
-    PartitionNumbers,
     ResponseFrame,
-    decode_compact_request,
-    decode_compact_response,
-    encode_compact_request,
-    encode_compact_response,
 )
 from ottla.raft.metadata.commands import FenceBroker
 
 from ..small_quorum import OTHER, TOPIC, A, B, C, HandClock, OneBroker, SmallQuorum
-
-
-class FakeLink:
-    """A link that shows requests in the short form as if they were in the long one."""
-
-    def __init__(self, *, short: bool) -> None:
-        self.short = short
-        self.sent: asyncio.Queue[ReplicaFetchRequest] = asyncio.Queue()
-        self.sent_short = 0
-        self.closed = False
-        self.on_response: Callable[[ResponseFrame | CompactResponse], None] | None = None
-        self.on_end: Callable[[str], None] | None = None
-        self.numbers = PartitionNumbers()
-        self.known: dict[TopicIdPartition, FetchPartition] = {}
-
-    def send(self, request: ReplicaFetchRequest) -> None:
-        assert request.short == self.short
-        for forgotten in request.forgotten:
-            self.numbers.forget(TopicIdPartition(*forgotten))
-        for asked in request.changed:
-            key = TopicIdPartition(asked.topic_id, asked.partition)
-            self.numbers.name(key)
-            self.known[key] = asked
-        self.sent.put_nowait(request)
-
-    def send_short(self, positions: Sequence[CompactPosition]) -> None:
-        self.sent_short += 1
-        asked = []
-        for number, offset in decode_compact_request(encode_compact_request(positions)):
-            before = next(fetch for key, fetch in self.known.items() if self.numbers.get(key) == number)
-            asked.append(msgspec.structs.replace(before, fetch_offset=offset))
-        self.sent.put_nowait(ReplicaFetchRequest(0, 0, tuple(asked)))
-
-    def deliver(self, on_response: Callable[..., None], on_end: Callable[[str], None]) -> None:
-        self.on_response, self.on_end = on_response, on_end
-
-    def abort(self) -> None:
-        self.on_end("aborted")
-
-    async def close(self) -> None:
-        self.closed = True
-
-    def handle(self, *results: FetchResult, body: bytes = b"") -> None:
-        if not self.short or any(each.error or each.diverging for each in results):
-            self.on_response(ResponseFrame(1, FetchResponse(results), memoryview(body)))
-            return
-        news = []
-        for each in results:
-            number = self.numbers.name(TopicIdPartition(each.topic_id, each.partition))
-            news.append((number, each.leader_epoch, each.size, each.high_watermark or 0, each.log_start_offset or 0))
-        try:
-            self.on_response(decode_compact_response(encode_compact_response(news) + body))
-        except BadFrame as error:
-            self.on_end(str(error))
-
-    async def next(self) -> ReplicaFetchRequest:
-        return await asyncio.wait_for(self.sent.get(), 10)
+from .fake_link import FakeLink, leaders_batch, named
 
 
 class World:
@@ -130,16 +63,6 @@ async def world(request, monkeypatch):
     yield world
     broker.manager.deactivate()
     await world.fetchers.stop()
-
-
-def named(request: ReplicaFetchRequest) -> dict[str, int]:
-    return {asked.topic_id[0]: asked.fetch_offset for asked in request.changed}
-
-
-def leaders_batch(offset: int, value: bytes = b"v", epoch: int = 0) -> bytes:
-    builder = BatchBuilder()
-    builder.append(None, value, timestamp_ms=1)
-    return builder.build(None, None, None, Offset(offset), LeaderEpoch(epoch), False)
 
 
 def result(topic_id=TOPIC, *, size=0, epoch=0, error=ErrorCode.NONE, **more) -> FetchResult:

@@ -10,7 +10,7 @@ from ottla.broker.replication.alter_partition_manager import AlterPartitionManag
 from ottla.broker.resources.background_tasks import BackgroundTasks
 from ottla.log.partition.partition_log import PartitionLog
 
-from ..replication.test_flush_policy import a_broker, idle, produce
+from ..replication.flushing import a_broker, idle, produce
 from ..small_quorum import TOPIC, A, B, OneBroker, SmallQuorum, a_batch
 
 BUG = RuntimeError("a bug of ours")

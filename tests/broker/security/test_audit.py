@@ -19,6 +19,7 @@ from ottla.client import AuthenticationFailed, NotAuthorized, RequestFailed, syn
 from ottla.client.testing import LocalCluster, cluster
 from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw
+from tests.broker.security.audit_log import lines
 
 A: Any = SimpleNamespace(principal="User:a", host="h", program="p", port="sdk")
 READ = MissingPermission("read", "topic", "orders")
@@ -80,19 +81,6 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
             client.admin.add_user("a", "secret")
             client.admin.set_security_mode("on")
         yield running
-
-
-def lines(client: sync.Client, last: str) -> list[tuple[str, ...]]:
-    """Return the log up to the first line with this resource."""
-    found = []
-    with client.consumer("__audit") as consumer:
-        for record in consumer:
-            line = json.loads(record.value)
-            names = ("user", "port", "outcome", "operation", "resource", "detail")
-            found.append(tuple(str(line.get(name, "")).removeprefix("User:") for name in names))
-            if line["resource"] == last:
-                return found
-    raise AssertionError
 
 
 def test_refusals_failures_changes_and_use_are_in_the_topic(

@@ -3,23 +3,20 @@
 import asyncio
 from base64 import b64encode
 from collections.abc import Iterator
-from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import aiohttp
 import pytest
-from aiohttp import web
-from aiohttp.test_utils import TestServer
 
 import ottla.client as ottla
 from ottla.client import AuthenticationFailed, ConnectFailed, sync
 from ottla.client.cluster.worker_authentication import HttpAuthenticator
 from ottla.client.testing import LocalCluster, cluster
-from ottla.connect.workers.rest.access import guard
-from ottla.connect.workers.rest.problems import problems
 from ottla.streams.runtime.http_server import http_port
+
+from .worker_port import worker
 
 SECRET = "0123456789abcdef0123456789abcdef"
 
@@ -57,19 +54,6 @@ async def status(url: str, user: str = "", method: str = "GET") -> int:
     headers = {"authorization": user} if user else {}
     async with aiohttp.ClientSession() as session, session.request(method, url, headers=headers) as response:
         return response.status
-
-
-@asynccontextmanager
-async def worker(authenticator: HttpAuthenticator, secret: str | None) -> Any:
-    """Open a worker's port without the worker."""
-    site = web.Application(middlewares=[problems, guard(secret, authenticator)])
-
-    async def handle(request: web.Request) -> web.Response:
-        return web.Response()
-
-    site.add_routes([web.get("/connectors", handle), web.put("/connectors", handle), web.get("/health", handle)])
-    async with TestServer(site) as server:
-        yield str(server.make_url("/connectors"))
 
 
 @pytest.mark.parametrize("secret", [None, SECRET])

@@ -1,13 +1,11 @@
 """The table of permissions for the SDK's protocol is complete, and requests without an entry are refused."""
 
 import asyncio
-import re
 from types import SimpleNamespace
 from typing import Any, get_args
 
 import msgspec
 import pytest
-from msgspec import inspect
 
 from ottla.broker.api.security.authorization import RequestAuthorizer
 from ottla.broker.api.security.permissions import PERMISSIONS, PerName
@@ -25,6 +23,7 @@ from ottla.protocol.schemas import SchemasRequest
 from ottla.raft.metadata.image import AclEntry, Security
 
 from .accounts import Cluster
+from .sample_requests import sample
 
 TOPICS = {"orders": "id-orders", "secret": "id-secret", "logs-1": "id-logs"}
 IMAGE: Any = SimpleNamespace(
@@ -67,40 +66,6 @@ class Behind:
 
     async def handle(self, request: Any) -> Any:
         return (await self.checks.begin(request, memoryview(b"")))[0]
-
-
-def example(kind: inspect.Type) -> Any:
-    """Return a value of this type, which names something wherever it can."""
-    match kind:
-        case inspect.StructType(fields=fields):
-            return [example(field.type) for field in fields if field.required]
-        case inspect.VarTupleType(item_type=item):
-            return [example(item)]
-        case inspect.TupleType(item_types=items):
-            return [example(item) for item in items]
-        case inspect.UnionType(types=types):
-            return example(next(each for each in types if not isinstance(each, inspect.NoneType)))
-        case inspect.LiteralType(values=values):
-            return values[0]
-        case inspect.EnumType(cls=cls):
-            return next(iter(cls)).value
-        case inspect.DictType():
-            return {}
-        case inspect.BytesType():
-            return b"d" * 32
-        case inspect.IntType():
-            return 1
-        case inspect.BoolType():
-            return False
-        case inspect.StrType(pattern=str(pattern)):
-            return next(text for text in ("ack", "") if re.search(pattern, text))
-    return "id-secret"
-
-
-def sample(request_type: type) -> Any:
-    struct = inspect.type_info(request_type)
-    assert isinstance(struct, inspect.StructType)
-    return msgspec.convert([struct.tag, *example(struct)], request_type)
 
 
 def test_every_request_has_a_row() -> None:

@@ -47,9 +47,9 @@ from ottla.streams.queries.events import _Reader
 from ottla.streams.queries.service import QueryService
 from tests.broker.kafka.kio_bytes import inner, request_class
 from tests.broker.kafka.node import Raw
-from tests.streams.queries.test_queries import working
+from tests.streams.queries.serving import working
 
-from .test_own_ports import worker
+from .worker_port import worker
 
 MINUTE = timedelta(minutes=1)
 TOPIC, GROUP = "TOPIC_AUTHORIZATION_FAILED", "GROUP_AUTHORIZATION_FAILED"

@@ -33,7 +33,7 @@ from ottla.protocol.nodes import DescribeNodeResponse
 from ottla.streams import App
 from ottla.streams.queries.service import OtherWorkers
 from ottla.streams.registry.reader import read_registry
-from tests.streams.queries.test_queries import until_registered, working
+from tests.streams.queries.serving import until_registered, working
 
 SECRET = b"0123456789abcdef0123456789abcdef"
 PASSWORD = "long secret"

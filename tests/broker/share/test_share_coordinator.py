@@ -19,7 +19,7 @@ from ottla.broker.peers.coordinator_messages import (
 )
 from ottla.log.model import LeaderEpoch, Offset, TopicId
 from ottla.protocol.error_codes import ErrorCode
-from tests.broker.coordinator.group.test_coordinator import Coordinating, here
+from tests.broker.coordinator.group.coordinating import Coordinating, here
 
 __all__ = ["here"]
 

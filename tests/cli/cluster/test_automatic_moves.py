@@ -25,9 +25,9 @@ from ottla.raft.controller.sessions import DirectoryStatus, DiskUsage, Heartbeat
 from ottla.raft.metadata.commands import AutomaticMove, RetireNode
 from ottla.raft.metadata.image import MoveReason, empty_image
 from tests.polling import wait_until
-from tests.raft.controller.test_balance_planner import Cluster
+from tests.raft.controller.planned_cluster import Cluster
 
-from .test_doctor import node, three, topic
+from .descriptions import node, three, topic
 
 DEADLINE_S = 60.0
 

@@ -15,7 +15,7 @@ from ottla.cli.manage.nodes import removal_blocker
 from ottla.client.testing import LocalCluster, cluster as running_cluster
 from tests.first_level import founding_at_the_first_level
 
-from .test_upgrade import NEW, cluster
+from .mixed_releases import NEW, cluster
 
 COMMAND = [sys.executable, "-m", "ottla.cli.main"]
 

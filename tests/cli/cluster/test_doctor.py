@@ -1,8 +1,5 @@
 """The findings of `ottla doctor` in the descriptions that nodes send."""
 
-from dataclasses import replace
-from typing import Any
-
 import msgspec
 import pytest
 
@@ -10,38 +7,13 @@ from ottla.cli.cluster import doctor
 from ottla.cli.cluster.doctor import ADVICE, ERROR, WARNING, DoctorFinding, _overdue, certificate_problems, examine
 from ottla.cli.cluster.kafka_probe import probe_kafka
 from ottla.cli.main import run
-from ottla.client.admin import ClusterDescription, NodeDescription
+from ottla.client.admin import NodeDescription
 from ottla.client.testing import LocalCluster, cluster
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.metadata import BrokerEndpoint, PartitionMetadata, TopicMetadata
-from ottla.protocol.nodes import DescribeNodeResponse, TlsDescription
+from ottla.protocol.metadata import BrokerEndpoint, TopicMetadata
+from ottla.protocol.nodes import TlsDescription
 from ottla.protocol.transactions import ListedTransaction
 
-VOTERS = ((1, "a", 1), (2, "b", 1), (3, "c", 1))
-
-
-def node(
-    number: int, *, runs: bool = True, free: int = 1 << 40, voters: Any = VOTERS, **endpoint: Any
-) -> NodeDescription:
-    reported = DescribeNodeResponse(number, "ready", "1", 1, 7, 1, 1, voters, 0, 0, 0, free, 1.0)  # type: ignore[arg-type]
-    known = {"host": "abc"[number - 1], "port": 1, "kafka_port": 9092, "kafka_host": f"k{number}"} | endpoint
-    return NodeDescription(BrokerEndpoint(number, **known), reported if runs else None, None if runs else "gone")  # type: ignore[arg-type]
-
-
-def three(*nodes: NodeDescription, leader: int | None = 1) -> ClusterDescription:
-    others = {each.endpoint.broker_id: each for each in nodes}
-    return ClusterDescription("id", 9, 1, leader, 7, tuple(others.get(n, node(n)) for n in (1, 2, 3)))  # type: ignore[arg-type]
-
-
-def topic(
-    *isrs: tuple[int, ...], replicas: tuple[int, ...] = (1, 2, 3), leader: int | None = 1, **configs: str
-) -> TopicMetadata:
-    partitions = tuple(
-        PartitionMetadata(number, leader, 4, 5, replicas, isr)  # type: ignore[arg-type]
-        for number, isr in enumerate(isrs)
-    )
-    named = {name.replace("_", "."): value for name, value in configs.items()}
-    return TopicMetadata(ErrorCode.NONE, "t", "tid", partitions, named)  # type: ignore[arg-type]
+from .descriptions import VOTERS, at_level_2, node, three, topic
 
 
 def said(found: list[DoctorFinding], severity: str) -> str:
@@ -58,15 +30,6 @@ def test_nodes_that_are_down_fenced_drained_or_full_are_named() -> None:
     assert "n3 answers, but is fenced" in said(found, ERROR)
     assert "n3 has 5 MiB" in said(found, WARNING)
     assert "n1 is drained" in said(found, ADVICE)
-
-
-def at_level_2(*nodes: NodeDescription) -> ClusterDescription:
-    known = three(*nodes)
-    raised = [
-        each if each.details is None else replace(each, details=msgspec.structs.replace(each.details, open_level=2))
-        for each in known.nodes
-    ]
-    return replace(known, nodes=tuple(raised))
 
 
 def test_a_decommissioned_node_that_is_stopped_is_to_be_removed() -> None:

@@ -15,10 +15,9 @@ from ottla.client import ConfigError, NotAuthorized, RequestFailed, sync
 from ottla.client.administration import reassignment
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.directory.log_move import LogMove
-from tests.broker.kafka.kio_bytes import request_class
+from tests.broker.kafka.kio_bytes import inner, request_class
 from tests.broker.kafka.node import Raw
-from tests.broker.kafka.test_admin_requests import inner
-from tests.broker.security.test_audit import lines
+from tests.broker.security.audit_log import lines
 from tests.first_level import founding_at_the_first_level
 from tests.nobody import NOBODY
 

@@ -13,7 +13,9 @@ from ottla.cli.sdk import run_async
 from ottla.client.administration.reassignment import Changed
 from ottla.protocol.metadata import TopicMetadata
 
-from ..cluster.test_doctor import at_level_2, node, topic
+from ..cluster.descriptions import at_level_2, node, topic
+
+pytestmark = pytest.mark.integration
 
 LOST = topic((), replicas=(3,), leader=None)
 MOVING = replace(LOST, partitions=(replace(LOST.partitions[0], replicas=(1, 3), adding=(1,), removing=(3,)),))

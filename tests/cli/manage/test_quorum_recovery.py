@@ -10,7 +10,7 @@ from ottla.cli.manage.quorum import advice, best_of, newest_generation, survivor
 from ottla.client import sync
 from ottla.client.testing import cluster
 from ottla.raft.peers.identity import Generation
-from tests.raft.membership.test_recovery_preconditions import node
+from tests.raft.membership.survivors import node
 
 A, B, C, D = "a:1", "b:1", "c:1", "d:1"
 

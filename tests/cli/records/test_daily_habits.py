@@ -9,7 +9,7 @@ import pytest
 from ottla.client import sync
 from ottla.client.testing import LocalCluster
 
-from .test_input_forms import ottla, servers, stored
+from .commands import ottla, servers, stored
 
 __all__ = ["servers"]
 

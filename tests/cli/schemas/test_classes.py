@@ -69,7 +69,7 @@ def test_versions_are_listed_and_compared(models, capsys):
 
 def test_a_schema_becomes_the_classes_that_it_came_from():
     from ottla.client.schemas.avro_types import record_schema
-    from tests.schemas.test_typed_records import Everything, Order
+    from tests.schemas.record_classes import Everything, Order
 
     for kind in (Order, Everything):
         schema, made = record_schema(kind, kind.__name__), {}

@@ -12,7 +12,7 @@ from ottla.cli.schemas import copy
 from ottla.client.administration.schemas import ask_registry
 from ottla.client.cluster.metadata import Cluster
 from ottla.client.testing import cluster
-from tests.schemas.test_registry import ask
+from tests.schemas.registry_requests import ask
 
 ORDER = {"type": "record", "name": "Order", "fields": [{"name": "number", "type": "long"}]}
 

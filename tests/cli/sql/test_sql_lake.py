@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from ottla.cli.main import run
-from tests.cli.sql.test_sql import servers, sql  # noqa: F401
+from tests.cli.sql.sample_topics import servers, sql  # noqa: F401
 from tests.connect.lake import captured, lake  # noqa: F401
 from tests.processes.harness import free_ports
 

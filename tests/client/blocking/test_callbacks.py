@@ -10,11 +10,10 @@ from ottla.client.errors import OttlaError
 from ottla.client.group.classic_membership import ClassicMembership
 from ottla.client.sync import GroupConsumer, connect
 from ottla.log.model import TopicPartition
+from tests.client.consumers import SECONDS_MAX, fill, take_away
 from tests.client.fake_broker import FakeCluster
-from tests.client.test_consumer import fill
 from tests.polling import wait_until
 
-SECONDS_MAX = 120
 KEY = TopicPartition("t", 0)
 
 
@@ -22,12 +21,6 @@ def threads() -> list[str]:
     """Return the SDK's own threads. Earlier tests may share a cluster, whose nodes have threads, too."""
     own = ("ottla-client", "ottla-callbacks")
     return [thread.name for thread in threading.enumerate() if thread.name.startswith(own)]
-
-
-def take_away(fake: FakeCluster) -> None:
-    """Let the group take the only member's partitions, and give them to nobody."""
-    next(iter(fake.groups.members.values())).target = set()
-    fake.groups.epoch += 1
 
 
 def test_on_revoked_commits_before_the_partition_goes(fake: FakeCluster) -> None:

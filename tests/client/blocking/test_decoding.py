@@ -12,9 +12,8 @@ from ottla.client.client import connect as connect_async
 from ottla.client.produce.encoding import OutgoingRecord
 from ottla.client.serializers import UndecodableRecord, UnencodableRecord
 from ottla.client.sync import connect
-from tests.client.blocking.test_callbacks import SECONDS_MAX, take_away
+from tests.client.consumers import SECONDS_MAX, fill, take_away
 from tests.client.fake_broker import FakeCluster
-from tests.client.test_consumer import fill
 from tests.polling import wait_until
 
 Offsets = list[int]

@@ -7,8 +7,8 @@ import pytest
 
 from ottla.client import sync
 from ottla.client.testing import LocalCluster
+from tests.client.consumers import fill
 from tests.client.fake_broker import FakeCluster
-from tests.client.test_consumer import fill
 
 
 def test_it_leaves_its_group_and_no_task_behind(ottla_cluster: LocalCluster, caplog: pytest.LogCaptureFixture) -> None:

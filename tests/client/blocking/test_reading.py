@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from ottla.client import sync
+from tests.client.consumers import fill
 from tests.client.fake_broker import FakeCluster
-from tests.client.test_consumer import fill
 
 
 async def blocking(servers: list[str], work: Callable[[sync.Client], Any]) -> Any:

@@ -25,8 +25,8 @@ from ottla.client.testing import LocalCluster, cluster
 from ottla.common.clock import SystemClock
 from ottla.log.model import TopicPartition
 from ottla.protocol.error_codes import ErrorCode
+from tests.client.consumers import fill
 from tests.client.fake_broker import FakeCluster
-from tests.client.test_consumer import fill
 from tests.polling import wait_until
 
 from ...nobody import NOBODY

@@ -12,10 +12,8 @@ from ottla.client.errors import OttlaError
 from ottla.client.sync import connect as connect_sync
 from ottla.client.testing import cluster as real_cluster
 from ottla.log.model import TopicPartition
-from tests.client.blocking.test_callbacks import take_away
+from tests.client.consumers import QUICK, fill, soon, take, take_away
 from tests.client.fake_broker import FakeCluster
-from tests.client.test_consumer import fill
-from tests.client.test_group_consumer import QUICK, soon, take
 from tests.polling import until, wait_until
 
 

@@ -8,8 +8,8 @@ import pytest
 
 from ottla.client.client import Client, connect
 from ottla.client.errors import OttlaError
+from tests.client.consumers import fill
 from tests.client.fake_broker import FakeCluster
-from tests.client.test_consumer import fill
 
 SECONDS_MAX = 120
 

@@ -8,9 +8,8 @@ import pytest
 from ottla.client.client import connect
 from ottla.client.consume.options import NotAssigned
 from ottla.client.errors import ConfigError, OttlaError
+from tests.client.consumers import QUICK, fill, in_group, soon
 from tests.client.fake_broker import FakeCluster
-from tests.client.test_consumer import fill
-from tests.client.test_group_consumer import QUICK, in_group, soon
 from tests.polling import until
 
 from ...nobody import NOBODY

@@ -13,9 +13,8 @@ import pytest
 from ottla.client.client import Client, connect
 from ottla.client.consumer import Consumer
 from ottla.client.group_consumer import GroupConsumer
+from tests.client.consumers import SECONDS_MAX, fill, in_group, soon
 from tests.client.fake_broker import FakeCluster
-from tests.client.test_consumer import fill
-from tests.client.test_group_consumer import SECONDS_MAX, in_group, soon
 from tests.polling import until
 
 PARTITIONS, RECORDS = 2, 40

@@ -13,9 +13,8 @@ from ottla.client import sync
 from ottla.client.client import connect
 from ottla.client.cluster.tasks import CallbackFailed
 from ottla.client.errors import OttlaError
+from tests.client.consumers import QUICK, SECONDS_MAX, fill, in_group, soon
 from tests.client.fake_broker import FakeCluster
-from tests.client.test_consumer import fill
-from tests.client.test_group_consumer import QUICK, SECONDS_MAX, in_group, soon
 from tests.polling import until
 
 GROUPED = pytest.mark.parametrize("grouped", [{}, {"group": "g", **QUICK}], ids=["alone", "in a group"])

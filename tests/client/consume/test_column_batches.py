@@ -10,9 +10,8 @@ from ottla.client.consume.unfinished_records import ColumnLease, UnfinishedRecor
 from ottla.client.records import RecordColumns
 from ottla.common.clock import SystemClock
 from ottla.log.model import TopicPartition
+from tests.client.consumers import QUICK, fill, in_group, soon
 from tests.client.fake_broker import FakeCluster
-from tests.client.test_consumer import fill
-from tests.client.test_group_consumer import QUICK, in_group, soon
 from tests.polling import until
 
 

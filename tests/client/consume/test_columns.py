@@ -11,9 +11,8 @@ from ottla.client.errors import CorruptBatchError
 from ottla.client.records import RecordColumns
 from ottla.client.serializers import UndecodableRecord
 from ottla.log.batch.batch_builder import BatchBuilder
+from tests.client.consumers import QUICK, fill, in_group, soon, take
 from tests.client.fake_broker import FakeCluster, Partition
-from tests.client.test_consumer import fill
-from tests.client.test_group_consumer import QUICK, in_group, soon, take
 from tests.polling import until
 
 HEADERS = (("h", b"x"), ("none", None))

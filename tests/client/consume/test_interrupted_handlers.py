@@ -8,9 +8,8 @@ from contextlib import asynccontextmanager, closing, contextmanager, suppress
 import pytest
 
 from ottla.client import ConfigError, UndecodableRecord, connect, sync
+from tests.client.consumers import SECONDS_MAX, fill, in_group, soon
 from tests.client.fake_broker import FakeCluster
-from tests.client.test_consumer import fill
-from tests.client.test_group_consumer import SECONDS_MAX, in_group, soon
 from tests.polling import until
 
 STUCK_AT = 3

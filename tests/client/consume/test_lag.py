@@ -11,9 +11,8 @@ from ottla.client.cluster.metadata import Cluster
 from ottla.client.consume import fetcher
 from ottla.client.consume.offsets import send_to_leaders
 from ottla.client.group_consumer import GroupConsumer
+from tests.client.consumers import QUICK, fill, in_group, soon
 from tests.client.fake_broker import FakeCluster
-from tests.client.test_consumer import fill
-from tests.client.test_group_consumer import QUICK, in_group, soon
 from tests.polling import until
 
 ONE = ("t", 0)

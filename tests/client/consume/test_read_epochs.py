@@ -12,9 +12,8 @@ from ottla.client.consume.options import RUNS_MAX, LogTruncated, PartitionState,
 from ottla.client.testing import cluster as real_cluster
 from ottla.log.model import LeaderEpoch, Offset, TopicId
 from ottla.protocol.fetch import FetchRequest
+from tests.client.consumers import fill, in_group, soon, take
 from tests.client.fake_broker import FakeCluster
-from tests.client.test_consumer import fill
-from tests.client.test_group_consumer import in_group, soon, take
 from tests.polling import until
 
 BATCH = st.tuples(st.integers(1, 4), st.integers(0, 1))  # the number of records, and the rise of the epoch

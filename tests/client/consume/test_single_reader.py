@@ -10,9 +10,8 @@ import pytest
 from ottla.client import sync
 from ottla.client.client import connect
 from ottla.client.consume.single_reader import ConsumerBusy
+from tests.client.consumers import QUICK, SECONDS_MAX, fill, soon
 from tests.client.fake_broker import FakeCluster
-from tests.client.test_consumer import fill
-from tests.client.test_group_consumer import QUICK, SECONDS_MAX, soon
 from tests.polling import until
 
 GROUPED = pytest.mark.parametrize("grouped", [{}, {"group": "g", **QUICK}], ids=["alone", "in a group"])

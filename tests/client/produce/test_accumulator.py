@@ -6,44 +6,20 @@ import pytest
 from hypothesis import given, settings, strategies as st
 
 from ottla.client.errors import BufferFull
-from ottla.client.produce.accumulator import Accumulator, BatchLimits, PendingBatch
+from ottla.client.produce.accumulator import Accumulator, PendingBatch
 from ottla.log.batch.records import RecordBatch
 from ottla.log.errors import LogError, OutOfOrderSequence, UnknownProducerId
 from ottla.log.model import Offset, ProducerEpoch, ProducerId, ProducerIdAndEpoch, TopicId, TopicIdPartition
 from ottla.log.partition.producer_state import ProducerStateManager
 
+from .accumulators import add, identified, limits
+
 P0 = TopicIdPartition(TopicId("t"), 0)
 P1 = TopicIdPartition(TopicId("t"), 1)
 
 
-def limits(**changes: object) -> BatchLimits:
-    values = {
-        "batch_bytes": 110,
-        "buffer_bytes": 1 << 20,
-        "linger_s": 0.0,
-        "delivery_timeout_s": 100.0,
-        "in_flight_max": 5,
-        "idempotent": True,
-    }
-    return BatchLimits(**(values | changes))  # type: ignore[arg-type]
-
-
-def add(accumulator: Accumulator, target: TopicIdPartition, number: int, now_s: float = 0.0) -> bool:
-    value = b"%d" % number
-    batch = accumulator.append(
-        target, None, value, (), 1, number, size=len(value), now_s=now_s, batch_bytes_max=1 << 20
-    )
-    return batch.record_count == 1
-
-
 def drain(accumulator: Accumulator, now_s: float = 0.0) -> list[PendingBatch]:
     return accumulator.drain(now_s, 4 << 20, lambda _: True)
-
-
-def identified(**changes: object) -> Accumulator:
-    accumulator = Accumulator(limits(**changes))
-    accumulator.identity = ProducerIdAndEpoch(ProducerId(1), ProducerEpoch(0))
-    return accumulator
 
 
 class Log:

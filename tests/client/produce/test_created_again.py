@@ -11,7 +11,7 @@ from ottla.client.produce.accumulator import Accumulator, PendingBatch
 from ottla.log.model import TopicId, TopicIdPartition
 from tests.client.fake_broker import FakeCluster
 
-from .test_accumulator import add, identified
+from .accumulators import add, identified
 
 SECONDS_MAX = 120
 OLD, NEW, NEWER = (TopicIdPartition(TopicId(name), 0) for name in ("old", "new", "newer"))

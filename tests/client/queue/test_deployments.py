@@ -15,7 +15,7 @@ from tests.polling import until
 
 from . import mixed_jobs
 from .mixed_jobs import FAILING, FATAL, GOOD
-from .test_queue import client as client, dead_letters, put, servers as servers
+from .queues import client as client, dead_letters, put, servers as servers
 
 ATTEMPTS = 3
 KINDS = ("asyncio", "blocking", "function", "processes")

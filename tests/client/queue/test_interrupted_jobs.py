@@ -10,7 +10,7 @@ import ottla.client as ottla
 from ottla.client import sync
 from ottla.client.testing import cluster
 
-from .test_queue import SECONDS_MAX, put
+from .queues import SECONDS_MAX, put
 
 
 @pytest.fixture(scope="module")

@@ -3,38 +3,16 @@
 import asyncio
 import threading
 from collections import Counter
-from collections.abc import Iterator
 from concurrent.futures import CancelledError
 
 import pytest
 
 import ottla.client as ottla
 from ottla.client import sync
-from ottla.client.administration.configs import alter_group_configs
-from ottla.client.testing import LocalCluster, cluster
 
-SECONDS_MAX = 120
+from .queues import SECONDS_MAX, client, dead_letters, put, servers
 
-
-@pytest.fixture(scope="module")
-def servers() -> Iterator[LocalCluster]:
-    with cluster(nodes=3, num_partitions=3) as running:
-        yield running
-
-
-@pytest.fixture
-async def client(servers):
-    async with asyncio.timeout(SECONDS_MAX), ottla.connect(servers) as connected:
-        yield connected
-
-
-async def put(client, topic, *values, partitions=3, **configs):
-    await client.admin.create_topic(topic, partitions=partitions)
-    group = {"share.retry.delay.ms": 0, "share.retry.delay.max.ms": 0, **configs}
-    await alter_group_configs(client.cluster, topic, group)
-    async with client.producer() as producer:
-        for value in values:
-            await producer.send(topic, value, key=value)
+__all__ = ["client", "servers"]  # fixtures
 
 
 async def work(client, topic, handler, *, until, workers=1, **options):
@@ -50,15 +28,6 @@ async def work(client, topic, handler, *, until, workers=1, **options):
         task.cancel()
     for ended in await asyncio.gather(*tasks, return_exceptions=True):
         assert isinstance(ended, asyncio.CancelledError), ended
-
-
-async def dead_letters(client, topic, count):
-    found = []
-    async with client.consumer(f"dlq.{topic}") as consumer:
-        async for record in consumer:
-            found.append(record)
-            if len(found) == count:
-                return found
 
 
 @pytest.mark.long

@@ -18,7 +18,7 @@ from ottla.client.queue import queue as queue_module
 from ottla.client.queue.leasing import LeaseManager
 from ottla.client.testing import cluster
 
-from .test_queue import client as client, dead_letters, put, servers as servers
+from .queues import client as client, dead_letters, put, servers as servers
 
 ONE_SECOND_LOCKS = {"share.record.lock.duration.ms": 1_000}
 

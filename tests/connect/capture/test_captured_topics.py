@@ -22,7 +22,7 @@ from ottla.connect.topic_selection import TopicSelection
 from ottla.connect.workers.properties import checked, is_sink, properties_of
 from ottla.protocol.error_codes import ErrorCode
 from tests.client.time_limit import limited
-from tests.connect.tasks.test_accounting import Appending, client, dead, drain, name, of, running, send, stored  # noqa: F401
+from tests.connect.tasks.harness import Appending, client, dead, drain, name, of, running, send, stored  # noqa: F401
 
 # ruff: noqa: F811
 

@@ -20,8 +20,7 @@ from ottla.connect import dead_letters
 from tests import polling
 from tests.connect import servers as real
 from tests.connect.postgres_server import postgres
-from tests.connect.tasks.test_accounting import client, name, recreate, servers  # noqa: F401
-from tests.connect.tasks.test_grown_and_expired import grow
+from tests.connect.tasks.harness import client, grow, name, recreate, servers  # noqa: F401
 
 # ruff: noqa: F811
 pytestmark = pytest.mark.slow

@@ -7,9 +7,9 @@ from aiohttp import ClientSession
 
 from ottla.client import ConfigError
 from ottla.connect.configuration import check_connector
-from tests.connect.connectors.http.test_http_rules import server  # noqa: F401
-from tests.connect.connectors.objects.test_objects import endpoint, objects, settings, store  # noqa: F401
-from tests.connect.tasks.test_accounting import client, drain, name, recreate, running, servers  # noqa: F401
+from tests.connect.connectors.http.recording_server import server  # noqa: F401
+from tests.connect.connectors.objects.object_store import endpoint, objects, settings, store  # noqa: F401
+from tests.connect.tasks.harness import client, drain, name, recreate, running, servers  # noqa: F401
 from tests.processes.harness import free_ports
 
 # ruff: noqa: F811

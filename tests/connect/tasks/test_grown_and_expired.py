@@ -8,10 +8,11 @@ from ottla.client import ConfigError, partition_for_key
 from ottla.connect import dead_letters
 from ottla.connect.tasks import group_inputs
 from tests.client.time_limit import limited
-from tests.connect.tasks.test_accounting import (  # noqa: F401
+from tests.connect.tasks.harness import (  # noqa: F401
     Appending,
     client,
     drain,
+    grow,
     name,
     of,
     refuse,
@@ -25,12 +26,6 @@ from tests.connect.tasks.test_accounting import (  # noqa: F401
 # ruff: noqa: F811
 
 FRAMED = b"\0\0\0\0\1\2a"
-
-
-async def grow(client, topic, count):
-    await client.admin.grow_topic(topic, count)
-    while len((await client.cluster.topic(topic)).partitions) < count:
-        await client.cluster.refresh([topic])
 
 
 @limited

@@ -16,7 +16,7 @@ from ottla.connect.tasks.offset_store import ClusterOffsetStore, create_compacte
 from ottla.connect.workers.task_process import TaskFailed, TaskProcess
 from ottla.connect.workers.task_program import Failure, TaskSpec
 from tests.client.time_limit import limited
-from tests.connect.tasks.test_accounting import (  # noqa: F401
+from tests.connect.tasks.harness import (  # noqa: F401
     Appending,
     client,
     drain,

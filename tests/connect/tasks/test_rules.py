@@ -23,22 +23,13 @@ from ottla.connect.tasks.supervisor import Supervisor
 from ottla.connect.tasks.transforms import UNCHANGED, chain
 from ottla.connect.testing import MemoryOffsetStore, check_sink, check_source
 from tests.client.time_limit import limited
+from tests.connect.tasks.background import running
 from tests.polling import until
 from tests.simulation.loop import SimulatedLoop
 
 
 def batch(*values, topic="t"):
     return Batch(Record(topic, value, partition=0, offset=offset) for offset, value in enumerate(values))
-
-
-@asynccontextmanager
-async def running(task):
-    work = asyncio.create_task(task.run())
-    try:
-        yield task
-    finally:
-        work.cancel()
-        await asyncio.wait([work])
 
 
 # --- faults of the destination ---------------------------------------------------------------------------------------

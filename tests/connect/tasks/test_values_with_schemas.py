@@ -1,7 +1,6 @@
 """Sources write their values by the newest schemas of their topics."""
 
 import asyncio
-import json
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -9,7 +8,6 @@ from typing import Any
 import pytest
 
 import ottla.client as ottla
-from ottla.client.administration.schemas import ask_registry
 from ottla.client.testing import LocalCluster, cluster
 from ottla.connect import Bad, Record
 from ottla.connect.configuration import check_connector
@@ -18,6 +16,7 @@ from ottla.connect.run import make_task
 from ottla.connect.tasks.encoding import NoSchema, SchemaForm
 from ottla.connect.tasks.offset_store import ClusterOffsetStore
 from tests.client.time_limit import limited
+from tests.connect.tasks.harness import register
 
 NUMBER = {"name": "number", "type": "long"}
 NOTE = {"name": "note", "type": "string", "default": ""}
@@ -27,11 +26,6 @@ NOTE = {"name": "note", "type": "string", "default": ""}
 def servers() -> Iterator[LocalCluster]:
     with cluster() as running:
         yield running
-
-
-async def register(client: ottla.Client, topic: str, *fields: Any) -> None:
-    schema = json.dumps({"type": "record", "name": "Order", "fields": fields})
-    await ask_registry(client.cluster, "POST", "subjects", f"{topic}-value", "versions", body={"schema": schema})
 
 
 @limited

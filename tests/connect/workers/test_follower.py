@@ -4,8 +4,8 @@ import asyncio
 
 from ottla.client.client import connect
 from ottla.connect.workers import topic_reader
+from tests.client.consumers import SECONDS_MAX, fill
 from tests.client.fake_broker import FakeCluster
-from tests.client.test_consumer import SECONDS_MAX, fill
 
 
 async def test_a_truncated_topic_is_read_again_from_its_beginning(monkeypatch) -> None:

@@ -26,7 +26,7 @@ from ottla.log.segment.txn_index import AbortedTransaction
 from tests.log.builders import NOW_MS, PARTITION, TOPIC_ID, HandClock, batch, open_log, whole
 from tests.log.housekeeping import drive, inline, log_cleaner_of, manager_of
 from tests.log.partition.replayed import replayed
-from tests.log.partition.test_transactions import marker
+from tests.log.partition.transactions import marker
 from tests.simulation.crashing_storage import CrashingStorage
 
 EPOCH = LeaderEpoch(0)

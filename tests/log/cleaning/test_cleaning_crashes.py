@@ -7,32 +7,16 @@ from typing import TypeVar
 
 import pytest
 
-from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.batch_format import Record
-from ottla.log.config import LogConfig
 from ottla.log.directory.manager import LogManager
-from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
+from ottla.log.model import Offset
 from ottla.log.partition.partition_log import PartitionLog
-from tests.log.builders import NOW_MS, OTHER_TOPIC_ID, PARTITION, TOPIC_ID, whole
+from tests.log.builders import OTHER_TOPIC_ID, PARTITION, TOPIC_ID, whole
+from tests.log.cleaning.keyed_batches import CONFIG, EPOCH, keyed
 from tests.log.housekeeping import drive, inline, log_cleaner_of, manager_of, records_of
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut
 
 T = TypeVar("T")
-EPOCH = LeaderEpoch(1)
-CONFIG = LogConfig(
-    segment_bytes=600,
-    index_interval_bytes=100,
-    cleanup_policy=frozenset({"compact"}),
-    min_cleanable_dirty_ratio=0.01,
-    file_delete_delay_ms=0,
-)
-
-
-def keyed(*pairs: tuple[str, str], sequence: int | None = None) -> bytes:
-    builder = BatchBuilder()
-    for key, value in pairs:
-        builder.append(key.encode(), value.encode() * 20, timestamp_ms=NOW_MS)
-    return builder.build(*(() if sequence is None else (ProducerId(5), ProducerEpoch(0), sequence)))
 
 
 def filled(storage: CrashingStorage, *, flush: bool = True, twice: bool = False) -> tuple[LogManager, PartitionLog]:

@@ -10,7 +10,7 @@ from ottla.log.cleaning.digests import KeyDigest
 from ottla.log.model import Offset
 from tests.log.builders import NOW_MS
 
-from .test_compaction import Pair, clean, make, pairs
+from .compacting import Pair, clean, make, pairs
 
 
 def batches_of(history: Sequence[Sequence[Pair]]) -> list[RecordBatch]:

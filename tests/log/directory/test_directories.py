@@ -1,7 +1,6 @@
 """Several directories of logs: the place of new partitions, and directories that fail, are lost or belong to others."""
 
 import asyncio
-import itertools
 from pathlib import Path
 
 import pytest
@@ -10,29 +9,15 @@ from ottla.log.config import LogConfig
 from ottla.log.directory.directories import PROBATION_MS, DirectoryOwner, ForeignDirectory, LogDirectories, parse_paths
 from ottla.log.directory.manager import restore_ballast
 from ottla.log.errors import StorageFailed
-from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset, TopicId, TopicPartition
+from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset, TopicId
 from ottla.log.partition.data_directory import DataDirectory
 
 from ...simulation.crashing_storage import CrashingStorage, SeededRandomSource
 from ..builders import TOPIC_ID, HandClock, batch
 from ..housekeeping import drive, log_cleaner_of
+from .two_directories import DATA, ONE, OWNER, TIMES, TWO, name, opened
 
-DATA, ONE, TWO = Path("/data"), Path("/one"), Path("/two")
-OWNER = DirectoryOwner("cluster-id", 1)
 E0 = LeaderEpoch(0)
-TIMES = itertools.count()
-
-
-def name(number: int) -> TopicPartition:
-    return TopicPartition("orders", number)
-
-
-def opened(storage: CrashingStorage, *paths: Path, owner: DirectoryOwner = OWNER) -> LogDirectories:
-    storage.mkdir(DATA)
-    storage.sync_directory(Path("/"))
-    clock = HandClock()
-    clock.seconds = next(TIMES)
-    return LogDirectories.open(storage, DATA, paths or (ONE, TWO), owner, clock, SeededRandomSource(1))
 
 
 async def in_place(call):  # type: ignore[no-untyped-def]

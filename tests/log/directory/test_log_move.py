@@ -14,7 +14,7 @@ from ottla.log.model import BrokerEpoch, Offset, TopicPartition
 from ottla.log.partition import log_copy
 from ottla.log.partition.checkpoint import read_epochs
 from tests.log.builders import PARTITION, TOPIC_ID, whole
-from tests.log.cleaning.test_cleaning_crashes import CONFIG as COMPACTED, EPOCH, keyed
+from tests.log.cleaning.keyed_batches import CONFIG as COMPACTED, EPOCH, keyed
 from tests.log.housekeeping import drive, log_cleaner_of, records_of
 
 from .moving import CHANGING, SOURCE, TARGET, Moving, held, started

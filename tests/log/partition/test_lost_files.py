@@ -21,7 +21,7 @@ from tests.log.builders import DATA, DIRECTORY, PARTITION, TOPIC_ID, HandClock
 from tests.log.housekeeping import drive, inline
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededRandomSource
 
-from .test_transactions import end, marker, send
+from .transactions import end, marker, send
 
 CONFIG = LogConfig(segment_bytes=700, has_txn_crcs=True)
 

@@ -8,37 +8,23 @@ from pathlib import Path
 
 import pytest
 
-from ottla.log.batch.markers import Marker, build_marker, read_marker
+from ottla.log.batch.markers import build_marker, read_marker
 from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.config import LogConfig
 from ottla.log.errors import CoordinatorFenced, InvalidProducerEpoch, InvalidTransactionState, OutOfOrderSequence
-from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset, ProducerEpoch, ProducerId
-from ottla.log.partition.partition_log import PartitionLog
+from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset, ProducerId
 from ottla.log.segment.txn_index import AbortedTransaction, TxnIndex
 from tests.log.builders import PARTITION, TOPIC_ID, HandClock, batch, open_log, whole
 from tests.log.housekeeping import drive, inline, manager_of
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut
 
 from .replayed import replayed
+from .transactions import EPOCH, end, marker, send
 
-EPOCH = LeaderEpoch(0)
 GOLDEN_MARKER = (
     "000000000000002a000000420000000202b2a9b5f300300000000000000000000003e800000000000003e8"
     "00000000000000050003ffffffff000000012000000008000000010c00000000000700"
 )
-
-
-def marker(producer: int, epoch: int, *, commits: bool = True, coordinator: int = 0) -> Marker:
-    return Marker(ProducerId(producer), ProducerEpoch(epoch), commits, coordinator)
-
-
-def send(log: PartitionLog, producer: int, epoch: int, sequence: int, *, first: bool = False, count: int = 1) -> Offset:
-    data = batch(count, producer=(producer, epoch, sequence), transactional=True)
-    return log.append_as_leader(data, EPOCH, in_transaction=first).base_offset
-
-
-def end(log: PartitionLog, of: Marker, *, raises_epoch: bool = True) -> Offset:
-    return log.append_marker(of, EPOCH, raises_epoch=raises_epoch)
 
 
 def test_a_marker_has_kafkas_bytes() -> None:

@@ -16,7 +16,7 @@ from ottla.raft.membership.quorum import ProposalStatus
 
 from ..cluster import World
 from ..lonely import Lonely
-from ..membership.test_quorum import active, cluster, until
+from ..membership.local_quorum import active, cluster, until
 from ..stock import Stock, stock_clock, stock_pickle
 
 

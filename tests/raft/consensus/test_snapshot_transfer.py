@@ -20,32 +20,13 @@ from ottla.raft.consensus.snapshot import SnapshotDamaged, SnapshotId, SnapshotM
 from ottla.raft.consensus.snapshot_manager import Captured, SnapshotManager, StateHooks
 from ottla.raft.consensus.snapshot_transfer import SNAPSHOT_PATH, SnapshotFetcher, SnapshotHandler, TransferFailed
 from ottla.raft.consensus.voter_set import VoterEndpoint, VoterSet
-from ottla.raft.membership.quorum import ProposalStatus
 from ottla.raft.peers.session import when_proved
 
 from ..cluster import CrashingStorage
-from ..membership.test_quorum import FAST, WAIT_S, Node, active, cluster, endpoints, until
+from ..membership.local_quorum import FAST, WAIT_S, Node, active, cluster, endpoints, until
+from .snapshots import propose, snapshot_taken
 
 EAGER = replace(FAST, compaction=CompactionSettings(entries=30, kept=10))
-
-
-async def propose(leader: Node, count: int, size: int = 10) -> int:
-    """Commit so many commands, and return the last one's index."""
-    outcomes = await asyncio.gather(*(leader.q.propose(b"%d" % i + b"x" * size, WAIT_S) for i in range(count)))
-    assert {outcome.outcome for outcome in outcomes} == {ProposalStatus.OK}
-    return max(outcome.index or 0 for outcome in outcomes)
-
-
-async def snapshot_taken(node: Node, beyond: int) -> None:
-    """Wait until the log of ``node`` no longer starts before ``beyond``."""
-    assert node.q._wal is not None
-    changed = asyncio.Event()
-    node.q.add_listener(changed.set)
-    async with asyncio.timeout(WAIT_S):
-        while node.q._wal.base_index < beyond:
-            changed.clear()
-            await propose(node, 1)
-            await changed.wait()
 
 
 async def test_a_voter_that_was_away_for_too_long_comes_back_by_snapshot(tmp_path: Path) -> None:

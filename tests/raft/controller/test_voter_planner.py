@@ -4,39 +4,16 @@ from typing import Any
 
 import pytest
 
-from ottla.raft.consensus.voter_set import VoterEndpoint, VoterSet
+from ottla.raft.consensus.voter_set import VoterEndpoint
 from ottla.raft.controller.voter_planner import (
     LEARNING_S,
     QuorumMember,
     SlowLearners,
     VoterPolicy,
     VoterStep,
-    next_step,
 )
 
-READY = 100
-
-
-def endpoint(node_id: int) -> VoterEndpoint:
-    return VoterEndpoint("h", node_id, f"d{node_id}")
-
-
-def members(*node_ids: int, **known: dict[str, Any]) -> dict[int, QuorumMember]:
-    """Return members that can vote, unless ``known`` (``n4={"rack": "a"}``) says otherwise."""
-    return {n: QuorumMember(n, endpoint(n), **{"behind": 0, **known.get(f"n{n}", {})}) for n in node_ids}
-
-
-def step(
-    voters: tuple[int, ...], known: dict[int, QuorumMember], policy: VoterPolicy | None = None, *, gone: Any = ()
-) -> VoterStep:
-    return next_step(VoterSet({n: endpoint(n) for n in voters}), voters[0], known, gone, policy or VoterPolicy(), READY)
-
-
-def then(
-    voters: tuple[int, ...], known: dict[int, QuorumMember], policy: VoterPolicy | None = None, *, gone: Any = ()
-) -> Any:
-    found = step(voters, known, policy, gone=gone).voters
-    return None if found is None else tuple(found)
+from .quorum_members import READY, endpoint, members, step, then
 
 
 def test_one_voter_becomes_three_when_two_others_are_ready() -> None:

@@ -42,29 +42,14 @@ from ottla.raft.membership.joining import JOIN_PATH, JoinDelayed, JoinHandler, J
 from ottla.raft.peers.feature_levels import KNOWN, SupportedLevels
 
 from ..cluster import CrashingStorage, PowerCut, SeededRandomSource
+from .peers import JOIN, VOTERS, A, B, C, local, says_formed
 
-A, B, C = JOIN = ("a:1", "b:1", "c:1")
-VOTERS = (Voter(1, "a", 1, "da"), Voter(2, "b", 1, "db"), Voter(3, "c", 1, "dc"))
 ALONE = VOTERS[:1]
 CLUSTER = cluster_id_of(VOTERS)
 
 
 def says(name: str, join: tuple[str, ...] = JOIN, directory: str | None = None) -> BootstrapResponse:
     return BootstrapResponse(node_nonce=f"n{name}", directory_id=directory or f"d{name}", state="forming", join=join)
-
-
-def says_formed(name: str, voters: tuple[Voter, ...] = VOTERS, cluster_id: str | None = None) -> BootstrapResponse:
-    return BootstrapResponse(
-        node_nonce=f"n{name}",
-        directory_id=f"d{name}",
-        state="formed",
-        cluster_id=cluster_id or cluster_id_of(voters),
-        voters=voters,
-    )
-
-
-def local(name: str, join: tuple[str, ...] = JOIN, directory: str | None = None) -> LocalState:
-    return LocalState(f"n{name}", directory or f"d{name}", join)
 
 
 NOT_YET = tuple(f"{address} (not a cluster yet)" for address in JOIN)

@@ -16,7 +16,7 @@ from ottla.raft.peers.handshake import ClientHandshake, HandshakeRefused, PeerId
 from ottla.raft.peers.identity import FIRST_GENERATION, Generation, cluster_mismatch
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededRandomSource
 
-from .test_bootstrap import JOIN, VOTERS, A, B, local, says_formed
+from .peers import JOIN, VOTERS, A, B, local, says_formed
 
 ONE, OTHER_ONE, TWO = Generation(1, "aa"), Generation(1, "bb"), Generation(2, "cc")
 PATH = Path("/data")

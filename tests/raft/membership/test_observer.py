@@ -33,8 +33,8 @@ from ottla.raft.peers.handshake import PeerIdentity
 from ottla.raft.peers.session import NONCE_HEADER, PROOF_HEADER, prove
 
 from ..cluster import CrashingStorage
-from ..consensus.test_snapshot_transfer import propose, snapshot_taken
-from .test_quorum import FAST, WAIT_S, Node, active, cluster, endpoints, until
+from ..consensus.snapshots import propose, snapshot_taken
+from .local_quorum import FAST, WAIT_S, Node, active, cluster, endpoints, until
 
 EAGER = replace(FAST, compaction=CompactionSettings(entries=30, kept=10))
 VIEW = LeaderAndTerm(1, 3)

@@ -14,25 +14,9 @@ from ottla.raft.membership.unsafe_recovery import (
     query_survivor,
     recovery_error,
 )
-from ottla.raft.peers.identity import FIRST_GENERATION, Generation
+from ottla.raft.peers.identity import Generation
+from tests.raft.membership.survivors import node
 from tests.simulation.crashing_storage import SeededRandomSource
-
-
-def node(
-    number: int, *, voters: tuple[int, ...] = (1, 2, 3), leader: int | None = None, votes: bool = True
-) -> Survivor:
-    return Survivor(
-        node_id=number,
-        cluster_id="c",
-        generation=FIRST_GENERATION,
-        is_voter=votes,
-        index=10,
-        term=2,
-        leader_id=leader,
-        voters={voter: f"h{voter}:1" for voter in voters},
-        members=(),
-        challenge="",
-    )
 
 
 @pytest.mark.parametrize(

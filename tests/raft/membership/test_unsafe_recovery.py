@@ -20,7 +20,7 @@ from ottla.raft.peers.identity import FIRST_GENERATION, Generation
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededRandomSource
 from tests.simulation.planted.recovery import RECOVERY
 
-from .test_bootstrap import VOTERS
+from .peers import VOTERS
 
 PATH = Path("/data")
 HERE = VoterEndpoint("b", 1, "db")

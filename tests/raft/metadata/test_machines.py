@@ -12,7 +12,7 @@ from ottla.raft.metadata.image_codec import decode_image, encode_image
 from ottla.raft.metadata.results import CommandResult, PartitionsChanged, Refused, Registered, TopicCreation
 
 from ..metadata_cluster import TOPIC, Cluster, code, topic_id
-from .test_histories import History, check_replay_from_scratch, check_second_machine
+from .random_histories import History, check_replay_from_scratch, check_second_machine
 
 
 def two_machines() -> Cluster:

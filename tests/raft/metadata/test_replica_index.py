@@ -20,7 +20,7 @@ from ottla.raft.metadata.image import MetadataImage, Partition, Rules
 from ottla.raft.metadata.image_codec import decode_image, encode_image
 from ottla.raft.metadata.placement import Load, place
 
-from .test_histories import History
+from .random_histories import History
 
 Trait = Callable[[TopicIdPartition], Hashable]
 TraitStep = Callable[[Hashable, Partition, Rules], ElectionResult]

@@ -20,7 +20,7 @@ from ottla.raft.metadata.image import empty_image
 from ottla.raft.metadata.results import decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 
-TRANSCRIPTS = sorted((Path(__file__).parent / "transcripts").glob("*.txt"))
+from .transcript_files import TRANSCRIPTS
 
 
 def commands_of(transcript: str) -> Iterator[Command]:

@@ -12,7 +12,7 @@ import pytest
 
 from ottla.client import ConfigError
 from ottla.streams import App, Count, Max, Mean, Sum, hopping, tumbling
-from tests.streams.windows.test_window_results import seen, send
+from tests.streams.windows.timed_records import seen, send
 
 
 def pair(first, second):

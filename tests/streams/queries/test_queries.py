@@ -1,7 +1,6 @@
 """Queries return the stores of a running application, and only committed entries."""
 
 import asyncio
-import contextlib
 import json
 import logging
 from collections.abc import AsyncIterator, Iterator
@@ -20,9 +19,9 @@ from ottla.streams.queries.service import OtherWorkers, StoreQuery
 from ottla.streams.queries.texts import read_key, spans_between
 from ottla.streams.registry.entries import RUNNING, TaskEntry, WorkerEntry, this_network
 from ottla.streams.registry.reader import WorkerRegistry, read_registry
-from ottla.streams.runtime.worker import ApplicationWorker
 from ottla.streams.state.store import Store, StoreSpec
 from tests.client.time_limit import limited
+from tests.streams.queries.serving import until_registered, working
 
 
 def spec_of(key: Any) -> StoreSpec:
@@ -80,21 +79,6 @@ def words() -> App:
     words.count("counts").to("word-counts")
     words.map(len).key_by(lambda length: length, key=int, value=int).agg("lengths", n=Count(), most=Max()).to("lengths")
     return app
-
-
-@contextlib.asynccontextmanager
-async def working(app: App, servers: LocalCluster, data: Path) -> AsyncIterator[str]:
-    """Run a worker, and return the address of its port."""
-    worker = ApplicationWorker(app, ",".join(servers), "127.0.0.1:0", str(data))
-    running = asyncio.create_task(worker.run())
-    while worker.address is None:
-        await asyncio.sleep(0.01)
-    try:
-        yield f"http://{worker.address}"
-    finally:
-        running.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await running
 
 
 @limited
@@ -171,16 +155,6 @@ async def test_changes_of_stores_are_events(
 
 
 # --- several workers --------------------------------------------------------------------------------------------------
-
-
-async def until_registered(client: ottla.Client, app: App, workers: int, tasks: int) -> list[WorkerEntry]:
-    """Return the worker registry, once it has so many workers, which together run so many tasks."""
-    while True:
-        entries = await read_registry(client, app.name)
-        running = [task for entry in entries for task in entry.tasks if task.state == RUNNING]
-        if len(entries) == workers and len(running) == tasks and all(entry.tasks for entry in entries):
-            return entries
-        await asyncio.sleep(0.05)
 
 
 @limited

@@ -14,7 +14,7 @@ from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App, Record, Store, hopping, session, sliding, tumbling
 from tests.client.time_limit import limited
 
-from .test_queries import until_registered, working
+from .serving import until_registered, working
 
 T = 28_333_333 * 60_000
 MINUTE = 60_000

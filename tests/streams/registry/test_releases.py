@@ -14,8 +14,8 @@ from ottla.streams.registry import announcer, topologies
 from ottla.streams.runtime.worker import ApplicationWorker
 from ottla.streams.tools.checks import CHANGED, NEW, STAYS, UNUSED, plan
 from tests.client.time_limit import limited
-from tests.streams.queries.test_queries import until_registered
-from tests.streams.runtime.test_workers import stopped
+from tests.streams.queries.serving import until_registered
+from tests.streams.runtime.stopping import stopped
 
 
 @pytest.fixture(scope="module")

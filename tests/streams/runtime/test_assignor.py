@@ -13,14 +13,10 @@ from ottla.protocol.subscriptions import MemberSubscription
 from ottla.streams.registry.entries import SubtopologyEntry
 from ottla.streams.runtime.assignor import TaskAssignor, WorkerSubscription
 
-PROGRAM = (SubtopologyEntry(("a", "b")), SubtopologyEntry(("c",)))
+from .sample_tasks import PARTITIONS, PROGRAM, tasks_of
+
 UNITS = ("a", "c")
-PARTITIONS = {"a": 7, "b": 7, "c": 5}
 TASKS = 12
-
-
-def tasks_of(places: frozenset[TopicPartition]) -> set[tuple[str, int]]:
-    return {("a" if topic == "b" else topic, number) for topic, number in places}
 
 
 def assignor_of(

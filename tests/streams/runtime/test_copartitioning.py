@@ -17,7 +17,7 @@ from ottla.streams.testing import World
 from ottla.streams.tools.reset import reset
 from tests.client.time_limit import limited
 
-from .test_workers import stopped
+from .stopping import stopped
 
 KEYS = [f"c{number}" for number in range(60)]
 

@@ -14,7 +14,7 @@ from ottla.streams.runtime.engine import wall_clock_ms
 from ottla.streams.runtime.worker import ApplicationWorker
 from tests.client.time_limit import limited
 
-from .test_workers import stopped
+from .stopping import stopped
 
 LAG_MS = 60_000
 

@@ -34,11 +34,11 @@ from ottla.streams.state.storage import ChangelogBounds
 from ottla.streams.state.store import EntryChange
 from ottla.streams.state.task_file import StoreCache, TaskFile
 from tests.client.time_limit import limited
-from tests.streams.queries.test_queries import until_registered
-from tests.streams.state.test_store_files import open_store, spec_of
+from tests.streams.queries.serving import until_registered
+from tests.streams.state.stores import open_store, spec_of
 
-from .test_assignor import PARTITIONS, PROGRAM, tasks_of
-from .test_workers import stopped
+from .sample_tasks import PARTITIONS, PROGRAM, tasks_of
+from .stopping import stopped
 
 COUNT = 500
 

@@ -1,7 +1,6 @@
 """Workers of an application on a real cluster."""
 
 import asyncio
-import contextlib
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Sequence
 from functools import partial
@@ -19,6 +18,7 @@ from ottla.streams.state import standbys
 from ottla.streams.state.changelog import ClusterChangelogs
 from ottla.streams.state.store import EntryChange
 from tests.client.time_limit import limited
+from tests.streams.runtime.stopping import stopped
 
 COUNT = 2_000
 
@@ -45,14 +45,6 @@ async def until_all(client: ottla.Client, topic: str, count: int) -> list[int]:
             if len(found) >= count and len(set(found)) == count:
                 return found
     return found
-
-
-async def stopped(*workers: "asyncio.Task[None]") -> None:
-    for worker in workers:
-        worker.cancel()
-    for worker in workers:
-        with contextlib.suppress(asyncio.CancelledError):
-            await worker
 
 
 @pytest.mark.long

@@ -14,7 +14,7 @@ from ottla.streams import App, tumbling
 from ottla.streams.steps.topic_limits import TIMESTAMP
 from ottla.streams.tools.dead_letters import retry, waiting_dead_letters
 from tests.client.time_limit import limited
-from tests.streams.runtime.test_workers import stopped
+from tests.streams.runtime.stopping import stopped
 
 HOUR_MS = 3_600_000
 BASE_MS = time.time_ns() // 1_000_000 // HOUR_MS * HOUR_MS - 5 * HOUR_MS

@@ -11,7 +11,7 @@ from ottla.client import ConfigError
 from ottla.streams import App, Count, Record, Store, Sum
 from ottla.streams.testing import BEGAN_MS, World
 
-from .test_store_files import opened
+from .stores import opened
 
 START_MS = BEGAN_MS - 3_600_000
 

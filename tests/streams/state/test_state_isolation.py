@@ -24,8 +24,8 @@ from ottla.streams import (
 from ottla.streams.state.task_file import StoreCache, TaskFile
 from ottla.streams.testing import BEGAN_MS, World
 
-from .test_state import Basket
-from .test_store_files import SMALL, open_store, spec_of
+from .accounts import Basket
+from .stores import SMALL, open_store, spec_of
 
 BATCHES = pytest.mark.parametrize("batch", [1, 100])
 

@@ -29,7 +29,7 @@ from ottla.streams.queries.texts import to_json
 from ottla.streams.state.codecs import store_codec
 from ottla.streams.testing import World
 
-from .test_store_files import opened
+from .stores import opened
 
 
 class Colour(enum.Enum):

@@ -2,8 +2,7 @@
 
 import json
 import random
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -13,22 +12,13 @@ from ottla.streams import App, Store
 from ottla.streams.app import MEMORY_BYTES_MIN
 from ottla.streams.simulation.memory import MemoryChangelogs
 from ottla.streams.state import directory, task_file
-from ottla.streams.state.directory import store_files
-from ottla.streams.state.storage import ChangelogBounds, Storages
-from ottla.streams.state.store import EntryChange, StoreSpec
+from ottla.streams.state.storage import ChangelogBounds
+from ottla.streams.state.store import EntryChange
 from ottla.streams.state.task_file import StoreCache, TaskFile
 from ottla.streams.testing import World
 
-from .test_state import play_accounts, transactional_io
-
-SMALL = 5_000
-"""The bytes of memory for a few entries."""
-
-
-@contextmanager
-def opened(path: Path) -> Iterator[Storages]:
-    with store_files(path, StoreCache(SMALL), lambda: 0) as storages:
-        yield storages
+from .accounts import play_accounts, transactional_io
+from .stores import SMALL, open_store, opened, spec_of
 
 
 class Killed(TaskFile):
@@ -49,17 +39,6 @@ def test_crashes_change_neither_state_nor_outputs(seed: int, tmp_path: Path, mon
 
 
 # --- one store -------------------------------------------------------------------------------------------------------
-
-
-def spec_of(value: Any) -> StoreSpec:
-    return App("a").store("s", key=str, value=value).spec
-
-
-def open_store(file: TaskFile, spec: StoreSpec, end: int = 0) -> Store[str, Any]:
-    file.open()
-    store: Store[str, Any] = Store(spec, file.layer(spec))
-    file.begin(spec.changelog, ChangelogBounds("id", 0, end))
-    return store
 
 
 def shown(store: Store[str, Any], begin: str, end: str, limit: int) -> list[tuple[str, Any]]:

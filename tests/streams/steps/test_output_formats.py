@@ -14,7 +14,7 @@ from ottla.streams import App, StepFailed, Sum, tumbling
 from ottla.streams.registry.formats import FormatRecorder
 from ottla.streams.runtime.worker import ApplicationWorker
 from tests.client.time_limit import limited
-from tests.streams.runtime.test_workers import stopped
+from tests.streams.runtime.stopping import stopped
 
 
 def writing(objects: Any, what: str = "value", name: str = "formats", **options: Any) -> App:

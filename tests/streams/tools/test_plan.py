@@ -19,7 +19,7 @@ from ottla.streams.steps.topic_limits import TIMESTAMP
 from ottla.streams.tools.checks import CHANGED, MISSING, REFUSALS, REFUSED, STAYS, plan
 from ottla.streams.tools.dead_letters import retry, waiting_dead_letters
 from tests.client.time_limit import limited
-from tests.streams.runtime.test_workers import stopped
+from tests.streams.runtime.stopping import stopped
 
 MOVED = next(key for key in "abcdefghij" if [ottla.partition_for_key(key.encode(), n) for n in (2, 3)] == [0, 1])
 """A key that moves to another of the old partitions if a topic grows from 2 to 3."""

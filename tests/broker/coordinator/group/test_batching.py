@@ -30,10 +30,12 @@ from ottla.log.errors import StorageFull
 from ottla.protocol.committed_offsets import CommitPartition, OffsetCommitRequest, TransactionOf
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.commands import FenceBroker
-from tests.broker.kafka.test_fuzz import spoilt
+from tests.broker.kafka.damaged_frames import spoilt
 from tests.broker.small_quorum import A
 
-from .test_coordinator import GROUP, GROUPS, TOPIC, Coordinating, here
+from .coordinating import GROUP, GROUPS, TOPIC, Coordinating, here
+
+pytestmark = pytest.mark.integration
 
 __all__ = ["here"]
 

@@ -1,11 +1,9 @@
 """The REST API with three real nodes: its documents, its changes, and its refusals."""
 
 import json
-import urllib.request
 from collections.abc import Iterator
 from typing import Any
 from unittest.mock import patch
-from urllib.error import HTTPError
 
 import pytest
 
@@ -13,6 +11,8 @@ from ottla.broker.http.permissions import REST
 from ottla.broker.http.rest.routes import BY_ROUTE, document
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
+
+from .requests import ask, refused
 
 
 @pytest.fixture(scope="module")
@@ -27,21 +27,6 @@ def servers() -> Iterator[LocalCluster]:
                     producer.send("orders", b"tea", partition=number % 3)
             client.admin.set_offsets("billing", {("orders", number): 4 for number in range(3)})
         yield running
-
-
-def ask(servers: LocalCluster, path: str, method: str = "GET", body: object = None, node: int = 0) -> Any:
-    data = None if body is None else json.dumps(body).encode()
-    request = urllib.request.Request(
-        f"http://{list(servers)[node]}{path}", data=data, headers={"Content-Type": "application/json"}, method=method
-    )
-    with urllib.request.urlopen(request) as response:
-        return json.load(response)
-
-
-def refused(servers: LocalCluster, *asked: Any) -> tuple[int, str]:
-    with pytest.raises(HTTPError) as error:
-        ask(servers, *asked)
-    return error.value.code, json.load(error.value)["detail"]
 
 
 def test_the_cluster_with_its_nodes(servers: LocalCluster) -> None:

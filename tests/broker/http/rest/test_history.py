@@ -9,7 +9,7 @@ from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from tests.connect.workers.running import until_answered
 
-from .test_api import ask, refused
+from .requests import ask, refused
 
 
 @pytest.fixture(scope="module")

@@ -12,7 +12,7 @@ from ottla.client import sync
 from ottla.client.consumer import ConsumerRecord
 from ottla.client.testing import LocalCluster, cluster
 
-from .test_api import ask, refused
+from .requests import ask, refused
 
 RECORD = ConsumerRecord(
     "orders",

@@ -15,7 +15,7 @@ from ottla.client.errors import OttlaError
 from ottla.client.schemas.codec import SchemaCache
 from ottla.client.testing import LocalCluster, cluster
 
-from .test_api import ask
+from .requests import ask
 
 FIELDS = [{"name": "id", "type": "long"}, {"name": "city", "type": "string"}]
 SCHEMAS = {

@@ -21,10 +21,11 @@ import pytest
 
 from ottla.client import ConfigError
 from ottla.connect import Waiting
-from ottla.connect.connectors.files import FileSource, source as source_module, text as text_module
-from ottla.connect.settings import configured
+from ottla.connect.connectors.files import source as source_module, text as text_module
 from ottla.connect.tasks.encoding import position_value, unit_key
 from ottla.connect.testing import MemoryOffsetStore, check_source, read_source
+
+from .sources import source
 
 TABLE = 'id,name,amount\n1,Ann,3.5\n2,"Bob, Jr.\nof York",-7\n3,Zoë,0.25\n'
 ROWS = [
@@ -38,12 +39,6 @@ ROWS = [
 def settled(monkeypatch: pytest.MonkeyPatch) -> None:
     """Treat the files of these tests as complete as soon as they are written."""
     monkeypatch.setattr(text_module, "QUIET_S", -1.0)
-
-
-def source(directory: Path, pattern: str = "*", **settings: Any) -> FileSource:
-    made = configured(FileSource, {"files": str(directory / pattern), "topic": "t", **settings})
-    assert isinstance(made, FileSource)
-    return made
 
 
 async def rows(directory: Path, **settings: Any) -> list[Any]:

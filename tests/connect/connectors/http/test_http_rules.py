@@ -14,7 +14,7 @@ from typing import Any
 
 import cramjam
 import pytest
-from aiohttp import ClientSession, web
+from aiohttp import ClientSession
 
 from ottla.client import ConfigError
 from ottla.connect import Bad, DestinationError, Record, Waiting
@@ -26,42 +26,13 @@ from ottla.connect.settings import configured
 from ottla.connect.tasks.source_task import SourceTask
 from ottla.connect.testing import MemoryOffsetStore, check_sink, check_source, read_source
 from tests.client.time_limit import limited
+from tests.connect.connectors.http.recording_server import Server, server
 from tests.processes.harness import free_ports
+
+__all__ = ["server"]  # fixtures
 
 SECRETS = {"authorization": "Bearer ${env:TOKEN}", "headers": ["X-Api-Key: ${env:TOKEN}"]}
 PAGED = {"items": "items", "cursor": "next"}
-
-
-class Server:
-    """Has two origins. ``responses`` has a JSON document, or a status and headers, by path and query."""
-
-    def __init__(self) -> None:
-        self.ports = free_ports(2)
-        self.origin, self.other = (f"http://127.0.0.1:{port}" for port in self.ports)
-        self.responses: dict[str, Any] = {}
-        self.requests: list[tuple[str, str, bytes]] = []
-        self.headers: list[Any] = []
-
-    async def take(self, request: web.BaseRequest) -> web.Response:
-        self.requests.append((request.method, request.raw_path, await request.read()))
-        self.headers.append(request.headers)
-        found = self.responses.get(request.raw_path, {})
-        if isinstance(found, tuple):
-            return web.Response(status=found[0], headers=found[1], body=found[2] if found[2:] else b"[1]")
-        return web.Response(body=found) if isinstance(found, bytes) else web.json_response(found)
-
-
-@pytest.fixture
-async def server(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Server]:
-    monkeypatch.setenv("TOKEN", "s3cr3t-t0ken")
-    made = Server()
-    runner = web.ServerRunner(web.Server(made.take))
-    await runner.setup()
-    for port in made.ports:
-        await web.TCPSite(runner, "127.0.0.1", port).start()
-    yield made
-    await runner.cleanup()
-    PAUSES.clear()
 
 
 @asynccontextmanager

@@ -15,7 +15,7 @@ from ottla.connect.connectors.iceberg import maintenance
 from ottla.connect.preview import preview
 from tests.client.time_limit import limited
 from tests.connect.lake import captured, lake  # noqa: F401
-from tests.connect.tasks.test_accounting import client, name, running, servers  # noqa: F401
+from tests.connect.tasks.harness import client, name, running, servers  # noqa: F401
 from tests.log.remote import servers as stores
 from tests.processes.harness import free_ports
 

@@ -15,19 +15,8 @@ from ottla.connect.run import run
 from ottla.connect.settings import configured
 from tests.client.time_limit import limited
 from tests.compatibility.oracle import ApacheKafka
+from tests.connect.connectors.kafka.foreign_cluster import ALONE, confluent
 from tests.processes.harness import ottla
-
-ALONE = "log.cleaner.backoff.ms=100\n" + "\n".join(
-    f"{name}=1"
-    for name in (
-        "offsets.topic.replication.factor",
-        "transaction.state.log.replication.factor",
-        "transaction.state.log.min.isr",
-        "min.insync.replicas",
-    )
-)
-
-confluent: Any = pytest.importorskip("confluent_kafka", reason="confluent-kafka is not installed")
 
 
 @pytest.fixture

@@ -18,8 +18,8 @@ from ottla.connect.tasks.source_task import NO_RESPONSE, SourceTask
 from ottla.connect.testing import MemoryOffsetStore
 from tests.client.time_limit import limited
 from tests.compatibility.oracle import ApacheKafka
-from tests.connect.connectors.kafka.test_kafka import ALONE, confluent
-from tests.connect.tasks.test_rules import running as running_task
+from tests.connect.connectors.kafka.foreign_cluster import ALONE, confluent
+from tests.connect.tasks.background import running as running_task
 from tests.polling import until
 from tests.processes.harness import ottla
 

@@ -5,7 +5,7 @@ import base64
 import gzip
 import hmac
 import json
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from email.utils import formatdate
 from typing import Any
@@ -19,6 +19,7 @@ from ottla.connect.model import Batch
 from ottla.connect.settings import configured
 from ottla.connect.testing import check_sink
 from tests.client.time_limit import limited
+from tests.connect.connectors.objects.object_store import LOGIN, endpoint, objects, settings, store
 from tests.connect.servers import AZURITE_KEY, azurite
 from tests.processes.harness import free_ports
 
@@ -26,50 +27,9 @@ pytest.importorskip("obstore", reason="obstore is not installed")
 
 from ottla.connect.connectors.objects import ObjectSink
 
+__all__ = ["endpoint", "settings", "store"]  # fixtures
+
 DAY_MS = 86_400_000
-LOGIN = "access_key_id=${env:KEY} secret_access_key=${env:KEY}"
-
-
-@pytest.fixture(scope="module")
-def endpoint() -> Iterator[str]:
-    moto_server: Any = pytest.importorskip("moto.server", reason="moto is not installed")
-    server = moto_server.ThreadedMotoServer("127.0.0.1", 0, verbose=False)
-    server.start()
-    host, port = server.get_host_and_port()
-    yield f"http://{host}:{port}"
-    server.stop()
-
-
-@pytest.fixture
-def settings(endpoint: str, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
-    monkeypatch.setenv("KEY", "x")
-    return {"url": "s3://archive/all", "endpoint": endpoint, "region": "us-east-1", "credentials": LOGIN}
-
-
-@pytest.fixture
-async def store(settings: dict[str, Any]) -> Any:
-    import boto3
-
-    client = boto3.client(
-        "s3",
-        endpoint_url=settings["endpoint"],
-        region_name="us-east-1",
-        aws_access_key_id="x",
-        aws_secret_access_key="x",
-    )
-    client.create_bucket(Bucket="archive")
-    yield client
-    await objects(client)
-    client.delete_bucket(Bucket="archive")
-
-
-async def objects(client: Any) -> dict[str, bytes]:
-    """Return all objects, and delete them."""
-    found = {}
-    for each in client.list_objects_v2(Bucket="archive").get("Contents", []):
-        found[each["Key"]] = client.get_object(Bucket="archive", Key=each["Key"])["Body"].read()
-        client.delete_object(Bucket="archive", Key=each["Key"])
-    return found
 
 
 @pytest.mark.long

@@ -26,8 +26,7 @@ from ottla.connect.testing import MemoryOffsetStore, read_source
 from tests.client.time_limit import limited
 from tests.connect.postgres_server import server
 from tests.connect.servers import pgbouncer
-from tests.connect.tasks.test_accounting import client, drain, name, running, servers  # noqa: F401
-from tests.connect.tasks.test_values_with_schemas import register
+from tests.connect.tasks.harness import client, drain, name, register, running, servers  # noqa: F401
 from tests.connect.workers.running import until_answered, workers
 from tests.polling import until
 

@@ -3,12 +3,10 @@
 import asyncio
 import io
 import json
-import re
 import subprocess
 import sys
 from datetime import UTC, datetime
 from decimal import Decimal
-from pathlib import Path
 from uuid import UUID
 
 import msgspec
@@ -25,45 +23,26 @@ from ottla.connect.preview import preview
 from ottla.connect.run import _Run
 from ottla.connect.tasks.offset_store import forget_positions
 from tests.client.time_limit import limited
-from tests.connect.tasks.test_accounting import client, dead, drain, name, recreate, running, servers  # noqa: F401
+from tests.connect.connectors.parquet.archives import (
+    NEWEST_ROWS,
+    ds,
+    fastavro,
+    files,
+    in_polars,
+    in_pyarrow,
+    pl,
+    pq,
+    query,
+    send,
+)
+from tests.connect.tasks.harness import client, dead, drain, name, recreate, running, servers
 
-# ruff: noqa: F811
-duckdb, pl, pa, fastavro = map(pytest.importorskip, ("duckdb", "polars", "pyarrow", "fastavro"))
-ds, pq = map(pytest.importorskip, ("pyarrow.dataset", "pyarrow.parquet"))
-PAGE = (Path(__file__).parents[4] / "docs/reference/tables.md").read_text()
-CREATE_LOG, NEWEST_ROWS = re.findall(r"```sql\n(.*?)```", PAGE.partition("### Reading a folder")[2], re.DOTALL)[:2]
+__all__ = ["client", "name", "servers"]  # fixtures
 
 
 def sink(name, directory, /, *transforms, topic=None, **settings):
     given = {"use": "files-sink", "topics": [topic or name], "directory": str(directory), "format": "parquet"}
     return check_connector(name, given | {"every_s": 0.05} | settings)._replace(transforms=list(transforms))
-
-
-async def send(client, topic, *values, key=None, headers=(), **more):
-    async with client.producer() as producer:
-        for value in values:
-            data = json.dumps(value).encode() if isinstance(value, dict) else value
-            await producer.send(topic, data, key, headers, **more)
-
-
-def files(directory):
-    return sorted(Path(directory).rglob("*.parquet"))
-
-
-def query(directory, text):
-    """Run a query in which ``log`` is the folder, as the documentation reads it."""
-    with duckdb.connect(config={"autoinstall_known_extensions": False, "threads": 1}) as database:
-        database.execute(CREATE_LOG.replace("lake/sales", str(directory)))
-        return database.execute(text).fetchall()
-
-
-def in_polars(directory):
-    return pl.concat([pl.scan_parquet(each) for each in files(directory)], how="diagonal_relaxed").collect()
-
-
-def in_pyarrow(directory):
-    schemas = [each.physical_schema for each in ds.dataset(directory).get_fragments()]
-    return ds.dataset(directory, schema=pa.unify_schemas(schemas, promote_options="permissive")).to_table()
 
 
 async def avro(client, subject, **fields):

@@ -20,7 +20,9 @@ from ottla.connect.connectors.parquet.footer import CoveredRange, encode_file
 from ottla.connect.connectors.parquet.layouts import TopicConverter, misfits
 from ottla.connect.connectors.parquet.options import NAME, ParquetOptions
 from ottla.connect.model import Columns
-from tests.connect.connectors.parquet.test_parquet import NEWEST_ROWS, in_polars, in_pyarrow, pq, query
+from tests.connect.connectors.parquet.archives import NEWEST_ROWS, in_polars, in_pyarrow, pq, query
+
+pytestmark = pytest.mark.integration
 
 LARGE = 2**53 + 1
 

@@ -16,9 +16,9 @@ from ottla.connect import DestinationError
 from ottla.connect.configuration import check_connector
 from ottla.connect.connectors.parquet.folder import DirectoryFolder
 from tests.client.time_limit import limited
-from tests.connect.connectors.objects.test_objects import endpoint, objects, settings, store  # noqa: F401
-from tests.connect.connectors.parquet.test_parquet import in_polars, query, send
-from tests.connect.tasks.test_accounting import client, dead, drain, name, running  # noqa: F401
+from tests.connect.connectors.objects.object_store import endpoint, objects, settings, store  # noqa: F401
+from tests.connect.connectors.parquet.archives import in_polars, query, send
+from tests.connect.tasks.harness import client, dead, drain, name, running  # noqa: F401
 
 # ruff: noqa: F811
 from ottla.connect.connectors.objects.folder import ObjectFolder  # isort: skip

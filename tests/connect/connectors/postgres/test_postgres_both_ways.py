@@ -12,7 +12,7 @@ from ottla.connect.tasks.bisect_batch import write_bisecting
 from ottla.connect.tasks.encoding import encoded
 from ottla.connect.testing import MemoryOffsetStore
 from tests.client.time_limit import limited
-from tests.connect.connectors.postgres.test_postgres import begin, end, source, until
+from tests.connect.connectors.postgres.capturing import begin, end, source, until
 
 COLUMNS = "id int PRIMARY KEY, name text, large text"
 

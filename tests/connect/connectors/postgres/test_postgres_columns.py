@@ -16,7 +16,7 @@ from ottla.connect.tasks.encoding import encoded
 from ottla.connect.tasks.group_inputs import _cut
 from ottla.connect.testing import MemoryOffsetStore
 from tests.client.time_limit import limited
-from tests.connect.connectors.postgres.test_postgres import begin, caught_up, end, source, until
+from tests.connect.connectors.postgres.capturing import begin, caught_up, end, source, until
 
 pytest.importorskip("psycopg", reason="psycopg is not installed")
 

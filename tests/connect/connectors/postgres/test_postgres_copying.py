@@ -9,7 +9,7 @@ import pytest
 
 from ottla.connect.testing import MemoryOffsetStore, MemorySourceOutputs
 from tests.client.time_limit import limited
-from tests.connect.connectors.postgres.test_postgres import begin, caught_up, end, until
+from tests.connect.connectors.postgres.capturing import begin, caught_up, end, until
 
 
 class DyingOffsetStore(MemoryOffsetStore):

@@ -4,7 +4,6 @@ import asyncio
 import os
 import signal
 import subprocess
-from contextlib import asynccontextmanager
 
 import pytest
 
@@ -16,11 +15,9 @@ from ottla.connect.tasks.source_task import SourceTask
 from ottla.connect.testing import MemoryOffsetStore
 from tests import polling
 from tests.client.time_limit import limited
+from tests.connect.connectors.postgres.sessions import THINGS, session
 from tests.connect.postgres_server import server
 
-psycopg = pytest.importorskip("psycopg", reason="psycopg is not installed")
-
-THINGS = "CREATE TABLE things (id int PRIMARY KEY, note text); INSERT INTO things VALUES (1, 'early')"
 LARGE = "(SELECT string_agg(md5(n::text), '') FROM generate_series(1, 200) n)"
 
 
@@ -86,12 +83,6 @@ class Reading:
 
 async def value(database, query):
     return (await (await database.execute(query)).fetchone())[0]
-
-
-@asynccontextmanager
-async def session(url, **options):
-    async with await psycopg.AsyncConnection.connect(url, **{"autocommit": True, **options}) as connection:
-        yield connection
 
 
 async def drop_slots(database):

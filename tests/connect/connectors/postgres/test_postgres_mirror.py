@@ -13,7 +13,7 @@ from tests.connect.postgres_server import server
 
 pytest.importorskip("psycopg", reason="psycopg is not installed")
 
-from tests.connect.connectors.postgres.test_postgres_guest import THINGS, session
+from tests.connect.connectors.postgres.sessions import THINGS, session
 from tests.connect.mirror.runs import Connector, Run, small_steps
 
 

@@ -5,7 +5,7 @@ import pytest
 from ottla.connect.model import DestinationError
 from ottla.connect.tasks.sink_positions import CommitMetadata, PartitionOffsets, first_offset
 from tests.client.time_limit import limited
-from tests.connect.connectors.tables.test_table_sinks import copy, lite, person, pg, record  # noqa: F401
+from tests.connect.connectors.tables.copies import copy, lite, person, pg, record  # noqa: F401
 
 # ruff: noqa: F811
 

@@ -5,9 +5,9 @@ import pytest
 from ottla.connect.model import DestinationError
 from ottla.connect.testing import read_source
 from tests.client.time_limit import limited
-from tests.connect.connectors.files.test_file_source import source
-from tests.connect.connectors.tables.test_table_sinks import copy, lite, pg, record  # noqa: F401
-from tests.connect.connectors.tables.test_table_sinks_transformed import FOLLOWS, kafka, write
+from tests.connect.connectors.files.sources import source
+from tests.connect.connectors.tables.copies import copy, lite, pg, record  # noqa: F401
+from tests.connect.connectors.tables.transformed import FOLLOWS, kafka, write
 
 # ruff: noqa: F811
 

@@ -17,7 +17,7 @@ from ottla.connect.connectors.sqlite import SqliteSink
 from ottla.connect.model import Bad, Batch, DestinationError
 from ottla.connect.tasks.group_inputs import BatchReader
 from tests.client.time_limit import limited
-from tests.connect.connectors.tables.test_table_sinks import copy, lite, person, pg, record  # noqa: F401
+from tests.connect.connectors.tables.copies import copy, lite, person, pg, record  # noqa: F401
 
 # ruff: noqa: F811
 

@@ -2,23 +2,15 @@
 
 import pytest
 
-from ottla.connect.kafka_transforms.chain import chosen_transforms
 from ottla.connect.model import Bad, DestinationError
-from ottla.connect.tasks.calls import call
-from ottla.connect.tasks.sink_task import SinkTask
 from ottla.connect.tasks.transforms import chain
 from tests.client.time_limit import limited
-from tests.connect.connectors.tables.test_table_sinks import copy, lite, person, pg, record, truncate  # noqa: F401
+from tests.connect.connectors.tables.copies import copy, lite, person, pg, record, truncate  # noqa: F401
+from tests.connect.connectors.tables.transformed import FOLLOWS, kafka, write
 
 # ruff: noqa: F811
 
-FOLLOWS = {"create": True, "add_columns": True}
 UUID = "A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11"
-
-
-def kafka(kind, **options):
-    settings = {f"transforms.a.{name}": value for name, value in (options | {"type": kind}).items()}
-    return chosen_transforms(["a"], settings)
 
 
 def renaming(**names):
@@ -27,15 +19,6 @@ def renaming(**names):
         return each
 
     return [rename]
-
-
-async def write(copy, functions, *records, **settings):
-    sink = await copy.open(**FOLLOWS | settings)
-    try:
-        made, _ = SinkTask(sink, None, None, chain(functions))._transformed(copy.batch(*records))
-        await call(sink.write, made)
-    finally:
-        await call(sink.close)
 
 
 @limited
