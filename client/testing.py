@@ -10,10 +10,7 @@ broker, and only when a cluster is started (decision 0013).
 """
 
 import asyncio
-import contextlib
-import random
 import shutil
-import socket
 import tempfile
 from collections.abc import Collection, Iterator
 from functools import partial
@@ -22,6 +19,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
+from ottla.common.ports import PortReservation
 from ottla.protocol.addresses import Address
 
 from .cluster.bulk_loading import without_collector
@@ -34,8 +32,6 @@ QUICK: dict[str, Any] = {
     "group_initial_rebalance_delay_ms": 0,
 }
 """Defaults for fast tests. Group members learn of a rebalance from their next heartbeat, which otherwise takes 1 s."""
-PORTS = range(12_000, 32_000)
-"""Ports below the range for outgoing connections, so that a node's port is still free when it restarts."""
 
 
 def cluster(nodes: int = 1, *, kafka: bool = False, **settings: Any) -> "LocalCluster":
@@ -76,6 +72,7 @@ class LocalCluster:
         self._kafka = kafka
         self._settings = settings
         self._directory: Path | None = None
+        self._reservation: PortReservation | None = None
         self._runs = False
         self._nodes: dict[int, NodeThread] = {}
         self._nodes_own: set[int] = set()  # see SeverableLoop
@@ -94,9 +91,10 @@ class LocalCluster:
             from ottla.broker.config import load_settings
             from ottla.broker.node import Node  # noqa: F401 - each node's thread needs it
 
+        self._reservation = PortReservation(2 * self._size)  # until the end, since a killed node needs its ports again
         self._runs = True
         self._directory = Path(tempfile.mkdtemp(prefix="ottla-test-"))
-        ports = _free_ports(2 * self._size)
+        ports = self._reservation.ports
         # Sorted, so that a node's number is its id: ids are positions in the sorted list of addresses.
         addresses = [str(Address("127.0.0.1", port)) for port in sorted(ports[: self._size])]
         listeners = [str(Address("127.0.0.1", port)) if self._kafka else "off" for port in ports[self._size :]]
@@ -126,6 +124,8 @@ class LocalCluster:
             end()
         if self._directory is not None:
             shutil.rmtree(self._directory, ignore_errors=True)
+        if self._reservation is not None:
+            self._reservation.release()
         self._runs = False
         _forget_handlers()
 
@@ -220,15 +220,3 @@ class LocalCluster:
 
 def _sever(ports: set[int], loop: SeverableLoop) -> None:
     loop.sever(ports)
-
-
-def _free_ports(count: int) -> list[int]:
-    """Return ports that are free at the moment."""
-    found: list[int] = []
-    while len(found) < count:
-        port = random.choice(PORTS)
-        with socket.socket() as probe, contextlib.suppress(OSError):
-            probe.bind(("127.0.0.1", port))
-            if port not in found:
-                found.append(port)
-    return found

@@ -1,6 +1,7 @@
 """Starts, stops and kills the node processes of `ottla dev` and `make demo`."""
 
 import asyncio
+import atexit
 import os
 import re
 import shutil
@@ -16,7 +17,8 @@ from types import FrameType
 import msgspec
 
 from ottla.client.errors import OttlaError
-from ottla.common.randomness import RandomSource, SystemRandomSource, new_id
+from ottla.common.ports import PortReservation
+from ottla.common.randomness import SystemRandomSource, new_id
 
 from .dev_state import DevNode, DevState, identify, is_alive, read_state, send_signal, write_state
 from .http_probe import describe, is_ready
@@ -285,22 +287,12 @@ def _clean_environment() -> dict[str, str]:
 # --- Ports ------------------------------------------------------------------------------------------------------------
 # The ports of `ottla dev`: finds free ones, and refuses those that another process uses.
 
-PORTS = range(12_000, 32_000)
-"""Ports for nodes. Outgoing connections use higher ones, so that a killed node finds its port free again."""
 
-
-def free_ports(count: int, rng: RandomSource | None = None) -> list[int]:
-    """Return ports of the loopback interface that no process listens on now."""
-    return asyncio.run(_find_free_ports(count, rng or SystemRandomSource()))
-
-
-async def _find_free_ports(count: int, rng: RandomSource) -> list[int]:
-    found: list[int] = []
-    while len(found) < count:
-        port = PORTS[rng.randbelow(len(PORTS))]
-        if port not in found and await _is_free(port):
-            found.append(port)
-    return found
+def free_ports(count: int) -> list[int]:
+    """Return free ports of the loopback interface. They stay reserved until this process ends."""
+    reservation = PortReservation(count)
+    atexit.register(reservation.release)
+    return reservation.ports
 
 
 async def _is_free(port: int) -> bool:

@@ -27,7 +27,8 @@ from multiprocessing import get_context
 from pathlib import Path
 
 from ottla.client.client import Client, connect
-from tests.processes.harness import Cluster, NodeProcess, free_ports, ottla
+from tests.ports import free_ports
+from tests.processes.harness import Cluster, NodeProcess, ottla
 
 WRITE_S = 6.0
 KILL_AFTER_S = 2.0

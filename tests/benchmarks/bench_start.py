@@ -18,7 +18,8 @@ from pathlib import Path
 
 from ottla.client.client import connect
 from ottla.client.testing import cluster
-from tests.processes.harness import Cluster, free_ports
+from tests.ports import free_ports
+from tests.processes.harness import Cluster
 
 OTTLA = (sys.executable, "-m", "ottla.cli.main")
 FIRST_CLUSTER = """

@@ -12,7 +12,8 @@ import sys
 from pathlib import Path
 from typing import cast
 
-from tests.processes.harness import cpu_seconds_of, free_ports, rss_bytes_of
+from tests.ports import free_ports
+from tests.processes.harness import cpu_seconds_of, rss_bytes_of
 
 STREAM = "bench"
 SUBJECT = "bench.s"

@@ -6,7 +6,8 @@ import re
 import subprocess
 from pathlib import Path
 
-from tests.processes.harness import STOP_TIMEOUT_S, free_ports
+from tests.ports import free_ports
+from tests.processes.harness import STOP_TIMEOUT_S
 
 CLUSTER_ID = "b3R0bGEtY29tcGF0aWJpbA"
 START_TIMEOUT_S = 120.0

@@ -24,7 +24,7 @@ from ottla.broker.kafka.versions import OF_LOGINS, SUPPORTED_VERSIONS, ApiKey
 from tests.broker.kafka.kio_bytes import frame_of, read_response, request_class, split_header
 from tests.broker.kafka.node import Raw
 from tests.log.builders import batch
-from tests.processes.harness import free_ports
+from tests.ports import free_ports
 
 from .oracle import ApacheKafka
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.processes.harness import free_ports
+from tests.ports import free_ports
 
 
 def binaries() -> Path | None:

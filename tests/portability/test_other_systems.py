@@ -12,6 +12,7 @@ from kafka import KafkaConsumer, TopicPartition
 
 from ottla.cli.cluster.dev_state import require_state
 from ottla.client.testing import cluster
+from tests.ports import dev_port_options
 
 pytestmark = [pytest.mark.processes, pytest.mark.skipif(not shutil.which("ps"), reason="needs ps")]
 
@@ -48,7 +49,7 @@ def test_a_development_cluster_serves_both_protocols_and_survives_a_kill(tmp_pat
     data = ("--data", str(tmp_path))
     values = [os.urandom(50_000).hex() for _ in range(40)]  # more than a socket takes at once
     try:
-        python(*OTTLA, "dev", "-n", "1", "--detach", "--connect", "--base-http", "0", *data)
+        python(*OTTLA, "dev", "-n", "1", "--detach", "--connect", *dev_port_options(1), *data)
         state = require_state(tmp_path)
         node, servers = state.node(1), ("--servers", state.node(1).address)
         assert node.process is not None and state.worker is not None  # noqa: PT018

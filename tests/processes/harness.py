@@ -4,9 +4,7 @@ import asyncio
 import contextlib
 import json
 import os
-import random
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -15,6 +13,8 @@ import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
+from tests.ports import free_ports
+
 from . import nursery
 
 START_TIMEOUT_S = 180.0
@@ -22,25 +22,11 @@ STOP_TIMEOUT_S = 120.0
 
 
 NODE_COMMAND = (sys.executable, "-m", "ottla.cli.main", "start")
-PORTS = range(12_000, 32_000)
-"""These are below the ports of outgoing connections, so that a node's port is still free after a restart."""
 
 
 def with_file_limit(hard: int, soft: int | None = None) -> tuple[str, ...]:
     """Return the command for a node with these limits of open files."""
     return ("sh", "-c", f'ulimit -Sn {soft or hard}; ulimit -Hn {hard}; exec "$@"', "sh", *NODE_COMMAND)
-
-
-def free_ports(count: int) -> list[int]:
-    """Return ports that nobody listens on now."""
-    found: list[int] = []
-    while len(found) < count:
-        port = random.choice(PORTS)
-        with socket.socket() as probe, contextlib.suppress(OSError):
-            probe.bind(("127.0.0.1", port))
-            if port not in found:
-                found.append(port)
-    return found
 
 
 def ottla(*arguments: str) -> subprocess.CompletedProcess[str]:

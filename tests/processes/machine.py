@@ -2,29 +2,19 @@
 
 import contextlib
 import os
-import random
 import signal
-import socket
 from pathlib import Path
 
-from .harness import PORTS, NodeProcess, cpu_seconds_of
+from tests.ports import free_ports
 
-
-def ports_in_a_row(count: int) -> int:
-    """Return the first of so many successive ports that nobody listens on now."""
-    while True:
-        first = random.choice(PORTS)
-        with contextlib.suppress(OSError), contextlib.ExitStack() as probes:
-            for port in range(first, first + count):
-                probes.enter_context(socket.socket()).bind(("127.0.0.1", port))
-            return first
+from .harness import NodeProcess, cpu_seconds_of
 
 
 class Machine(NodeProcess):
     """``processes`` may change between two starts, up to ``most``."""
 
     def __init__(self, directory: Path, processes: int, *arguments: str, most: int = 2) -> None:
-        first = ports_in_a_row(2 * most)
+        first = free_ports(2 * most, consecutive=True)[0]
         super().__init__(1, first, directory, list(arguments), first + most)
         self._others = self._arguments
         self.grow(processes)

@@ -8,8 +8,9 @@ import pytest
 
 from ottla.client.client import connect
 from tests.polling import until
+from tests.ports import free_ports
 
-from .harness import Cluster, NodeProcess, free_ports
+from .harness import Cluster, NodeProcess
 from .node_checks import TIMEOUT_S, refusal, started, writes_and_reads
 
 pytestmark = pytest.mark.processes

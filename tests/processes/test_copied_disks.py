@@ -8,8 +8,9 @@ import pytest
 
 from ottla.client.client import Client, connect
 from tests.polling import until
+from tests.ports import free_ports
 
-from .harness import Cluster, NodeProcess, free_ports
+from .harness import Cluster, NodeProcess
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 

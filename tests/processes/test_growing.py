@@ -6,8 +6,9 @@ import shutil
 import pytest
 
 from ottla.client.client import Client, connect
+from tests.ports import free_ports
 
-from .harness import Cluster, NodeProcess, free_ports
+from .harness import Cluster, NodeProcess
 from .node_checks import started, until_voters
 
 pytestmark = pytest.mark.processes

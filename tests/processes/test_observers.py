@@ -7,8 +7,9 @@ import pytest
 
 from ottla.client.client import connect
 from tests.polling import until
+from tests.ports import free_ports
 
-from .harness import Cluster, NodeProcess, free_ports, ottla
+from .harness import Cluster, NodeProcess, ottla
 from .node_checks import refusal, started, writes_and_reads
 
 pytestmark = pytest.mark.processes

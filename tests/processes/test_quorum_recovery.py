@@ -9,8 +9,9 @@ import pytest
 
 from ottla.client.client import Client, connect
 from tests.polling import until
+from tests.ports import free_ports
 
-from .harness import Cluster, NodeProcess, free_ports, ottla
+from .harness import Cluster, NodeProcess, ottla
 from .node_checks import started, until_voters
 
 pytestmark = pytest.mark.processes

@@ -8,8 +8,9 @@ from itertools import pairwise
 import pytest
 
 from ottla.client.client import Client, connect
+from tests.ports import free_ports
 
-from .harness import NodeProcess, free_ports
+from .harness import NodeProcess
 from .load import Load, verify
 
 TOPIC = "events"

@@ -25,6 +25,7 @@ from pathlib import Path
 
 import pytest
 
+from ottla.common.ports import PORTS as RESERVABLE_PORTS
 from ottla.raft.peers.feature_levels import KNOWN
 
 from .releases import COMMITS, HERE
@@ -60,7 +61,7 @@ def run(*command: object, directory: Path) -> subprocess.CompletedProcess[str]:
 def ports_of_the_data() -> Iterator[None]:
     """Reserve the ports of the stored data with a lock, also across test processes.
 
-    Other tests choose ports at random. If one of them uses these ports, this test waits until they are free.
+    Other tests never choose these ports. If another program uses them, this test waits until they are free.
     """
     with Path(tempfile.gettempdir(), f"ottla-released-{os.getuid()}.lock").open("a") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
@@ -69,6 +70,10 @@ def ports_of_the_data() -> Iterator[None]:
             assert time.monotonic() < deadline, f"another program listens on {taken}, which the stored data needs"
             time.sleep(0.1)
         yield
+
+
+def test_no_reservation_gets_the_ports_of_the_data() -> None:
+    assert not any(port in RESERVABLE_PORTS for port in PORTS)
 
 
 def _is_free(port: int) -> bool:

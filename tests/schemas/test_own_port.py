@@ -1,15 +1,13 @@
 """The second port of a node, which has only the schema registry."""
 
-import socket
-
 from ottla.client.testing import cluster
+from tests.ports import free_ports
 
 from .registry_requests import add, ask
 
 
 def test_programs_with_another_port_built_in_find_the_registry() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        address = f"127.0.0.1:{free.getsockname()[1]}"
+    address = f"127.0.0.1:{free_ports(1)[0]}"
     with cluster(schemas_http=address) as running:
         assert ask([address], "GET", "/") == {}
         assert add([address], "a", {"schema": '"int"'})["id"] == 1

@@ -10,7 +10,7 @@ from pathlib import Path
 import psycopg
 
 from tests.polling import wait_until
-from tests.processes.harness import free_ports
+from tests.ports import free_ports
 
 from .database import Database, Step
 from .programs import TIMEOUT_S, WEB_WORKERS, Program, Relay, WebServer

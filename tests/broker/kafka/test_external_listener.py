@@ -17,7 +17,7 @@ from ottla.broker.node import Node
 from ottla.client.testing import cluster
 from ottla.raft.metadata.image import KAFKA, KAFKA_EXTERNAL
 from tests.budgets import budgets
-from tests.processes.harness import free_ports
+from tests.ports import free_ports
 
 WITHOUT = 3
 """The node that has no external listener."""

@@ -15,7 +15,7 @@ from ottla.cli.generate.monitoring import RULES
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from tests.polling import wait_until
-from tests.processes.harness import free_ports
+from tests.ports import free_ports
 
 PROMETHEUS = shutil.which("prometheus")
 pytestmark = [

@@ -20,11 +20,12 @@ from ottla.broker.tls.between_nodes import nodes_context
 from ottla.broker.tls.contexts import load
 from ottla.client import sync
 from ottla.client.test_cluster.node_thread import NodeThread
-from ottla.client.testing import LocalCluster, _free_ports, cluster
+from ottla.client.testing import LocalCluster, cluster
 from ottla.raft.peers import session as module
 from ottla.raft.peers.session import NONCE_HEADER, TLS_HEADER, PeerSession, is_relayed
 from ottla.wire.stream import WebSocketStream
 from tests.certificates import SECRET, node_files
+from tests.ports import free_ports
 
 
 class Policy:
@@ -244,7 +245,7 @@ def test_a_cluster_in_mode_on_starts_again_and_takes_a_new_node_by_tls(
             node.begin()
         for node in nodes:
             node.until_ready()
-        own = {"data": str(tmp_path / "n4"), "http": f"127.0.0.1:{_free_ports(1)[0]}", "kafka": "off"}
+        own = {"data": str(tmp_path / "n4"), "http": f"127.0.0.1:{free_ports(1)[0]}", "kafka": "off"}
         settings = load_settings({**own, "secret_file": str(key), "join": ",".join(servers)})
         fourth = NodeThread(4, settings, servers._nodes_own)
         fourth.begin()

@@ -18,6 +18,7 @@ from ottla.broker.tls import certificates as module
 from ottla.broker.tls.certificates import Certificates, ConfiguredFiles
 from ottla.broker.tls.contexts import BadCertificate
 from tests.certificates import SECRET, node_files, trusting
+from tests.ports import free_ports
 
 TIME_S = 60
 
@@ -89,8 +90,7 @@ def served_by(port: int, ca: Path) -> bytes:
 @pytest.mark.processes
 def test_sighup_reads_the_certificate_again(tmp_path: Path) -> None:
     files = node_files(tmp_path)
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
+    port = free_ports(1)[0]
     options = ["--http", f"127.0.0.1:{port}", "--kafka", "off", "--data", str(tmp_path / "data")]
     tls = ["--tls-cert", str(files.certificate), "--tls-ca", str(files.ca)]
     command = [sys.executable, "-m", "ottla.cli.main", "start", *options, *tls]

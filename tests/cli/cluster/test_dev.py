@@ -16,6 +16,7 @@ from urllib.request import urlopen
 import pytest
 
 from ottla.cli.cluster.dev_state import require_state
+from tests.ports import dev_port_options
 
 pytestmark = pytest.mark.processes
 
@@ -182,7 +183,7 @@ def test_a_stopped_cluster_is_verified_and_a_node_that_waits_for_others_explains
 ) -> None:
     data = ("--data", str(tmp_path))
     with wiped(tmp_path):
-        assert ottla("dev", "-n", "3", "--base-http", "0", "--detach", *data).returncode == 0
+        assert ottla("dev", "-n", "3", *dev_port_options(3), "--detach", *data).returncode == 0
         servers = ("--servers", require_state(tmp_path).nodes[0].address)
         assert ottla("topic", "create", "t", "-p", "1", "-r", "3", *servers).returncode == 0
         assert ottla("produce", "t", *servers, stdin=b"one\n").returncode == 0
@@ -208,7 +209,7 @@ def test_a_stopped_cluster_is_verified_and_a_node_that_waits_for_others_explains
 def test_a_secure_cluster_prints_commands_that_work(tmp_path: Path) -> None:
     data = ("--data", str(tmp_path / "a b"))
     with wiped(tmp_path / "a b"):
-        started = ottla("dev", "-n", "3", "--base-http", "0", "--detach", "--secure", *data)
+        started = ottla("dev", "-n", "3", *dev_port_options(3), "--detach", "--secure", *data)
         assert started.returncode == 0, started.stderr
         tried = started.stdout.decode().partition("Try:  ")[2].split("     ")
         for command in (tried[0], tried[1].replace(" -f", "")):
@@ -237,7 +238,7 @@ def test_a_secure_cluster_prints_commands_that_work(tmp_path: Path) -> None:
 @pytest.mark.long
 def test_a_cluster_keeps_its_remote_store(tmp_path: Path) -> None:
     data, store = tmp_path / "data", tmp_path / "store"
-    command = ("dev", "-n", "1", "--base-http", "0", "--detach", "--data", str(data))
+    command = ("dev", "-n", "1", *dev_port_options(1), "--detach", "--data", str(data))
     assert b"takes a directory" in ottla(*command, "--remote", "s3://events").stderr
     with wiped(data):
         assert f"Remote store: {store}" in ottla(*command, "--remote", str(store)).stdout.decode()

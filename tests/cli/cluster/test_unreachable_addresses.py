@@ -20,7 +20,7 @@ from ottla.client import connect, sync
 from ottla.client.admin import ClusterDescription, NodeDescription
 from ottla.client.errors import OttlaError
 from ottla.client.testing import cluster
-from tests.processes.harness import free_ports
+from tests.ports import free_ports
 
 FILES = {
     "input.txt": "hello\n",

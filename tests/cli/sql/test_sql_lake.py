@@ -7,7 +7,7 @@ import pytest
 from ottla.cli.main import run
 from tests.cli.sql.sample_topics import servers, sql  # noqa: F401
 from tests.connect.lake import captured, lake  # noqa: F401
-from tests.processes.harness import free_ports
+from tests.ports import free_ports
 
 # ruff: noqa: F811
 pytestmark = pytest.mark.long

@@ -1,7 +1,6 @@
 """On a cluster, each record is written, or is a dead letter, or its connector stops and says why."""
 
 import asyncio
-import socket
 import sqlite3
 from contextlib import closing
 from functools import partial
@@ -40,6 +39,7 @@ from tests.connect.tasks.harness import (
     stored,
     yielding,
 )
+from tests.ports import free_ports
 
 __all__ = ["client", "name", "servers"]  # fixtures
 
@@ -263,8 +263,7 @@ async def test_a_large_record_of_a_source_is_counted_kept_whole_and_retried(clie
                 self.skipped_records += 2
                 yield [Record(name, large, b"1"), Record(name, b"small", b"2", position=1)]
 
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        address = f"127.0.0.1:{free.getsockname()[1]}"
+    address = f"127.0.0.1:{free_ports(1)[0]}"
     work = asyncio.create_task(run([of(name, Large())], ",".join(servers), address))
     while not await dead(client, name):
         assert not work.done()

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.processes.harness import free_ports
+from tests.ports import free_ports
 
 KEYS = {"access_key_id": "dummy-key-id", "secret_access_key": "dummy-secret"}
 ENVIRONMENT = {f"AWS_{name.upper()}": value for name, value in KEYS.items()}

@@ -7,7 +7,7 @@ import pytest
 from aiohttp import web
 
 from ottla.connect.connectors.http.session import PAUSES
-from tests.processes.harness import free_ports
+from tests.ports import free_ports
 
 
 class Server:

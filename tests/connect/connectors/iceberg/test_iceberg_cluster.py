@@ -17,7 +17,7 @@ from tests.client.time_limit import limited
 from tests.connect.lake import captured, lake  # noqa: F401
 from tests.connect.tasks.harness import client, name, running, servers  # noqa: F401
 from tests.log.remote import servers as stores
-from tests.processes.harness import free_ports
+from tests.ports import free_ports
 
 # ruff: noqa: F811
 

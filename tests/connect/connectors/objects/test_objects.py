@@ -21,7 +21,7 @@ from ottla.connect.testing import check_sink
 from tests.client.time_limit import limited
 from tests.connect.connectors.objects.object_store import LOGIN, endpoint, objects, settings, store
 from tests.connect.servers import AZURITE_KEY, azurite
-from tests.processes.harness import free_ports
+from tests.ports import free_ports
 
 pytest.importorskip("obstore", reason="obstore is not installed")
 
