@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from ottla.client.version import VERSION
+from ottla.raft.peers.feature_levels import KNOWN
 from tests.polling import wait_until
 
 from .control_plane import NAMESPACE, ROOT, WAIT_S, ControlPlane
@@ -18,7 +19,7 @@ from .kubelet import MACHINES, Kubelet
 from .load import Load
 from .network import Network
 
-OLD_VERSION, OLD_COMMIT = "0.2.0", "6f1a666"
+OLD_VERSION, OLD_COMMIT, OLD_LEVEL = "0.2.0", "6f1a666", 3
 OLD_IMAGE, NEW_IMAGE = f"ottla:{OLD_VERSION}", f"ottla:{VERSION}"
 STEPS = ("secure", "upgrade", "evict", "volumes", "scale", "secret", "outside", "monitor", "recover", "reinstall")
 NEED_LOGINS = {"secret", "outside", "monitor"}
@@ -107,7 +108,8 @@ class Procedures:
         for commands, version in ((upgrade, VERSION), (roll_back, OLD_VERSION), (upgrade, VERSION)):
             self._sh(commands)
             self._assert_version(version)
-        self._sh(finalize)
+        for _ in range(OLD_LEVEL, KNOWN.newest):
+            self._sh(finalize)
         self._sh("! change --set image=mistyped --timeout 5s")
         wait_until(
             lambda: "ErrImagePull" in str(self._api.items("pods")),

@@ -5,4 +5,4 @@ from pathlib import Path
 
 HERE = Path(__file__).parent
 COMMITS = sorted(path.parent.name for path in HERE.glob("*/program.py"))
-TYPED_RECORDS = json.loads((Path(__file__).parent / "6f1a666/typed_records.json").read_text())
+TYPED_RECORDS = {path.parent.name: json.loads(path.read_text()) for path in sorted(HERE.glob("*/typed_records.json"))}

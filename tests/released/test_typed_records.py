@@ -1,4 +1,4 @@
-"""Typed records that 0.2.0 has written are read as they were sent, and are still written in the same way."""
+"""Typed records that a release has written are read as they were sent, and are still written in the same way."""
 
 import json
 
@@ -20,8 +20,9 @@ pytestmark = pytest.mark.skipif(
 
 
 @pytest.mark.parametrize("name", VALUES)
-def test_what_was_written_is_read_as_it_was_sent(name):
-    (kind, value), old = VALUES[name], RELEASED[name]
+@pytest.mark.parametrize("release", RELEASED)
+def test_what_was_written_is_read_as_it_was_sent(release, name):
+    (kind, value), old = VALUES[name], RELEASED[release][name]
     readers = {
         "plain": codec_for(kind).decode,
         "store": store_codec(kind).decode,
@@ -35,15 +36,19 @@ def test_what_was_written_is_read_as_it_was_sent(name):
 
 
 @pytest.mark.parametrize("name", VALUES)
-def test_readers_get_the_same_bytes_and_stores_find_their_keys(name):
-    old, new = RELEASED[name], written(*VALUES[name])
+@pytest.mark.parametrize("release", RELEASED)
+def test_readers_get_the_same_bytes_and_stores_find_their_keys(release, name):
+    old, new = RELEASED[release][name], written(*VALUES[name])
     for form in {"plain", "key", "json", "avro", "avro schema"} & old.keys():
         assert new[form] == old[form], form
 
 
-@pytest.mark.parametrize("name", [name for name, old in RELEASED.items() if "json" in old])
-def test_a_json_schema_changes_only_if_it_did_not_describe_the_records(name):
-    old, form = RELEASED[name], JsonFormat(VALUES[name][0], "")
+@pytest.mark.parametrize(
+    ("release", "name"),
+    [(release, name) for release in RELEASED for name, old in RELEASED[release].items() if "json" in old],
+)
+def test_a_json_schema_changes_only_if_it_did_not_describe_the_records(release, name):
+    old, form = RELEASED[release][name], JsonFormat(VALUES[name][0], "")
     record = json.loads(old["json"])
     jsonschema.validate(record, json.loads(form.schema))
     if form.schema != old["json schema"]:

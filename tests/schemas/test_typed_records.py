@@ -24,7 +24,7 @@ from pydantic import BaseModel
 import ottla.client as ottla
 from ottla.client import sync
 from tests.polling import until
-from tests.released.releases import TYPED_RECORDS as RELEASED
+from tests.released.releases import TYPED_RECORDS
 from tests.released.typed_records import CAMEL, ByName, Camel, Required
 from tests.schemas.record_classes import Address, Everything, Order, Size
 
@@ -319,7 +319,7 @@ async def test_aliases_and_unions_as_keys_values_and_jobs(servers, registry, wra
 @pytest.mark.parametrize("register", [True, False])
 async def test_a_subject_with_the_json_schema_of_0_2_0_keeps_working(servers, registry, register, caplog):
     topic, value = f"former-{register}", ByName(order_id=7)
-    registry.register_schema(f"{topic}-value", Schema(RELEASED["ByName"]["json schema"], "JSON"))
+    registry.register_schema(f"{topic}-value", Schema(TYPED_RECORDS["6f1a666"]["ByName"]["json schema"], "JSON"))
     async with ottla.connect(list(servers)) as client:
         await client.admin.create_topic(topic, partitions=1)
         async with client.producer(value=ottla.Json(ByName, register=register)) as producer:

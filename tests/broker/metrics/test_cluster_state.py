@@ -40,7 +40,7 @@ def values(families: Iterable[Metric]) -> dict[str, float]:
 
 def state(nodes: int, voters: int, fenced: tuple[int, ...] = (), *, has_leader: bool = True, **image: Any) -> Any:
     brokers = {n: Broker(n, 1, "run", "disk", "h", n, None, n in fenced, False, 1) for n in range(1, nodes + 1)}
-    view = ClusterView(replace(empty_image("id", 4), brokers=brokers, **image), range(1, voters + 1), has_leader)
+    view = ClusterView(replace(empty_image("id", 5), brokers=brokers, **image), range(1, voters + 1), has_leader)
     return values(ClusterCollector(lambda: view, "1.2.3").collect())
 
 
@@ -73,7 +73,7 @@ def test_a_node_without_a_leader_does_not_trust_its_metadata() -> None:
 
 def test_an_upgrade_is_unfinished_until_the_level_can_be_used() -> None:
     finished, sealing = state(1, 1), state(1, 1, open_level=1)
-    assert finished["ottla_cluster_level"] == finished["ottla_release_level"] == 4
+    assert finished["ottla_cluster_level"] == finished["ottla_release_level"] == 5
     assert (sealing["ottla_cluster_level"], sealing["ottla_build_info 1.2.3"]) == (1, 1)
 
 

@@ -112,9 +112,10 @@ def test_an_upgrade_is_finished_and_what_it_brings_works(capfd: pytest.CaptureFi
         assert "ottla config set auto.balance=balance\nPartitions that were placed by hand before" in output
         assert run(["upgrade", "finalize", "--yes", *servers]) == 0
         assert "auto.balance" not in capfd.readouterr().err
+        assert run(["upgrade", "finalize", "--yes", *servers]) == 0
         assert run(["upgrade", "status", *servers]) == 0
         shown = capfd.readouterr().out
-        assert shown.startswith("level    4\n")
+        assert shown.startswith("level    5\n")
         assert "There is nothing to finish" in shown
 
 
@@ -123,7 +124,7 @@ def test_both_commands_ask_a_cluster(ottla_cluster: LocalCluster, capfd: pytest.
     servers = ("--servers", *ottla_cluster)
     assert run(["upgrade", "status", "-o", "json", *servers]) == 0
     [node] = json.loads(capfd.readouterr().out)["nodes"]
-    assert node["levels"] == "1-4"
+    assert node["levels"] == "1-5"
     assert run(["upgrade", "check", *servers]) == 1
     shown = capfd.readouterr().out
     assert "1 of 1 voters answer, and none may be down." in shown

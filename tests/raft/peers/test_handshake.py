@@ -148,7 +148,7 @@ def test_a_refusal_reaches_the_other_side_with_its_code() -> None:
 
 def test_a_node_of_the_first_release_reports_no_feature_levels() -> None:
     hello = msgspec.msgpack.decode(pair()[0].hello())
-    assert hello.pop("levels") == [1, 4]
+    assert hello.pop("levels") == [1, 5]
     assert _decode(msgspec.msgpack.encode(hello), _Hello).levels == SupportedLevels(1, 1)
 
 

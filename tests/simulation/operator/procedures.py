@@ -21,7 +21,8 @@ from ..network import host_of
 from ..world import SECRET, Member
 from .signals import SIGNAL_S, Terminal
 
-PREVIOUS = SupportedLevels(KNOWN.oldest, KNOWN.newest - 1)
+PREVIOUS = SupportedLevels(KNOWN.oldest, 3)
+"""An upgrade from here also turns on the checksums and checkpoints of level 4."""
 
 
 async def restart(terminal: Terminal, member: Member) -> None:
@@ -133,7 +134,7 @@ async def recover_quorum(terminal: Terminal, rng: Random, lost: list[Member]) ->
 
 @contextlib.contextmanager
 def previous_release_on(hosts: set[str]) -> Iterator[None]:
-    """Let the nodes of these hosts found a cluster at the previous feature level, and report that as their newest.
+    """Let the nodes of these hosts found a cluster at an earlier feature level, and report that as their newest.
 
     They run the code of this tree. tests/upgrade runs the real releases.
     """
@@ -157,7 +158,8 @@ async def upgrade(terminal: Terminal, old_hosts: set[str]) -> None:
         old_hosts.discard(member.host)
         terminal.start(member)
         await terminal.settled(member)
-    await terminal.command("upgrade finalize", lambda client: upgrade_check._carry_out(client, KNOWN.newest, ()))
+    for level in range(PREVIOUS.newest + 1, KNOWN.newest + 1):
+        await terminal.command("upgrade finalize", lambda client, to=level: upgrade_check._carry_out(client, to, ()))
 
 
 def _shuffled(terminal: Terminal, rng: Random) -> list[Member]:

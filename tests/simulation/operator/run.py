@@ -65,7 +65,7 @@ class Plan:
         rng = seeded(seed, "plan")
         drawn = [*rng.sample(PROCEDURES, rng.choice((1, 1, 1, 1, 2))), rng.choice(MISTAKES)]
         rng.shuffle(drawn)
-        # The protections of the newest feature level begin with the upgrade, and the founder may be decommissioned.
+        # The protections of level 4 begin with the upgrade, and the founder may be decommissioned.
         scenes = scenes or sorted(drawn, key=lambda scene: (scene != "upgrade", scene != "founder_mount"))
         size = rng.choice((3, 3, 4, 4) if "recover" in scenes else (3, 3, 3, 3, 3, 4, 4, 4, 4, 5))
         is_grown = rng.random() < 0.25 or "founder_mount" in scenes
