@@ -49,12 +49,23 @@ async def keep_inherited(
     own = {topic.name: topic.configs for topic in await client.admin.list_topics(current=True)}
     effective: dict[str, dict[str, str]] = {}
     changes: dict[str, dict[str, str]] = {}
+    unsupported: set[str] = set()  # inherited values of configs that this cluster's feature level lacks
     for each in topics:
         configs = own.get(each.name, {})
         old = inherited(image, each.topic, configs)
         effective[each.name] = {**old, **configs}
         if lost := {name: value for name, value in old.items() if defaults.get(name, {value}) != {value}}:
             changes[each.name] = lost
+        unsupported |= {
+            f"{name}={value}"
+            for name, value in old.items()
+            if name not in defaults and value != NEWEST_TABLES.topic[name].default
+        }
+    if unsupported:
+        eprint(
+            f"Warning: topics inherited {', '.join(sorted(unsupported))} in the backup. This is not restored, because "
+            "the feature level of this cluster is too low. Set it after: ottla upgrade finalize"
+        )
     await bounded_gather(CONCURRENCY, (partial(client.admin.alter_topic_config, *change) for change in changes.items()))
     alike: dict[str, list[str]] = defaultdict(list)
     for name, lost in changes.items():

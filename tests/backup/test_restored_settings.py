@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
+from ottla.backup import restored_settings
 from ottla.backup.contents import image_in
 from ottla.backup.restored_settings import _inherited_values, _keeping_most
 from ottla.cli.main import run
@@ -69,6 +70,19 @@ def test_a_topic_keeps_what_it_inherited(client, backup) -> None:
     assert configs(client, "a.old") == {"retention.ms": "-1", "retention.bytes": str(1 << 40)}
     assert f"Set retention.bytes={1 << 40}, retention.ms=-1 for a.old" in messages
     assert "Warning" not in messages
+
+
+def test_an_inherited_value_that_the_level_lacks_is_named(client, backup, monkeypatch) -> None:
+    of_this_level = restored_settings._defaults
+
+    async def of_a_lower_level(*arguments):
+        return {name: values for name, values in (await of_this_level(*arguments)).items() if name != "retention.ms"}
+
+    assert "too low" not in backup("restore", "--topic old --as same.")
+    monkeypatch.setattr(restored_settings, "_defaults", of_a_lower_level)
+    messages = backup("restore", "--topic old --as lower.")
+    assert "topics inherited retention.ms=-1 in the backup. This is not restored" in " ".join(messages.split())
+    assert "retention.ms" not in configs(client, "lower.old")
 
 
 @pytest.mark.parametrize(
