@@ -5,6 +5,17 @@ use nothing that the older release would not know. The levels of the quorum's co
 raft/metadata/feature_levels.py. docs/internals/contributing.md explains how to add a feature.
 """
 
+from collections.abc import Mapping
+from typing import TypeVar
+
+T = TypeVar("T")
+
+
+def at_level(by_first_level: Mapping[int, T], level: int) -> T:
+    """Return the entry that applies at a feature level: the one with the highest key that is not above it."""
+    return by_first_level[max(first for first in by_first_level if first <= level)]
+
+
 # --- level 2 ---------------------------------------------------------------------------------------------------------
 
 TRANSACTIONS_LEVEL = 2
@@ -73,3 +84,8 @@ IDENTITY_CRC_LEVEL = 4
 """``identity.json`` has a CRC."""
 REPEATED_RESTORE_LEVEL = 4
 """A restore can advance the pointer of a partition that was restored before."""
+
+# --- level 5 ---------------------------------------------------------------------------------------------------------
+
+CONFIG_COMMANDS_LEVEL = 5
+"""The commands that create topics and alter configs name the level by whose tables they are decided."""

@@ -15,18 +15,10 @@ from ottla.protocol.admin import (
 )
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL, CONFIG_TABLES_LEVEL
-from ottla.raft.metadata.commands import (
-    AlterConfigs,
-    AlterConfigs2,
-    AlterConfigs3,
-    AlterGroupConfigs,
-    AlterGroupConfigs2,
-    ConfigChange,
-    LongConfigChange,
-)
+from ottla.raft.metadata.commands import AlterConfigs, AlterGroupConfigs, Body, ConfigChange, LongConfigChange
 from ottla.raft.metadata.config_rules import canonical
 from ottla.raft.metadata.config_tables import INTERNAL_SEGMENT_BYTES, NEWEST_TABLES, ConfigTables, tables_at
-from ottla.raft.metadata.feature_levels import NEWEST, level_to_use
+from ottla.raft.metadata.feature_levels import NEWEST, for_level, level_to_use
 from ottla.raft.metadata.group_configs import group_configs_at
 from ottla.raft.metadata.image import ALL_BROKERS, Topic
 from ottla.raft.metadata.placement import count_machines
@@ -173,8 +165,7 @@ class ConfigsApi:
 
     async def _alter_group(self, request: AlterConfigsRequest, group: str) -> ConfigsAltered:
         changes = tuple(ConfigChange(change.key, change.op, change.value) for change in request.changes)
-        command = AlterGroupConfigs if self._controller.level < CANONICAL_CONFIGS_LEVEL else AlterGroupConfigs2
-        body = command(group, changes, request.replace)
+        body = for_level(AlterGroupConfigs(group, changes, request.replace), self._controller.level)
         _, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)
         return ConfigsAltered(index)
 
@@ -242,25 +233,12 @@ def _refuse_misplaced(request: AlterConfigsRequest, tables: ConfigTables) -> Non
         raise ApiError(ErrorCode.INVALID_CONFIG, misplaced)
 
 
-def _changes(request: AlterConfigsRequest, level: int) -> tuple[LongConfigChange, ...]:
-    return tuple(
+def _alteration(request: AlterConfigsRequest, topic: Topic | None, level: int) -> Body:
+    changes = tuple(
         LongConfigChange(change.key, change.op, normalized_value(change.value, level)) for change in request.changes
     )
-
-
-def _alteration(request: AlterConfigsRequest, topic: Topic | None, level: int) -> AlterConfigs | AlterConfigs2:
-    """Return the newest version of the command that a cluster at this level knows."""
-    command = (
-        AlterConfigs
-        if level < CONFIG_TABLES_LEVEL
-        else AlterConfigs2
-        if level < CANONICAL_CONFIGS_LEVEL
-        else AlterConfigs3
-    )
-    changes = _changes(request, level)
-    if topic is None:
-        return command(None, request.broker, changes, request.replace)
-    return command(topic.topic_id, "", changes, request.replace)
+    topic_id, broker = (None, request.broker) if topic is None else (topic.topic_id, "")
+    return for_level(AlterConfigs(topic_id, broker, changes, request.replace), level)
 
 
 def _text(value: object) -> str:

@@ -2,7 +2,7 @@
 
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL, SHARE_GROUPS_LEVEL
+from ottla.protocol.features import SHARE_GROUPS_LEVEL
 from ottla.protocol.jobs import (
     DeadJob,
     DescribedJobs,
@@ -24,8 +24,8 @@ from ottla.protocol.jobs import (
     WaitingStopped,
 )
 from ottla.protocol.offsets import EARLIEST
-from ottla.raft.metadata.commands import AlterGroupConfigs, AlterGroupConfigs2, ConfigChange
-from ottla.raft.metadata.feature_levels import level_to_use
+from ottla.raft.metadata.commands import AlterGroupConfigs, ConfigChange
+from ottla.raft.metadata.feature_levels import for_level, level_to_use
 
 from ..coordinator.group.coordinator import GroupCoordinator
 from ..errors import ApiError
@@ -201,5 +201,4 @@ class QueueDefaults:
         known = self._manager.image.group_configs.get(group, {})
         changes = tuple(ConfigChange(name, "set", value) for name, value in defaults.items() if name not in known)
         if changes:
-            command = AlterGroupConfigs if self._controller.level < CANONICAL_CONFIGS_LEVEL else AlterGroupConfigs2
-            await self._controller.decide(command(group, changes), "")
+            await self._controller.decide(for_level(AlterGroupConfigs(group, changes), self._controller.level), "")

@@ -6,7 +6,7 @@ from ottla.common.randomness import RandomSource, new_id
 from ottla.log.model import TopicId
 from ottla.protocol.admin import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest, TopicChanged
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import AUTO_BALANCE_LEVEL, CANONICAL_CONFIGS_LEVEL, CONFIG_TABLES_LEVEL
+from ottla.protocol.features import AUTO_BALANCE_LEVEL
 from ottla.protocol.message import AUDIT_TOPIC, SCHEMA_TOPIC
 from ottla.raft.metadata.commands import (
     Body,
@@ -14,13 +14,12 @@ from ottla.raft.metadata.commands import (
     CreatePartitions,
     CreatePartitions3,
     CreatePartitionsAssigned,
-    CreateTopic3,
-    CreateTopic4,
     CreateTopicWithConfigs,
     DeleteTopic,
 )
 from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from ottla.raft.metadata.events import PartitionsAdded, TopicCreated
+from ottla.raft.metadata.feature_levels import for_level
 from ottla.raft.metadata.image import Partition
 from ottla.raft.metadata.placement import ReplicaIndex
 from ottla.raft.metadata.results import TopicCreation
@@ -76,24 +75,22 @@ class TopicsApi:
         return await self._create(request, True)
 
     async def _create(self, request: CreateTopicRequest, auto_created: bool) -> TopicChanged:
-        body = self._creation(request, auto_created)
+        level = self._controller.level
+        creation = self._creation(request, auto_created, level)
+        body = for_level(creation, level)
         if not is_internal(request.name):
-            self._check_limit(body, body.partition_count or len(body.assignments or ()))
-        with hint_at_level(self._controller.level, request.configs, "topic"):
+            self._check_limit(body, creation.partition_count or len(creation.assignments or ()))
+        with hint_at_level(level, request.configs, "topic"):
             result, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)
         assert isinstance(result, TopicCreation)
         return TopicChanged(result.name, result.topic_id, index, result.partition_count, result.replication_factor)
 
-    def _creation(self, request: CreateTopicRequest, auto_created: bool) -> CreateTopicWithConfigs:
+    def _creation(self, request: CreateTopicRequest, auto_created: bool, level: int) -> CreateTopicWithConfigs:
         partitions, factor = request.partitions, request.replication_factor
         if request.assignments is None:
             partitions = self._default_partitions if partitions is None else partitions
             factor = self._default_replication_factor if factor is None else factor
-        level = self._controller.level
-        command = CreateTopicWithConfigs
-        if level >= CONFIG_TABLES_LEVEL:
-            command = CreateTopic4 if level >= CANONICAL_CONFIGS_LEVEL else CreateTopic3
-        return command(
+        return CreateTopicWithConfigs(
             name=request.name,
             topic_id=TopicId(new_id(self._rng)),
             partition_count=partitions,

@@ -10,6 +10,7 @@ import msgspec
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, Offset, PartitionEpoch, TopicId
 from ottla.log.remote_pointer import RemotePart, RemotePointer
+from ottla.protocol.features import CONFIG_COMMANDS_LEVEL
 
 from .image import Listener, MoveReason
 from .security.commands import SecurityCommand
@@ -41,6 +42,7 @@ _Short = Annotated[str, msgspec.Meta(min_length=1, max_length=255)]
 _Replicas = Annotated[tuple[_BrokerId, ...], msgspec.Meta(max_length=MAX_REPLICAS)]
 _Brokers = Annotated[tuple[_BrokerId, ...], msgspec.Meta(max_length=1_000)]
 _Configs = Annotated[dict[str, str], msgspec.Meta(max_length=64)]
+_ConfigLevel = Annotated[int, msgspec.Meta(ge=CONFIG_COMMANDS_LEVEL, le=_ID_MAX)]
 
 
 class Requester(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -195,6 +197,12 @@ class CreateTopic4(CreateTopic3, frozen=True, forbid_unknown_fields=True, tag="C
     full: _Brokers = ()
 
 
+class CreateTopic5(CreateTopic4, frozen=True, forbid_unknown_fields=True, kw_only=True, tag="CreateTopic/5"):
+    """Create a topic. Version 5 supports the topic configs of ``level``, so a new config needs no new version."""
+
+    level: _ConfigLevel
+
+
 class ConfigChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A change to one config (KIP-339). ``append`` and ``subtract`` are for lists; ``delete`` has no value."""
 
@@ -235,6 +243,12 @@ class AlterConfigs3(AlterConfigs2, frozen=True, forbid_unknown_fields=True, tag=
     """Change configs. Version 3 supports those of level 3, and parses their values as Kafka does."""
 
 
+class AlterConfigs4(AlterConfigs3, frozen=True, forbid_unknown_fields=True, kw_only=True, tag="AlterConfigs/4"):
+    """Change configs. Version 4 supports those of ``level``."""
+
+    level: _ConfigLevel
+
+
 class AlterGroupConfigs(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="AlterGroupConfigs/1"):
     """Change the configs of a group, all of them or none. ``replace`` removes all configs that are not named."""
 
@@ -245,6 +259,14 @@ class AlterGroupConfigs(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
 
 class AlterGroupConfigs2(AlterGroupConfigs, frozen=True, forbid_unknown_fields=True, tag="AlterGroupConfigs/2"):
     """Change the configs of a group. Version 2 supports those of level 3, and parses their values as Kafka does."""
+
+
+class AlterGroupConfigs3(
+    AlterGroupConfigs2, frozen=True, forbid_unknown_fields=True, kw_only=True, tag="AlterGroupConfigs/3"
+):
+    """Change the configs of a group. Version 3 supports those of ``level``."""
+
+    level: _ConfigLevel
 
 
 class DeleteTopic(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="DeleteTopic/1"):
@@ -466,11 +488,14 @@ Body = (
     | CreateTopicWithConfigs
     | CreateTopic3
     | CreateTopic4
+    | CreateTopic5
     | AlterConfigs
     | AlterConfigs2
     | AlterConfigs3
+    | AlterConfigs4
     | AlterGroupConfigs
     | AlterGroupConfigs2
+    | AlterGroupConfigs3
     | DeleteTopic
     | CreatePartitions
     | CreatePartitionsAssigned

@@ -2,11 +2,11 @@
 
 from collections.abc import Mapping, Sequence
 
-from ottla.protocol.features import AUTO_BALANCE_LEVEL, CANONICAL_CONFIGS_LEVEL, REMOTE_STORAGE_LEVEL
+from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL, REMOTE_STORAGE_LEVEL
 
 from .commands import AlterConfigs, AlterConfigs2, ConfigChange
-from .config_rules import CLUSTER_ONLY, ConfigRule, canonical, canonical_configs, elements, validation_error
-from .config_tables import BALANCE_CONFIGS, tables_at
+from .config_rules import ConfigRule, canonical, canonical_configs, elements, validation_error
+from .config_tables import tables_at
 from .decision import Decision, DecisionContext, ordered_topics, refuse
 from .election import next_state
 from .events import ConfigsChanged, Event, PartitionChanged
@@ -123,7 +123,7 @@ def _alter_broker(image: MetadataImage, body: AlterConfigs | AlterConfigs2) -> D
 
 def _refuse_cluster_only(changes: Sequence[ConfigChange], level: int) -> None:
     for change in changes:
-        if change.key in CLUSTER_ONLY or (level >= AUTO_BALANCE_LEVEL and change.key in BALANCE_CONFIGS):
+        if change.key in tables_at(level).cluster_only:
             raise IllegalConfigs(f"broker config {change.key} is the same for all brokers: set it for the cluster")
 
 

@@ -1,8 +1,8 @@
 """Configs of topics and brokers, with Kafka's names, and the values they accept.
 
-These tables are part of decisions: a table that a command's version uses never changes, and a new version brings a new
-one. Messages are results and so part of the replicated state. They quote with ascii(), because the output of repr()
-depends on Python's version of Unicode.
+These tables are part of decisions: they belong to feature level 1 and never change. config_tables.py has those of the
+later levels. Messages are results and so part of the replicated state. They quote with ascii(), because the output of
+repr() depends on Python's version of Unicode.
 """
 
 import re

@@ -1,16 +1,19 @@
 """The configs that topics and brokers have at each feature level of the cluster.
 
-The tables of a feature level never change once it is released, because commands decide by them.
+The tables of a feature level never change once it is released, because commands decide by them. A new config
+goes into the last tables of this file; docs/internals/contributing.md has the steps.
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 
-from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL, CONFIG_TABLES_LEVEL
+from ottla.protocol.features import at_level
 
+from ..peers.feature_levels import KNOWN
 from .config_rules import (
     BROKER_CONFIGS,
+    CLUSTER_ONLY,
     INT_MAX,
     LONG_MAX,
     TOPIC_CONFIGS,
@@ -84,11 +87,25 @@ _RESTORED = re.compile(r"\A((restoring|restored):[0-9a-f-]{1,100})?\Z")
 
 
 class ConfigTables(NamedTuple):
-    """The rules of all configs. ``defaults`` has the broker configs that are defaults of topic configs, by name."""
+    """The rules of all configs of topics and brokers at one feature level."""
 
     topic: Mapping[str, ConfigRule]
     broker: Mapping[str, ConfigRule]
-    defaults: Mapping[str, str]
+    defaults: Mapping[str, str]  # for each broker config that is the default of a topic config, the latter's name
+    cluster_only: frozenset[str] = CLUSTER_ONLY  # broker configs that cannot be set for a single broker
+
+    def extended(
+        self,
+        *,
+        topic: Mapping[str, ConfigRule],
+        broker: Mapping[str, ConfigRule],
+        defaults: Mapping[str, str],
+        cluster_only: Collection[str],
+    ) -> "ConfigTables":
+        """Return these tables with further or changed rules. Each default gets the rule of its topic config."""
+        topic, defaults = {**self.topic, **topic}, {**self.defaults, **defaults}
+        broker = {**self.broker, **broker, **{name: topic[topic_name] for name, topic_name in defaults.items()}}
+        return ConfigTables(topic, broker, defaults, self.cluster_only.union(cluster_only))
 
 
 class FixedConfig(ConfigRule):
@@ -240,7 +257,6 @@ COPY_RATE = "remote.log.manager.copy.max.bytes.per.second"
 FETCH_RATE = "remote.log.manager.fetch.max.bytes.per.second"
 _NO_LAG = "no effect: records are uploaded as soon as they fill a part or their segment is closed"
 _TOPIC_3: Mapping[str, ConfigRule] = {
-    **_LEVEL_2.topic,
     **_changed("cleanup.policy", _Policies, description="delete what is old, compact by key, both, or empty: keep all"),
     **_changed("follower.replication.throttled.replicas", _SparseReplicaList),
     **_changed("leader.replication.throttled.replicas", _SparseReplicaList),
@@ -272,7 +288,6 @@ _TOPIC_3: Mapping[str, ConfigRule] = {
     REMOTE_ENABLE: _switch("keep old records in the remote store; true by default if the cluster has one"),
 }
 _DEFAULTS_3: Mapping[str, str] = {
-    **_LEVEL_2.defaults,
     **{f"compression.{codec}.level": f"compression.{codec}.level" for codec in ("gzip", "lz4", "zstd")},
     "log.local.retention.bytes": "local.retention.bytes",
     "log.local.retention.ms": "local.retention.ms",
@@ -284,7 +299,7 @@ _DEFAULTS_3: Mapping[str, str] = {
 }
 AUTO_BALANCE, AWAY_MS = "auto.balance", "auto.balance.away.ms"
 DISK_PERCENT, MOVES_MAX = "auto.balance.disk.percent", "auto.balance.moves.max"
-BALANCE_CONFIGS: Mapping[str, ConfigRule] = {
+_BALANCE_CONFIGS: Mapping[str, ConfigRule] = {
     AUTO_BALANCE: ConfigRule(
         "string",
         "balance",
@@ -297,26 +312,42 @@ BALANCE_CONFIGS: Mapping[str, ConfigRule] = {
     DISK_PERCENT: ConfigRule("int", "85", 20, 100, description="replicas leave a disk that is fuller than this"),
     MOVES_MAX: ConfigRule("int", "4", 1, 100, description="automatic moves to or from one node at the same time"),
 }
-"""They can be set only for the whole cluster."""
-_LEVEL_3 = ConfigTables(
+_LEVEL_3 = _LEVEL_2.extended(
     topic=_TOPIC_3,
     broker={
-        **_LEVEL_2.broker,
-        **BALANCE_CONFIGS,
+        **_BALANCE_CONFIGS,
         COPY_RATE: ConfigRule("long", str(LONG_MAX), 1, LONG_MAX, description="bytes per second that a broker uploads"),
         FETCH_RATE: ConfigRule(
             "long", str(LONG_MAX), 1, LONG_MAX, description="bytes per second that a broker downloads"
         ),
-        **{name: _TOPIC_3[topic_name] for name, topic_name in _DEFAULTS_3.items()},
     },
     defaults=_DEFAULTS_3,
+    cluster_only=_BALANCE_CONFIGS,
 )
-"""Its rules judge canonical values (config_rules.py)."""
+"""From here on, rules judge canonical values (config_rules.py). Level 4 has the same tables."""
 
-NEWEST_TABLES = _LEVEL_3
-"""The tables of the newest feature level that this release knows."""
+# --- the level that is not released yet: add new configs here ---------------------------------------------------------
+
+_LEVEL_5 = _LEVEL_3.extended(
+    topic={
+        # name: rule
+    },
+    broker={
+        # name: rule
+    },
+    defaults={
+        # name of the default for all topics: name of the topic config
+    },
+    cluster_only=(),
+)
+
+TABLES = {1: _LEVEL_1, 2: _LEVEL_2, 3: _LEVEL_3, 5: _LEVEL_5}
 
 
 def tables_at(level: int) -> ConfigTables:
     """Return the tables by which a cluster at this feature level decides."""
-    return _LEVEL_1 if level < CONFIG_TABLES_LEVEL else _LEVEL_2 if level < CANONICAL_CONFIGS_LEVEL else _LEVEL_3
+    return at_level(TABLES, level)
+
+
+NEWEST_TABLES = tables_at(KNOWN.newest)
+"""The tables of the newest feature level that this release knows."""

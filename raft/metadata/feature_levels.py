@@ -6,20 +6,29 @@ A cluster stays at its feature level until an operator finalizes an upgrade (Set
 then every node decides and writes exactly what the release that introduced this feature level does.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import get_args
+
+from msgspec.structs import asdict
+
+from ottla.protocol.features import CONFIG_COMMANDS_LEVEL, at_level
 
 from ..peers.feature_levels import KNOWN
 from .commands import (
+    AlterConfigs,
     AlterConfigs2,
     AlterConfigs3,
+    AlterConfigs4,
     AlterGroupConfigs,
     AlterGroupConfigs2,
+    AlterGroupConfigs3,
     AlterPartitionReassignments2,
     Body,
     CreatePartitions3,
     CreateTopic3,
     CreateTopic4,
+    CreateTopic5,
+    CreateTopicWithConfigs,
     MoveReplicas,
     NoteRemoteDeletion,
     OpenLevel,
@@ -68,13 +77,31 @@ _COMMANDS: Mapping[type, int] = (
     | dict.fromkeys((RestoreRemotePointers2,), 4)
 )
 
+_CONFIG_COMMANDS: Mapping[type, Mapping[int, Callable[..., Body]]] = {
+    CreateTopicWithConfigs: {1: CreateTopicWithConfigs, 2: CreateTopic3, 3: CreateTopic4, 5: CreateTopic5},
+    AlterConfigs: {1: AlterConfigs, 2: AlterConfigs2, 3: AlterConfigs3, 5: AlterConfigs4},
+    AlterGroupConfigs: {1: AlterGroupConfigs, 3: AlterGroupConfigs2, 5: AlterGroupConfigs3},
+}
+"""The versions of the commands with configs, by the level from which on brokers send them."""
+
 
 def level_of(body: Body) -> int:
     """Return the feature level from which on a cluster knows this kind and version of command.
 
     Below it, the command is refused with the message of the release that does not know it.
     """
+    if isinstance(body, CreateTopic5 | AlterConfigs4 | AlterGroupConfigs3):
+        return body.level
     return _COMMANDS.get(type(body), OLDEST)
+
+
+def for_level(body: CreateTopicWithConfigs | AlterConfigs | AlterGroupConfigs, level: int) -> Body:
+    """Return a command with configs in the version that is decided by the tables of this feature level.
+
+    ``body`` is of exactly one of the three annotated types, not of a later version.
+    """
+    fields = asdict(body) | ({"level": level} if level >= CONFIG_COMMANDS_LEVEL else {})
+    return at_level(_CONFIG_COMMANDS[type(body)], level)(**fields)
 
 
 def level_to_use(image: MetadataImage) -> int:

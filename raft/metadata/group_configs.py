@@ -5,7 +5,7 @@ Messages are results and so part of the replicated state.
 
 from collections.abc import Mapping, Sequence
 
-from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL
+from ottla.protocol.features import at_level
 from ottla.protocol.share_groups import START_SHOWN, is_start
 
 from .commands import AlterGroupConfigs, ConfigChange
@@ -13,7 +13,7 @@ from .config_decisions import IllegalConfigs, altered
 from .config_rules import ConfigRule
 from .decision import Decision, DecisionContext, refuse
 from .events import GroupConfigsChanged
-from .feature_levels import level_of
+from .feature_levels import NEWEST, level_of
 from .results import Done
 from .topic_decisions import topic_name_error
 
@@ -65,7 +65,7 @@ def _choice(choices: str, description: str, kind: str = "string") -> ConfigRule:
     return ConfigRule(kind, named[0], choices=named, description=description)
 
 
-GROUP_CONFIGS: Mapping[str, ConfigRule] = {
+_LEVEL_2: Mapping[str, ConfigRule] = {
     "consumer.heartbeat.interval.ms": _times(1_000, 100, "time between heartbeats with the consumer protocol"),
     "consumer.session.timeout.ms": _times(45_000, 1_000, "the session timeout with the consumer protocol"),
     "errors.deadletterqueue.copy.record.enable": _choice(
@@ -103,19 +103,29 @@ GROUP_CONFIGS: Mapping[str, ConfigRule] = {
     "streams.num.standby.replicas": ConfigRule("int", "0", 0, 2, description="standby replicas of each stateful task"),
     "streams.session.timeout.ms": _times(45_000, 1_000, "the session timeout with the streams protocol"),
 }
-"""The configs of level 2."""
 
 _AT_ONCE = "no effect: the coordinator computes each assignment at once"
-NEWEST_GROUP_CONFIGS: Mapping[str, ConfigRule] = {
-    **GROUP_CONFIGS,
+_LEVEL_3: Mapping[str, ConfigRule] = {
+    **_LEVEL_2,
     **{f"{name}.assignment.interval.ms": _times(0, 0, _AT_ONCE) for name in _PROTOCOLS},
     **{f"{name}.assignor.offload.enable": _choice("false true", _AT_ONCE, "boolean") for name in _PROTOCOLS},
 }
 
+# The level that is not released yet: add new configs here.
+_LEVEL_5: Mapping[str, ConfigRule] = {
+    **_LEVEL_3,
+}
+
+GROUP_TABLES = {1: _LEVEL_2, 3: _LEVEL_3, 5: _LEVEL_5}
+"""At level 1 groups are described with these configs, but no command changes them."""
+
 
 def group_configs_at(level: int) -> Mapping[str, ConfigRule]:
     """Return the rules by which a cluster at this feature level decides."""
-    return GROUP_CONFIGS if level < CANONICAL_CONFIGS_LEVEL else NEWEST_GROUP_CONFIGS
+    return at_level(GROUP_TABLES, level)
+
+
+NEWEST_GROUP_CONFIGS = group_configs_at(NEWEST)
 
 
 def alter_group_configs(context: DecisionContext, body: AlterGroupConfigs) -> Decision:
@@ -136,10 +146,11 @@ def altered_group(
     present: Mapping[str, str], changes: Sequence[ConfigChange], *, replace: bool, level: int
 ) -> dict[str, str]:
     """Return a group's configs after these changes. Raises IllegalConfigs."""
-    configs = altered(present, changes, group_configs_at(level), "group", replace=replace, level=level)
+    rules = group_configs_at(level)
+    configs = altered(present, changes, rules, "group", replace=replace, level=level)
     for protocol in _PROTOCOLS:
         beat, session = f"{protocol}.heartbeat.interval.ms", f"{protocol}.session.timeout.ms"
-        values = [int(configs.get(key, GROUP_CONFIGS[key].default)) for key in (beat, session)]
+        values = [int(configs.get(key, rules[key].default)) for key in (beat, session)]
         if values[0] >= values[1]:
             raise IllegalConfigs(
                 f"group config {beat} must be below {session}, but they are {values[0]} and {values[1]}"

@@ -13,15 +13,15 @@ from .commands import (
     CreatePartitions3,
     CreatePartitionsAssigned,
     CreateTopic,
-    CreateTopic3,
     CreateTopic4,
     CreateTopicWithConfigs,
     DeleteTopic,
 )
-from .config_rules import TOPIC_CONFIGS, canonical_configs, suggestion, validation_error
+from .config_rules import canonical_configs, suggestion, validation_error
 from .config_tables import tables_at
 from .decision import Decision, DecisionContext, refuse
 from .events import PartitionsAdded, TopicCreated, TopicDeleted
+from .feature_levels import level_of
 from .image import MIN_INSYNC_REPLICAS, MetadataImage, Partition, Topic
 from .placement import ReplicaIndex, colocation_error, count_machines, load_of, place
 from .recovered_image import first_epoch
@@ -86,7 +86,8 @@ def create_topic(context: DecisionContext, body: CreateTopic) -> Decision:
         if body.auto_created:
             return Decision((), _creation(present, created=False))
         return refuse("TOPIC_ALREADY_EXISTS", f"topic {body.name!a} already exists")
-    configs = canonical_configs(body.configs, tables_at(3).topic) if isinstance(body, CreateTopic4) else body.configs
+    rules = tables_at(level_of(body)).topic
+    configs = canonical_configs(body.configs, rules) if isinstance(body, CreateTopic4) else body.configs
     if (reason := _configs_error(body, configs) or remote_configs_error(image, None, configs)) is not None:
         return refuse("INVALID_CONFIG", reason)
     replicas = _assigned(context, body) if body.assignments is not None else _placed(context, body)
@@ -157,12 +158,9 @@ def _added_assignment_error(image: MetadataImage, topic: Topic, body: CreatePart
 
 
 def _configs_error(body: CreateTopic, configs: dict[str, str]) -> str | None:
-    if isinstance(body, CreateTopic4):
-        return validation_error(configs, tables_at(3).topic, "topic", level=3)
-    if isinstance(body, CreateTopic3):
-        return validation_error(configs, tables_at(2).topic, "topic")
     if isinstance(body, CreateTopicWithConfigs):
-        return validation_error(configs, TOPIC_CONFIGS, "topic")
+        level = level_of(body)
+        return validation_error(configs, tables_at(level).topic, "topic", level)
     return version_1_configs_error(configs)
 
 

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from ottla.raft.metadata.config_rules import CLUSTER_ONLY, ConfigRule
+from ottla.raft.metadata.config_rules import ConfigRule
 from ottla.raft.metadata.config_tables import tables_at
 from ottla.raft.metadata.group_configs import group_configs_at
 
@@ -22,6 +22,8 @@ VALUES = (
     *("delete", " compact", "delete,compact", "delete,delete", "gzip", "ack", "manual", "*", "0:1, 1:1", "0:1,", "a,b"),
     *("a, b", "dlq.a", "earliest", "by_duration:PT1H", "restored:0a"),
 )
+_UNRECORDED = {"auto.balance", "auto.balance.away.ms", "auto.balance.disk.percent", "auto.balance.moves.max"}
+"""These are for the whole cluster only, too, but the files of 0.2.0 and 0.3.0 do not list them."""
 
 
 def describe_tables(level: int) -> dict[str, Any]:
@@ -30,7 +32,8 @@ def describe_tables(level: int) -> dict[str, Any]:
     found = _rules("topic", tables.topic) | _rules("broker", tables.broker)
     if level > 1:
         found |= _rules("group", group_configs_at(level))
-    return found | {"defaults": dict(tables.defaults), "cluster only": sorted(CLUSTER_ONLY)}
+    cluster_only = sorted(tables.cluster_only - _UNRECORDED)
+    return found | {"defaults": dict(tables.defaults), "cluster only": cluster_only}
 
 
 def _rules(what: str, rules: Mapping[str, ConfigRule]) -> dict[str, Any]:

@@ -67,6 +67,13 @@ def _config_command(rng: Random, level: int) -> Command:
         kinds.AlterGroupConfigs2(name, (of_group,)),
     )
     bodies += [rng.choice(of_level_3)] if level == 2 else of_level_3 * 4
+    if level >= 4:
+        carried = max(level, 5)  # at level 4 these must be refused as unknown
+        bodies += (
+            kinds.CreateTopic5(name, topic, 1, 1, configs=configs, level=carried),
+            kinds.AlterConfigs4(topic, "", (of_topic,), level=carried),
+            kinds.AlterGroupConfigs3(name, (of_group,), level=carried),
+        )
     return Command(0, None, rng.choice(bodies), rng.choice((None, f"change {rng.random()}")))
 
 

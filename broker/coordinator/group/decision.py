@@ -43,7 +43,7 @@ from ottla.protocol.share_groups import (
 )
 from ottla.protocol.streams_groups import StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse
 from ottla.raft.metadata.config_rules import canonical
-from ottla.raft.metadata.group_configs import GROUP_CONFIGS, group_configs_at
+from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS, group_configs_at
 from ottla.raft.metadata.image import MetadataImage
 
 from ...errors import ApiError
@@ -190,7 +190,7 @@ def limits_with(limits: GroupLimits, configs: Mapping[str, str]) -> GroupLimits:
 
 
 def _parsed(name: str, value: str) -> int | float | str:
-    if GROUP_CONFIGS[name].kind != "int":
+    if NEWEST_GROUP_CONFIGS[name].kind != "int":
         return value
     return int(value) / 1000 if name.endswith(".ms") else int(value)
 

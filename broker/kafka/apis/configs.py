@@ -19,8 +19,8 @@ from ottla.protocol.admin import (
     DescribeConfigsResponse,
 )
 from ottla.protocol.error_codes import ErrorCode
-from ottla.raft.metadata.config_rules import CLUSTER_ONLY, LONG_MAX
-from ottla.raft.metadata.config_tables import BALANCE_CONFIGS, NEWEST_TABLES, tables_at
+from ottla.raft.metadata.config_rules import LONG_MAX
+from ottla.raft.metadata.config_tables import NEWEST_TABLES, tables_at
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS, group_configs_at
 from ottla.raft.metadata.image import ALL_BROKERS, KAFKA, KAFKA_EXTERNAL, MetadataImage
@@ -339,7 +339,7 @@ def _is_no_op(change: ConfigOp, target: _Resource, level: int) -> bool:
     tables = tables_at(level)
     rules = tables.broker if target.topic is None else tables.topic
     return change.op == "delete" and (
-        change.key not in rules or (bool(target.broker) and change.key in (*CLUSTER_ONLY, *BALANCE_CONFIGS))
+        change.key not in rules or (bool(target.broker) and change.key in tables.cluster_only)
     )
 
 

@@ -15,8 +15,10 @@ from ottla.log.config import LogConfig
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.admin import AlterConfigsRequest, ConfigOp, DescribeConfigsRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.raft.metadata.commands import AlterConfigs, ConfigChange, CreateTopic3, CreateTopic4, CreateTopicWithConfigs
+from ottla.protocol.features import TXN_CRC_LEVEL
+from ottla.raft.metadata.commands import AlterConfigs, ConfigChange, CreateTopicWithConfigs
 from ottla.raft.metadata.config_tables import tables_at
+from ottla.raft.metadata.feature_levels import NEWEST, for_level
 from ottla.raft.metadata.results import Refused as QuorumRefused
 
 from ...compatibility.topic_configs import kafka_topic_configs
@@ -25,8 +27,8 @@ from ..small_quorum import OTHER, TOPIC, A, OneBroker, SmallQuorum
 
 def create(quorum: SmallQuorum, **configs: str) -> None:
     named = {key.replace("_", "."): value for key, value in configs.items()}
-    command = (CreateTopicWithConfigs, CreateTopic3, CreateTopic4)[quorum.image.feature_level - 1]
-    result = quorum.decide(command("t", TOPIC, assignments=((A,),), configs=named))
+    command = CreateTopicWithConfigs("t", TOPIC, assignments=((A,),), configs=named)
+    result = quorum.decide(for_level(command, quorum.image.feature_level))
     assert not isinstance(result, QuorumRefused), result
 
 
@@ -36,12 +38,12 @@ def alter(quorum: SmallQuorum, broker: str | None, **configs: str) -> None:
     assert not isinstance(result, QuorumRefused), result
 
 
-@pytest.mark.parametrize("level", [1, 2, 3])
+@pytest.mark.parametrize("level", range(1, NEWEST + 1))
 def test_our_defaults_are_the_rules_defaults(level: int) -> None:
     quorum = SmallQuorum(A)
     quorum.finalize(level)
     create(quorum, **{key.replace(".", "_"): rule.default for key, rule in tables_at(level).topic.items()})
-    assert log_config(quorum.image, quorum.image.topics["t"], A) == LogConfig()
+    assert log_config(quorum.image, quorum.image.topics["t"], A) == LogConfig(has_txn_crcs=level >= TXN_CRC_LEVEL)
 
 
 def test_a_boolean_config_reaches_the_log_as_a_bool() -> None:

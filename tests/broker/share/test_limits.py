@@ -1,7 +1,7 @@
 from ottla.broker.coordinator.group.decision import GroupLimits, describe_configs, limits_with
 from ottla.broker.settings import Settings
 from ottla.broker.share.limits import ShareLimits, share_limits
-from ottla.raft.metadata.group_configs import GROUP_CONFIGS
+from ottla.raft.metadata.group_configs import group_configs_at
 
 
 def test_without_configs_and_settings_the_defaults_apply() -> None:
@@ -38,7 +38,9 @@ def test_each_config_of_the_group_has_its_effect() -> None:
     own["share.paused.topics"] = "jobs,mails"
     assert share_limits(own, Settings()).paused == {"jobs", "mails"}
     of_members = {"share.heartbeat.interval.ms", "share.session.timeout.ms"}
-    assert own.keys() | of_members == {name for name in GROUP_CONFIGS if not name.startswith(("consumer", "streams"))}
+    assert own.keys() | of_members == {
+        name for name in group_configs_at(2) if not name.startswith(("consumer", "streams"))
+    }
 
 
 def test_a_limit_below_the_first_delay_does_not_shorten_it() -> None:

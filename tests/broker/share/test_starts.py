@@ -3,7 +3,7 @@
 import pytest
 
 from ottla.protocol.share_groups import duration_ms, is_start
-from ottla.raft.metadata.group_configs import GROUP_CONFIGS
+from ottla.raft.metadata.group_configs import group_configs_at
 
 HOUR_MS = 3_600_000
 
@@ -43,7 +43,7 @@ def test_durations_are_read_as_kafka_reads_them(text: str, ms: int | None) -> No
 
 
 def test_other_values_are_refused_with_those_that_are_legal() -> None:
-    rule = GROUP_CONFIGS["share.auto.offset.reset"]
+    rule = group_configs_at(2)["share.auto.offset.reset"]
     assert [value for value in ("earliest", "latest", "by_duration:PT1H") if rule.validation_error(value)] == []
     for value in ("none", "by_duration", "by_duration:", "by_duration:1h", "EARLIEST", ""):
         assert "by_duration:PT1H" in (rule.validation_error(value) or "")
