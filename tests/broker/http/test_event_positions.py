@@ -5,7 +5,6 @@ import re
 from unittest.mock import AsyncMock, Mock
 
 import aiohttp
-import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer, make_mocked_request
 
@@ -21,8 +20,6 @@ from tests.polling import until
 
 from .event_stream import EVENTS, parsed
 from .memory_budget import MB, RECORDS, body_of, exhausted, post, served, waiting
-
-pytestmark = pytest.mark.integration
 
 
 async def test_a_trim_during_a_stream_gives_a_gap(tmp_path) -> None:

@@ -1,12 +1,8 @@
 """The problems that `ottla status` names below its table."""
 
-import pytest
-
 from ottla.cli.cluster.status import describe_all
 
 from .descriptions import node, three
-
-pytestmark = pytest.mark.integration
 
 
 def test_a_healthy_cluster_has_no_problems() -> None:

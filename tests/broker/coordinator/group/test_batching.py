@@ -35,8 +35,6 @@ from tests.broker.small_quorum import A
 
 from .coordinating import GROUP, GROUPS, TOPIC, Coordinating, here
 
-pytestmark = pytest.mark.integration
-
 __all__ = ["here"]
 
 

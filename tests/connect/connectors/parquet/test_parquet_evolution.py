@@ -22,8 +22,6 @@ from ottla.connect.connectors.parquet.options import NAME, ParquetOptions
 from ottla.connect.model import Columns
 from tests.connect.connectors.parquet.archives import NEWEST_ROWS, in_polars, in_pyarrow, pq, query
 
-pytestmark = pytest.mark.integration
-
 LARGE = 2**53 + 1
 
 
