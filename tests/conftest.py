@@ -21,6 +21,7 @@ from .examples import NIGHTLY
 from .forms import select_form
 from .tiers import tiers_of
 
+pytest_plugins = ["tests.delayed_metadata"]
 select_form()  # before anything imports the data path
 for _variable in (
     "REQUIRE_ALL",

@@ -139,6 +139,8 @@ def _main() -> None:
     from ottla.cli.app import make_app
 
     import_module("ottla.broker.main")
+    if os.environ.get("TESTS_DELAY_METADATA"):
+        import_module("tests.delayed_metadata").install()
     make_app()
     gc.freeze()
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # for nodes, the tests decide about Ctrl-C
