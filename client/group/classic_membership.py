@@ -40,6 +40,7 @@ from ..errors import OttlaError, error_for
 from .assignors import Assignment, Assignor
 from .commits import MemberIdentity
 from .membership import PartitionNames, RebalanceListener
+from .silent_members import warn_of_slow_join
 
 PROTOCOL_TYPE = "consumer"
 HEARTBEAT_TIMEOUT_S = 5.0
@@ -296,10 +297,7 @@ class ClassicMembership:
     # --- joining -----------------------------------------------------------------------------------------------------
 
     async def _join_and_sync(self) -> PartitionNames:
-        joined = await self._join()
-        while joined.error is ErrorCode.MEMBER_ID_REQUIRED:  # KIP-394
-            self._member_id = joined.member_id
-            joined = await self._join()
+        joined = await (self._join() if self._member_id else self._join_as_new_member())
         self._check(joined.error, joined.message)
         assert joined.generation_id is not None
         self._member_id, self._generation = joined.member_id, joined.generation_id
@@ -330,7 +328,20 @@ class ClassicMembership:
                 f"the leader's assignment cannot be read: {error}.", code="OTTLA-BAD-ASSIGNMENT"
             ) from error
 
+    async def _join_as_new_member(self) -> JoinGroupResponse:
+        about = self._about
+        warning = asyncio.create_task(warn_of_slow_join(self._coordinator, about.group, about.session_timeout_ms))
+        try:
+            return await self._join()
+        finally:
+            warning.cancel()
+
     async def _join(self) -> JoinGroupResponse:
+        while (joined := await self._send_join()).error is ErrorCode.MEMBER_ID_REQUIRED:  # KIP-394
+            self._member_id = joined.member_id
+        return joined
+
+    async def _send_join(self) -> JoinGroupResponse:
         about = self._about
         if self._subscribed.pattern is not None:
             with contextlib.suppress(OttlaError):

@@ -8,12 +8,14 @@ from typing import Any
 from ottla.common.randomness import new_id
 from ottla.log.model import TopicId, TopicIdPartition, TopicPartition
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatResponse
+from ottla.protocol.error_codes import ErrorCode
 
 from ..cluster.backoff import backoff_s
 from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.tasks import CallbackFailed
 from ..consume.arguments import Subscribed
 from ..errors import OttlaError
+from . import silent_members
 from .commits import MemberIdentity
 from .consumer_member import Assign, Lose, MemberStateMachine, PartitionSet, RebalanceStep, Revoke, Subscription
 from .membership import PartitionNames, RebalanceListener
@@ -99,7 +101,7 @@ class ConsumerMembership:
 
     async def _beat(self) -> None:
         member, clock = self._member, self._cluster.clock
-        attempt = 0
+        attempt, is_answered = 0, False
         while member.failure is None:
             if member.due_s is None or member.due_s > clock.monotonic():
                 await self._wait(member.due_s)
@@ -116,9 +118,21 @@ class ConsumerMembership:
                 member.heartbeat_failed(clock.monotonic(), pause_s)
                 continue
             member.accept(response, clock.monotonic(), pause_s)
+            if not is_answered and response.error in (ErrorCode.NONE, ErrorCode.UNRELEASED_INSTANCE_ID):
+                is_answered = True
+                self._tasks.append(asyncio.create_task(self._explain_wait(response), name="ottla-group-wait"))
             attempt = attempt if response.error else 0
             self._work.set()
         self._reader.end(member.failure)
+
+    async def _explain_wait(self, first: ConsumerGroupHeartbeatResponse) -> None:
+        """Warn if this member still waits for one that does not react to its joining."""
+        await asyncio.sleep(max(silent_members.SILENCE_S, 2 * first.heartbeat_interval_ms / 1000))
+        topics = [self._cluster.known_topic(name) for name in self._subscribed.topics]
+        has_all = 0 < len(self._member.owned) == sum(len(topic.partitions) for topic in topics if topic is not None)
+        if not has_all and self._member.failure is None:
+            epoch = first.member_epoch if self._member.joined else None
+            await silent_members.warn_of_silent_members(self._coordinator, self._subscription, epoch)
 
     async def _wait(self, until_s: float | None) -> None:
         self._wakeup.clear()
