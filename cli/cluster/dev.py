@@ -1,5 +1,6 @@
 """`ottla dev`: runs a cluster on this machine for development, with a process for each node."""
 
+import re
 import shutil
 import signal
 import tempfile
@@ -14,6 +15,7 @@ from ottla.client.errors import OttlaError
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import counted, eprint
 from ottla.log.remote.access import LIKE_URL
+from ottla.protocol.addresses import Address
 
 from ..problems import EXIT_DONE, EXIT_INTERRUPTED
 from .dev_nodes import (
@@ -73,6 +75,7 @@ def run_dev(
         if remote is not None:
             state = msgspec.structs.replace(state, remote=str(remote.expanduser().absolute()))
         check_ports(state, is_new=is_new)
+        _forget_logins_of_other_clusters(directory, state, is_new=is_new)
         write_state(directory, state)
         cluster = DevNodes(directory)
         try:
@@ -150,6 +153,30 @@ def prepare(directory: Path, nodes: int | None, base_http: int | None, base_kafk
             "ottla dev wipe",
         )
     return known
+
+
+def _forget_logins_of_other_clusters(directory: Path, state: DevState, *, is_new: bool) -> None:
+    """Remove the saved logins that an earlier cluster on these ports has left. They would make every command fail.
+
+    A new cluster has issued no token. For another one, a login is stale if it does not trust the cluster's CA.
+    """
+    from ottla.client.cluster.login import SavedLogin, forget_servers, logins_file  # slow, and only a start needs it
+
+    own = directory / "n1" / "tls" / CA
+    own_cas = _certificates(own.read_text()) if own.exists() else set()
+
+    def is_stale(login: SavedLogin) -> bool:
+        trusted = _certificates(login.ca or "")
+        return is_new or (bool(trusted) and trusted.isdisjoint(own_cas))
+
+    addresses = [Address(host, node.port) for node in state.nodes for host in ("127.0.0.1", "localhost")]
+    with suppress(OSError):  # the error of the first request then names the file
+        if forgotten := forget_servers(addresses, is_stale):
+            eprint(f"Removed the login for {', '.join(forgotten)} from {logins_file()}: it was for another cluster.")
+
+
+def _certificates(pem: str) -> set[str]:
+    return {"".join(body.split()) for body in re.findall(r"BEGIN CERTIFICATE-+([^-]+)", pem)}
 
 
 def start_all(cluster: DevNodes) -> float:

@@ -285,6 +285,24 @@ def remove_logins(servers: Iterable[Address]) -> list[SavedLogin]:
     return removed
 
 
+def forget_servers(servers: Iterable[Address], is_stale: Callable[[SavedLogin], bool]) -> list[str]:
+    """Remove these servers from the stale logins, and return those that were in one. Raises ConfigError, OSError.
+
+    A login stays valid for its other servers.
+    """
+    path, named = logins_file(), {str(server) for server in servers}
+    forgotten: list[str] = []
+    logins = []
+    for login in read_logins(path):
+        gone = [server for server in login.servers if server in named and is_stale(login)]
+        forgotten += gone
+        if kept := tuple(server for server in login.servers if server not in gone):
+            logins.append(msgspec.structs.replace(login, servers=kept))
+    if forgotten:
+        _write_logins(path, logins)
+    return forgotten
+
+
 def _write_logins(path: Path, logins: list[SavedLogin]) -> None:
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     temporary = path.with_name(path.name + ".tmp")
