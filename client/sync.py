@@ -29,6 +29,7 @@ from ottla.common.randomness import RandomSource
 
 from . import client as _client
 from .blocking.consumer import Consumer, GroupConsumer
+from .blocking.interrupts import hide_sdk_frames
 from .blocking.producer import Producer, Transaction
 from .blocking.queue import Job, Queue
 from .blocking.threads import CallbackThread, LoopThread
@@ -185,6 +186,8 @@ class Client(BlockingWrapper):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        if isinstance(error, KeyboardInterrupt):
+            hide_sdk_frames(trace)
         self._close(lambda: self._inner.__aexit__(kind, error, trace))
 
     def producer(
