@@ -8,6 +8,11 @@ def retry_group(owner: str) -> str:
     return owner + _SUFFIX
 
 
+def queue_retry_group(topic: str, group: str) -> str:
+    """Return the retry group of a queue. It names the topic, because several queues can share a dead-letter topic."""
+    return retry_group(f"{group}:{topic}")
+
+
 def records_retries(group: str, topic: str) -> bool:
     """Whether a committed offset records retries. If it expired, the same dead letters would be retried again."""
     return group.endswith(_SUFFIX) and topic.startswith("dlq.")

@@ -21,6 +21,8 @@ DEAD_LETTER_HEADER = "__dlq.errors."
 """The prefix of the headers that describe why a job was dead-lettered, as in Kafka."""
 ACQUISITION_HEADER = "ottla-taking"
 """A header of a dead letter: how often the job was acquired, whether that counts as an attempt or not."""
+REASON_LOST = "the reason was lost when the partition's leader changed"
+"""The message of a dead letter that a later leader writes. The stored state of a dead job does not have its reason."""
 JOBS_MAX = 10_000
 """The most jobs that a request can take or acknowledge."""
 Int64 = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]

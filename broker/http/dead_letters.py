@@ -12,7 +12,7 @@ from ottla.client.producer import Producer
 from ottla.common.backoff import Backoff
 from ottla.log.batch.batch_format import Record
 from ottla.log.model import Offset
-from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER
+from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER, REASON_LOST
 
 from ..errors import ApiError
 from ..share.record_states import InFlightRecord
@@ -74,7 +74,7 @@ class DeadLetterWriter:
             "offset": str(offset),
             "group": share_partition.key.group,
             "delivery.count": str(job.attempts),
-            "message": job.reason or "it was given up",
+            "message": job.reason or REASON_LOST,
         }
         headers = [] if record is None else [(name, value) for name, value in record.headers]
         headers += [(DEAD_LETTER_HEADER + name, value.encode()) for name, value in about.items()]

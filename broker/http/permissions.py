@@ -102,6 +102,7 @@ ROUTES: Mapping[tuple[str, str], RouteProtection | ClusterPermission] = {
         ("POST", f"{_CONNECTOR}/{verb}"): RouteProtection.IN_CALLERS_NAME
         for verb in ("pause", "resume", "stop", "restart")
     },
+    ("GET", f"{_QUEUE}/dead-letters"): RouteProtection.IN_CALLERS_NAME,
     ("GET", "/v1/streams"): RouteProtection.IN_CALLERS_NAME,
     ("GET", "/v1/streams/{application}"): RouteProtection.IN_CALLERS_NAME,
     ("GET", "/v1/clients"): ClusterPermission("describe"),

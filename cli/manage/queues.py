@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ottla.client.errors import ConfigError, NotAuthorized, OttlaError
 from ottla.common.command_errors import NotFound, UsageProblem, check_complete, incomplete
-from ottla.common.dead_letters import retry_group
+from ottla.common.dead_letters import queue_retry_group
 from ottla.common.messages import counted, eprint
 from ottla.common.units import DURATION, amount
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER, DeadJob
+from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER, REASON_LOST, DeadJob
 from ottla.protocol.message import SHARE
 
 from ..cluster.status import CLEAR, REDRAW_S
@@ -189,17 +189,13 @@ class QueueDeadLetter(NamedTuple):
     stored_offset: int
 
 
-def _retry_group(topic: str, group: str) -> str:
-    return retry_group(f"{group}:{topic}")  # several queues can share a dead-letter topic
-
-
 async def _retried_offsets(client: "Client", topic: str, group: str) -> "dict[TopicPartitionKey, int]":
     try:
-        partitions = (await client.admin.describe_group(_retry_group(topic, group))).partitions
+        partitions = (await client.admin.describe_group(queue_retry_group(topic, group))).partitions
     except (NotAuthorized, ConfigError) as error:  # a user needs only the permissions for the queue itself
         eprint(f"warning: jobs that were retried before are included: {error.args[0]}")
         if isinstance(error, NotAuthorized):  # the refusal names `describe`, which does not suffice to record a retry
-            resource = shlex.quote(f"group:{_retry_group(topic, group)}")
+            resource = shlex.quote(f"group:{queue_retry_group(topic, group)}")
             eprint(f"A super user can prevent that: ottla acl grant USER read {resource}")
         return {}
     except OttlaError as error:
@@ -233,7 +229,9 @@ async def _read_dead_letters(client: "Client", topic: str, group: str) -> list[Q
 
 
 def _newest_of_each_job(dead_letters: list[QueueDeadLetter]) -> list[QueueDeadLetter]:
-    newest = {(each.partition, each.offset): each for each in sorted(dead_letters, key=lambda each: each.acquisition)}
+    # After a failover, both leaders may have written the dead letter, but only the first knew its reason.
+    ordered = sorted(dead_letters, key=lambda each: (each.acquisition, each.reason != REASON_LOST))
+    newest = {(each.partition, each.offset): each for each in ordered}
     return sorted(newest.values(), key=lambda dead_letter: dead_letter.died_ms)
 
 
@@ -305,7 +303,7 @@ async def _retry(client: "Client", topic: str, group: str, dead_letters: list[Qu
         results |= await revive_jobs(client.cluster, topic, group, jobs[start : start + JOBS_PER_REQUEST])
     try:
         if offsets := offsets_after_retry(dead_letters, results):
-            await client.admin.set_offsets(_retry_group(topic, group), offsets)
+            await client.admin.set_offsets(queue_retry_group(topic, group), offsets)
     except OttlaError as error:
         eprint(f"warning: this retry was not recorded, so the next one runs these jobs again: {error.args[0]}")
     return Counter(results.values())

@@ -299,6 +299,13 @@ def test_a_queue_shows_its_jobs(page: Page, servers: LocalCluster) -> None:
     page.goto(url(servers, "groups/senders"))
     expect(page.get_by_role("heading", name="Jobs in mails")).to_be_visible()
     expect(page.get_by_role("row", name="0-0 1")).to_be_visible()
+    dead_letters = page.locator(".facts > div").filter(has_text="Dead letters").locator("dd")
+    expect(dead_letters).to_have_text("none")
+    rejected = {"lease": response.json()["jobs"][0]["lease"], "reason": "no address"}
+    assert page.request.post(f"{lease}/settle", data={"reject": [rejected]}).ok
+    expect(dead_letters.get_by_role("link")).to_have_text("1")
+    page.goto(url(servers, "groups"))
+    expect(page.get_by_role("row", name=re.compile("^senders share .* 2$"))).to_be_visible()
 
 
 def test_keys_lead_through_the_screens(page: Page, servers: LocalCluster) -> None:

@@ -3,6 +3,15 @@ import { send } from './api.js';
 import { Jobs } from './queues.js';
 import { whole } from './text.js';
 
+const UNKNOWN = html`<span class="soft">unknown</span>`;
+const QUEUES_POLLED = 25;
+
+// The metrics have no lag of share groups, so each one needs a request of its own.
+function QueueLag({ group }) {
+  const { data } = usePoll(`v1/groups/${encodeURIComponent(group)}`);
+  return data ? whole(data.lag) : UNKNOWN;
+}
+
 export function Groups({ query, setQuery }) {
   const poll = usePoll('v1/groups');
   const lags = usePoll('v1/topics?limit=1000&internal=false&sort=-lag');
@@ -12,11 +21,13 @@ export function Groups({ query, setQuery }) {
   return html`<h1>Groups</h1><div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => setQuery({ match: event.target.value })} /></label></div>
     <${Loaded} of=${poll}>${({ groups, unanswered }) => {
       const found = groups.filter((each) => each.group.toLowerCase().includes(match.toLowerCase())).sort((a, b) => (lag[b.group] ?? -1) - (lag[a.group] ?? -1));
+      const queues = found.filter((each) => each.type === 'share').slice(0, QUEUES_POLLED);
+      const lagOf = (each) => (queues.includes(each) ? html`<${QueueLag} group=${each.group} />` : lag[each.group] === undefined ? UNKNOWN : whole(lag[each.group]));
       return html`${unanswered.map((each) => html`<p class="note" key=${each.node}>The groups of n${each.node} are missing: ${each.problem}</p>`)}
       ${found.length === 0 ? html`<p class="empty">${match ? 'No group matches.' : 'No groups yet. A group is created when a consumer joins it.'}</p>`
         : html`<table><thead><tr><th>Group</th><th class="small">Type</th><th>State</th><th class="number">Members</th><th class="number">Lag</th></tr></thead><tbody>${found.map((each) => html`<tr class="row" key=${each.group}>
           <td><a href=${link('groups', each.group)}>${each.group}</a></td><td class="soft small">${each.type}</td><td>${each.state}</td><td class="number">${whole(each.members)}</td>
-          <td class="number">${lag[each.group] === undefined ? html`<span class="soft">unknown</span>` : whole(lag[each.group])}</td></tr>`)}</tbody></table>`}`;
+          <td class="number">${lagOf(each)}</td></tr>`)}</tbody></table>`}`;
     }}<//>`;
 }
 

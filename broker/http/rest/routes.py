@@ -15,6 +15,7 @@ from .clients import ClientList, MetricsOfClient, ReportingList
 from .cluster import Figures, HistoryQuery, Nothing
 from .connectors import ConnectorList, ConnectorQuery, ConnectorState, OfWorkers, SourcePositions
 from .context import ListQuery, PartQuery, RestContext
+from .dead_letters import QueueDeadLetters, count_dead_jobs
 from .documents import (
     ClusterState,
     Done,
@@ -64,6 +65,7 @@ class Route(NamedTuple):
 
 
 TOPIC, GROUP, CONNECTOR = "/v1/topics/{topic}", "/v1/groups/{group}", "/v1/connectors/{connector}"
+QUEUE = "/v1/queues/{topic}/groups/{group}"
 TABLE: tuple[Route, ...] = (
     Route("GET", "/v1/cluster", cluster.show_cluster, Nothing, None, ClusterState),
     Route("GET", "/v1/history", cluster.show_history, HistoryQuery, None, Figures),
@@ -78,6 +80,7 @@ TABLE: tuple[Route, ...] = (
     Route("GET", f"{TOPIC}/search", search.search, SearchQuery, None, Found),
     Route("DELETE", GROUP, topics.delete_group, DryRun, None, Done),
     Route("POST", f"{GROUP}/offsets", topics.seek, DryRun, SeekTo, OffsetMoves),
+    Route("GET", f"{QUEUE}/dead-letters", count_dead_jobs, Nothing, None, QueueDeadLetters),
     Route("GET", "/v1/connectors", connectors.list_connectors, ConnectorQuery, None, ConnectorList),
     Route("GET", CONNECTOR, connectors.show_connector, OfWorkers, None, ConnectorState),
     Route("DELETE", CONNECTOR, connectors.remove, OfWorkers, None, Done),

@@ -3,6 +3,7 @@
 import asyncio
 import json
 from unittest.mock import AsyncMock
+from urllib.request import urlopen
 
 import pytest
 
@@ -12,6 +13,7 @@ from ottla.client import connect
 from ottla.client.errors import NotAuthorized
 from ottla.client.testing import cluster
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.jobs import REASON_LOST
 
 
 async def work(servers, group, new, rejected):
@@ -47,7 +49,10 @@ def test_a_retry_does_not_repeat_the_jobs_of_an_earlier_one(capsys, monkeypatch)
         return capsys.readouterr().out
 
     def listed(group):
-        return sorted(row["value"] for row in json.loads(dead(group, "-o", "json")))
+        values = sorted(row["value"] for row in json.loads(dead(group, "-o", "json")))
+        with urlopen(f"http://{servers.servers[0]}/v1/queues/mails/groups/{group}/dead-letters") as response:
+            assert json.load(response) == {"topic": "dlq.mails", "count": len(values), "exact": True}
+        return values
 
     monkeypatch.setattr(queues, "JOBS_PER_REQUEST", 1)
     with cluster(1) as servers:
@@ -85,3 +90,12 @@ async def test_a_user_who_cannot_record_retries_is_told_the_grant(capsys):
     client.admin.describe_group.side_effect = NotAuthorized(ErrorCode.GROUP_AUTHORIZATION_FAILED, "refused")
     assert await queues._retried_offsets(client, "mails", "senders") == {}
     assert "ottla acl grant USER read group:senders:mails-retried" in capsys.readouterr().err
+
+
+def test_of_two_dead_letters_of_a_job_the_one_with_the_reason_is_shown():
+    def letter(acquisition, reason, offset):
+        return queues.QueueDeadLetter(0, 7, 1, acquisition, offset, reason, None, ("dlq.t", 0), offset)
+
+    twice = [letter(1, "no address", 0), letter(1, REASON_LOST, 1)]
+    assert queues._newest_of_each_job(twice) == twice[:1]
+    assert queues._newest_of_each_job([*twice, letter(2, REASON_LOST, 2)]) == [letter(2, REASON_LOST, 2)]
