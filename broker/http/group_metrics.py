@@ -12,6 +12,7 @@ import structlog
 from prometheus_client.core import GaugeMetricFamily, Metric
 
 from ottla.common.clock import Clock
+from ottla.common.streams_topics import REPARTITION_SUFFIX
 from ottla.log.model import BrokerId, Offset, TopicPartitionKey
 from ottla.protocol.offsets import EARLIEST, LATEST, ListOffsetsRequest, OffsetQuery, OffsetResult
 from ottla.raft.metadata.image import MetadataImage
@@ -30,6 +31,8 @@ BATCH = 1_000
 
 SendListOffsets = Callable[[BrokerId, ListOffsetsRequest], Awaitable[Sequence[OffsetResult]]]
 """Sends a request to a broker and returns one result per query, or nothing if the broker does not respond."""
+RepartitionLags = Callable[[Mapping[TopicPartitionKey, range]], Awaitable[Mapping[TopicPartitionKey, int]]]
+"""Returns the lag in repartition topics without leading watermark records, given the uncommitted offsets."""
 
 
 class GroupLagSample(NamedTuple):
@@ -59,7 +62,10 @@ class GroupLagSample(NamedTuple):
 
 
 async def metrics_of(
-    groups: Sequence[GroupProgress], image: MetadataImage, send: SendListOffsets
+    groups: Sequence[GroupProgress],
+    image: MetadataImage,
+    send: SendListOffsets,
+    repartition_lags: RepartitionLags | None = None,
 ) -> dict[str, GroupLagSample]:
     """Return the metrics of these groups by name.
 
@@ -80,9 +86,20 @@ async def metrics_of(
         if offset < ends.get(topic_partition, Offset(0))
     }
     starts = await _look_up(behind, EARLIEST, image, send)
+
+    async def lags_of(position: Mapping[TopicPartitionKey, Offset]) -> dict[TopicPartitionKey, int]:
+        lags = _lags(position, ends, starts)
+        unread = {
+            key: range(ends[key] - lag, ends[key])
+            for key, lag in lags.items()
+            if lag and key[0].endswith(REPARTITION_SUFFIX)
+        }
+        return {**lags, **await repartition_lags(unread)} if unread and repartition_lags else lags
+
+    lags = await asyncio.gather(*map(lags_of, positions))
     return {
-        group.group_id: GroupLagSample(group.members, group.committed, _lags(each, ends, starts), topic_partitions)
-        for group, each, topic_partitions in zip(groups, positions, uncommitted, strict=True)
+        group.group_id: GroupLagSample(group.members, group.committed, each, topic_partitions)
+        for group, each, topic_partitions in zip(groups, lags, uncommitted, strict=True)
     }
 
 

@@ -9,14 +9,14 @@ name. The nodes then check them as if the user had sent them.
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
 from ottla.common.clock import Clock
 from ottla.common.errors import OttlaError
-from ottla.log.model import BrokerId, Offset
+from ottla.log.model import BrokerId, Offset, TopicPartitionKey
 from ottla.protocol.addresses import Address
 from ottla.protocol.requests import Request, Response
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
@@ -137,6 +137,16 @@ class SdkHandlers:
     async def producer(self) -> "Producer":
         """Return the producer with which this node writes for itself."""
         return await (await self._opened(NODE)).records.producer()
+
+    async def repartition_lags(self, unread: Mapping[TopicPartitionKey, range]) -> Mapping[TopicPartitionKey, int]:
+        """Return the lag in repartition topics without leading watermark records, as far as they can be read."""
+        try:
+            client = await (await self._opened(NODE)).records.client()
+        except OttlaError:
+            return {}
+        from ottla.client.administration.repartition_lag import repartition_lags
+
+        return await repartition_lags(client.cluster, unread)
 
     async def ask(self, broker: BrokerId, request: Request, timeout_s: float) -> Response | None:
         """Send a request to another node. Returns None if the node does not respond in time."""

@@ -8,11 +8,13 @@ import asyncio
 import math
 import time
 from array import array
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from heapq import nlargest
 
 import structlog
 
+from ottla.common.streams_topics import application_of
+from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.raft.metadata.image import MetadataImage
 
 from .node_metrics import BUCKETS_S, Metrics
@@ -32,6 +34,11 @@ FADING = 0.97
 UNKNOWN = math.nan
 
 Growth = tuple[int, int, int]
+
+
+def is_user_topic(topic: str, topics: Container[str]) -> bool:
+    """Return whether a topic counts in totals of traffic. Internal ones have traffic even if no user writes."""
+    return topic not in INTERNAL_TOPICS and application_of(topic, topics) is None
 
 
 class TopicStats:
@@ -97,7 +104,8 @@ OF_NODE = (*OF_TOPIC, "requests", "produce_p99_ms", "cpu", "under_replicated", "
 class MetricsHistory:
     """The metrics of the last 15 minutes. ``traffic`` has the counters of each topic.
 
-    ``under_replicated`` and ``lag`` return the current metrics, or None if they were not computed recently.
+    ``under_replicated`` and ``lag`` return the current metrics, or None if they were not computed recently. The
+    node's series sum the topics for which ``is_in_totals`` is true.
     """
 
     def __init__(
@@ -106,7 +114,9 @@ class MetricsHistory:
         metrics: Metrics,
         under_replicated: Callable[[], int],
         lag: Callable[[], int | None],
+        is_in_totals: Callable[[str], bool] = lambda topic: True,
     ) -> None:
+        self._is_in_totals = is_in_totals
         self._traffic = traffic
         self._metrics = metrics
         self._under_replicated = under_replicated
@@ -145,7 +155,8 @@ class MetricsHistory:
             rings.weight = FADING * rings.weight + (1 - FADING) * sum(growth) / seconds
             for ring, value in zip(rings.series, growth, strict=True):
                 ring[slot] = value / seconds
-        totals = [sum(each) / seconds for each in zip(*grown.values(), strict=True)] if grown else [0.0] * 3
+        counted = [growth for name, growth in grown.items() if self._is_in_totals(name)]
+        totals = [sum(each) / seconds for each in zip((0, 0, 0), *counted, strict=True)]
         for ring, metric in zip(self._node.series, (*totals, *self._of_node(seconds)), strict=True):
             ring[slot] = metric
         self._next = (slot + 1) % STEPS

@@ -52,7 +52,7 @@ from ..http.sdk_handlers import Dial, LocalNode, Principal, SdkHandlers
 from ..metrics.kafka_names import QuorumGauges
 from ..metrics.logs import LogLevel
 from ..metrics.node_metrics import Metrics
-from ..metrics.topic_traffic import MetricsHistory, UnderReplicatedCount
+from ..metrics.topic_traffic import MetricsHistory, UnderReplicatedCount, is_user_topic
 from ..network.node_connections import InternalStreams
 from ..peers.controller_channel import LinkLost
 from ..peers.coordinator_messages import (
@@ -97,7 +97,7 @@ REQUEST_TIMEOUT_S = 3.0
 def make_group_metrics(
     manager: ReplicaManager, groups: GroupsApi, coordinator: GroupCoordinator, sdk: SdkHandlers
 ) -> GroupMetrics:
-    """Create the metrics. The SDK is only loaded if another node leads a partition that a group reads."""
+    """Create the metrics. The SDK is only loaded for partitions that another node leads, and for repartition topics."""
 
     async def request_offsets(leader: BrokerId, request: ListOffsetsRequest) -> Sequence[OffsetResult]:
         if leader == manager.local:
@@ -110,7 +110,7 @@ def make_group_metrics(
             found = await groups.progress(GROUPS_MAX, OFFSETS_MAX)
         except ApiError:  # another node may be the coordinator
             return None
-        return await metrics_of(found, manager.image, request_offsets)
+        return await metrics_of(found, manager.image, request_offsets, sdk.repartition_lags)
 
     return GroupMetrics(measure, coordinator.coordinates, manager.clock)
 
@@ -244,7 +244,11 @@ class Components(QuorumComponents):
         )
         self.api.kafka_metrics = self.kafka_metrics.handle
         self.history = self.api.history = MetricsHistory(
-            self.manager.traffic, metrics, UnderReplicatedCount(lambda: self.manager.image), self.group_metrics.lag
+            self.manager.traffic,
+            metrics,
+            UnderReplicatedCount(lambda: self.manager.image),
+            self.group_metrics.lag,
+            lambda topic: is_user_topic(topic, self.manager.image.topics),
         )
 
     def _surroundings(self, cluster_id: str) -> "NodeContext":

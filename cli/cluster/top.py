@@ -7,6 +7,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from ottla.common.messages import show_bytes
+from ottla.common.streams_topics import application_of
 
 from ..output import Output, fitting, plain, show_document, show_table
 from ..sdk import describe_cluster, missing_permission, require_permission, with_client
@@ -99,11 +100,13 @@ def compare(before: TopSample | None, now: TopSample) -> dict[str, Any]:
         **{name: now.status[name] for name in ("cluster_id", "quorum_leader", "quorum_term", "problems")},
         **{name: now.status[name] for name in ("partitions", "under_replicated", "leaderless")},
         "seconds": None if seconds is None else round(seconds, 3),
-        "records_per_s": _sum(topic["records_per_s"] for topic in topics),
+        "records_per_s": _sum(topic["records_per_s"] for topic in topics if not topic["application"]),
         "in_bytes_per_s": _sum(node["in_bytes_per_s"] for node in nodes),
         "out_bytes_per_s": _sum(node["out_bytes_per_s"] for node in nodes),
         "nodes": nodes,
-        "topics": sorted(topics, key=lambda row: (-(row["records_per_s"] or 0), row["topic"])),
+        "topics": sorted(
+            topics, key=lambda row: (bool(row["application"]), -(row["records_per_s"] or 0), row["topic"])
+        ),
         "groups": sorted(groups, key=lambda row: (-(row["lag"] or 0), row["group"])),
         "unseen": now.unseen,
     }
@@ -134,6 +137,7 @@ def _topic(name: str, before: TopSample | None, now: TopSample, seconds: float |
         "partitions": metrics.partitions,
         "records_per_s": _rate(earlier, metrics.ends, seconds),
         "ends": metrics.ends,
+        "application": application_of(name, now.topics),
     }
 
 
@@ -196,7 +200,14 @@ def parts(document: Mapping[str, Any]) -> list[tuple[Sequence[str], list[dict[st
         }
         for node in document["nodes"]
     ]
-    topics = [{**topic, "records/s": _number(topic["records_per_s"])} for topic in document["topics"]]
+    topics = [
+        {
+            **topic,
+            "topic": topic["topic"] + (" (internal)" if topic["application"] else ""),
+            "records/s": _number(topic["records_per_s"]),
+        }
+        for topic in document["topics"]
+    ]
     groups = [{**group, "change/s": group["lag_change_per_s"]} for group in document["groups"]]
     return [(with_machine(NODES, nodes), nodes), (TOPICS, topics), (GROUPS, groups)]
 

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from typing import TypeVar
 
 from ottla.log.model import BrokerId, Offset, TopicId, TopicPartitionKey
@@ -51,6 +52,7 @@ from .group_descriptions import (
 )
 from .group_requests import check_group, check_response, send_to_coordinator
 from .offset_targets import OffsetTarget, SetTo, changes, check_to, check_topic_partition, partitions_of
+from .repartition_lag import repartition_lags
 from .share_groups import describe_share_group, remove_progress, reset_share_offsets, share_progress
 
 LIST_TIMEOUT_S = 15.0
@@ -165,15 +167,16 @@ class GroupAdmin:
             partitions.append(
                 GroupPartition(*topic_partition, offset, end, lag, owners.get(topic_partition), text, pending)
             )
-        return GroupDescription(
-            described.group_id,
-            described.group_type,
-            described.state,
-            described.epoch,
-            described.assignor,
-            described.members,
-            tuple(partitions),
-        )
+        return replace(described, partitions=await self._without_watermarks(partitions))
+
+    async def _without_watermarks(self, partitions: Sequence[GroupPartition]) -> tuple[GroupPartition, ...]:
+        unread = {
+            (each.topic, each.partition): range(each.end - each.lag, each.end)
+            for each in partitions
+            if each.lag and each.end is not None
+        }
+        lags = await repartition_lags(self._cluster, unread)
+        return tuple(replace(each, lag=lags.get((each.topic, each.partition), each.lag)) for each in partitions)
 
     async def _describe_consumer(self, group: str) -> GroupDescription | None:
         request = ConsumerGroupDescribeRequest((group,))

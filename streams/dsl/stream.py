@@ -12,6 +12,7 @@ from typing import Any, Generic, NamedTuple, TypeVar, Unpack, overload
 from ottla.client import Codec, ConfigError
 from ottla.client.spi.records import codec_for
 from ottla.common.durations import Duration
+from ottla.common.streams_topics import REPARTITION_SUFFIX
 
 from ..arguments import check_name, duration_ms, duration_or_zero_ms
 from ..awaitables import synchronous
@@ -68,7 +69,7 @@ from ..windows.top import pair_codec, ranking, window_of_final
 from .aggregates import Aggregate, Field, Top, aggregates_fold
 from .options import UNKNOWN, Inferred, StepOptions, StreamTypes, inferred, on_error_with_store, step_maker, step_name
 from .topic_codecs import TopicKind, codec_of_topic, for_stores
-from .topology import REPARTITION_SUFFIX, SourceNode, Topology, TopologyNode
+from .topology import SourceNode, Topology, TopologyNode
 
 K = TypeVar("K")
 V = TypeVar("V")

@@ -13,6 +13,7 @@ from typing import Any, Generic, TypeVar
 from ottla.client import Codec, ConfigError, OttlaError
 from ottla.client.spi.records import codec_for
 from ottla.common.durations import Duration
+from ottla.common.streams_topics import CHANGELOG_SUFFIX, REPARTITION_SUFFIX
 
 from ..arguments import check_name, duration_ms
 from ..joins.global_table import GlobalTableSpec
@@ -23,8 +24,6 @@ from ..state.store import WRITE_TIMES, Grouped, StoreSpec
 from ..steps.source import SourceStep
 from ..steps.step import Step, TaskContext
 
-REPARTITION_SUFFIX = "-repartition"
-"""The suffix of a repartition topic, which moves records with new keys to the partition of their key."""
 PENDING = "-pending"
 """The suffix of the store that buffers a repartition topic's records until they can be merged in order."""
 
@@ -107,7 +106,7 @@ class Topology:
             raise ConfigError(f"there are two stores with the name {name}.", hint="Give each a name of its own.")
         spec = StoreSpec(
             name,
-            f"{self.app}-{name}-changelog",
+            f"{self.app}-{name}{CHANGELOG_SUFFIX}",
             key,
             value,
             keeps_times,

@@ -129,10 +129,7 @@ class Description:
         self, engine: Engine | TransactionalEngine, standbys: Iterable[tuple[str, int]] = (), *, has_tls: bool = False
     ) -> WorkerEntry:
         """Return the current entry. ``standbys`` are the tasks of which this worker has a standby replica."""
-        lags: Counter[tuple[str, int]] = Counter()
-        known = self._consumer.lag()
-        for partition in self._consumer.assignment:
-            lags[self._graph.subtopology_of(partition.topic), partition.partition] += known.get(partition) or 0
+        lags = task_lags(self._graph, self._consumer, engine)
         tasks = [TaskEntry(*task, _state(engine, task), lag) for task, lag in sorted(lags.items())]
         tasks += [TaskEntry(*task, STANDBY, 0) for task in sorted(standbys)]
         return WorkerEntry(
@@ -147,6 +144,19 @@ class Description:
             has_tls,
             FORMAT,
         )
+
+
+def task_lags(
+    graph: Topology, consumer: GroupConsumer[bytes, bytes], engine: Engine | TransactionalEngine
+) -> Counter[tuple[str, int]]:
+    """Return the lag of each task. The newest round of watermark records is no lag: an idle worker has one, too."""
+    lags: Counter[tuple[str, int]] = Counter()
+    known = consumer.lag()
+    for partition in consumer.assignment:
+        lag = known.get(partition) or 0
+        marks = engine.unread_marks_max(partition.topic) if isinstance(engine, TransactionalEngine) else 0
+        lags[graph.subtopology_of(partition.topic), partition.partition] += lag if lag > marks else 0
+    return lags
 
 
 def _state(engine: Engine | TransactionalEngine, task_key: tuple[str, int]) -> str:

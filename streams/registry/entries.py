@@ -4,11 +4,10 @@ import socket
 
 import msgspec
 
+from ottla.common.streams_topics import REGISTRY_SUFFIX, REPARTITION_SUFFIX
 from ottla.common.system import loopback_id
 
-from ..dsl.topology import REPARTITION_SUFFIX
-
-SUFFIX = "-roster"
+SUFFIX = REGISTRY_SUFFIX
 STORE = b"store "
 """The key prefix of a record with a store's ``meaning``. Its value is a JSON text, and outlives the workers."""
 PROGRAM = b"program"

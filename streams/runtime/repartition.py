@@ -17,10 +17,12 @@ If the order of records matters behind the topic, each has a first header, which
 import struct
 from typing import NamedTuple
 
+from ottla.common.streams_topics import WATERMARK_HEADER
+
 from ..rows import Headers
 from .watermarks import NEVER
 
-MARK, STATE, ORDER = "ottla.streams.time", "ottla.streams.state", "ottla.streams.order"
+MARK, STATE, ORDER = WATERMARK_HEADER, "ottla.streams.state", "ottla.streams.order"
 MARK_STATE = struct.Struct(">qqq?")
 ORDER_TIMES = struct.Struct(">qqq")
 NONE_PENDING = 1 << 62

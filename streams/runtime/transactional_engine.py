@@ -291,6 +291,10 @@ class TransactionalEngine:
     def _senders(self, topic: str) -> dict[str, int]:
         return {subtopology: self._partitions[subtopology] for subtopology in self._subtopologies_before[topic]}
 
+    def unread_marks_max(self, topic: str) -> int:
+        """Return how many offsets of a partition one round of watermark records takes, with transaction markers."""
+        return 2 * sum(self._senders(topic).values()) if topic in self._subtopologies_before else 0
+
     # --- the loop ----------------------------------------------------------------------------------------------------
 
     @property

@@ -23,7 +23,7 @@ from ..dsl.topic_codecs import opened as opened_codecs
 from ..queries.events import Events
 from ..queries.routes import store_routes
 from ..queries.service import OtherWorkers, QueryService
-from ..registry.announcer import Announcer, Description
+from ..registry.announcer import Announcer, Description, task_lags
 from ..registry.formats import FormatRecorder, FormatTaken
 from ..registry.reader import WorkerRegistry
 from ..registry.topologies import program_of, until_no_older_format
@@ -243,7 +243,7 @@ class ApplicationWorker:
             service = self._make_query_service(engine, partitions, opened)
             routes = [*store_routes(service, Events(client)), copy_route(self._file)]
         if self._http is not None:
-            metrics = StreamsMetrics(app.name, engine, lambda: sum(lag or 0 for lag in consumer.lag().values()))
+            metrics = StreamsMetrics(app.name, engine, lambda: task_lags(app.graph, consumer, engine).total())
             check = partial(authenticator.check, operation="read", resource=f"group:{app.name}", is_strict=False)
             port = http_port(self._http or DEFAULT_HTTP, metrics, routes, or_any=not self._http, check=check, tls=tls)
             self.address = await opened.enter_async_context(port)

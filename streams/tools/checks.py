@@ -14,8 +14,9 @@ import msgspec
 
 from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, TopicExists, TopicNotFound
 from ottla.client.spi.cluster import check_permission
+from ottla.common.streams_topics import CHANGELOG_SUFFIX, REPARTITION_SUFFIX
 
-from ..dsl.topology import REPARTITION_SUFFIX, Topology
+from ..dsl.topology import Topology
 from ..errors import START_OVER
 from ..registry.entries import STORE, SUFFIX
 from ..registry.formats import WRITE_S
@@ -417,7 +418,7 @@ def _stores(graph: Topology, checks: StartChecks) -> list[PlannedChange]:
                 PlannedChange("store", name, STAYS, "" if count is None else f"Stored values checked: {count}.")
             )
     for name in sorted(checks.registry.stores.keys() - graph.stores.keys()):
-        topic = f"{graph.app}-{name}-changelog"
+        topic = f"{graph.app}-{name}{CHANGELOG_SUFFIX}"
         if topic in checks.present:
             then = f"Once no old worker runs and you will not roll back, delete its state: ottla topic rm {topic}"
             changes.append(PlannedChange("store", name, UNUSED, then))

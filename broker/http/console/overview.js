@@ -2,12 +2,12 @@ import { Stat, Loaded, html, link, useMetrics, usePoll } from './parts.js';
 import { byteRate, bytes, countRate, counted, fraction, rate, whole } from './text.js';
 
 function Busiest() {
-  const busy = usePoll('v1/topics?sort=-records_per_s&limit=5');
+  const busy = usePoll('v1/topics?sort=-records_per_s&limit=100');
   const behind = usePoll('v1/topics?sort=-lag&limit=5');
   return html`<h2>Busiest topics</h2>
     <${Loaded} of=${busy}>${({ topics }) => topics.length === 0
       ? html`<p class="empty">No topics yet. Create one: <code>curl -d '{"topic": "orders"}' -H 'content-type: application/json' ${location.origin}/v1/topics</code></p>`
-      : html`<table><tbody>${topics.map((row) => html`<tr class="row" key=${row.topic}>
+      : html`<table><tbody>${topics.filter((row) => !row.application).slice(0, 5).map((row) => html`<tr class="row" key=${row.topic}>
           <td><a href=${link('topics', row.topic)}>${row.topic}</a></td>
           <td class="number">${rate(row.records_per_s, counted)}</td><td class="number small">${rate(row.bytes_per_s, bytes)}</td></tr>`)}</tbody></table>`}<//>
     <h2>Lagging groups</h2>

@@ -43,9 +43,10 @@ export function Topics({ query, setQuery }) {
           <${Sort} by=${by} name="records_per_s" number>Records in<//><${Sort} by=${by} name="bytes" number small>Size<//><${Sort} by=${by} name="lag" number>Lag<//></tr></thead>
         <tbody>${topics.map((row) => html`<tr class="row" key=${row.topic}>
           <td><a href=${link('topics', row.topic)}>${row.topic}</a>
+            ${row.application && html` <span class="soft">internal to ${row.application}</span>`}
             ${row.leaderless > 0 && html` <span class="bad">${row.leaderless} offline</span>`}
             ${row.leaderless === 0 && row.under_replicated > 0 && html` <span class="warn">${row.under_replicated} under-replicated</span>`}</td>
-          <td class="number small">${row.partitions}</td><td class="number small">${whole(row.records)}</td><td class="number">${rate(row.records_per_s)}</td>
+          <td class="number small">${row.partitions}</td><td class="number small">${whole(row.records)}</td><td class=${`number ${row.application ? 'soft' : ''}`}>${rate(row.records_per_s)}</td>
           <td class="number small">${bytes(row.bytes)}</td>
           <td class="number">${row.groups.length === 0 ? html`<span class="soft">no group</span>` : whole(row.groups.reduce((sum, each) => sum + each.lag, 0))}</td></tr>`)}</tbody></table>
         <p class="soft">${counted(total, 'topic')} ${after.length > 0 && html`<button onClick=${() => setAfter(after.slice(0, -1))}>Previous</button>`} ${next !== null && html`<button onClick=${() => setAfter([...after, next])}>Next</button>`}</p>`}<//>

@@ -1,6 +1,6 @@
 """The cluster: its state and problems, draining of nodes, and the history of its metrics."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from typing import Annotated
 
@@ -13,8 +13,10 @@ from ottla.protocol.nodes import HistoryRequest, HistoryResponse
 from ottla.protocol.remote_storage import remote_problems
 from ottla.raft.metadata.image import REPAIRS, MetadataImage, Partition
 
+from ...metrics.topic_traffic import is_user_topic
 from ..authentication import current_caller
 from ..external import external_endpoint, is_external
+from .cluster_metrics import ClusterSample, TopicSample
 from .context import RestContext, query_all_nodes
 from .documents import (
     AutomaticMoves,
@@ -39,7 +41,14 @@ async def show_cluster(context: RestContext, query: Nothing) -> ClusterState:
     """Return the state of the cluster as this node sees it."""
     around = context.around
     described, now = await (await context.admin()).describe_cluster(), await around.metrics.now()
-    image, rate = around.image(), around.metrics.rate
+    image = around.image()
+
+    def total_rate(counter: Callable[[TopicSample], int]) -> float | None:
+        def total(sample: ClusterSample) -> int:
+            return sum(counter(topic) for name, topic in sample.topics.items() if is_user_topic(name, image.topics))
+
+        return around.metrics.rate(now, total)
+
     states = [state for topic in image.topics.values() for state in topic.partitions]
     if is_external():
         translated = (replace(node, endpoint=external_endpoint(node.endpoint, image)) for node in described.nodes)
@@ -57,9 +66,9 @@ async def show_cluster(context: RestContext, query: Nothing) -> ClusterState:
             sum(state.under_replicated for state in states),
             sum(state.leader is None for state in states),
         ),
-        bytes_in_per_s=rate(now, lambda sample: sum(topic.bytes_in for topic in sample.topics.values())),
-        bytes_out_per_s=rate(now, lambda sample: sample.bytes_out),
-        records_per_s=rate(now, lambda sample: sum(topic.records_in for topic in sample.topics.values())),
+        bytes_in_per_s=total_rate(lambda topic: topic.bytes_in),
+        bytes_out_per_s=total_rate(lambda topic: topic.bytes_out),
+        records_per_s=total_rate(lambda topic: topic.records_in),
         lag=sum(lag for topic in now.topics.values() for lag in topic.groups.values()),
         problems=[*_node_problems(described), *_balance_problems(described.balance), *_problems(nodes, image)][
             :PROBLEMS_MAX

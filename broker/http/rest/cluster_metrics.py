@@ -17,10 +17,10 @@ Families = Mapping[str, Mapping[str, int]]
 class TopicSample:
     """The sums of one topic."""
 
-    __slots__ = ("bytes", "bytes_in", "groups", "records", "records_in")
+    __slots__ = ("bytes", "bytes_in", "bytes_out", "groups", "records", "records_in")
 
     def __init__(self) -> None:
-        self.records = self.bytes = self.records_in = self.bytes_in = 0
+        self.records = self.bytes = self.records_in = self.bytes_in = self.bytes_out = 0
         self.groups: dict[str, int] = {}
 
 
@@ -29,7 +29,6 @@ class ClusterSample(NamedTuple):
 
     at_s: float
     topics: Mapping[str, TopicSample]
-    bytes_out: int
     unanswered: Mapping[int, str]
 
     def lag_of(self, group: str) -> int | None:
@@ -68,11 +67,12 @@ def build_sample(families: Families, at_s: float, unanswered: Mapping[int, str])
         metrics.records_in += value
     for metrics, value in sums("kafka_server_brokertopicmetrics_bytesin_total"):
         metrics.bytes_in += value
+    for metrics, value in sums("kafka_server_brokertopicmetrics_bytesout_total"):
+        metrics.bytes_out += value
     for labels, value in families.get("kafka_consumergroup_lag_sum", {}).items():
         group, topic = _labels(labels)
         topics.setdefault(topic, TopicSample()).groups[group] = value
-    bytes_out = sum(families.get("kafka_server_brokertopicmetrics_bytesout_total", {}).values())
-    return ClusterSample(at_s, topics, bytes_out, unanswered)
+    return ClusterSample(at_s, topics, unanswered)
 
 
 class ClusterMetrics:

@@ -95,7 +95,10 @@ class BalanceState(msgspec.Struct, kw_only=True):
 
 
 class ClusterState(msgspec.Struct, kw_only=True):
-    """The state of the cluster. Rates are per second, and null until there are two measurements."""
+    """The state of the cluster. Rates are per second, and null until there are two measurements.
+
+    They leave out the internal topics of the cluster and of Streams applications.
+    """
 
     cluster_id: str
     version: str | None
@@ -124,7 +127,10 @@ class GroupLag(msgspec.Struct):
 
 
 class TopicRow(msgspec.Struct, kw_only=True):
-    """A topic in the list. ``bytes`` has all replicas."""
+    """A topic in the list. ``bytes`` has all replicas.
+
+    ``application`` is the Streams application whose repartition topic or changelog this is, or null.
+    """
 
     topic: str
     partitions: int
@@ -136,6 +142,7 @@ class TopicRow(msgspec.Struct, kw_only=True):
     under_replicated: int
     leaderless: int
     groups: list[GroupLag]
+    application: str | None = None
 
 
 class TopicList(msgspec.Struct):

@@ -4,6 +4,7 @@ import msgspec
 
 from ottla.client.admin import PartitionDescription
 from ottla.client.administration.offset_targets import SetTo
+from ottla.common.streams_topics import application_of
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.raft.metadata.image import Topic
 
@@ -80,6 +81,7 @@ def _row(context: RestContext, now: ClusterSample, topic: Topic) -> _Row:
         under_replicated=sum(state.under_replicated for state in topic.partitions),
         leaderless=sum(state.leader is None for state in topic.partitions),
         groups=_groups(context, found),
+        application=application_of(name, context.around.image().topics),
     )
 
 

@@ -6,7 +6,15 @@ from ottla.broker.http.group_metrics import GroupMetrics
 from ottla.broker.http.rest.cluster import _merged
 from ottla.broker.metrics import topic_traffic
 from ottla.broker.metrics.node_metrics import Metrics
-from ottla.broker.metrics.topic_traffic import OF_NODE, OF_TOPIC, STEP_S, STEPS, MetricsHistory, TopicStats
+from ottla.broker.metrics.topic_traffic import (
+    OF_NODE,
+    OF_TOPIC,
+    STEP_S,
+    STEPS,
+    MetricsHistory,
+    TopicStats,
+    is_user_topic,
+)
 
 
 def grow(traffic: TopicStats, written: int, read: int = 0) -> None:
@@ -75,3 +83,13 @@ async def test_an_old_lag_is_not_recorded_as_current() -> None:
 def test_the_lag_of_the_cluster_is_unknown_unless_all_nodes_have_measured_it() -> None:
     assert _merged("lag", [[0, 0], [None, 796]]) == [None, 796]
     assert _merged("bytes_in", [[0, 0], [None, 796]]) == [0, 796]
+
+
+def test_the_totals_leave_out_internal_topics() -> None:
+    internal = ("__consumer_offsets", "tea-sales-sums-changelog", "tea-sales-sums-repartition")
+    topics = {name: TopicStats() for name in (*internal, "tea-sales-roster", "product-changelog")}
+    history = MetricsHistory(topics, Metrics(), lambda: 0, lambda: None, lambda name: is_user_topic(name, topics))
+    for name in (*internal, "product-changelog"):
+        grow(topics[name], 5_000)
+    history.note(STEP_S)
+    assert history.series("", 1)["bytes_in"] == history.series(internal[1], 1)["bytes_in"] == [1_000]

@@ -9,7 +9,16 @@ import sys
 
 import pytest
 
-from ottla.cli.cluster.top import GroupCounters, NodeCounters, TopicCounters, TopSample, compare, paint, read_metrics
+from ottla.cli.cluster.top import (
+    GroupCounters,
+    NodeCounters,
+    TopicCounters,
+    TopSample,
+    compare,
+    paint,
+    parts,
+    read_metrics,
+)
 from ottla.cli.main import run
 from ottla.cli.problems import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_USAGE
 from ottla.client import sync
@@ -146,3 +155,14 @@ def test_errors_are_coded(capsys: pytest.CaptureFixture[str]) -> None:
     assert "OTTLA-CONNECT-FAILED" in capsys.readouterr().err
     assert run(["top", "-n", "0"]) == EXIT_USAGE
     assert run(["top", "-i", "0"]) == EXIT_USAGE
+
+
+def test_internal_topics_of_streams_are_marked_and_not_in_the_total() -> None:
+    def with_application(at_s: float, ends: int) -> TopSample:
+        sample = look(at_s, ends=ends, lag=0, figures=NodeCounters())
+        own = {"sales-roster": TopicCounters(1, 0), "sales-sums-repartition": TopicCounters(1, 10 * ends)}
+        return sample._replace(topics={**sample.topics, **own})
+
+    document = compare(with_application(0, 0), with_application(1, 3))
+    assert document["records_per_s"] == 3
+    assert parts(document)[1][1][-1]["topic"] == "sales-sums-repartition (internal)"

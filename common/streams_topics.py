@@ -1,0 +1,21 @@
+"""The internal topics of Streams applications, as far as nodes and tools must tell them from the user's topics."""
+
+from collections.abc import Container
+
+REPARTITION_SUFFIX, CHANGELOG_SUFFIX, REGISTRY_SUFFIX = "-repartition", "-changelog", "-roster"
+WATERMARK_HEADER = "ottla.streams.time"
+"""The first header of a watermark record in a repartition topic. Even an idle application writes them each second."""
+
+
+def application_of(topic: str, topics: Container[str]) -> str | None:
+    """Return the application that has ``topic`` as a repartition topic or changelog, or None.
+
+    A user's topic may end in the same way, so the application's worker registry must be among ``topics``.
+    """
+    if not topic.endswith((REPARTITION_SUFFIX, CHANGELOG_SUFFIX)):
+        return None
+    name = topic
+    while name := name.rpartition("-")[0]:
+        if name + REGISTRY_SUFFIX in topics:
+            return name
+    return None
