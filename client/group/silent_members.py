@@ -9,6 +9,7 @@ import logging
 from contextlib import suppress
 
 from ottla.common.messages import counted
+from ottla.protocol.admin import DescribeConfigsRequest, DescribeConfigsResponse
 from ottla.protocol.group_admin import (
     ConsumerGroupDescribeRequest,
     ConsumerGroupDescribeResponse,
@@ -16,7 +17,6 @@ from ottla.protocol.group_admin import (
     DescribeGroupsResponse,
 )
 
-from ..administration.configs import describe_configs
 from ..cluster.coordinator import GroupCoordinatorClient
 from ..errors import OttlaError
 from .consumer_member import Subscription
@@ -54,10 +54,11 @@ async def warn_of_silent_members(coordinator: GroupCoordinatorClient, about: Sub
 
 
 async def _session_timeout(coordinator: GroupCoordinatorClient, group: str) -> str:
-    try:
-        configs = {entry.name: entry.value for entry in await describe_configs(coordinator.cluster, group=group)}
-    except OttlaError:  # reading in a group needs no permission for its configs
-        configs = {}
+    configs: dict[str, str] = {}
+    with suppress(OttlaError):
+        response, _ = await coordinator.cluster.ask_any(DescribeConfigsRequest(None, group=group), timeout_s=TIMEOUT_S)
+        if isinstance(response, DescribeConfigsResponse):  # a member needs no permission for its group's configs
+            configs = {entry.name: entry.value for entry in response.configs}
     return f"{int(configs[SESSION]) / 1000:g} s" if SESSION in configs else "by default 45 s"
 
 
