@@ -45,7 +45,9 @@ def test_a_member_without_partitions_reports_why_it_waits(ottla_cluster: LocalCl
     with subprocess.Popen(command, stderr=subprocess.PIPE) as second:
         assert second.stderr is not None
         try:
-            assert second.stderr.readline().startswith(b"Waiting for partitions of g. ")
+            of_sdk, of_command = sorted(second.stderr.readline() for _ in range(2))
+            assert of_sdk.startswith(b"A consumer of the group g waits for 1 partition of ")
+            assert of_command.startswith(b"Waiting for partitions of g. ")
         finally:
             second.terminate()
 
