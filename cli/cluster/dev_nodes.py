@@ -21,7 +21,7 @@ from ottla.common.ports import PortReservation
 from ottla.common.randomness import SystemRandomSource, new_id
 
 from .dev_state import DevNode, DevState, identify, is_alive, read_state, send_signal, write_state
-from .http_probe import describe, is_ready
+from .http_probe import describe, is_ready_on_loopback
 from .port_owner import listens, port_owner
 
 # --- Security ---------------------------------------------------------------------------------------------------------
@@ -258,7 +258,7 @@ def _end_on_first_hangup(number: int, frame: FrameType | None) -> None:
 
 def _serves(node: DevNode) -> bool:
     """Return whether this node serves clients, and not another process at its port."""
-    return is_ready("127.0.0.1", node.port) and node.process is not None and listens(node.process.pid, node.port)
+    return is_ready_on_loopback(node.port) and node.process is not None and listens(node.process.pid, node.port)
 
 
 def _command(node: DevNode, data: Path, join: str | None, secret: Path | None, remote: str | None) -> list[str]:

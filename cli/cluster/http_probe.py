@@ -22,7 +22,12 @@ def get(
 
     Raises OttlaError if the node's certificate is not accepted, or the node does not accept TLS.
     """
-    tls = _tls_context(host, port)
+    return _get(host, port, path, timeout_s, headers, _tls_context(host, port))
+
+
+def _get(
+    host: str, port: int, path: str, timeout_s: float, headers: Mapping[str, str] | None, tls: "ssl.SSLContext | None"
+) -> tuple[int, bytes] | None:
     if tls is None:
         connection = http.client.HTTPConnection(host, port, timeout=timeout_s)
     else:
@@ -63,6 +68,12 @@ def _explain(host: str, port: int, error: BaseException) -> None:
 def is_ready(host: str, port: int) -> bool:
     """Return whether the node serves clients."""
     response = get(host, port, "/health/ready")
+    return response is not None and response[0] == 200
+
+
+def is_ready_on_loopback(port: int) -> bool:
+    """Return whether a node of this machine serves clients. It asks without TLS, which a starting node lacks."""
+    response = _get("127.0.0.1", port, "/health/ready", PROBE_TIMEOUT_S, None, None)
     return response is not None and response[0] == 200
 
 

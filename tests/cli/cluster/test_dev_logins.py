@@ -1,16 +1,18 @@
 """`ottla dev` removes the logins that another cluster has left for its ports, and no others."""
 
+import os
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from ottla.cli.cluster import dev
-from ottla.cli.cluster.dev_state import new_state
+from ottla.cli.cluster import dev, dev_nodes
+from ottla.cli.cluster.dev_state import DevNode, identify, new_state
 from ottla.cli.main import run
 from ottla.client.cluster.login import VARIABLE, SavedLogin, logins_file, read_logins, save_login
 from ottla.client.cluster.tls import MACHINE
+from ottla.client.testing import cluster
 
 OWN, OTHER = (f"-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n" for body in ("b3du", "b3RoZXI="))
 
@@ -48,3 +50,11 @@ def test_only_stale_addresses_are_removed(tmp_path: Path, is_new: bool, ca: str 
     dev._forget_logins_of_other_clusters(tmp_path, new_state([1]), is_new=is_new)
     kept = ("127.0.0.1:1", "a:7080") if is_kept else ("a:7080",)
     assert [login.servers for login in read_logins(logins_file())] == [kept, ("127.0.0.1:2",)]
+
+
+def test_the_wait_for_a_starting_node_does_not_need_the_tls_of_a_saved_login(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dev_nodes, "listens", lambda pid, port: True)
+    with cluster() as without_tls:
+        save_login(SavedLogin(tuple(without_tls), MACHINE, "token"))
+        port = int(without_tls.servers[0].rpartition(":")[2])
+        assert dev_nodes._serves(DevNode(number=1, port=port, process=identify(os.getpid())))
