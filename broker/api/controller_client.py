@@ -1,6 +1,7 @@
 """Sends metadata changes of request handlers to the quorum, and waits until this node has applied them."""
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable
 
 import msgspec
@@ -103,6 +104,12 @@ class ControllerClient:
             except TimeoutError:
                 return False
         return True
+
+    async def try_catch_up(self) -> None:
+        """Wait up to LAG_S for ``catch_up``, for a response that is also needed while the quorum is unavailable."""
+        with contextlib.suppress(TimeoutError, ApiError):
+            async with asyncio.timeout(LAG_S):
+                await self.catch_up()
 
     async def catch_up(self) -> None:
         """Apply everything that was committed before the call. Raises ApiError."""

@@ -258,8 +258,16 @@ class Components(QuorumComponents):
         if self._metrics is None:
             self._metrics = ClusterMetrics(self.kafka_metrics.of_cluster, self._environment.clock)
         return NodeContext(
-            cluster_id, lambda: self.manager.image, lambda: frozenset(dict(self.voters.items())), self._metrics
+            cluster_id,
+            lambda: self.manager.image,
+            lambda: frozenset(dict(self.voters.items())),
+            self._metrics,
+            self._try_catch_up,
         )
+
+    async def _try_catch_up(self) -> None:
+        if not self.readiness.is_isolated:  # or each request would wait in vain
+            await self._controller_client.try_catch_up()
 
     def _quorum_metrics(self) -> tuple[QuorumGauges, int]:
         quorum = self.quorum
@@ -421,7 +429,7 @@ class Components(QuorumComponents):
 
     def _make_api(self, metrics: Metrics, describe: Callable[[], Awaitable[DescribeNodeResponse]]) -> Api:
         settings, quorum = self._settings, self.quorum
-        controller = ControllerClient(
+        controller = self._controller_client = ControllerClient(
             manager=self.manager,
             channel=self.channel,
             wait_applied=quorum.wait_applied,

@@ -99,6 +99,7 @@ class NodeContext(NamedTuple):
     image: Callable[[], MetadataImage]
     voters: Callable[[], frozenset[int]]
     metrics: ClusterMetrics
+    try_catch_up: Callable[[], Awaitable[None]]  # brings ``image`` up to date, if the quorum responds
 
 
 class RestContext:

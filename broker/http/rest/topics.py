@@ -51,6 +51,7 @@ class _Row(TopicRow, kw_only=True):
 
 async def list_topics(context: RestContext, query: ListQuery) -> TopicList:
     """List topics with their metrics. One request to each node is enough for all of them."""
+    await context.around.try_catch_up()  # the caller may just have created or deleted one through another node
     now = await context.around.metrics.now()
     topics = [
         topic

@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import threading
 import uuid
 from functools import partial
 
@@ -9,6 +10,7 @@ import pytest
 
 import ottla.client as ottla
 from ottla.broker.api import controller_client
+from ottla.broker.peers.controller_channel import ControllerChannel
 from ottla.client.administration.configs import alter_group_configs
 from ottla.client.cluster.metadata import Cluster
 from ottla.client.testing import cluster
@@ -19,6 +21,7 @@ from ottla.raft.consensus.codec import AppendEntries
 from ottla.raft.consensus.transport import RaftTransport
 from ottla.streams import App
 from ottla.streams.runtime.internal_topics import create_internal_topics
+from tests.broker.http.rest.requests import ask
 
 LAG_S = 0.1
 
@@ -140,3 +143,39 @@ async def test_a_node_that_stays_behind_reports_only_its_own_configs(client, mon
 
     assert (await describe("")).error is ErrorCode.REQUEST_TIMED_OUT
     assert (await describe("1")).configs
+
+
+async def test_an_http_client_lists_its_own_changes_on_every_node(servers, lagging, name, monkeypatch):
+    """Behind a load balancer each request may reach another node, and HTTP requests carry no metadata index."""
+
+    async def is_listed():
+        found = await asyncio.to_thread(ask, servers, "/v1/topics", node=lagging - 1)
+        return name in [row["topic"] for row in found["topics"]]
+
+    await asyncio.to_thread(ask, servers, "/v1/topics", "POST", {"topic": name}, lagging - 1)
+    assert await is_listed()
+
+    # The node gets no entries until it asks for the commit index, however slow the machine is.
+    has_asked, deliver, commit_index = threading.Event(), RaftTransport.deliver, ControllerChannel.commit_index
+
+    def held(self, node, message):
+        is_held = node.id == lagging and isinstance(message, AppendEntries) and not has_asked.is_set()
+        return is_held or deliver(self, node, message)
+
+    def asking(self):
+        if self._local == lagging:
+            has_asked.set()
+        return commit_index(self)
+
+    monkeypatch.setattr(RaftTransport, "deliver", held)
+    monkeypatch.setattr(ControllerChannel, "commit_index", asking)
+    monkeypatch.setattr(controller_client, "LAG_S", 60)
+    await asyncio.to_thread(ask, servers, f"/v1/topics/{name}", "DELETE", None, lagging % 3)
+    assert not await is_listed()
+
+
+async def test_a_node_without_a_response_of_the_quorum_lists_the_topics_that_it_knows(servers, name, monkeypatch):
+    await asyncio.to_thread(ask, servers, "/v1/topics", "POST", {"topic": name})
+    monkeypatch.setattr(controller_client, "LAG_S", 0.01)
+    monkeypatch.setattr(ControllerChannel, "commit_index", lambda self: asyncio.Event().wait())
+    assert name in [row["topic"] for row in (await asyncio.to_thread(ask, servers, "/v1/topics"))["topics"]]
