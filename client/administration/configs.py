@@ -1,6 +1,8 @@
 """Reads and changes the dynamic configs of topics and brokers."""
 
-from collections.abc import Mapping, Sequence
+import asyncio
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 from ottla.common.randomness import new_id
@@ -14,6 +16,7 @@ from ottla.protocol.admin import (
     DescribeConfigsResponse,
 )
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.metadata import MetadataRequest
 from ottla.protocol.requests import ErrorResponse
 
 from ..cluster.metadata import Cluster
@@ -22,6 +25,7 @@ from ..errors import ConfigError, OttlaError, RequestFailed, error_for
 TIMEOUT_S = 30.0
 CHANGE_TIMEOUT_S = 12.0
 DESCRIBE_TIMEOUT_S = 5.0
+APPLY_TIMEOUT_S = 3.0
 
 
 def text_of(value: object) -> str:
@@ -60,6 +64,23 @@ async def alter_configs(
     cluster.saw_index(response.metadata_index)
     if topic is not None:
         await cluster.refresh((topic,))
+        known = cluster.known_topic(topic)
+        if known is not None and not validate_only:
+            # A produce request has no metadata index, so a leader could apply the old config to the next records.
+            await wait_until_applied(cluster, {each.leader for each in known.partitions if each.leader is not None})
+
+
+async def wait_until_applied(cluster: Cluster, brokers: Iterable[BrokerId]) -> None:
+    """Wait until these nodes have the metadata that this client has seen. Each gets at most APPLY_TIMEOUT_S."""
+
+    async def wait_for(broker: BrokerId) -> None:
+        with suppress(OttlaError, TimeoutError):  # the change is committed, so a node that is down gets it later
+            async with asyncio.timeout(APPLY_TIMEOUT_S):
+                connection = await cluster.connection(broker, "main")
+                await connection.request(MetadataRequest((), False, cluster.metadata_index), timeout_s=TIMEOUT_S)
+
+    if len(cluster.brokers) > 1:  # a single node has applied what it confirms
+        await asyncio.gather(*map(wait_for, sorted(brokers)))
 
 
 async def alter_group_configs(cluster: Cluster, group: str, changes: Mapping[str, object]) -> None:

@@ -11,6 +11,8 @@ import pytest
 import ottla.client as ottla
 from ottla.broker.api import controller_client
 from ottla.broker.peers.controller_channel import ControllerChannel
+from ottla.cli.main import run
+from ottla.client.administration import configs
 from ottla.client.administration.configs import alter_group_configs
 from ottla.client.cluster.metadata import Cluster
 from ottla.client.testing import cluster
@@ -179,3 +181,42 @@ async def test_a_node_without_a_response_of_the_quorum_lists_the_topics_that_it_
     monkeypatch.setattr(controller_client, "LAG_S", 0.01)
     monkeypatch.setattr(ControllerChannel, "commit_index", lambda self: asyncio.Event().wait())
     assert name in [row["topic"] for row in (await asyncio.to_thread(ask, servers, "/v1/topics"))["topics"]]
+
+
+async def direct(client, node, request):
+    """Return one node's response to a request without a metadata index."""
+    connection = await client.cluster.connection(node, "main")
+    return (await connection.request(request, timeout_s=60)).message
+
+
+@pytest.fixture
+def patient(monkeypatch):
+    monkeypatch.setattr(configs, "APPLY_TIMEOUT_S", 60)
+
+
+async def test_the_leaders_of_a_topic_have_its_config_once_it_is_altered(other, lagging, name, patient):
+    await other.admin.create_topic(name, partitions=3)
+    await other.cluster.topic(name)
+    await direct(other, lagging, MetadataRequest((), False, other.cluster.metadata_index))
+    await other.admin.alter_topic_config(name, {"compression.type": "zstd"})
+    found = await direct(other, lagging, DescribeConfigsRequest(name))
+    assert {entry.name: entry.value for entry in found.configs}["compression.type"] == "zstd"
+
+
+async def test_a_leader_that_does_not_respond_does_not_fail_a_change(servers, other, lagging, name, monkeypatch):
+    monkeypatch.setattr(configs, "APPLY_TIMEOUT_S", 0.01)
+    await other.admin.create_topic(name, partitions=3)
+    monkeypatch.setattr(other.cluster, "connection", lambda broker, purpose: asyncio.Event().wait())
+    await other.admin.alter_topic_config(name, {"compression.type": "zstd"})
+
+
+async def test_every_node_shows_a_drain_once_the_command_has_ended(servers, client, lagging, monkeypatch, patient):
+    avoided, addresses = servers.servers[lagging - 1], Cluster._addresses
+    monkeypatch.setattr(
+        Cluster, "_addresses", lambda self: sorted(addresses(self), key=lambda each: str(each) == avoided)
+    )
+    await client.cluster.refresh()
+    for verb in ("drain", "undrain"):
+        assert await asyncio.to_thread(run, ["node", verb, "3", "--servers", ",".join(servers)]) == 0
+        found = await direct(client, lagging, MetadataRequest(()))
+        assert found.brokers[2].drained == (verb == "drain")
