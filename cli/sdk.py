@@ -164,12 +164,10 @@ def advise(error: OttlaError, servers: str, is_removal: bool = False) -> str | N
             "Log in with --user NAME --password-file FILE, with --token-file FILE, "
             f"or once with: ottla login {_first(servers)}"
         )
-    if isinstance(error, NotAuthorized) and (refused := REFUSED.match(str(error.args[0]))):
+    if isinstance(error, NotAuthorized) and not error.hint and (refused := REFUSED.match(str(error.args[0]))):
         who, operation, resource = map(quote, refused.groups())
         if operation == "cluster-action":  # it gives all records and the keys of all passwords
             return SUPER_USER_HINT
-        if operation == "idempotent-write":  # every producer asks for it, and any topic that it may write is enough
-            return f"A super user can allow it: ottla acl grant {who} produce TOPIC"
         return f"A super user can allow it: ottla acl grant {who} {operation} {resource}"
     if isinstance(error, RecordTooLarge):
         return "Compress or split the record, or raise the limit: ottla topic set TOPIC max.message.bytes=N"

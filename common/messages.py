@@ -1,5 +1,7 @@
 """Messages for the user of a command: counts, sizes and lists in words, and printing them safely."""
 
+import re
+import shlex
 import sys
 from collections.abc import Sequence
 
@@ -36,3 +38,9 @@ def some_of(names: Sequence[str]) -> str:
     """Return the first names, and the number of the others."""
     more = f" and {len(names) - NAMES_MAX:,} more" if len(names) > NAMES_MAX else ""
     return ", ".join(names[:NAMES_MAX]) + more
+
+
+def grant_command(refusal: str, *permission: str) -> str:
+    """Return the command that grants a permission to the user whom a node's refusal names."""
+    user = re.search(r"User:(.+?) may not ", refusal)
+    return shlex.join(("ottla", "acl", "grant", user[1] if user else "USER", *permission))

@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from ottla.client.errors import BufferFull, NotAuthorized, OttlaError, RecordTooLarge, RequestFailed
+from ottla.client.errors import BufferFull, OttlaError, RecordTooLarge, RequestFailed
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import eprint
 from ottla.common.progress import Bar, progress
@@ -282,12 +282,7 @@ def produce(servers: str, options: ProduceOptions) -> None:
             if sending.oldest_ms is not None:
                 await _warn(client, options.topic, sending.oldest_ms)
 
-        try:
-            with_client(servers, work)
-        except NotAuthorized as error:
-            if error.hint and error.hint.endswith(" produce TOPIC"):  # the refusal of a producer id names no topic
-                error.hint = error.hint.removesuffix("TOPIC") + options.topic
-            raise
+        with_client(servers, work)
 
 
 def _newest_writer(servers: str, topic: str) -> "JsonWriter":

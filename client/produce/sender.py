@@ -24,6 +24,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
+from ottla.common.messages import grant_command
 from ottla.log.errors import StorageFull
 from ottla.log.model import BrokerId, ProducerIdAndEpoch, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
@@ -43,7 +44,7 @@ from ..cluster.backoff import LONGEST_S, backoff_s
 from ..cluster.connection import Connection, ConnectionLost
 from ..cluster.metadata import Cluster, Writing, begin, response_from_leader
 from ..cluster.tasks import TaskSupervisor
-from ..errors import AuthenticationFailed, DeliveryTimeout, OttlaError, TopicNotFound, error_for
+from ..errors import AuthenticationFailed, DeliveryTimeout, NotAuthorized, OttlaError, TopicNotFound, error_for
 from .accumulator import Accumulator
 from .appender import PendingBatch
 from .transactional_id import CurrentTransaction
@@ -223,7 +224,16 @@ class Sender:
     def _refuse_all(self, error: OttlaError) -> None:
         """Fail all waiting records, because the cluster refuses this client."""
         for batch in self._accumulator.give_up_all():
-            self._on_failed(batch, error)
+            self._on_failed(batch, self._with_remedy(error, batch))
+
+    def _with_remedy(self, error: OttlaError, batch: PendingBatch) -> OttlaError:
+        """Name the grant for a refused producer id. Whoever may write to any topic gets one."""
+        if not isinstance(error, NotAuthorized) or error.operation != "idempotent-write":
+            return error
+        refused = NotAuthorized(error.error, error.args[0])
+        command = grant_command(error.args[0], "produce", self._topic_name(batch.target))
+        refused.hint = f"A super user can allow it: {command}"
+        return refused
 
     # --- sending -----------------------------------------------------------------------------------------------------
 

@@ -342,3 +342,12 @@ async def test_a_starting_node_calls_no_login_wrong(directory: Path, monkeypatch
             for user, status in (("shop", 503), (SECRET_OWNER, 200)):
                 async with session.post("/v1/login", json={"first": f"n,,n={user},r=nonce"}) as response:
                     assert response.status == status
+
+
+def test_a_producer_that_may_write_nothing_is_told_the_grant(servers: LocalCluster) -> None:
+    with (
+        sync.connect(servers, user="shop", password="password") as client,
+        client.producer() as producer,
+        pytest.raises(sync.NotAuthorized, match=r"ottla acl grant shop produce orders$"),
+    ):
+        producer.send("orders", b"tea")
