@@ -147,5 +147,11 @@ def plan(program: str, servers: str, output: Output) -> int:
     """Show what a release changes. Returns the exit code, which is not 0 if it cannot run."""
     app = load_app(program)
     changes = with_client(servers, lambda client: plan_release(client, app))
-    show_rows([change._asdict() for change in changes], PlannedChange._fields, output)
+    rows, commands = [change._asdict() for change in changes], []
+    for row in rows if output is Output.table else ():  # a cell would wrap the commands, so they follow the table
+        row["advice"], *lines = row["advice"].split("\n")
+        commands += lines
+    show_rows(rows, PlannedChange._fields, output)
+    if commands:
+        print("", *commands, sep="\n")
     return EXIT_FAILED if any(change.change in REFUSALS for change in changes) else EXIT_DONE

@@ -14,6 +14,7 @@ import msgspec
 
 from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, TopicExists, TopicNotFound
 from ottla.client.spi.cluster import check_permission
+from ottla.common.messages import grant_command
 from ottla.common.streams_topics import CHANGELOG_SUFFIX, REPARTITION_SUFFIX
 
 from ..dsl.topology import Topology
@@ -141,7 +142,19 @@ class StartChecks:
         self.warnings: list[tuple[str, str, str]] = []  # what, its name, and the text
 
     async def run(self) -> None:
-        """Run all checks. Raises OttlaError if that is not possible."""
+        """Run all checks. Raises OttlaError if that is not possible.
+
+        The first missing permission has a hint with all grants that the application needs.
+        """
+        try:
+            await self._check_all()
+        except NotAuthorized as error:
+            error.hint = self._grants_hint(error)
+            raise
+        if denial := next((each.error for each in self.refusals if isinstance(each.error, NotAuthorized)), None):
+            denial.hint = self._grants_hint(denial)
+
+    async def _check_all(self) -> None:
         if not self._graph.sources:
             self._refuse("application", self._app.name, ConfigError(NO_INPUT))
             return
@@ -198,10 +211,26 @@ class StartChecks:
         for topic in (*self._graph.outputs, *self._internal):
             yield self._subject(topic), "write", "topic", topic
 
+    def _grants_hint(self, denial: OttlaError) -> str:
+        """Return the commands that grant all permissions. Prefixes cover each worker's id, and later stores."""
+        app = self._app
+        outputs = {*self._graph.outputs, *([app.dead_letters] if app.on_error == "dead_letter" else [])}
+        grants = [("consume", *self._inputs, "-g", app.name)]
+        if outputs:
+            grants += [("produce", *sorted(outputs))]
+        if app.is_transactional:
+            grants += [("read,write,create,delete", f"topic:{app.name}-*"), ("write", f"transactional-id:{app.name}-*")]
+        else:
+            grants += [("read,write,create", f"topic:{app.name}{SUFFIX}")]
+        commands = (f"  {grant_command(denial.args[0], *grant)}" for grant in grants)
+        return "\n".join((f"A super user can grant all that {app.name} needs:", *commands))
+
     async def _denial(self, operation: Any, resource: Any, name: str) -> NotAuthorized | None:
         try:
             await check_permission(self._client.cluster, operation, resource, name)
         except NotAuthorized as error:
+            if resource == "transactional-id":  # each worker has another one
+                return NotAuthorized(error.error, error.args[0].replace(name, f"{self._app.name}-*"))
             return error
         return None
 
