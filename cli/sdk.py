@@ -1,6 +1,7 @@
 """Connects a command to the cluster that ``--servers`` names, through the Python SDK."""
 
 import asyncio
+import logging
 import os
 import re
 import signal
@@ -9,6 +10,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from shlex import quote
+from types import FrameType
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ottla.client.errors import (
@@ -22,6 +24,7 @@ from ottla.client.errors import (
 from ottla.common.command_errors import SUPER_USER_HINT
 from ottla.common.messages import eprint
 
+from . import end_at_once
 from .signals import clean_up_on_ctrl_c
 
 if TYPE_CHECKING:
@@ -239,6 +242,30 @@ def run_async(main: Coroutine[Any, Any, T]) -> T:
     finally:
         for number in () if received else handled:  # uvloop leaves a handler behind that ignores the signal
             signal.signal(number, signal.SIG_DFL)
+
+
+async def announcing_stop(worker: Awaitable[T]) -> T:
+    """Await a worker, whose stop may take seconds. Announce it at Ctrl-C, and let a second one end the process."""
+    loop, cancel = asyncio.get_running_loop(), signal.getsignal(signal.SIGINT)
+    if not callable(cancel) or threading.current_thread() is not threading.main_thread():
+        return await worker
+    client_log = logging.getLogger("ottla.client")
+
+    def promises_no_retry(record: logging.LogRecord) -> bool:
+        return not str(record.msg).endswith("keeps trying.")
+
+    def stop(number: int, frame: FrameType | None) -> None:
+        signal.signal(signal.SIGINT, end_at_once)
+        client_log.addFilter(promises_no_retry)
+        loop.call_soon_threadsafe(eprint, "Stopping. Press Ctrl-C again to end at once.")
+        cancel(number, frame)
+
+    signal.signal(signal.SIGINT, stop)
+    try:
+        return await worker
+    finally:
+        signal.signal(signal.SIGINT, cancel)
+        client_log.removeFilter(promises_no_retry)
 
 
 async def _cancelled_by_signals(main: Coroutine[Any, Any, T], handled: list[signal.Signals], received: list[int]) -> T:

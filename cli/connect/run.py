@@ -20,7 +20,7 @@ from ottla.connect.workers.overview import change
 
 from ..options import confirm
 from ..output import Output, Row, show_rows
-from ..sdk import advised, run_async, with_client
+from ..sdk import advised, announcing_stop, run_async, with_client
 
 
 def run(file: str, servers: str, metrics: str | None = None) -> None:
@@ -28,7 +28,7 @@ def run(file: str, servers: str, metrics: str | None = None) -> None:
     connectors = read_file(Path(file))
     log_to_stderr()
     with advised(servers):
-        run_async(run_connectors(connectors, servers, metrics))
+        run_async(announcing_stop(run_connectors(connectors, servers, metrics)))
 
 
 def show_first(file: str, servers: str, count: int) -> None:

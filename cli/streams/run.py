@@ -19,7 +19,7 @@ from ottla.streams.runtime.http_server import parse_address
 from ottla.streams.runtime.worker import ApplicationWorker
 
 from ..problems import EXIT_DONE
-from ..sdk import advised, run_async
+from ..sdk import advised, announcing_stop, run_async
 
 # --- loading the application from a user's Python file ----------------------------------------------------------------
 
@@ -97,11 +97,12 @@ def run(program: str, workers: int, http: str | None, data: str, servers: str, t
     if http not in (None, OFF):
         parse_address(http)
     if workers > 1:
-        return run_async(_run_processes(program, workers, http, data, servers, tls))
+        return run_async(announcing_stop(_run_processes(program, workers, http, data, servers, tls)))
     logging.basicConfig(format="%(asctime)s %(message)s", level=logging.INFO)
     logging.getLogger("ottla.client").setLevel(logging.WARNING)
     with advised(servers):
-        run_async(ApplicationWorker(app, servers, None if http == OFF else http or "", data, tls=tls).run())
+        worker = ApplicationWorker(app, servers, None if http == OFF else http or "", data, tls=tls)
+        run_async(announcing_stop(worker.run()))
     return EXIT_DONE
 
 

@@ -25,6 +25,7 @@ Invariants:
 """
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from copy import copy
@@ -42,6 +43,8 @@ from .calls import call
 from .encoding import encoded, field_values, json_fields
 from .progress import LoggedTotals, TaskProgress, not_tolerated
 from .transforms import UNCHANGED, Transform
+
+log = logging.getLogger("ottla.connect")
 
 WriteDeadLetters = Callable[[list[Bad]], Awaitable[None]]
 
@@ -182,7 +185,8 @@ class SinkTask:
             except asyncio.CancelledError:
                 self._is_stopping = True
                 await asyncio.wait([writing])
-                _ = writing.cancelled() or writing.exception()  # the batch is redelivered, so its error is ignored
+                if not writing.cancelled() and (error := writing.exception()) is not None:
+                    log.warning("The last batch is not committed, and will be delivered again: %s", error)
                 raise
             if is_last:
                 self.progress.complete(read_s)

@@ -62,21 +62,21 @@ class Announcer:
 
     async def run(self) -> None:
         """Work until cancelled, and remove the entry then. Errors are only logged, since the tasks do not need it."""
-        topic = self._describe().app + SUFFIX
+        entry = self._describe()
+        topic = entry.app + SUFFIX
         try:
             with contextlib.suppress(TopicExists):
                 await self._client.admin.create_topic(topic, partitions=1, config={"cleanup.policy": "compact"})
             async with self._client.producer(linger_ms=0) as producer:
                 for name, meaning in self._stores.items():
                     await producer.send(topic, msgspec.json.encode(meaning), key=STORE + name.encode())
-                await producer.send(topic, msgspec.json.encode(self._describe().program), key=PROGRAM)
+                await producer.send(topic, msgspec.json.encode(entry.program), key=PROGRAM)
                 try:
                     await self._write_forever(topic, producer)
                 finally:
-                    async with asyncio.timeout(LEAVE_S):
-                        await producer.send(topic, None, key=self._describe().worker.encode())
-        except (OttlaError, TimeoutError) as error:
-            log.warning("The roster %s does not show this worker any more: %s", topic, error)
+                    await _remove_entry(producer, topic, entry.worker)
+        except OttlaError as error:
+            log.warning("This worker stops updating the roster %s: %s", topic, error)
 
     async def _write_forever(self, topic: str, producer: Producer[bytes, bytes]) -> None:
         loop = asyncio.get_running_loop()
@@ -102,6 +102,14 @@ class Announcer:
         if self._written is None or _without_lag(entry) != _without_lag(self._written):
             return True
         return entry != self._written and now_s - self._written_s >= LAG_S
+
+
+async def _remove_entry(producer: Producer[bytes, bytes], topic: str, worker: str) -> None:
+    """Write the tombstone, and close the producer without a flush. An entry that stays is like a killed worker's."""
+    with contextlib.suppress(OttlaError, TimeoutError):
+        async with asyncio.timeout(LEAVE_S):
+            await producer.send(topic, None, key=worker.encode())
+    await producer.close(timeout_s=0)
 
 
 def _without_lag(entry: WorkerEntry) -> WorkerEntry:

@@ -21,6 +21,8 @@ log = logging.getLogger("ottla.streams")
 
 
 COMMIT_S = 1.0
+LAST_COMMIT_S = 5.0
+"""How long a worker that stops waits for its outputs and its last commit."""
 LAST_CALLS_S = 10.0
 """A worker that stops waits this long for asynchronous calls. Another worker repeats the unfinished ones."""
 
@@ -93,7 +95,7 @@ class Engine:
         return not any(task.is_busy for task in self.tasks.values())
 
     async def run(self) -> None:
-        """Work until cancelled. Raises StepFailed, and errors of the client. Everything handled is committed then."""
+        """Work until cancelled. Raises StepFailed, and errors of the client. It then commits what is handled."""
         work = [asyncio.create_task(self._read_forever()), asyncio.create_task(self._commit_forever())]
         try:
             done, _ = await asyncio.wait([*work, self._failed], return_when=asyncio.FIRST_COMPLETED)
@@ -106,9 +108,10 @@ class Engine:
             await asyncio.gather(*work, return_exceptions=True)
             self._failed.cancel()
             try:
-                await self.revoke(list(self.tasks))
-            except OttlaError as error:  # the first error is more informative
-                log.warning("The last records are not committed, and will be handled again: %s", error)
+                await self.revoke(list(self.tasks), LAST_COMMIT_S)
+            except (OttlaError, TimeoutError) as error:  # the first error is more informative
+                reason = str(error) or f"the cluster did not respond within {LAST_COMMIT_S:g} s."
+                log.warning("The last records are not committed, and will be handled again: %s", reason)
             finally:
                 log_totals(self.counts)
 
@@ -197,8 +200,11 @@ class Engine:
                 if (task := self.tasks.get(topic_partition)) is not None:
                     task.committed = position
 
-    async def revoke(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
-        """Finish and commit the tasks of these partitions, because others get them or the worker stops."""
+    async def revoke(self, topic_partitions: Collection[TopicPartitionKey], commit_s: float | None = None) -> None:
+        """Finish and commit the tasks of these partitions, because others get them or the worker stops.
+
+        Raises TimeoutError if the commit takes longer than ``commit_s``.
+        """
         tasks = [self.tasks[topic_partition] for topic_partition in topic_partitions if topic_partition in self.tasks]
         try:
             async with asyncio.timeout(LAST_CALLS_S):
@@ -208,7 +214,8 @@ class Engine:
         except TimeoutError:
             log.warning("Some calls did not end within %g s. Another worker makes them again.", LAST_CALLS_S)
         try:
-            await self.commit(topic_partitions)
+            async with asyncio.timeout(commit_s):
+                await self.commit(topic_partitions)
         finally:
             self.lose(topic_partitions)
 

@@ -176,7 +176,7 @@ ReadCommittedOffsets = Callable[[], Awaitable[Mapping[Any, int | None]]]
 async def trim_forever(client: Client, graph: Topology, committed: ReadCommittedOffsets) -> None:
     """Delete the records of repartition topics that are handled, as nothing else limits these topics.
 
-    Runs until cancelled.
+    Runs until cancelled, or until the consumer is closed.
     """
     done: dict[tuple[str, int], int] = {}
     while graph.repartition_topics:
@@ -187,4 +187,6 @@ async def trim_forever(client: Client, graph: Topology, committed: ReadCommitted
                     await client.admin.delete_records(topic, {partition: offset})
                     done[topic, partition] = offset
         except OttlaError as error:  # the next round tries again
+            if error.code == "OTTLA-CLOSED":  # the worker stops
+                return
             log.info("Handled records of %s are not deleted yet: %s", graph.app, error)

@@ -337,6 +337,9 @@ class TransactionalEngine:
                     continue
                 try:
                     await self._transact()
+                except asyncio.CancelledError:
+                    log.info("The last transaction was interrupted. What it has not committed will be handled again.")
+                    raise
                 except TransactionAborted as aborted:
                     if not aborted.retriable:
                         raise

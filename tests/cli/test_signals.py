@@ -97,3 +97,39 @@ def test_signals_work_again_after_a_connection_to_the_cluster() -> None:
         "signal.raise_signal(signal.SIGTERM)"
     )
     assert subprocess.run([sys.executable, "-c", program], timeout=60).returncode == -signal.SIGTERM
+
+
+SLOW_STOP = """
+import asyncio, logging, signal
+from ottla.cli.sdk import announcing_stop, run_async
+
+async def work():
+    print("runs", flush=True)
+    try:
+        await asyncio.Event().wait()
+    finally:
+        logging.getLogger("ottla.client").warning("The client keeps trying.")
+        logging.getLogger("ottla.client").warning("Not committed.")
+        while True:
+            try:
+                await asyncio.Event().wait()
+            except asyncio.CancelledError:
+                pass
+
+signal.signal(signal.SIGINT, signal.default_int_handler)
+run_async(announcing_stop(work()))
+"""
+
+
+def test_a_worker_announces_its_stop_and_a_second_ctrl_c_ends_it() -> None:
+    command = [sys.executable, "-c", SLOW_STOP]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
+        try:
+            assert process.stdout.readline() == "runs\n"
+            process.send_signal(signal.SIGINT)
+            assert process.stdout.readline() == "Stopping. Press Ctrl-C again to end at once.\n"
+            assert process.stdout.readline() == "Not committed.\n"
+            process.send_signal(signal.SIGINT)
+            assert process.wait(30) == 130
+        finally:
+            process.kill()

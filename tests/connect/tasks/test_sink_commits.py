@@ -71,7 +71,9 @@ def begin(sink: Slow, member: Member) -> "asyncio.Task[None]":
 
 @pytest.mark.parametrize("is_confirmed", [True, False])
 @limited
-async def test_ctrl_c_waits_for_the_destination_and_commits_what_it_confirms(is_confirmed: bool) -> None:
+async def test_ctrl_c_waits_for_the_destination_and_commits_what_it_confirms(
+    is_confirmed: bool, caplog: pytest.LogCaptureFixture
+) -> None:
     sink, member = Slow(), Member()
     task = begin(sink, member)
     _, confirmed = await sink.writes.get()
@@ -86,6 +88,7 @@ async def test_ctrl_c_waits_for_the_destination_and_commits_what_it_confirms(is_
     await asyncio.wait([task])
     assert sink.writes.empty(), "a failed write is not tried again"
     assert member.committed == ({("t", 0): 1, ("t", 1): 1} if is_confirmed else {})
+    assert ("The last batch is not committed" in caplog.text) != is_confirmed
 
 
 @limited
