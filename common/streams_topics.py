@@ -1,17 +1,21 @@
 """The internal topics of Streams applications, as far as nodes and tools must tell them from the user's topics."""
 
-from collections.abc import Container
+from collections.abc import Collection
 
 REPARTITION_SUFFIX, CHANGELOG_SUFFIX, REGISTRY_SUFFIX = "-repartition", "-changelog", "-roster"
 WATERMARK_HEADER = "ottla.streams.time"
 """The first header of a watermark record in a repartition topic. Even an idle application writes them each second."""
 
 
-def application_of(topic: str, topics: Container[str]) -> str | None:
-    """Return the application that has ``topic`` as a repartition topic or changelog, or None.
+def application_of(topic: str, topics: Collection[str]) -> str | None:
+    """Return the application that has ``topic`` as a repartition topic, changelog or worker registry, or None.
 
-    A user's topic may end in the same way, so the application's worker registry must be among ``topics``.
+    A user's topic may end in the same way, so ``topics`` must have both the registry and one of the others.
     """
+    if topic.endswith(REGISTRY_SUFFIX):
+        name = topic.removesuffix(REGISTRY_SUFFIX)
+        own = (each for each in topics if each.startswith(f"{name}-"))
+        return name if any(each.endswith((REPARTITION_SUFFIX, CHANGELOG_SUFFIX)) for each in own) else None
     if not topic.endswith((REPARTITION_SUFFIX, CHANGELOG_SUFFIX)):
         return None
     name = topic

@@ -8,7 +8,7 @@ import asyncio
 import math
 import time
 from array import array
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Collection, Mapping
 from heapq import nlargest
 
 import structlog
@@ -36,7 +36,7 @@ UNKNOWN = math.nan
 Growth = tuple[int, int, int]
 
 
-def is_user_topic(topic: str, topics: Container[str]) -> bool:
+def is_user_topic(topic: str, topics: Collection[str]) -> bool:
     """Return whether a topic counts in totals of traffic. Internal ones have traffic even if no user writes."""
     return topic not in INTERNAL_TOPICS and application_of(topic, topics) is None
 

@@ -2,8 +2,9 @@
 
 import asyncio
 import contextlib
+import re
 import sys
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from ottla.common.messages import show_bytes
@@ -33,10 +34,16 @@ SCRAPED = {
     'ottla_fetch_bytes_total{to="replica"}': "bytes_to_replicas",
 }
 REQUESTS = "ottla_request_seconds_count{"
+TOPIC_BYTES = re.compile(
+    r'^kafka_server_brokertopicmetrics_bytes(in|out)_total{.*topic="([^"]+)".*} (\d+)$', re.MULTILINE
+)
 
 
 class NodeCounters(NamedTuple):
-    """The counters of a node since its start, and its memory, as its metrics report them."""
+    """The counters of a node since its start, and its memory, as its metrics report them.
+
+    ``user_bytes_in`` and ``user_bytes_out`` leave out internal topics. They are sampled only if Streams has some.
+    """
 
     cpu_s: float | None = None
     memory_bytes: float | None = None
@@ -44,6 +51,8 @@ class NodeCounters(NamedTuple):
     bytes_out: float | None = None
     bytes_to_replicas: float | None = None
     requests: float | None = None
+    user_bytes_in: float | None = None
+    user_bytes_out: float | None = None
 
 
 class TopicCounters(NamedTuple):
@@ -90,6 +99,15 @@ def read_metrics(exposition: str) -> NodeCounters:
     return NodeCounters(**found)
 
 
+def with_user_bytes(counters: NodeCounters, exposition: str, internal: Container[str]) -> NodeCounters:
+    """Add the bytes of all topics but the internal ones, from a page of metrics under Kafka's names."""
+    sums = {"in": 0, "out": 0}
+    for direction, topic, count in TOPIC_BYTES.findall(exposition):
+        if topic not in internal and not topic.startswith("__"):
+            sums[direction] += int(count)
+    return counters._replace(user_bytes_in=sums["in"], user_bytes_out=sums["out"])
+
+
 def compare(before: TopSample | None, now: TopSample) -> dict[str, Any]:
     """Return the document that `ottla top` shows. Its rates are None if there is no earlier sample."""
     seconds = None if before is None else max(now.at_s - before.at_s, 1e-6)
@@ -101,8 +119,8 @@ def compare(before: TopSample | None, now: TopSample) -> dict[str, Any]:
         **{name: now.status[name] for name in ("partitions", "under_replicated", "leaderless")},
         "seconds": None if seconds is None else round(seconds, 3),
         "records_per_s": _sum(topic["records_per_s"] for topic in topics if not topic["application"]),
-        "in_bytes_per_s": _sum(node["in_bytes_per_s"] for node in nodes),
-        "out_bytes_per_s": _sum(node["out_bytes_per_s"] for node in nodes),
+        "in_bytes_per_s": _total("bytes_in", before, now, seconds),
+        "out_bytes_per_s": _total("bytes_out", before, now, seconds),
         "nodes": nodes,
         "topics": sorted(
             topics, key=lambda row: (bool(row["application"]), -(row["records_per_s"] or 0), row["topic"])
@@ -110,6 +128,16 @@ def compare(before: TopSample | None, now: TopSample) -> dict[str, Any]:
         "groups": sorted(groups, key=lambda row: (-(row["lag"] or 0), row["group"])),
         "unseen": now.unseen,
     }
+
+
+def _total(counter: str, before: TopSample | None, now: TopSample, seconds: float | None) -> float | None:
+    """Return the rate of a counter of bytes over all nodes, without internal topics where both samples tell them."""
+    rates = []
+    for node, metrics in now.metrics.items():
+        earlier = NodeCounters() if before is None else before.metrics.get(node, NodeCounters())
+        field = counter if None in (earlier.user_bytes_in, metrics.user_bytes_in) else f"user_{counter}"
+        rates.append(_rate(getattr(earlier, field), getattr(metrics, field), seconds))
+    return _sum(rates)
 
 
 def _node(row: Mapping[str, Any], before: TopSample | None, now: TopSample, seconds: float | None) -> dict[str, Any]:
@@ -353,8 +381,10 @@ async def _take_sample(client: "Client", session: "aiohttp.ClientSession") -> To
     """
     cluster, topics = await asyncio.gather(describe_cluster(client), client.admin.list_topics())
     named = sorted((topic for topic in topics if not topic.name.startswith("__")), key=lambda topic: topic.name)
+    names = {topic.name for topic in named}
+    internal = {name for name in names if application_of(name, names)}
     metrics, ends, (groups, unseen) = await asyncio.gather(
-        _scrape_all(client, session, cluster), _ends(client, named[:TOPICS_MAX]), _groups(client.admin)
+        _scrape_all(client, session, cluster, internal), _ends(client, named[:TOPICS_MAX]), _groups(client.admin)
     )
     return TopSample(
         client.cluster.clock.monotonic(),
@@ -367,7 +397,7 @@ async def _take_sample(client: "Client", session: "aiohttp.ClientSession") -> To
 
 
 async def _scrape_all(
-    client: "Client", session: "aiohttp.ClientSession", cluster: "ClusterDescription"
+    client: "Client", session: "aiohttp.ClientSession", cluster: "ClusterDescription", internal: Container[str]
 ) -> dict[int, NodeCounters]:
     from ottla.client.cluster.tls import scheme_of
     from ottla.protocol.addresses import Address
@@ -376,16 +406,23 @@ async def _scrape_all(
     nodes = [node.endpoint for node in cluster.nodes if node.details is not None]
     headers = await client.cluster.authorization(Address(nodes[0].host, nodes[0].port)) if nodes else {}
     urls = [f"{scheme}://{Address(node.host, node.port)}/metrics" for node in nodes]
-    pages = await _few_at_once(urls, lambda url: _scrape(session, url, headers))
+
+    async def sample_node(url: str) -> NodeCounters | None:
+        if (page := await _scrape(session, url, headers)) is None:
+            return None
+        by_topic = await _scrape(session, f"{url}/kafka", headers) if internal else None
+        return read_metrics(page) if by_topic is None else with_user_bytes(read_metrics(page), by_topic, internal)
+
+    pages = await _few_at_once(urls, sample_node)
     return {node.broker_id: metrics for node, metrics in zip(nodes, pages, strict=True) if metrics is not None}
 
 
-async def _scrape(session: "aiohttp.ClientSession", url: str, headers: dict[str, str]) -> NodeCounters | None:
+async def _scrape(session: "aiohttp.ClientSession", url: str, headers: dict[str, str]) -> str | None:
     import aiohttp
 
     try:
         async with session.get(url, headers=headers) as response:
-            return read_metrics(await response.text()) if response.status == 200 else None
+            return await response.text() if response.status == 200 else None
     except (aiohttp.ClientError, TimeoutError, UnicodeDecodeError):
         return None
 

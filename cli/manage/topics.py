@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 from ottla.client.errors import NotAuthorized
 from ottla.common.messages import counted, eprint, show_bytes
+from ottla.common.streams_topics import application_of
 
 from ..cluster.start import parse_pairs
 from ..cluster.status import summarize
@@ -69,8 +70,10 @@ def list_all(servers: str, output: Output, everything: bool = False) -> None:
     from ottla.protocol.message import INTERNAL_TOPICS
 
     topics = with_client(servers, lambda client: client.admin.list_topics())
+    names = {topic.name for topic in topics}
     shown = [topic for topic in topics if everything or topic.name not in INTERNAL_TOPICS]
-    show_rows([summarize(topic) for topic in shown], LIST_COLUMNS, output)
+    rows = [{**summarize(topic), "internal_to": application_of(topic.name, names)} for topic in shown]
+    show_rows(rows, LIST_COLUMNS + ("internal_to",) * any(row["internal_to"] for row in rows), output)
 
 
 def show(servers: str, name: str, everything: bool, output: Output) -> None:

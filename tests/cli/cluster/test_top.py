@@ -9,6 +9,7 @@ import sys
 
 import pytest
 
+from ottla.cli.cluster import top
 from ottla.cli.cluster.top import (
     GroupCounters,
     NodeCounters,
@@ -165,4 +166,32 @@ def test_internal_topics_of_streams_are_marked_and_not_in_the_total() -> None:
 
     document = compare(with_application(0, 0), with_application(1, 3))
     assert document["records_per_s"] == 3
-    assert parts(document)[1][1][-1]["topic"] == "sales-sums-repartition (internal)"
+    shown = [row["topic"] for row in parts(document)[1][1]]
+    assert shown[-2:] == ["sales-sums-repartition (internal)", "sales-roster (internal)"]
+
+
+def test_bytes_of_internal_topics_are_not_in_the_totals_and_lists_mark_them(
+    ottla_cluster: LocalCluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    internal, take_sample = ("sales-roster", "sales-sums-repartition"), top._take_sample
+    written = list(internal)
+
+    async def write_and_sample(client, session):
+        async with client.producer() as producer:
+            for topic in written:
+                await producer.send(topic, b"v")
+        return await take_sample(client, session)
+
+    def shown(*command: str) -> str:
+        assert run([*command, "--servers", ",".join(ottla_cluster)]) == 0
+        return capsys.readouterr().out
+
+    monkeypatch.setattr(top, "_take_sample", write_and_sample)
+    document = json.loads(shown("top", "-i", "0.1", "-o", "json"))
+    assert document["in_bytes_per_s"] == 0 < document["nodes"][0]["in_bytes_per_s"]
+    written.append("team-roster")
+    assert json.loads(shown("top", "-i", "0.1", "-o", "json"))["in_bytes_per_s"] > 0
+
+    marks = {row["name"]: row["internal_to"] for row in json.loads(shown("topic", "ls", "-o", "json"))}
+    assert marks == {**dict.fromkeys(internal, "sales"), "team-roster": None}
+    assert "INTERNAL TO" in shown("topic", "ls")
