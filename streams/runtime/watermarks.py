@@ -267,10 +267,7 @@ class PartitionWatermark:
         if has_history and self._topic in self._context.warns and self._topic not in progress.warned:
             progress.warned.add(self._topic)
             log.warning(
-                "%s has an idle partition, and its newest records are not live, so the last windows stay open and "
-                "timers wait for newer records. Behind key_by and in a join, an empty partition holds back all of "
-                "them, unless the topic keeps getting records with a steady lag. If its records arrive up to a minute "
-                'after their event time, say so with app.stream(..., disorder="1m"), and the wall clock closes the '
-                'windows. For a backfill that is loaded, App(wall_clock=False, idle="10s") ignores idle partitions.',
+                "%s has no recent records, so its last windows stay open and its timers wait until newer records come. "
+                'To continue without them, use App(..., idle="10s"); old records that come afterwards are then late.',
                 self._topic,
             )

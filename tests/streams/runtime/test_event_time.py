@@ -52,8 +52,8 @@ def test_a_backfill_that_pauses_loses_nothing_and_logs_once_why_windows_stay_ope
         assert values(world) == [60]
     [message] = [record.getMessage() for record in caplog.records]
     assert "windows stay open" in message
-    assert "an empty partition holds back all" in message
-    assert 'disorder="1m"' in message
+    assert 'idle="10s"' in message
+    assert not [word for word in ("live", "disorder", "backfill") if word in message]
 
 
 def test_a_live_topic_follows_the_clock_less_its_disorder() -> None:
