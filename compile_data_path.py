@@ -28,6 +28,7 @@ import struct
 import subprocess
 import sys
 import sysconfig
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -242,6 +243,73 @@ def _stage(declarations: list[Path], constants: Constants, work: Path) -> Iterat
         copy.write_text(text, "utf-8")
 
 
+# --- the cache --------------------------------------------------------------------------------------------------------
+
+
+class BuildCache:
+    """Keeps object files between installations. Whatever fails here only means that a module is compiled again.
+
+    An entry is named after the module and the digest of all inputs. It has the SHA-256 of that name and the object
+    file, followed by the object file.
+    """
+
+    UNUSED_S_MAX = 30 * 24 * 3600
+    NAME = re.compile(r"ottla\.[\w.]+\.[0-9a-f]{32}(\.\d+\.tmp)?")
+
+    def __init__(self) -> None:
+        self._directory: Path | None = None
+        with contextlib.suppress(OSError, RuntimeError):  # the latter: the user has no home directory
+            if chosen := os.environ.get("OTTLA_BUILD_CACHE"):
+                self._directory = Path(chosen).resolve()
+            else:
+                self._directory = self._default_directory()
+
+    @staticmethod
+    def _default_directory() -> Path | None:
+        base = Path(os.environ.get("XDG_CACHE_HOME", ""))
+        directory = (base if base.is_absolute() else Path.home() / ".cache") / "ottla" / "build"
+        # sudo may keep HOME. Root must neither link another user's code nor leave its own files there.
+        existing = next(path for path in (directory, *directory.parents) if path.exists())
+        return directory if existing.stat().st_uid == os.geteuid() else None
+
+    def get(self, name: str) -> bytes | None:
+        """Return the object file of an entry, or None if it is missing or damaged."""
+        if self._directory is None:
+            return None
+        try:
+            entry = (self._directory / name).read_bytes()
+        except OSError:
+            return None
+        if entry != self._entry(name, code := entry[hashlib.sha256().digest_size :]):
+            return None
+        with contextlib.suppress(OSError):
+            os.utime(self._directory / name)
+        return code
+
+    def put(self, name: str, code: bytes) -> None:
+        """Add or replace an entry."""
+        if self._directory is None:
+            return
+        partial = self._directory / f"{name}.{os.getpid()}.tmp"  # builds may share the cache
+        try:
+            self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            partial.write_bytes(self._entry(name, code))
+            partial.replace(self._directory / name)
+        except OSError as error:
+            print(f"{name} is not cached: {error}", file=sys.stderr)
+
+    def prune(self) -> None:
+        """Delete the entries that no build has used for UNUSED_S_MAX."""
+        with contextlib.suppress(OSError):
+            for file in self._directory.iterdir() if self._directory else ():
+                if self.NAME.fullmatch(file.name) and file.stat().st_mtime < time.time() - self.UNUSED_S_MAX:
+                    file.unlink()
+
+    @staticmethod
+    def _entry(name: str, code: bytes) -> bytes:
+        return hashlib.sha256(name.encode() + code).digest() + code
+
+
 # --- compilation ------------------------------------------------------------------------------------------------------
 
 IS_REQUIRED = LOADER["is_set"]("OTTLA_REQUIRE_COMPILED")
@@ -263,9 +331,9 @@ def _jobs() -> int:
     return max(1, min(cores, memory // JOB_BYTES, JOBS_MAX))
 
 
-def _run(command: list[str], work: Path, cause: str) -> None:
+def _run(command: list[str], work: Path, cause: str) -> str:
     try:
-        subprocess.run(command, cwd=work, check=True, capture_output=True, text=True, errors="replace")
+        return subprocess.run(command, cwd=work, check=True, capture_output=True, text=True, errors="replace").stdout
     except OSError as error:
         raise CompilationFailed(cause, str(error)) from error
     except subprocess.CalledProcessError as error:
@@ -289,6 +357,26 @@ def _check_tools(work: Path) -> None:
     for header, missing in (("string.h", "working C compiler"), ("Python.h", "Python.h")):
         (work / "probe.c").write_text(f"#include <{header}>\n", "ascii")
         _run([*_c_compiler(), *LINK, "probe.c", "-o", "probe"], work, f"the build found no {missing}")
+
+
+def _toolchain(work: Path) -> str:
+    """Return the digest of all that affects an object file, apart from its module's sources.
+
+    The preprocessor's output covers the headers of Python and of the C library, the variables that locate them, and
+    the processor that ``-march=native`` stands for.
+    """
+    (work / "probe.c").write_text("#include <Python.h>\n", "ascii")
+    compiler, cause = _c_compiler(), "the build found no working C compiler"
+    parts = (
+        Path(__file__).read_bytes(),
+        sys.version,
+        LOADER["DIRECTORY"],
+        importlib.metadata.version("Cython"),
+        compiler,
+        _run([*compiler, "--version"], work, cause).partition("\n")[0],  # the rest depends on the locale
+        _run([*compiler, "-E", "-P", "-dD", "probe.c"], work, cause),
+    )
+    return hashlib.sha256(repr(parts).encode()).hexdigest()
 
 
 def _with_cimports(declaration: Path, work: Path) -> list[Path]:
@@ -315,27 +403,27 @@ def mark_cold(c_source: str, declarations: str) -> str:
     return re.sub(r"(?m)^static [\w *]+?(__pyx_(?:pw|pf|gb|setprop)_\w+)\(", marked, c_source)
 
 
-def _extension(name: str, work: Path, cache: Path) -> Path:
+def _extension(name: str, work: Path, toolchain: str, cache: BuildCache) -> Path:
     """Compile a staged module, unless ``cache`` has the result for the same input. Returns its object file."""
     source = Path(*name.split(".")).with_suffix(".py")
-    c_file = str(source.with_suffix(".c"))
+    c_file, extension = str(source.with_suffix(".c")), work / f"{name}.o"
     if name == RUNTIME:
         (work / source.parent).mkdir(parents=True, exist_ok=True)  # its package may have no compiled module
         cython, inputs = ["--generate-shared", c_file], []
     else:
         cython = ["--shared", RUNTIME, *(f"-X{key}={value}" for key, value in DIRECTIVES.items()), "-I.", str(source)]
         inputs = [work / source, *_with_cimports(work / source.with_suffix(".pxd"), work)]
-    versions = sys.version, importlib.metadata.version("Cython")
-    recipe = versions, cython, _c_compiler(), [file.read_bytes() for file in inputs]
-    extension = cache / f"{name}.{hashlib.sha256(repr(recipe).encode()).hexdigest()[:16]}.o"
-    if not extension.exists():
-        _run([sys.executable, "-m", "cython", *cython], work, f"Cython failed on {name}")
-        partial = extension.with_suffix(f".{os.getpid()}.tmp")  # builds may share the cache
-        declarations = inputs[1].read_text("utf-8") if inputs else ""
-        (work / c_file).write_text(mark_cold((work / c_file).read_text("utf-8"), declarations), "utf-8")
-        rename = f"-DPyInit_{source.stem}=PyInit_{LOADER['init_name'](name)}"
-        _run([*_c_compiler(), "-c", rename, c_file, "-o", str(partial)], work, f"the C compiler failed on {name}")
-        partial.replace(extension)
+    rename = f"-DPyInit_{source.stem}=PyInit_{LOADER['init_name'](name)}"
+    recipe = toolchain, cython, rename, [file.read_bytes() for file in inputs]
+    key = f"{name}.{hashlib.sha256(repr(recipe).encode()).hexdigest()[:32]}"
+    if (code := cache.get(key)) is not None:
+        extension.write_bytes(code)
+        return extension
+    _run([sys.executable, "-m", "cython", *cython], work, f"Cython failed on {name}")
+    declarations = inputs[1].read_text("utf-8") if inputs else ""
+    (work / c_file).write_text(mark_cold((work / c_file).read_text("utf-8"), declarations), "utf-8")
+    _run([*_c_compiler(), "-c", rename, c_file, "-o", str(extension)], work, f"the C compiler failed on {name}")
+    cache.put(key, extension.read_bytes())
     return extension
 
 
@@ -344,10 +432,9 @@ def compile_data_path(packages: Path, work: Path, directories: list[Path] | None
 
     With ``directories``, which are relative to the root, only the modules directly in them are compiled.
     """
-    cache = Path(os.environ.get("OTTLA_BUILD_CACHE") or work).resolve()
-    for directory in (work, cache):
-        directory.mkdir(parents=True, exist_ok=True)
+    work.mkdir(parents=True, exist_ok=True)
     _check_tools(work)
+    toolchain, cache = _toolchain(work), BuildCache()
     declarations = sorted(file for marker in ROOT.glob("*/py.typed") for file in marker.parent.rglob("*.pxd"))
     if directories is not None:
         declarations = [file for file in declarations if file.parent.relative_to(ROOT) in directories]
@@ -357,7 +444,8 @@ def compile_data_path(packages: Path, work: Path, directories: list[Path] | None
     sources = {*declarations, *(ROOT / file.relative_to(work / "ottla") for file in staged), *constants.sources}
     manifest = "".join(f"{LOADER['checksum_of'](file)} {file.relative_to(ROOT)}\n" for file in sorted(sources))
     with ThreadPoolExecutor(_jobs()) as pool:
-        extensions = list(pool.map(lambda name: _extension(name, work, cache), names))
+        extensions = list(pool.map(lambda name: _extension(name, work, toolchain, cache), names))
+    cache.prune()
     library = LOADER["LIBRARY"]
     # The names of C functions take 0.7 MB. CFLAGS=-g keeps them for debuggers and profilers.
     strip = [] if re.search(r"(^|\s)-g", os.environ.get("CFLAGS", "")) else ["-Wl,-x"]

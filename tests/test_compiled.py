@@ -40,10 +40,13 @@ def unpack(data, position):
 EXTENSION = f"{compiled.DIRECTORY}/{compiled.LIBRARY}"
 
 
+def inherited() -> dict[str, str]:
+    return {name: value for name, value in os.environ.items() if not name.startswith(("OTTLA_", "TESTS_"))}
+
+
 def python(*arguments, code=0, cwd=None, **variables) -> str:
-    inherited = {name: value for name, value in os.environ.items() if not name.startswith(("OTTLA_", "TESTS_"))}
     command = [sys.executable, "-B", *arguments]
-    done = subprocess.run(command, env=inherited | variables, cwd=cwd, capture_output=True, text=True, timeout=600)
+    done = subprocess.run(command, env=inherited() | variables, cwd=cwd, capture_output=True, text=True, timeout=600)
     assert done.returncode == code, done.stdout + done.stderr
     return (done.stderr if code else done.stdout).strip()
 
@@ -55,6 +58,7 @@ def form(site: Path, first: str = "pass", **variables) -> str:
     return python("-c", program, cwd=site, PYTHONPATH=str(ROOT), **variables)
 
 
+@pytest.mark.long
 def test_continuous_integration_tests_compiled_nodes() -> None:
     if REQUIRE_ALL:
         assert python("-c", "from ottla.common import compiled; print(compiled.WHY_INTERPRETED)") == "None"
@@ -126,7 +130,7 @@ def wheel(clone: Path) -> Path:
     if not shutil.which("cc") or not Path(sysconfig.get_path("include"), "Python.h").exists():
         pytest.skip("a C compiler or Python.h is not installed")
     before = sorted(clone.rglob("*"))
-    python(*WHEEL, "-w", clone.parent, clone, OTTLA_BUILD_CACHE=clone.parent / "cache")
+    python(*WHEEL, "-w", clone.parent, clone, XDG_CACHE_HOME=clone.parent / "cache")
     assert sorted(clone.rglob("*")) == before
     return next(clone.parent.glob("*.whl"))
 
@@ -170,13 +174,127 @@ def test_a_required_compilation_fails_the_installation(clone: Path, tmp_path: Pa
     assert "no working C compiler" in output
 
 
+@pytest.fixture
+def cache(wheel: Path, tmp_path: Path) -> Path:
+    """A copy of what the build of ``wheel`` has left in the user's directory."""
+    return shutil.copytree(wheel.parent / "cache" / "ottla" / "build", tmp_path / "cache")
+
+
+def compiled_again(copy: Path, cache: Path, **variables: str) -> list[str]:
+    """Build in a working tree, and return the C files that this needed."""
+    python(copy / "compile_data_path.py", OTTLA_BUILD_CACHE=cache, **variables)
+    assert (copy / EXTENSION).exists()
+    return sorted(file.name for file in (copy / "build" / "data-path" / "ottla").rglob("*.c"))
+
+
+@pytest.mark.long
+def test_only_what_has_changed_is_compiled_again(clone: Path, cache: Path, tmp_path: Path) -> None:
+    copy = shutil.copytree(clone, tmp_path / "clone")
+    (copy / "log" / "sample_limits.py").write_text("LIMIT = 1\n")
+    assert compiled_again(copy, cache) == ["sample.c"]
+
+
+@pytest.mark.long
+def test_other_flags_compile_everything_again(clone: Path, cache: Path, tmp_path: Path) -> None:
+    copy = shutil.copytree(clone, tmp_path / "clone")
+    assert compiled_again(copy, cache, CFLAGS="-O0") == ["_cython_runtime.c", "sample.c"]
+
+
+@pytest.mark.long
+def test_a_second_installation_compiles_nothing(clone: Path, wheel: Path, tmp_path: Path) -> None:
+    cache = wheel.parent / "cache"
+    entries = {file: file.stat().st_ino for file in cache.rglob("ottla.*")}
+    python("-m", "venv", "--without-pip", tmp_path / "second")
+    elsewhere = {"XDG_CACHE_HOME": cache, "PYTHONPATH": sysconfig.get_path("purelib")}
+    command = [tmp_path / "second/bin/python", *WHEEL, "-w", tmp_path, shutil.copytree(clone, tmp_path / "clone")]
+    subprocess.run(command, env=inherited() | elsewhere, check=True, capture_output=True)
+    assert len(entries) == 2
+    assert {file: file.stat().st_ino for file in cache.rglob("ottla.*")} == entries
+    shutil.unpack_archive(next(tmp_path.glob("*.whl")), tmp_path / "site", "zip")
+    assert form(tmp_path / "site") == "so None"
+
+
+@pytest.mark.long
+def test_a_damaged_entry_is_compiled_again(clone: Path, cache: Path, tmp_path: Path) -> None:
+    [entry] = cache.glob("*.sample.*")
+    entry.write_bytes(entry.read_bytes()[:-100])
+    assert compiled_again(shutil.copytree(clone, tmp_path / "first"), cache) == ["sample.c"]
+    assert compiled_again(shutil.copytree(clone, tmp_path / "second"), cache) == []
+
+
 @pytest.mark.long
 @pytest.mark.usefixtures("wheel")
-def test_only_what_has_changed_is_compiled_again(clone: Path, tmp_path: Path) -> None:
-    copy, cache = shutil.copytree(clone, tmp_path / "clone"), clone.parent / "cache"
-    (copy / "log" / "sample_limits.py").write_text("LIMIT = 1\n")
-    python(copy / "compile_data_path.py", OTTLA_BUILD_CACHE=cache)
-    assert [file.name for file in (copy / "build" / "data-path" / "ottla").rglob("*.c")] == ["sample.c"]
+def test_the_key_covers_the_compiler_its_flags_the_headers_and_the_build(clone: Path, tmp_path: Path) -> None:
+    for name in ("compile_data_path.py", "common/compiled.py"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        shutil.copy(clone / name, tmp_path / name)
+    compiler, header = tmp_path / "cc", tmp_path / "headers" / "assert.h"
+    header.parent.mkdir()
+
+    def key(version: str = "1", **variables: str) -> str:
+        compiler.write_text(f'#!/bin/sh\ncase "$*" in *--version) echo {version};; *) exec cc "$@";; esac\n')
+        compiler.chmod(0o700)
+        program = "import compile_data_path as build; print(build._toolchain(build.ROOT))"
+        return python("-c", program, cwd=tmp_path, CC=compiler, CPATH=header.parent, **variables)
+
+    keys = [key(), key("2"), key(CFLAGS="-O1")]
+    assert key() == keys[0]
+    header.write_text("#include_next <assert.h>\n#define UPDATED 1\n")
+    keys.append(key())
+    with (tmp_path / "compile_data_path.py").open("a") as build:
+        build.write("# edited\n")
+    keys.append(key())
+    assert len(set(keys)) == len(keys)
+
+
+@pytest.fixture
+def build_cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    """The class, for a user whose home directory is ``tmp_path``."""
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.delenv("XDG_CACHE_HOME", raising=False)
+    monkeypatch.delenv("OTTLA_BUILD_CACHE", raising=False)
+    return runpy.run_path(str(ROOT / "compile_data_path.py"))["BuildCache"]
+
+
+KEY, OTHER_KEY = (f"ottla.log.sample.{digit * 32}" for digit in "01")
+
+
+@pytest.mark.parametrize("damage", [lambda entry: b"", lambda entry: entry[:-1], lambda entry: entry[:-1] + b"?"])
+def test_the_cache_returns_only_what_it_was_given(build_cache, tmp_path: Path, damage) -> None:
+    build_cache().put(KEY, b"code")
+    assert build_cache().get(KEY) == b"code"
+    entry = tmp_path / ".cache" / "ottla" / "build" / KEY
+    shutil.copy(entry, entry.with_name(OTHER_KEY))
+    entry.write_bytes(damage(entry.read_bytes()))
+    assert (build_cache().get(KEY), build_cache().get(OTHER_KEY)) == (None, None)
+
+
+def test_a_cache_that_cannot_be_written_is_no_error(build_cache, tmp_path: Path, capsys) -> None:
+    (tmp_path / ".cache").touch()  # root could write to a read-only directory
+    cache = build_cache()
+    cache.put(KEY, b"code")
+    cache.prune()
+    assert cache.get(KEY) is None
+    assert "is not cached" in capsys.readouterr().err
+
+
+def test_the_cache_of_another_user_is_neither_read_nor_written(build_cache, tmp_path: Path, monkeypatch) -> None:
+    build_cache().put(KEY, b"code")
+    monkeypatch.setattr(os, "geteuid", lambda: tmp_path.stat().st_uid + 1)
+    build_cache().put(OTHER_KEY, b"code")
+    assert build_cache().get(KEY) is None
+    assert [file.name for file in tmp_path.rglob("ottla.*")] == [KEY]
+
+
+def test_only_unused_entries_are_pruned(build_cache, tmp_path: Path) -> None:
+    cache, names = build_cache(), [KEY, OTHER_KEY, "ottla.toml"]
+    for name in names:
+        cache.put(name, b"code")
+    for file in tmp_path.rglob("ottla.*"):
+        os.utime(file, (0, 0))
+    cache.get(KEY)
+    cache.prune()
+    assert sorted(file.name for file in tmp_path.rglob("ottla.*")) == [KEY, "ottla.toml"]
 
 
 @pytest.mark.long
