@@ -49,23 +49,15 @@ async def keep_inherited(
     own = {topic.name: topic.configs for topic in await client.admin.list_topics(current=True)}
     effective: dict[str, dict[str, str]] = {}
     changes: dict[str, dict[str, str]] = {}
-    unsupported: set[str] = set()  # inherited values of configs that this cluster's feature level lacks
+    lacking: set[tuple[str, str]] = set()  # inherited values of configs that this cluster's feature level lacks
     for each in topics:
         configs = own.get(each.name, {})
         old = inherited(image, each.topic, configs)
         effective[each.name] = {**old, **configs}
         if lost := {name: value for name, value in old.items() if defaults.get(name, {value}) != {value}}:
             changes[each.name] = lost
-        unsupported |= {
-            f"{name}={value}"
-            for name, value in old.items()
-            if name not in defaults and value != NEWEST_TABLES.topic[name].default
-        }
-    if unsupported:
-        eprint(
-            f"Warning: topics inherited {', '.join(sorted(unsupported))} in the backup. This is not restored, because "
-            "the feature level of this cluster is too low. Set it after: ottla upgrade finalize"
-        )
+        lacking.update((name, value) for name, value in old.items() if name not in defaults)
+    _warn_of_unsupported(lacking)
     await bounded_gather(CONCURRENCY, (partial(client.admin.alter_topic_config, *change) for change in changes.items()))
     alike: dict[str, list[str]] = defaultdict(list)
     for name, lost in changes.items():
@@ -76,6 +68,14 @@ async def keep_inherited(
     if applied is not None and (dropped := sorted(of_nodes - NEWEST_TABLES.defaults.keys())):
         eprint(f"Settings of single nodes are not restored: {', '.join(dropped)}. See: ottla config set --help")
     return effective
+
+
+def _warn_of_unsupported(configs: Collection[tuple[str, str]]) -> None:
+    if lost := sorted(f"{name}={value}" for name, value in configs if value != NEWEST_TABLES.topic[name].default):
+        eprint(
+            f"Warning: topics inherited {', '.join(lost)} in the backup. This is not restored, because the feature "
+            "level of this cluster is too low. Set it after: ottla upgrade finalize"
+        )
 
 
 def inherited(image: MetadataImage, topic: Topic, own: Mapping[str, str]) -> dict[str, str]:
