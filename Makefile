@@ -1,5 +1,6 @@
 # Two commands on a fresh machine: `make demo` and `make test`. Both need Python 3.11 or later, nothing else.
 # docs/internals/contributing.md describes the other tiers of tests: `make quick`, `make test-systems` and `make test-all`.
+# `make durations` measures again how long the tests take, which decides whether `make test` runs them.
 # `make compile` compiles the data path in the working tree, for an editable installation.
 # `make docs` builds the manual into site/.
 # `make upgrade-tools` raises the exact versions that the tests run with (constraints.txt, constraints-lowest.txt).
@@ -9,8 +10,10 @@ BIN := $(VENV)/bin
 SEAWEEDFS := .tox/seaweedfs
 # For the targets that should not wait for the C compiler.
 INTERPRETED := OTTLA_INTERPRETED=1 OTTLA_REQUIRE_COMPILED=0
+# uv installs no bytecode, so each process would compile all that it imports.
+unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: compile demo docs quick test test-systems test-all all-tiers-and-clients fault-suite upgrade-tools clean
+.PHONY: compile demo docs durations quick test test-systems test-all all-tiers-and-clients fault-suite upgrade-tools clean
 
 demo: $(VENV)/installed
 	$(BIN)/python -m ottla.cli.demo
@@ -27,13 +30,16 @@ CHECKS_AND_TESTS := $(BIN)/tox run-parallel --parallel 2 --parallel-live -e chec
 CLIENTS := .tox/tests/bin/python -m tests.compatibility $(if $(CLIENTS_DIR),--clients $(CLIENTS_DIR))
 
 quick: $(BIN)/tox
-	$(INTERPRETED) $(CHECKS_AND_TESTS) -- -n 2 -m unit
+	$(INTERPRETED) $(CHECKS_AND_TESTS) -- -m unit
 
 test: $(BIN)/tox
-	$(CHECKS_AND_TESTS)
+	$(INTERPRETED) $(CHECKS_AND_TESTS) -- -m "unit or integration" --record-durations=new
+
+durations: $(BIN)/tox
+	$(INTERPRETED) $(BIN)/tox run -e tests -- -m "unit or integration or extended" --record-durations=all
 
 test-systems: $(BIN)/tox
-	$(BIN)/tox run -e tests -- -n 3 -m "long or real_system"
+	$(BIN)/tox run -e tests -- -n 3 --failures-at-once -m "smoke or extended or long or real_system"
 	$(CLIENTS) --ci
 
 # Each part runs even if another has failed. Most fault tests use virtual time, so they can run at a lower priority.
@@ -56,7 +62,7 @@ $(BIN)/python:
 	$(PYTHON) -m venv $(VENV)
 
 $(BIN)/tox: | $(BIN)/python
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt tox
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --constraint constraints.txt tox tox-uv
 
 COMPILE := $(BIN)/uv pip compile --quiet --universal --python-version 3.11 --no-header --no-annotate --upgrade setup.cfg
 upgrade-tools: | $(BIN)/python

@@ -17,9 +17,10 @@ from hypothesis import HealthCheck, settings
 
 from ottla.common import compiled
 
+from . import durations, timeouts
 from .examples import NIGHTLY
 from .forms import select_form
-from .tiers import tiers_of
+from .tiers import is_smoke_test, tiers_of
 
 pytest_plugins = ["tests.delayed_metadata"]
 select_form()  # before anything imports the data path
@@ -52,11 +53,16 @@ COMPATIBILITY = Path(__file__).parent / "compatibility"
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--failures-at-once", action="store_true", help="also print each failure as soon as it happens")
     parser.addoption("--reverse", action="store_true", help="run the tests in reverse order")
+    parser.addoption("--record-durations", choices=("new", "all"), help="write those of these tests to durations.txt")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    if config.getoption("failures_at_once") and not hasattr(config, "workerinput"):
+    if hasattr(config, "workerinput"):
+        return
+    if config.getoption("failures_at_once"):
         config.pluginmanager.register(FailurePrinter(config))
+    if which := config.getoption("record_durations"):
+        config.pluginmanager.register(durations.Recorder(replace=which == "all"))
 
 
 class FailurePrinter:
@@ -89,10 +95,14 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Mark each test with its tier, and leave out those that need TESTS_NIGHTLY or the interpreted form."""
+    """Give each test its tier and timeout, and leave out those that need TESTS_NIGHTLY or the interpreted form."""
     left = set()
     for item, tier in tiers_of(items):
         item.add_marker(tier)
+        if is_smoke_test(item):
+            item.add_marker("smoke")
+        if config.getoption("timeout") is None and not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(timeouts.TIMEOUTS_S["nightly" if NIGHTLY else tier]))
         if tier != "long":  # the first rule that fits decides, also for -m
             item.own_markers[:] = [marker for marker in item.own_markers if marker.name != "long"]
         if tier == "nightly" and not NIGHTLY and COMPATIBILITY not in item.path.parents:
@@ -151,9 +161,11 @@ def _garbage_of_the_module() -> Iterator[None]:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Let a skipped test fail if every system is required."""
+def pytest_runtest_makereport(call: pytest.CallInfo[None]) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Show the tasks of a test that has timed out, and let a skipped test fail if every system is required."""
     report = yield
+    if call.excinfo is not None and timeouts.is_timeout(call.excinfo.value):
+        report.sections.append(("Stacks of asyncio tasks", timeouts.stacks_of_tasks()))
     if REQUIRE_ALL and report.skipped and not hasattr(report, "wasxfail") and isinstance(report.longrepr, tuple):
         reason = report.longrepr[2].removeprefix("Skipped: ")
         if not reason.startswith(NOT_OFFERED):

@@ -1,4 +1,4 @@
-"""The number of examples or repetitions in a test: fewer in ``make test`` than in ``make test-all``."""
+"""The number of examples or repetitions in a test: fewer for each change than in ``make test-all``."""
 
 import os
 

@@ -20,7 +20,7 @@ DATA_PATH_TESTS = {
     "log": ["log/batch", "log/partition", "log/segment", "protocol", "wire"],
     "broker": ["broker/api", "broker/replication", *(f"broker/kafka/test_{name}.py" for name in KAFKA_TESTS)],
 }
-"""The tests that ``make test`` runs in both forms."""
+"""The tests that CI runs in both forms."""
 PACKAGES = ("log", "protocol", "wire", "broker")
 
 
@@ -44,7 +44,7 @@ def run_module(*arguments: str, is_compiled: bool) -> str:
     ],
 )
 def test_the_tests_pass_compiled(paths: list[str]) -> None:
-    options = "-q", "--tb=short", "-p", "no:cacheprovider", "-m", "unit or integration"
+    options = "-q", "--tb=short", "-p", "no:cacheprovider", "-m", "unit or integration or extended"
     run_module("pytest", *options, *(f"tests/{path}" for path in paths), is_compiled=True)
 
 

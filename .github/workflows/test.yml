@@ -15,7 +15,7 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-latest
-    timeout-minutes: 45
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
         with:
@@ -23,7 +23,9 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: "3.11"
-      - run: make test
-        env:
-          OTTLA_REQUIRE_COMPILED: "1"
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
       - run: make docs
+      # Root installs the real systems, and creates the network namespaces of the fault tests.
+      - run: sudo -H env "PATH=$RUNNER_TEMP/bin:$PATH" .ci/run

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.simulation.planted import BUGS
+from tests.timeouts import is_timeout
 
 ROOT = Path(__file__).parents[2]
 TIMEOUT_S = 300
@@ -29,7 +30,9 @@ def pytest_sessionstart(session: pytest.Session) -> None:
 
 def pytest_exception_interact(call: pytest.CallInfo[object]) -> None:
     """Count only a failed assertion as a catch. Another exception may mean that the plant no longer fits the code."""
-    if call.excinfo is not None and not call.excinfo.errisinstance((AssertionError, pytest.fail.Exception)):
+    if call.excinfo is None:
+        return
+    if is_timeout(call.excinfo.value) or not call.excinfo.errisinstance((AssertionError, pytest.fail.Exception)):
         pytest.exit(f"not an assertion: {call.excinfo.exconly()}", pytest.ExitCode.INTERNAL_ERROR)
 
 

@@ -21,7 +21,7 @@ from .table import ORACLE, document, read_rows, tally
 ROOT = Path(__file__).parents[2]
 DOCUMENT = ROOT / "docs/reference/compatibility.md"
 CACHE = Path.home() / ".cache" / "ottla-compatibility"
-# `make test` runs the cases that need the tree's own code beside the clients, or Kafka's classes.
+# A plain pytest runs the cases that need the tree's own code beside the clients, or Kafka's classes.
 CASES = sorted(str(path) for path in Path(__file__).parent.glob("test_*.py") if "kafka_reads" not in path.name)
 SELECTION = (
     "test_records.py::test_produce_and_consume_with_every_codec",

@@ -17,7 +17,7 @@ from .worker import ClientFailed, NoResponse, Worker
 RESULTS = Path(os.environ["OTTLA_COMPATIBILITY_RESULTS"]) if "OTTLA_COMPATIBILITY_RESULTS" in os.environ else None
 """A file to which every case adds its outcome, for the table."""
 ALWAYS = "confluent-kafka"
-"""``make test`` runs the cases of this client. For other clients it runs only those marked ``every_client``."""
+"""A plain pytest runs the cases of this client. For other clients it runs only those marked ``every_client``."""
 KAFKA = Path(os.environ["OTTLA_COMPATIBILITY_KAFKA"]) if "OTTLA_COMPATIBILITY_KAFKA" in os.environ else None
 """The directory with Apache Kafka's jars. If it is set, Kafka is the target."""
 _NAMES_OF_CASES: set[str] = set()

@@ -33,7 +33,7 @@ async def test_a_rolling_restart_shows_no_client_error(cluster):
 
 @pytest.mark.slow
 async def test_kill_nine_of_all_nodes_at_once(cluster):
-    """In ``make test``, test_flush_kills.py does the same, with a topic of each flush policy."""
+    """For each change, test_flush_kills.py does the same, with a topic of each flush policy."""
     report, _ = await kill_all(cluster, "all")
     await verify(cluster.servers, "all", report)
     assert not report.errors

@@ -12,7 +12,7 @@ from .voter_bugs import QUICK_MEDIAN, SEEDS, failure_with, failure_without_bug, 
 from .whole_nodes import live_through_restore, live_with_damage, live_with_old_generation, live_with_quorum_roles
 
 COSTLY = [name for name, bug in BUGS.items() if bug.history is live_with_old_generation]
-"""These take seconds. In ``make test``, tests/simulation/test_recovery.py runs the same story."""
+"""These take seconds. For each change, tests/simulation/test_recovery.py runs the same story."""
 
 
 def test_all_bugs_are_caught_and_two_thirds_soon() -> None:

@@ -97,7 +97,7 @@ def raise_to_the_newest_level(server: str, directory: Path) -> None:
 
 
 def cases() -> Iterator[object]:
-    """`make test` has one case. The programs from 6f1a666 on take much longer than the others."""
+    """CI has few cases. The programs from 6f1a666 on take much longer than the others."""
     marks = {("aedb104", "killed"): (), ("6f1a666", "clean"): pytest.mark.slow, ("ec5eefca", "clean"): pytest.mark.slow}
     for case in itertools.product(COMMITS, ("clean", "killed")):
         yield pytest.param(*case, marks=marks.get(case, pytest.mark.long))
