@@ -13,7 +13,7 @@ INTERPRETED := OTTLA_INTERPRETED=1 OTTLA_REQUIRE_COMPILED=0
 # uv installs no bytecode, so each process would compile all that it imports.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: compile demo docs durations quick test test-systems test-all all-tiers-and-clients fault-suite upgrade-tools clean
+.PHONY: compile demo docs durations quick test test-systems test-delayed test-all all-tiers-and-clients fault-suite upgrade-tools clean
 
 demo: $(VENV)/installed
 	$(BIN)/python -m ottla.cli.demo
@@ -41,6 +41,9 @@ durations: $(BIN)/tox
 test-systems: $(BIN)/tox
 	$(BIN)/tox run -e tests -- -n 3 --failures-at-once -m "smoke or extended or long or real_system"
 	$(CLIENTS) --ci
+
+test-delayed: $(BIN)/tox
+	$(BIN)/tox run -e tests -- -n 3 --dist loadfile --failures-at-once --delay-metadata -m "not real_system"
 
 # Each part runs even if another has failed. Most fault tests use virtual time, so they can run at a lower priority.
 test-all: $(BIN)/tox $(SEAWEEDFS)/bin/weed

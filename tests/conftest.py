@@ -147,7 +147,7 @@ def _garbage_of_the_test(request: pytest.FixtureRequest) -> Iterator[None]:
     """Collect garbage after each test, so that an unclosed resource fails the test that opened it, not a later one."""
     modules = len(sys.modules)
     yield
-    request.node.funcargs.clear()
+    (request.node.funcargs or {}).clear()  # None after Ctrl-C
     gc.collect()
     if len(sys.modules) > modules:  # or each later collection would look at what the test has imported
         gc.freeze()

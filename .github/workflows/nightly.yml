@@ -30,3 +30,15 @@ jobs:
           name: coverage
           path: .tox/coverage
           include-hidden-files: true
+
+  test-delayed:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - run: make test-delayed
