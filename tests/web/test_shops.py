@@ -45,6 +45,7 @@ EXPECTED_LINES = re.compile(
     | .*\ Worker\ \(pid:\d+\)\ was\ sent\ SIG(KILL|TERM)!.*  # gunicorn repeats SIGTERM until a worker has ended
     | [-\d]+\ [\d:,]+\ outbox\ runs\.  # the relay
     | SIGTERM:\ waiting\ for\ the\ running\ jobs\ .*  # the task worker
+    | A\ consumer\ of\ the\ group\ shipping\ waits\ for\ \d+\ partitions?\ .*  # of a killed web worker
     | Working\ on\ tasks\.default\ .* | \d+\ done,\ 0\ failed\.
     """,
     re.VERBOSE,
