@@ -30,11 +30,11 @@ QUICK_SEEDS = 5
 """The values of a parameter ``seed`` that run for each change, unless the test is marked ``quick_cases`` or needs a
 real system.
 """
-CASE_S_MAX = 0.25
+CASE_S_MAX = 0.2
 """``make test`` has the functions whose cases take at most this long on average..."""
 FUNCTION_S_MAX = 2.0
 """...and at most this long together."""
-BUDGET_S = 330
+BUDGET_S = 290
 """For the recorded durations of all that ``make test`` runs. If they exceed it, lower the limits above."""
 SMOKE_TESTS = {
     "failover of three processes": "tests/processes/test_failover.py::test_kill_nine_of_each_node_in_turn",
