@@ -8,6 +8,7 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 SEAWEEDFS := .tox/seaweedfs
+COVERAGE_PYTHON := .tox/python3.13
 # For the targets that should not wait for the C compiler.
 INTERPRETED := OTTLA_INTERPRETED=1 OTTLA_REQUIRE_COMPILED=0
 # uv installs no bytecode, so each process would compile all that it imports.
@@ -46,13 +47,14 @@ test-delayed: $(BIN)/tox
 	$(BIN)/tox run -e tests -- -n 3 --dist loadfile --failures-at-once --delay-metadata -m "not real_system"
 
 # Each part runs even if another has failed. Most fault tests use virtual time, so they can run at a lower priority.
-test-all: $(BIN)/tox $(SEAWEEDFS)/bin/weed
+test-all: $(BIN)/tox $(SEAWEEDFS)/bin/weed $(COVERAGE_PYTHON)/bin/python
 	$(BIN)/tox run -e tests,chaos-nightly --notest
 	$(MAKE) --keep-going --jobs 2 all-tiers-and-clients fault-suite
 
 # The two halves of test-all, which installs their environments first.
+all-tiers-and-clients: export TESTS_COVERAGE_PYTHON = $(abspath $(firstword $(wildcard $(COVERAGE_PYTHON)/bin/python) $(BIN)/python))
 all-tiers-and-clients:
-	$(CLIENTS) --no-page; code=$$?; PATH="$$PATH:$(abspath $(SEAWEEDFS))/bin" $(BIN)/tox run -e checks,docs,lowest,nightly && exit $$code
+	$(CLIENTS) --no-page; code=$$?; PATH="$$PATH:$(abspath $(SEAWEEDFS))/bin" $(BIN)/tox run -e checks,docs,lowest,covered,nightly && exit $$code
 
 fault-suite:
 	nice -n 5 $(BIN)/tox run -e chaos-nightly --skip-pkg-install
@@ -60,6 +62,10 @@ fault-suite:
 # A real S3 server. Without micromamba, its tests use a `weed` in the PATH, or are skipped with its name.
 $(SEAWEEDFS)/bin/weed:
 	-micromamba create --yes --quiet --prefix "$(abspath $(SEAWEEDFS))" --channel conda-forge seaweedfs=4.18
+
+# A Python on which coverage costs little. Without micromamba, the tests are covered with the default one.
+$(COVERAGE_PYTHON)/bin/python:
+	-micromamba create --yes --quiet --prefix "$(abspath $(COVERAGE_PYTHON))" --channel conda-forge python=3.13
 
 $(BIN)/python:
 	$(PYTHON) -m venv $(VENV)
