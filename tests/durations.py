@@ -38,17 +38,17 @@ def read(file: Path = FILE) -> dict[str, Duration]:
 
 
 def write(durations: Mapping[str, Duration], file: Path = FILE) -> None:
-    """Write the entries of the functions that still exist."""
+    """Write the entries of the functions and classes that still exist. A class may inherit its methods."""
 
     @cache
     def names_in(path: str) -> set[str]:
         source = file.parents[1] / path
-        return set(re.findall(r"\btest\w+", source.read_text("utf-8"))) if source.exists() else set()
+        return set(re.findall(r"\b[Tt]est\w+", source.read_text("utf-8"))) if source.exists() else set()
 
     lines = [
         f"{seconds:.2f} {cases} {function}\n"
         for function, (seconds, cases) in sorted(durations.items())
-        if function.rpartition("::")[2] in names_in(function.partition("::")[0])
+        if function.split("::")[1] in names_in(function.split("::")[0])
     ]
     file.write_text(HEADER + "".join(lines), "utf-8")
 

@@ -86,9 +86,11 @@ def report(name: str, seconds: float, when: str = "call", outcome: str = "passed
 def test_durations_are_recorded_for_functions_that_pass_and_exist(tmp_path: Path, replace: bool, old) -> None:
     file = tmp_path / "tests" / "durations.txt"
     file.parent.mkdir()
-    file.with_name("test_a.py").write_text("test_old, test_new, test_skipped, test_long, test_leaks")
+    file.with_name("test_a.py").write_text("test_old, test_new, test_skipped, test_long, test_leaks, TestMachine")
     file.write_text("7 1 tests/test_a.py::test_old\n1 1 tests/test_a.py::test_deleted\n1 1 tests/test_b.py::test_old\n")
     recorder, lines = durations.Recorder(replace=replace, file=file), []
+    with file.open("a") as entries:
+        entries.write("3 1 tests/test_a.py::TestMachine::runTest\n")
     for each in (
         report("test_old", 4, "setup"),
         report("test_old", 1),
@@ -101,7 +103,11 @@ def test_durations_are_recorded_for_functions_that_pass_and_exist(tmp_path: Path
     ):
         recorder.pytest_runtest_logreport(each)
     recorder.pytest_terminal_summary(SimpleNamespace(line=lambda text, bold: lines.append(text)))
-    assert durations.read(file) == {"tests/test_a.py::test_old": old, "tests/test_a.py::test_new": (7, 2)}
+    assert durations.read(file) == {
+        "tests/test_a.py::test_old": old,
+        "tests/test_a.py::test_new": (7, 2),
+        "tests/test_a.py::TestMachine::runTest": (3, 1),
+    }
     assert f"Commit {file}" in lines[0]
 
 
