@@ -40,7 +40,7 @@ durations: $(BIN)/tox
 	$(INTERPRETED) $(BIN)/tox run -e tests -- -m "unit or integration or extended" --record-durations=all
 
 test-systems: $(BIN)/tox
-	$(BIN)/tox run -e tests -- -n 3 --failures-at-once -m "smoke or extended or long or real_system"
+	$(BIN)/tox run -e tests -- -n 4 --failures-at-once -m "smoke or extended or long or real_system"
 	$(CLIENTS) --ci
 
 test-delayed: $(BIN)/tox
