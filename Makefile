@@ -13,6 +13,11 @@ COVERAGE_PYTHON := .tox/python3.13
 INTERPRETED := OTTLA_INTERPRETED=1 OTTLA_REQUIRE_COMPILED=0
 # uv installs no bytecode, so each process would compile all that it imports.
 unexport PYTHONDONTWRITEBYTECODE
+# uv does not read pip's settings, which may name a company's index.
+PIP_INDEX := $(or $(PIP_INDEX_URL),$(shell $(PYTHON) -m pip config get global.index-url 2>/dev/null))
+ifneq ($(PIP_INDEX),)
+export UV_DEFAULT_INDEX ?= $(PIP_INDEX)
+endif
 
 .PHONY: compile demo docs durations quick test test-systems test-delayed test-all all-tiers-and-clients fault-suite upgrade-tools clean
 
@@ -70,8 +75,11 @@ $(COVERAGE_PYTHON)/bin/python:
 $(BIN)/python:
 	$(PYTHON) -m venv $(VENV)
 
-$(BIN)/tox: | $(BIN)/python
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --constraint constraints.txt tox tox-uv
+$(BIN)/tox: | $(BIN)/uv
+	$(BIN)/uv pip install --quiet --python $(BIN)/python --constraint constraints.txt tox tox-uv
+
+$(BIN)/uv: | $(BIN)/python
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt uv
 
 COMPILE := $(BIN)/uv pip compile --quiet --universal --python-version 3.11 --no-header --no-annotate --upgrade setup.cfg
 upgrade-tools: | $(BIN)/python
@@ -82,9 +90,8 @@ upgrade-tools: | $(BIN)/python
 
 # Installed again whenever a source file is newer than the last installation.
 SOURCES := setup.py setup.cfg pyproject.toml $(shell find common log wire protocol raft broker backup client cli streams connect schemas -name '*.py')
-$(VENV)/installed: $(SOURCES) | $(BIN)/python
-	$(INTERPRETED) $(BIN)/python -m pip install --quiet --disable-pip-version-check --force-reinstall --no-deps .
-	$(INTERPRETED) $(BIN)/python -m pip install --quiet --disable-pip-version-check .
+$(VENV)/installed: $(SOURCES) | $(BIN)/uv
+	$(INTERPRETED) $(BIN)/uv pip install --quiet --python $(BIN)/python --reinstall-package ottla .
 	touch $@
 
 clean:
