@@ -54,7 +54,8 @@ def test_every_test_is_in_one_tier_and_every_area_is_in_make_test(tmp_path: Path
 
     areas = {area_of(path_of(test)) for test in tiers}
     sampled = {area_of(path_of(test)) for test, found in tiers.items() if found <= {"unit", "integration"}}
-    assert areas - sampled <= {directory.name for directory in REAL_SYSTEM_DIRECTORIES}
+    compare_both_forms = {"fuzz", "test_both_forms.py"}  # make test does not wait for the compiler
+    assert areas - sampled - compare_both_forms <= {directory.name for directory in REAL_SYSTEM_DIRECTORIES}
     assert {promise: tiers.get(test) for promise, test in SMOKE_TESTS.items()} == {
         promise: {"integration"} for promise in SMOKE_TESTS
     }

@@ -48,6 +48,7 @@ SMOKE_TESTS = {
     "Streams": "tests/streams/runtime/test_workers.py::test_a_worker_that_starts_again_has_its_stores",
     "connector": "tests/cli/connect/test_connect.py::test_files_are_copied_through_a_topic_though_the_process_dies",
     "restore": "tests/backup/test_restore.py::test_records_offsets_and_groups_are_as_before",
+    "other systems": "tests/portability/test_other_systems.py::test_the_sdk_works_without_what_windows_lacks",
 }
 """A real case of each promise. ``make test`` runs these although they are slow, and CI repeats them compiled."""
 PACKAGES = {path.parent.name for path in TESTS.parent.glob("*/__init__.py")} - {TESTS.name}
