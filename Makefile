@@ -13,6 +13,8 @@ COVERAGE_PYTHON := .tox/python3.13
 INTERPRETED := OTTLA_INTERPRETED=1 OTTLA_REQUIRE_COMPILED=0
 # uv installs no bytecode, so each process would compile all that it imports.
 unexport PYTHONDONTWRITEBYTECODE
+# Otherwise uv would download a Python that is not installed.
+export UV_PYTHON_DOWNLOADS ?= never
 # uv does not read pip's settings, which may name a company's index.
 PIP_INDEX := $(or $(PIP_INDEX_URL),$(shell $(PYTHON) -m pip config get global.index-url 2>/dev/null))
 ifneq ($(PIP_INDEX),)
@@ -59,7 +61,8 @@ test-all: $(BIN)/tox $(SEAWEEDFS)/bin/weed $(COVERAGE_PYTHON)/bin/python
 # The two halves of test-all, which installs their environments first.
 all-tiers-and-clients: export TESTS_COVERAGE_PYTHON = $(abspath $(firstword $(wildcard $(COVERAGE_PYTHON)/bin/python) $(BIN)/python))
 all-tiers-and-clients:
-	$(CLIENTS) --no-page; code=$$?; PATH="$$PATH:$(abspath $(SEAWEEDFS))/bin" $(BIN)/tox run -e checks,docs,lowest,covered,nightly && exit $$code
+	$(CLIENTS) --no-page; code=$$?; PATH="$$PATH:$(abspath $(SEAWEEDFS))/bin:$(abspath $(COVERAGE_PYTHON))/bin" \
+		$(BIN)/tox run -e checks,docs,lowest,covered,nightly && exit $$code
 
 fault-suite:
 	nice -n 5 $(BIN)/tox run -e chaos-nightly --skip-pkg-install
