@@ -1,4 +1,4 @@
-"""Repeats the headline figures of docs/reference/performance.md: the comparisons with Kafka and NATS, and failover.
+"""Repeats the headline figures of docs/reference/performance.md: the SDK, Kafka and NATS compared, and failover.
 
     python -m tests.benchmarks.headline [--jars DIR]
 
@@ -18,6 +18,7 @@ from tests.benchmarks.nats_cluster import nats_server
 from tests.compatibility.__main__ import CACHE
 
 COMMANDS = (
+    "tests.benchmarks.bench_defaults",
     "tests.benchmarks.bench_kafka --rounds 9 --warm 3000000 --jars {jars}",
     "tests.benchmarks.bench_kafka --rounds 7 --warm 15000000 --size 100 --count 1000000 --jars {jars}",
     "tests.benchmarks.bench_shapes --shapes requests,commits,fanout,wide --seconds 4 --jars {jars}",
