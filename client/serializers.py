@@ -67,8 +67,11 @@ class Unframed(bytes):
     framed: Callable[[], Awaitable[bytes]]
 
 
-class ClusterCodec(ABC, Generic[T]):
-    """A codec that fetches schemas from the cluster. See ``schemas.codec``."""
+class ClusterCodec(Generic[T]):
+    """A codec that fetches schemas from the cluster. See ``schemas.codec``.
+
+    It is no ABC, because ``isinstance`` would then cost a Python call for each record.
+    """
 
     @abstractmethod
     def for_topic(self, topic: str) -> Any:
@@ -238,13 +241,15 @@ def _checked(what: Any, write: Write, read: Read) -> "JsonCodec[Any]":
     if not isinstance(kind, type):
         kind = object  # for example a union
     is_any = what in (dict, list)
-    write_reporting = reporting_non_finite(write)
+    report = NonFiniteReporter().check
     check = RoundTrip(what).check
 
     def encode(value: Any) -> bytes:
         if not isinstance(value, kind):
             raise TypeError(f"{value!r:.100} is not of type {name_of(what)}")
-        data = write_reporting(value)
+        data = write(value)
+        if data.find(b"null") >= 0:  # faster than ``in``
+            report(value)
         if not is_any:
             check(value, read, data)
         return data
@@ -252,23 +257,34 @@ def _checked(what: Any, write: Write, read: Read) -> "JsonCodec[Any]":
     return JsonCodec(encode, read, what, write)
 
 
-def reporting_non_finite(write: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
-    """Wrap a function that writes JSON, so that it logs the first value in which NaN or an infinity becomes null.
+class NonFiniteReporter:
+    """Logs the first value in which NaN or an infinity becomes null in JSON.
 
     They cannot be strings here, because a consumer with a field of type float would refuse the record.
     """
-    is_reported = False
 
-    def encode(value: Any) -> bytes:
-        nonlocal is_reported
-        data = write(value)
-        if not is_reported and b"null" in data and has_non_finite(value, _model_fields):
-            is_reported = True
+    def __init__(self) -> None:
+        self._is_reported = False
+
+    def check(self, value: Any) -> None:
+        """Check a value whose JSON has a null."""
+        if not self._is_reported and has_non_finite(value, _model_fields):
+            self._is_reported = True
             log.warning(
                 "NaN or an infinity in a value of type %s is written as null, because JSON has no such numbers. "
                 "Avro and Protobuf keep them. Further cases are not logged.",
                 type(value).__name__,
             )
+
+
+def reporting_non_finite(write: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
+    """Wrap a function that writes JSON with a NonFiniteReporter."""
+    report = NonFiniteReporter().check
+
+    def encode(value: Any) -> bytes:
+        data = write(value)
+        if data.find(b"null") >= 0:
+            report(value)
         return data
 
     return encode
@@ -338,10 +354,11 @@ AnyCodec = Codec[Any] | ClusterCodec[Any]
 
 def encode_with(codec: AnyCodec | None, value: Any, what: str, topic: str = "") -> bytes | None:
     """Encode a key or value for sending. Raises UnencodableRecord."""
-    if codec is None or value is None:
-        return cast("bytes | None", value)
-    chosen = codec.for_topic(topic) if isinstance(codec, ClusterCodec) else codec
-    try:
-        return cast("bytes", chosen.encode(value))
-    except Exception as error:  # the codec may be the user's and raise anything
-        raise UnencodableRecord(f"the {what} cannot be encoded: {error}.") from error
+    data: bytes | None = value
+    if codec is not None and value is not None:
+        chosen = codec.for_topic(topic) if isinstance(codec, ClusterCodec) else codec
+        try:
+            data = chosen.encode(value)
+        except Exception as error:  # the codec may be the user's and raise anything
+            raise UnencodableRecord(f"the {what} cannot be encoded: {error}.") from error
+    return data

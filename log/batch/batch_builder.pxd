@@ -19,6 +19,7 @@ cdef class BatchBuilder:
     cdef list _values, _keys, _times
     cdef dict _headers, _names
 
+    cpdef add(self, key, value, headers, timestamp_ms)
     cdef _encode_headers(self, headers)
     cdef _fill_keys(self)
     cdef _fill_times(self)

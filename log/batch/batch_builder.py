@@ -109,6 +109,10 @@ class BatchBuilder:
         timestamp_ms: int,
     ) -> None:
         """Add a record. ``timestamp_ms`` is in milliseconds since 1970."""
+        self.add(key, value, headers, timestamp_ms)
+
+    def add(self, key: bytes | None, value: bytes | None, headers: Sequence[Header], timestamp_ms: int) -> None:
+        """Do the work of ``append``. Without keyword arguments, compiled modules can call this in C."""
         if headers:
             self._headers[len(self._values)] = self._encode_headers(headers)
         if timestamp_ms != self._time:
