@@ -106,6 +106,10 @@ class ReceivedResponse(NamedTuple):
     body: memoryview
 
 
+OnResponse = Callable[[Response | ConnectionLost], None]
+"""The callback of a request. It must not raise."""
+
+
 class Connection:
     """An open stream to one node, created by ``open``. A lost connection is never reopened."""
 
@@ -113,7 +117,7 @@ class Connection:
         self.address = address
         self._stream = stream
         self._number = 0
-        self._waiting: dict[int, asyncio.Future[ReceivedResponse]] = {}
+        self._waiting: dict[int, asyncio.Future[ReceivedResponse] | OnResponse] = {}
         self._loop = asyncio.get_running_loop()
         self._blocked = 0  # requests that wait for capacity
         self._turn = asyncio.Lock()  # keeps their order
@@ -169,6 +173,32 @@ class Connection:
     def idle(self) -> bool:
         """Whether no request waits for its response."""
         return not self._waiting
+
+    @property
+    def can_send(self) -> bool:
+        """Whether a request can be written without waiting."""
+        return self._lost is None and self._stream.writable and len(self._waiting) < IN_FLIGHT_MAX
+
+    async def until_can_send(self) -> None:
+        """Wait until the node has read earlier requests, and there is capacity for another. Raises ConnectionLost."""
+        await self._drain()
+        await self._wait_for_capacity()
+        if self._lost is not None:
+            raise self._lost
+
+    def call(self, message: Request, batches: Sequence[Buffer], on_response: OnResponse) -> None:
+        """Send a request while ``can_send`` is true, without a future or a timeout.
+
+        ``on_response`` is called once, after this has returned.
+        """
+        assert self._lost is None
+        number = self._number = self._number + 1
+        self._waiting[number] = on_response
+        try:
+            self._put(number, message, batches)
+        except BaseException:
+            self._release_capacity(number)
+            raise
 
     async def request(self, message: Request, batches: Sequence[Buffer] = (), *, timeout_s: float) -> ReceivedResponse:
         """Send a request and return its response, which may be an ErrorResponse.
@@ -250,6 +280,9 @@ class Connection:
 
     async def _write(self, number: int, message: Request, batches: Sequence[Buffer]) -> None:
         self._put(number, message, batches)
+        await self._drain()
+
+    async def _drain(self) -> None:
         if not self._stream.writable:
             try:
                 await self._stream.drain()
@@ -280,9 +313,12 @@ class Connection:
         if number == 0 and isinstance(message, ErrorResponse):
             self._lose(message.message)
             return
-        future = self._waiting.get(number)
-        if future is not None and not future.done():
-            future.set_result(new_tuple(ReceivedResponse, (message, body)))
+        waiter = self._waiting.get(number)
+        if callable(waiter):
+            self._release_capacity(number)
+            waiter(message)
+        elif waiter is not None and not waiter.done():
+            waiter.set_result(new_tuple(ReceivedResponse, (message, body)))
 
     def _ended(self) -> None:
         closed = self._stream.close_code != CloseCode.ABNORMAL_CLOSURE
@@ -291,9 +327,12 @@ class Connection:
     def _lose(self, reason: str) -> None:
         if self._lost is None:
             self._lost = ConnectionLost(f"{self.address}: {reason}.")
-        for future in list(self._waiting.values()):
-            if not future.done():
-                future.set_exception(self._lost)
+        for number, waiter in list(self._waiting.items()):
+            if callable(waiter):
+                self._release_capacity(number)
+                self._loop.call_soon(waiter, self._lost)  # its owner may be writing a request
+            elif not waiter.done():
+                waiter.set_exception(self._lost)
 
     async def close(self) -> None:
         """Close the stream. Requests without a response fail with ConnectionLost."""
@@ -391,8 +430,12 @@ class ConnectionPool:
 
     def is_open(self, address: Address) -> bool:
         """Return whether a ``main`` connection to this node is open."""
-        connection = self._connections.get((address, "main"))
-        return connection is not None and connection.usable
+        return self.find(address, "main") is not None
+
+    def find(self, address: Address, purpose: ConnectionPurpose) -> Connection | None:
+        """Return the connection if it is open, or None."""
+        connection = self._connections.get((address, purpose))
+        return connection if connection is not None and connection.usable else None
 
     def failed(self, address: Address) -> None:
         """Remember for FAILURE_REMEMBERED_S that the node did not respond."""
@@ -405,10 +448,9 @@ class ConnectionPool:
 
     async def connect(self, address: Address, purpose: ConnectionPurpose) -> Connection:
         """Return the connection, opened if necessary. Concurrent calls share one attempt. Raises ConnectionLost."""
-        key = (address, purpose)
-        connection = self._connections.get(key)
-        if connection is not None and connection.usable:
+        if (connection := self.find(address, purpose)) is not None:
             return connection
+        key = (address, purpose)
         if self._closed:
             raise ConnectionLost("the client is closed.")
         task = self._opening.get(key)
