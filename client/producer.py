@@ -2,19 +2,20 @@
 
 import asyncio
 from abc import ABC, abstractmethod
+from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, NamedTuple, Self, TypeVar
+from typing import Any, Generic, NamedTuple, Self, TypeVar, cast
 
 from .cluster.metadata import Cluster
-from .errors import BufferFull, OttlaError
+from .errors import BufferFull, DeliveryTimeout, OttlaError
 from .metrics import ProducerCounters, ProducerMetrics
 from .produce.accumulator import Accumulator, DeliveryProgress, SharedResult
-from .produce.appender import Appender, PendingBatch, header_list
+from .produce.appender import Appender, PendingBatch, Waiter, header_list
 from .produce.encoding import (
     EncodedColumns,
     HeadersLike,
@@ -145,6 +146,9 @@ class RecordMetadata(NamedTuple):
 RecordFuture = asyncio.Future[RecordMetadata]
 Encoded = tuple[str, Any, Any, HeadersLike, int | None, int | None]
 """The arguments of ``send``, with the key and value encoded as bytes."""
+HandedOver = deque[tuple[Any, ...]]
+"""Records that the blocking SDK has encoded in other threads, in order. An item is a Waiter and a topic, followed by
+EncodedColumns or by the other fields of Encoded."""
 
 
 class Producer(SendsColumns[K, V]):
@@ -190,6 +194,7 @@ class Producer(SendsColumns[K, V]):
         self._appender = Appender(
             cluster.clock, self._tally, partitioner, cluster.known_topics, self._started_loop, self._place
         )
+        self._held: dict[asyncio.Task[None], HandedOver] = {}  # records of other threads that wait for space
         self._closing = False
 
     # --- lifecycle ----------------------------------------------------------------------------------------------------
@@ -262,18 +267,27 @@ class Producer(SendsColumns[K, V]):
         except TimeoutError:
             pass
         finally:
-            self._closing = True
-            self._appender.close()
-            error = OttlaError("the producer was closed before the acknowledgement.", code="OTTLA-CLOSED")
-            for topic in self._topics.values():
-                if topic.opening is not None:
-                    topic.opening.cancel()
-                self._staging.fail(topic, error)
+            self._stop()
             sender, self._sender = self._sender, None
             if sender is not None:
-                await sender.close(error)
-            self.at_end.detach()
+                await sender.close()
             await self._failures.log_all()
+
+    def _stop(self) -> None:
+        """Accept no more records, and fail those that are not acknowledged. Idempotent."""
+        self._closing = True
+        self._appender.close()
+        error = OttlaError("the producer was closed before the acknowledgement.", code="OTTLA-CLOSED")
+        if self._sender is not None:
+            self._sender.stop(error)
+        for topic in self._topics.values():
+            if topic.opening is not None:
+                topic.opening.cancel()
+            self._staging.fail(topic, error)
+        for task, records in self._held.items():
+            task.cancel()
+            self._refuse_all(records, error)
+        self.at_end.detach()
 
     # --- sending -----------------------------------------------------------------------------------------------------
 
@@ -312,30 +326,35 @@ class Producer(SendsColumns[K, V]):
             )
         return await self._acknowledged(self._appender.send, topic, value, key, headers, partition, timestamp_ms)
 
-    async def _acknowledged(
-        self, buffer: Callable[..., "asyncio.Future[T]"], *arguments: Any, unattended: tuple[str, int] | None = None
-    ) -> T:
-        """Call ``buffer`` as soon as there is space, and wait for its future.
-
-        ``unattended`` has the topic and the number of records, if the error of this call may reach nobody.
-        """
+    async def _acknowledged(self, buffer: Callable[..., "asyncio.Future[T]"], *arguments: Any) -> T:
+        """Call ``buffer`` as soon as there is space, and wait for its future."""
         future = None
+        if not self._progress.held_back:  # otherwise a small record would overtake those that wait
+            try:  # noqa: SIM105, since suppress() would slow down each record
+                future = buffer(*arguments)
+            except BufferFull:
+                pass
+        if future is None:
+            again = partial(buffer, *arguments)
+            future = await self._progress.with_backpressure(again, self._options.delivery_timeout_s)
+        self._note_awaited()
+        sender = self._sender
+        assert sender is not None
+        sender.waiting_callers += 1
         try:
-            if not self._progress.held_back:  # otherwise a small record would overtake those that wait
-                try:  # noqa: SIM105, since suppress() would slow down each record
-                    future = buffer(*arguments)
-                except BufferFull:
-                    pass
-            if future is None:
-                again = partial(buffer, *arguments)
-                future = await self._progress.with_backpressure(again, self._options.delivery_timeout_s)
             return await future
-        except Exception as error:
-            if unattended is None and future is not None:
-                self._failures.note_raised(future)
-            elif unattended is not None and future is None:
-                self._failures.refuse(*unattended, error)
+        except Exception:
+            self._failures.note_raised(future)
             raise
+        finally:
+            sender.waiting_callers -= 1
+
+    def _note_awaited(self) -> None:
+        """Let the records so far linger only while their connection is busy, because a caller waits."""
+        if self._staging.held_bytes:
+            self._staging.is_awaited = True
+        if self._accumulator.note_awaited() and self._sender is not None:
+            self._sender.wake()
 
     def encoded(
         self,
@@ -353,15 +372,12 @@ class Producer(SendsColumns[K, V]):
         encoding = self._encoding
         if encoding is None:
             return topic, value, key, headers, partition, timestamp_ms
-        given: tuple[str, Any, Any, HeadersLike, int | None, int | None]
-        given = topic, key, value, headers, partition, timestamp_ms
-        if encoding.interceptors:
-            given = encoding.intercepted(
-                OutgoingRecord(topic, key, value, header_list(headers), partition, timestamp_ms)
-            )
-        topic, raw_key, raw_value, headers, partition, timestamp_ms = given
-        stored_key = raw_key if encoding.key is None else encode_with(encoding.key, raw_key, "key", topic)
-        stored_value = raw_value if encoding.value is None else encode_with(encoding.value, raw_value, "value", topic)
+        key_codec, value_codec, interceptors = encoding
+        if interceptors:
+            record = OutgoingRecord(topic, key, value, header_list(headers), partition, timestamp_ms)
+            topic, key, value, headers, partition, timestamp_ms = encoding.intercepted(record)
+        stored_key = key if key_codec is None else encode_with(key_codec, key, "key", topic)
+        stored_value = value if value_codec is None else encode_with(value_codec, value, "value", topic)
         return topic, stored_value, stored_key, headers, partition, timestamp_ms
 
     async def send_encoded(
@@ -375,19 +391,6 @@ class Producer(SendsColumns[K, V]):
     ) -> RecordMetadata:
         """Send a record that ``encoded`` has prepared, and wait for its acknowledgement, as ``send`` does."""
         return await self._acknowledged(self._appender.send, topic, value, key, headers, partition, timestamp_ms)
-
-    def _send_unattended(self, record: Encoded) -> Coroutine[Any, Any, RecordMetadata]:
-        """Send a record of the blocking ``send_nowait``."""
-        return self._acknowledged(self._appender.send, *record, unattended=(record[0], 1))
-
-    def _send_columns_unattended(self, columns: EncodedColumns) -> Coroutine[Any, Any, None]:
-        """Send the records of the blocking ``send_columns_nowait``."""
-        unattended = columns.topic, len(columns.sizes)
-        return self._acknowledged(self._send_encoded_columns_nowait, columns, unattended=unattended)
-
-    def _refuse(self, topic: str, count: int, error: Exception) -> None:
-        """Report records that the blocking ``send_nowait`` could not encode."""
-        self._failures.refuse(topic, count, error)
 
     def send_nowait(
         self,
@@ -463,8 +466,7 @@ class Producer(SendsColumns[K, V]):
 
     def _send_encoded_columns_nowait(self, columns: EncodedColumns) -> "asyncio.Future[None]":
         sender = self._sender or self._started()
-        self._cluster.check_loop()
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[None] = self._cluster.check_loop().create_future()
         if not columns.values:
             future.set_result(None)
             return future
@@ -479,6 +481,72 @@ class Producer(SendsColumns[K, V]):
         self._tally.sent += len(columns.sizes)
         self._tally.sent_bytes += sum(columns.sizes)
         return future
+
+    # --- records of the blocking SDK ---------------------------------------------------------------------------------
+
+    def _take(self, records: HandedOver, *, is_awaited: bool) -> None:
+        """Buffer records in order, each as soon as there is space. All errors go to their waiters."""
+        if not self._held and not self._progress.held_back:
+            try:  # noqa: SIM105, since suppress() would slow down each call of ``send``
+                self._buffer_all(records)
+            except BufferFull:
+                pass
+        if records:
+            task = asyncio.create_task(self._take_later(records), name="ottla-backpressure")
+            self._held[task] = records
+        if is_awaited:
+            self._note_awaited()
+
+    async def _take_later(self, records: HandedOver) -> None:
+        def buffer_wanted() -> None:
+            while records:
+                if (waiter := records[0][0]).is_abandoned():
+                    waiter.settle(None)
+                else:
+                    self._buffer_all(deque((records[0],)))
+                records.popleft()
+
+        try:
+            await self._progress.with_backpressure(buffer_wanted, self._options.delivery_timeout_s)
+            self._note_awaited()  # they have waited already
+        except DeliveryTimeout as error:
+            self._refuse_all(records, error)
+        finally:
+            self._held.pop(cast("asyncio.Task[None]", asyncio.current_task()))
+
+    def _buffer_all(self, records: HandedOver) -> None:
+        """Remove records, and buffer or refuse each. Raises BufferFull, and then leaves the rest."""
+        add = self._appender.add
+        while records:
+            try:
+                self._started()
+                while records:
+                    record = records[0]
+                    if len(record) == 3:
+                        self._buffer_columns(record[0], record[2])
+                    else:
+                        add(*record)
+                    records.popleft()
+            except BufferFull:
+                raise
+            except Exception as error:
+                waiter, topic, *_ = records.popleft()
+                self._failures.refuse(topic, waiter, error)
+
+    def _buffer_columns(self, waiter: Waiter, columns: EncodedColumns) -> None:
+        self._send_encoded_columns_nowait(columns).add_done_callback(lambda done: waiter.settle(done.exception()))
+
+    def _refuse(self, topic: str, count: int, error: Exception) -> None:
+        """Report records that the blocking ``send_nowait`` could not encode."""
+        self._failures.count_refused(topic, count, error)
+
+    def _refuse_all(self, records: HandedOver, error: Exception) -> None:
+        while records:
+            waiter, topic, *_ = records.popleft()
+            self._failures.refuse(topic, waiter, error)
+
+    def _note_cancelled(self) -> None:
+        """Note that the caller has cancelled the future of a record. Only a transaction is affected."""
 
     def metrics(self) -> ProducerMetrics:
         """Return the producer's metrics."""
@@ -525,6 +593,8 @@ class Producer(SendsColumns[K, V]):
 
     async def _drain(self) -> None:
         self._cluster.check_loop()
+        if self._held:
+            await asyncio.wait(list(self._held))
         await self._progress.until_buffered()
         for topic in list(self._topics.values()):
             if topic.opening is not None:

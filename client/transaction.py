@@ -41,7 +41,7 @@ from .limits import SECONDS_MAX
 from .produce.encoding import EncodedColumns, HeadersLike, OutgoingColumns, RecordEncoding
 from .produce.options import ProducerOptions, with_delivery
 from .produce.transactional_id import CurrentTransaction, TransactionalId
-from .producer import Encoded, Producer, RecordFuture, RecordMetadata, SendsColumns
+from .producer import Encoded, HandedOver, Producer, RecordFuture, RecordMetadata, SendsColumns
 from .records import K, V
 
 log = logging.getLogger("ottla.client")
@@ -107,7 +107,7 @@ class Transaction(SendsColumns[K, V]):
         try:
             identity = await self._id.begin(self._timeout_ms, timeout_s=self._options.delivery_timeout_s)
             self._stopping, self._is_empty = None, True
-            self._open = CurrentTransaction(self._id.name, identity, self._stop)
+            self._open = CurrentTransaction(self._id.name, identity, self._close_producer)
             self._producer = Producer(self._cluster, self._options, self._encoding, self._open)
             self._on_producer(self._producer)
             self._consumed = None if self._consumer is None else self._consumer.take_part(self._open.fail)
@@ -201,6 +201,11 @@ class Transaction(SendsColumns[K, V]):
             raise self._id.timed_out() from error  # a leader cannot distinguish this from a fenced producer
 
     def _stop(self) -> None:
+        """Fail all records that are not acknowledged, because the event loop ends."""
+        if self._producer is not None:
+            self._producer._stop()
+
+    def _close_producer(self) -> None:
         """Fail all records that are not acknowledged. Called at the transaction's first error."""
         if self._producer is None:
             return  # another thread has used the transaction after its end
@@ -330,12 +335,23 @@ class Transaction(SendsColumns[K, V]):
         if self._open is not None:
             self._open.fail(error)
 
-    def _send_unattended(self, record: Encoded) -> Coroutine[Any, Any, RecordMetadata]:
-        """Send a record of the blocking ``send_nowait``. If it fails, the end of the block raises that."""
-        return self.send_encoded(*record)
+    def _take(self, records: HandedOver, *, is_awaited: bool) -> None:
+        """Buffer records of the blocking SDK, as ``Producer._take`` does. The end of the block raises their errors."""
+        try:
+            _, producer = self._running()
+        except OttlaError as error:
+            for waiter, topic, *_ in records:
+                if not waiter.is_raised:
+                    self._refuse(topic, waiter.record_count, error)
+                waiter.settle(error)
+            return
+        self._is_empty = self._is_empty and not records
+        producer._take(records, is_awaited=is_awaited)
 
-    def _send_columns_unattended(self, columns: EncodedColumns) -> Coroutine[Any, Any, None]:
-        return self.send_encoded_columns(columns)
+    def _note_cancelled(self) -> None:
+        """Make the transaction abort-only, since a cancelled record of the blocking SDK may or may not be sent."""
+        if self._open is not None:
+            self._open.fail(asyncio.CancelledError())
 
     def _refuse(self, topic: str, count: int, error: Exception) -> None:
         """Report records that the blocking ``send_nowait`` could not encode, or that came outside the block."""
@@ -407,8 +423,7 @@ class Transaction(SendsColumns[K, V]):
         try:
             return await work
         except Exception as error:
-            failure = opened.fail(error)
-            if failure.retriable:
+            if (failure := opened.fail_call(error)) is not error:
                 raise failure from failure.__cause__
             raise
         except BaseException as cancelled:

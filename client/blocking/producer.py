@@ -10,18 +10,16 @@ from operator import length_hint
 from typing import Any, Generic, Self
 
 from .. import producer as _producer, transaction as _transaction
-from ..errors import BufferFull
-from ..metrics import ProducerCounters
+from ..produce.appender import header_list
 from ..produce.encoding import HeadersLike, OutgoingColumns
 from ..produce.options import with_delivery
 from ..producer import RecordMetadata
 from ..records import K, V
 from ..tables import require_arrow
-from .threads import STOP_TIMEOUT_S, LoopThread, blocking, flush_if_terminated, forwarded
+from .handover import Handover, SendFuture
+from .threads import STOP_TIMEOUT_S, LoopThread, blocking, forwarded
 from .wrapper import BlockingWrapper
 
-UNRESOLVED_MAX = 100_000
-"""The number of unacknowledged records at which ``send_nowait`` raises BufferFull."""
 _ENTERED: ContextVar[tuple[_transaction.Transaction[Any, Any], ...]] = ContextVar("ottla_transactions", default=())
 """The transactions that the caller has entered. Its thread does not identify it: a pool serves many open blocks."""
 
@@ -31,7 +29,11 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
 
     def __init__(self, inner: Any, background: LoopThread) -> None:
         super().__init__(inner, background)
-        self._tally = ProducerCounters(0.0)
+        self._handover = Handover(inner, background, self)
+        self._encodes = inner._encoding is not None
+
+    def _before_stop(self) -> None:
+        self._inner._stop()
 
     def send(
         self,
@@ -57,7 +59,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         if delay_s is not None or deliver_at is not None:
             headers = with_delivery(headers, delay_s, deliver_at, inner._cluster.clock)
         record = inner.encoded(topic, value, key, headers, partition, timestamp_ms)  # in this thread
-        return self._background.run(lambda: inner.send_encoded(*record))
+        return self._handover.send(record)
 
     def send_nowait(
         self,
@@ -73,8 +75,8 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
     ) -> "Future[RecordMetadata]":
         """Send one record and return a future with the result of ``send``, including errors of invalid records.
 
-        Failures are also logged and counted; see ``flush``. Raises BufferFull if UNRESOLVED_MAX records are not
-        acknowledged yet.
+        Failures are also logged and counted; see ``flush``. While 100,000 records are not acknowledged, this
+        waits for the brokers. It raises BufferFull if they acknowledge none for a second.
 
         Example:
 
@@ -83,17 +85,21 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
                     producer.send_nowait("orders", item)
                 producer.flush()
         """
-        self._prepare_nowait()
-        inner: _producer.Producer[K, V] | _transaction.Transaction[K, V] = self._inner
+        handover = self._handover
+        if handover.sent >= handover.next_check:
+            handover.check_backlog()
         try:
             if delay_s is not None or deliver_at is not None:
-                headers = with_delivery(headers, delay_s, deliver_at, inner._cluster.clock)
-            record = inner.encoded(topic, value, key, headers, partition, timestamp_ms)  # in this thread
+                headers = with_delivery(headers, delay_s, deliver_at, self._inner._cluster.clock)
+            if self._encodes:  # in this thread
+                record = self._inner.encoded(topic, value, key, headers, partition, timestamp_ms)
+                topic, value, key, headers, partition, timestamp_ms = record
+            if headers is not None:
+                headers = header_list(headers)  # the caller may change its own after this call
         except Exception as error:
             return self._refused(topic, 1, error)
-        future = self._background.begin(partial(inner._send_unattended, record))
-        self._tally.sent += 1
-        future.add_done_callback(self._resolved)
+        future: SendFuture[RecordMetadata] = SendFuture(handover)
+        handover.put((future, topic, value, key, headers, partition, timestamp_ms), 1)
         return future
 
     def send_columns(
@@ -126,15 +132,15 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
 
         Raises BufferFull as ``send_nowait`` does.
         """
-        self._prepare_nowait()
+        self._handover.check_backlog()
         inner: _producer.Producer[K, V] | _transaction.Transaction[K, V] = self._inner
         try:
             columns = inner.encoded_columns(OutgoingColumns(topic, values, keys, headers, partition, timestamps_ms))
         except Exception as error:
             return self._refused(topic, length_hint(values) or 1, error)
-        future = self._background.begin(partial(inner._send_columns_unattended, columns))
-        self._tally.sent += len(columns.sizes)
-        future.add_done_callback(partial(self._resolved, count=len(columns.sizes)))
+        future: SendFuture[None] = SendFuture(self._handover)
+        future.record_count = len(columns.sizes)
+        self._handover.put((future, topic, columns), future.record_count)
         return future
 
     def send_table(
@@ -172,15 +178,6 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         future.set_exception(error)
         return future
 
-    def _prepare_nowait(self) -> None:
-        if not self._tally.sent:
-            flush_if_terminated()
-        if self._tally.sent - self._tally.acknowledged >= UNRESOLVED_MAX:
-            raise BufferFull(f"{UNRESOLVED_MAX} records are not acknowledged yet.", hint="Use send() instead.")
-
-    def _resolved(self, _: "Future[Any]", count: int = 1) -> None:
-        self._tally.acknowledged += count  # or failed, which the caller learns from the future
-
 
 class Producer(BlockingSender[K, V]):
     """The blocking version of ``ottla.client.Producer``."""
@@ -192,7 +189,7 @@ class Producer(BlockingSender[K, V]):
 
     def _move_to(self, inner: Any, background: LoopThread) -> None:
         super()._move_to(inner, background)
-        self._tally = ProducerCounters(0.0)
+        self._handover = Handover(inner, background, self)
         inner.at_end.atexit = False  # it warns only after ``_before_exit`` has flushed
 
     def _before_exit(self) -> None:

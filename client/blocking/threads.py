@@ -48,6 +48,8 @@ class LoopThread:
         self._join: Callable[[float], object] | None = None
         self.stopped = False
         self._starting = native_lock()
+        self.due: dict[Callable[[], None], None] = {}
+        """The functions that ``call_once`` has scheduled. A lookup here tells any thread that a call will follow."""
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop | None:
@@ -67,6 +69,10 @@ class LoopThread:
             future.cancel()
             raise
 
+    def is_caller(self) -> bool:
+        """Return whether the caller runs in the loop, as the callback of a future does."""
+        return asyncio._get_running_loop() is self._loop is not None
+
     def check_caller(self) -> None:
         """Raise OTTLA-BLOCKING-IN-LOOP if the caller must not wait for the loop."""
         if (running := asyncio._get_running_loop()) is not None:
@@ -75,7 +81,7 @@ class LoopThread:
     def begin(self, make: Callable[[], Awaitable[T]]) -> "Future[T]":
         """Start a coroutine in the loop, and return its future. Coroutines start in the order of the calls."""
         loop = self._started()
-        return _submit(loop, _on_behalf_of(threading.current_thread(), make))
+        return _submit(loop, _on_behalf_of(threading.current_thread(), make), self._call_due)
 
     def call(self, function: Callable[[], T]) -> T:
         """Call a function in the loop's thread and wait for its result."""
@@ -111,6 +117,20 @@ class LoopThread:
         """Schedule a function in the loop's thread, without waiting for it."""
         self._started().call_soon_threadsafe(function)
 
+    def call_once(self, function: Callable[[], None]) -> None:
+        """Schedule a function that is not ``due``. It runs before each coroutine that is begun from now on."""
+        try:
+            self.due[function] = None
+            self._started().call_soon_threadsafe(self._call_due)
+        except BaseException:  # after Ctrl-C, later calls must wake the loop again
+            self.due.pop(function, None)
+            raise
+
+    def _call_due(self) -> None:
+        for function in list(self.due):
+            self.due.pop(function, None)
+            function()
+
     def _started(self) -> asyncio.AbstractEventLoop:
         if (loop := self._loop) is not None:  # without the lock, which a signal handler's own thread may hold
             return loop
@@ -137,6 +157,7 @@ class LoopThread:
             self.stopped = self._lost_by_fork = True
             _inherited.append((self._loop, [mirror._inner for mirror in self.mirrors]))
             self._loop = None
+            self.due.clear()
             for mirror in list(self.mirrors):
                 mirror._after_fork()
 
@@ -146,8 +167,14 @@ class LoopThread:
             self.stopped = True
             loop, self._loop = self._loop, None
         if loop is not None and self._join is not None:
-            loop.call_soon_threadsafe(loop.stop)
+            loop.call_soon_threadsafe(self._stop_loop, loop)
             self._join(STOP_TIMEOUT_S)
+
+    def _stop_loop(self, loop: asyncio.AbstractEventLoop) -> None:
+        loop.stop()
+        self._call_due()
+        for mirror in list(self.mirrors):
+            mirror._before_stop()
 
 
 def _run_loop(publish: Callable[[asyncio.AbstractEventLoop | Exception], None]) -> None:
@@ -171,13 +198,14 @@ def _run_loop(publish: Callable[[asyncio.AbstractEventLoop | Exception], None]) 
         loop.close()
 
 
-def _submit(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> "Future[T]":
-    """Do what ``asyncio.run_coroutine_threadsafe`` does, which cannot wake a greenlet."""
+def _submit(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T], first: Callable[[], None]) -> "Future[T]":
+    """Call ``first``, and then do what ``asyncio.run_coroutine_threadsafe`` does, which cannot wake a greenlet."""
     future: Future[T] = Future()
     task: asyncio.Task[T] | None = None
 
     def begin(finish: Callable[[Any], object]) -> None:
         nonlocal task
+        first()
         task = loop.create_task(work)
         task.add_done_callback(finish)
 

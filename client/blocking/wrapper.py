@@ -47,6 +47,9 @@ class BlockingWrapper:
     def _before_exit(self) -> None:
         """Called when the program ends while the client is open."""
 
+    def _before_stop(self) -> None:
+        """Called in the event loop when it stops. Its tasks are then cancelled."""
+
     def __enter__(self) -> Self:
         self._background.run(self._inner.__aenter__)
         return self

@@ -3,9 +3,9 @@
 import asyncio
 import itertools
 import ssl
-from collections.abc import Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import Any, NamedTuple
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
@@ -29,7 +29,6 @@ from .connection import (
     Dial,
     LoginRefused,
     Outage,
-    ReceivedResponse,
     log,
     retrieve,
 )
@@ -550,6 +549,11 @@ class Cluster:
                 self._reachability.failed(endpoint, str(error), self.latest)
             raise
 
+    def open_connection(self, broker: BrokerId) -> Connection | None:
+        """Return the ``main`` connection to a known broker if it is open, or None."""
+        endpoint = self.brokers[broker]
+        return self._streams.find(Address(endpoint.host, endpoint.port), "main")
+
     def _connected(self, address: Address) -> None:
         self._outage.is_over()
         self._reachability.reached(address)
@@ -642,48 +646,36 @@ RECHECK_S = 0.5
 """The interval of further checks. It is short, since a failover is likely by then and no records are stored
 meanwhile."""
 
-Writing = asyncio.Task[asyncio.Future[ReceivedResponse]]
-
-
-def begin(sending: Coroutine[Any, Any, "asyncio.Future[ReceivedResponse]"]) -> Writing:
-    """Start to write a request. Await the task before writing the next one, to keep their order."""
-    return asyncio.ensure_future(sending)
+T = TypeVar("T")
 
 
 async def response_from_leader(
     cluster: Cluster,
     broker: BrokerId,
     connection: Connection,
-    writing: Writing,
+    response: "asyncio.Future[T]",
     targets: Sequence[TopicIdPartition],
     *,
-    due_s: float,
+    overdue_s: float,
     timeout_s: float,
-) -> ReceivedResponse:
-    """Return the response to a request that is being written. A healthy leader responds within ``due_s``.
+) -> T:
+    """Return the result of a request. After ``overdue_s``, check whether the broker still leads ``targets``.
 
-    Raises ConnectionLost after ``timeout_s``, or as soon as the silent broker leads none of ``targets`` any more. The
+    Raises ConnectionLost after ``timeout_s``, or as soon as the silent broker leads none of them any more. The
     connection is then closed, so that all other requests on it fail at once, too.
     """
     clock = cluster.clock
     deadline_s = clock.monotonic() + timeout_s
-    stall_timeout_s = due_s + STALL_S
-    waiting: asyncio.Future[Any] = writing
     try:
         while (left_s := deadline_s - clock.monotonic()) > 0:
-            await asyncio.wait([waiting], timeout=min(stall_timeout_s, left_s))
-            if waiting.done():
-                if waiting is not writing:
-                    return waiting.result()  # type: ignore[no-any-return]
-                waiting = writing.result()
-            elif await _has_moved(cluster, broker, targets):
+            await asyncio.wait([response], timeout=min(overdue_s, left_s))
+            if response.done() or await _has_moved(cluster, broker, targets):
                 break
-            else:
-                stall_timeout_s = RECHECK_S
+            overdue_s = RECHECK_S
+        if response.done():
+            return response.result()
     finally:
-        for unneeded in (writing, waiting):
-            if not unneeded.done():
-                unneeded.cancel()
+        response.cancel()
     cluster.drop(connection)
     raise ConnectionLost(f"{connection.address} does not answer.")
 

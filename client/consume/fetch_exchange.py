@@ -22,7 +22,7 @@ from ottla.protocol.frames import split_batches
 from ottla.protocol.offsets import EARLIEST
 
 from ..cluster.connection import Connection, ConnectionLost, ReceivedResponse
-from ..cluster.metadata import Cluster, begin, response_from_leader
+from ..cluster.metadata import STALL_S, Cluster, response_from_leader
 from ..errors import CorruptBatchError, OttlaError, error_for
 from .options import ConsumerOptions, FetchedBatch, FetchFailure, LogTruncated, PartitionState
 
@@ -223,14 +223,17 @@ class FetchExchange:
     async def _exchange(
         self, source: FetchTarget, connection: Connection, request: FetchRequest, partitions: Iterable[PartitionState]
     ) -> ReceivedResponse:
+        async def exchange() -> ReceivedResponse:
+            return await (await connection.send(request))
+
         wait_s = self._options.max_wait_ms / 1000
         return await response_from_leader(
             self._cluster,
             source.broker,
             connection,
-            begin(connection.send(request)),
+            asyncio.create_task(exchange()),
             [partition.target for partition in partitions],
-            due_s=wait_s,
+            overdue_s=wait_s + STALL_S,
             timeout_s=wait_s + self._options.request_timeout_s,
         )
 

@@ -10,8 +10,9 @@ outcomes. Callers pass the time, in seconds of a monotonic clock.
                                    sent, awaiting a retry
 
 ``waiting`` batches have certainly not been stored and have no sequence yet. The first one is ready when it is full, has
-lingered, is flushed, or half of the buffer is in use. ``sent`` batches of an idempotent producer have a sequence, which
-their retries keep, and are in sequence order. These rules preserve order and exactly-once delivery:
+lingered, is flushed, or half of the buffer is in use. If a caller waits for it, it lingers only while its connection is
+busy. ``sent`` batches of an idempotent producer have a sequence, which their retries keep, and are in sequence order.
+These rules preserve order and exactly-once delivery:
 
 - Failed batches are retried only when nothing else of their partition is in flight: the oldest first, one at a time,
   and before any new batch.
@@ -27,9 +28,10 @@ their retries keep, and are in sequence order. These rules preserve order and ex
 """
 
 import asyncio
+import math
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import repeat
 from typing import Any, TypeVar
@@ -47,6 +49,7 @@ from .appender import (
     SHORT_MS,
     BufferMemory,
     PendingBatch,
+    Waiter,
 )
 from .encoding import EncodedColumns
 
@@ -55,7 +58,7 @@ from .encoding import EncodedColumns
 
 @dataclass(frozen=True, slots=True)
 class BatchLimits:
-    """The producer's limits for batches. ``linger_s`` is how long a batch waits for more records.
+    """The producer's limits for batches. ``linger_s`` is the longest time that a batch waits for more records.
 
     With ``grows``, a batch may have twice as many bytes for each batch of its partition that is on its way.
     """
@@ -170,7 +173,10 @@ class Accumulator:
         self.memory = BufferMemory(limits.buffer_bytes)
         self.last_number = 0
         self._flush_to = 0  # batches up to this number do not linger
+        self._awaited_to = 0  # batches up to this number do not linger on an idle connection
         self._queues: dict[TopicIdPartition, PartitionQueue] = {}
+        # The queues that are not empty. Those drained longest ago come first.
+        self._unfinished: dict[TopicIdPartition, PartitionQueue] = {}
         # By batch number. Invariant: the keys are in rising order, so ``is_flushed`` only needs the first one.
         self._unresolved: dict[int, PendingBatch] = {}
 
@@ -270,6 +276,7 @@ class Accumulator:
         if queue.waiting:
             queue.waiting[-1].is_closed = True
         queue.waiting.append(batch)
+        self._unfinished[batch.target] = queue
         self.last_number = batch.number
         self._unresolved[batch.number] = batch
 
@@ -279,6 +286,16 @@ class Accumulator:
         """Make all current batches ready to send, without lingering. Returns the number to pass to ``is_flushed``."""
         self._flush_to = self.last_number
         return self.last_number
+
+    def note_awaited(self) -> bool:
+        """Note that a caller waits for the current batches. Returns whether that is new for any of them."""
+        before, self._awaited_to = self._awaited_to, self.last_number
+        return before != self.last_number
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether every batch is resolved."""
+        return not self._unresolved
 
     def is_flushed(self, number: int) -> bool:
         """Return whether every batch up to ``number`` is resolved."""
@@ -292,54 +309,53 @@ class Accumulator:
             return False
         return any(
             queue.waiting and (queue.identity is None or (queue.has_gap and not queue.sent))
-            for queue in self._queues.values()
+            for queue in self._unfinished.values()
         )
 
-    def ready(self, now_s: float) -> Iterator[TopicIdPartition]:
-        """Iterate over the partitions with a batch to send now. Those drained longest ago come first."""
-        for target, queue in self._queues.items():
-            if self._next(queue, now_s) is not None:
-                yield target
+    def ready(self, now_s: float) -> list[TopicIdPartition]:
+        """Return the partitions with a batch for an idle connection. Those drained longest ago come first."""
+        return [target for target, queue in self._unfinished.items() if self._next(queue, now_s, True) is not None]
 
-    def next_event_s(self, now_s: float) -> float | None:
-        """Return when the next batch becomes ready or expires, or None without batches."""
-        times: list[float] = []
-        for queue in self._queues.values():
-            if queue.is_empty:
-                continue
-            oldest = queue.sent[0] if queue.sent else queue.waiting[0]
-            times.append(oldest.begun_s + self.limits.delivery_timeout_s)
+    def next_event_s(self, now_s: float) -> float:
+        """Return when the next batch becomes ready or expires. Without batches, that is infinity."""
+        oldest = next(iter(self._unresolved.values()), None)
+        if oldest is None:
+            return math.inf
+        at_s = oldest.begun_s + self.limits.delivery_timeout_s
+        for queue in self._unfinished.values():
             if queue.muted_until_s > now_s:
-                times.append(queue.muted_until_s)
+                at_s = min(at_s, queue.muted_until_s)
             elif queue.waiting and not queue.waiting[0].is_closed:
                 lingered_s = queue.waiting[0].begun_s + self.limits.linger_s
-                if lingered_s > now_s:
-                    times.append(lingered_s)
-        return min(times, default=None)
+                if now_s < lingered_s < at_s:
+                    at_s = lingered_s
+        return at_s
 
-    def drain(self, now_s: float, max_bytes: int, is_wanted: Callable[[TopicIdPartition], bool]) -> list[PendingBatch]:
-        """Return the next ready batch of each wanted partition, up to ``max_bytes`` in total, or a single larger one.
+    def drain(
+        self, now_s: float, max_bytes: int, targets: Iterable[TopicIdPartition], *, is_idle: bool = False
+    ) -> list[PendingBatch]:
+        """Return the next ready batch of each of these partitions, up to ``max_bytes`` in total, or one larger batch.
 
-        The batches are in flight until ``succeeded``, ``retry``, ``refused_for_gap`` or ``give_up`` is called for them.
+        ``is_idle`` says whether their connection is. The batches are in flight until ``succeeded``, ``retry``,
+        ``refused_for_gap`` or ``give_up`` is called for them.
         """
         taken: list[PendingBatch] = []
         free_bytes = max_bytes
-        for target in [target for target in self._queues if is_wanted(target)]:
-            queue = self._queues[target]
-            batch = self._next(queue, now_s)
-            if batch is None:
+        for target in targets:
+            queue = self._unfinished.get(target)
+            if queue is None or (batch := self._next(queue, now_s, is_idle)) is None:
                 continue
             # The first batch is always taken, or one above ``max_bytes`` would never be sent.
             if taken and batch.size_bytes > free_bytes:
                 break
             self._send(queue, batch)
-            free_bytes -= len(batch.encoded())
+            free_bytes -= batch.size_bytes
             taken.append(batch)
-            self._queues[target] = self._queues.pop(target)  # moves it to the end, so that all get their turn
+            self._unfinished[target] = self._unfinished.pop(target)  # moves it to the end, so that all get their turn
         return taken
 
-    def _next(self, queue: PartitionQueue, now_s: float) -> PendingBatch | None:
-        if queue.muted_until_s > now_s or queue.is_empty or queue.must_wait:
+    def _next(self, queue: PartitionQueue, now_s: float, is_idle: bool) -> PendingBatch | None:
+        if queue.muted_until_s > now_s or (queue.replaces and queue.must_wait):
             return None
         in_flight = queue.in_flight
         if len(queue.sent) > in_flight or (queue.sent and queue.sent[0].attempts > 1):
@@ -355,6 +371,7 @@ class Accumulator:
         batch = queue.waiting[0]
         lingers = (
             not batch.is_closed
+            and not (is_idle and batch.number <= self._awaited_to)
             and batch.size_bytes < self._batch_bytes(queue)
             and now_s < batch.begun_s + self.limits.linger_s
             and batch.number > self._flush_to
@@ -448,11 +465,6 @@ class Accumulator:
         self._resolve(queue, batch)
         return True
 
-    @property
-    def in_flight(self) -> list[PendingBatch]:
-        """The batches that were drained and have no outcome yet, oldest first."""
-        return [batch for batch in self._unresolved.values() if batch.in_flight]
-
     def expire(self, now_s: float) -> list[PendingBatch]:
         """Give up all batches older than the delivery timeout, and return them."""
         expired: list[PendingBatch] = []
@@ -466,12 +478,11 @@ class Accumulator:
 
     def unfinished(self) -> list[TopicIdPartition]:
         """Return the partitions with undelivered batches."""
-        return [target for target, queue in self._queues.items() if not queue.is_empty]
+        return list(self._unfinished)
 
     def has(self, target: TopicIdPartition) -> bool:
         """Return whether the partition has undelivered batches."""
-        queue = self._queues.get(target)
-        return queue is not None and not queue.is_empty
+        return target in self._unfinished
 
     def move(self, old: TopicIdPartition, new: TopicIdPartition) -> list[PendingBatch]:
         """Move the batches of a deleted partition to the one that replaces it, in order.
@@ -495,6 +506,9 @@ class Accumulator:
             batch.attempts = 0
         target.waiting = deque(sorted([*moved, *target.waiting], key=lambda batch: batch.number))
         del self._queues[old]
+        self._unfinished.pop(old, None)
+        if moved:
+            self._unfinished[new] = target
         queue.sent.clear()
         queue.waiting.clear()
         return seen
@@ -540,6 +554,8 @@ class Accumulator:
             queue.sent.remove(batch)
         else:
             queue.waiting.remove(batch)
+        if queue.is_empty:
+            del self._unfinished[queue.target]
         del self._unresolved[batch.number]
         self.memory.used_bytes -= batch.buffered_bytes
         assert self.memory.used_bytes >= 0
@@ -568,7 +584,7 @@ class DeliveryProgress:
         self._changed.clear()
         await self._changed.wait()
 
-    async def with_backpressure(self, send: "Callable[[], asyncio.Future[T]]", timeout_s: float) -> "asyncio.Future[T]":
+    async def with_backpressure(self, send: Callable[[], T], timeout_s: float) -> T:
         """Call ``send`` until it raises BufferFull no more, and return its result. Raises DeliveryTimeout."""
         self.held_back += 1
         try:
@@ -587,8 +603,9 @@ class DeliveryProgress:
 
     async def until_buffered(self) -> None:
         """Wait until the calls that wait for space now have got it, or have failed."""
-        async with self._turn:
-            pass
+        if self.held_back:
+            async with self._turn:
+                pass
 
 
 # --- results ----------------------------------------------------------------------------------------------------------
@@ -622,5 +639,5 @@ class SharedResult:
             self.future.set_result(None)
 
 
-SendWaiter = asyncio.Future[Any] | SharedResult
+SendWaiter = asyncio.Future[Any] | SharedResult | Waiter
 """The object to which a producer reports the outcome of a record."""

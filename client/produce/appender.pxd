@@ -1,5 +1,6 @@
 cimport cython
 
+from ottla.log.batch.batch_builder cimport BatchBuilder
 from ottla.log.primitives cimport i64
 
 # What users give stays a Python object until it is checked: a typed argument would refuse subclasses, and raise other
@@ -26,7 +27,8 @@ cdef class PendingBatch:
     cdef public bint is_closed
     cdef public list waiters
     cdef public BufferMemory memory
-    cdef public object attempts, begun_s, builder, data, identity, in_flight, maybe_stored, number, ordinal, sequence
+    cdef public BatchBuilder builder
+    cdef public object attempts, begun_s, data, identity, in_flight, maybe_stored, number, ordinal, sequence
     cdef public object target, transactional
 
     @cython.locals(apart_ms=i64, limit_ms=i64)
@@ -49,8 +51,9 @@ cdef class Appender:
     cdef object _clock, _tally, _partitioner, _start, _place, _loop
     cdef dict _metadata, _topics
 
-    @cython.locals(size=i64, is_framed=bint, fields=tuple, known=OpenBatches, batch=PendingBatch, limit=object)
     cpdef send(self, topic, value, key, headers, partition, timestamp_ms)
+    @cython.locals(size=i64, is_framed=bint, fields=tuple, known=OpenBatches, batch=PendingBatch, limit=object)
+    cpdef add(self, waiter, topic, value, key, headers, partition, timestamp_ms)
     cdef _partition(self, key, count)
     @cython.locals(known=OpenBatches)
     cpdef note_open(self, topic, metadata, partition, batch, limit)

@@ -10,6 +10,7 @@ An open batch is valid for the topic's metadata that it was chosen with, until i
 import asyncio
 import sys
 import time
+from asyncio import Future
 from collections.abc import Callable, Mapping, Sequence
 from operator import index as as_integer
 from typing import Any
@@ -124,6 +125,22 @@ class BufferMemory:
             )
 
 
+class Waiter:
+    """Gets the outcome of records that another thread has sent, in place of an asyncio future."""
+
+    record_count = 1
+    is_raised = False
+    """Whether a caller waits for the outcome, and will raise an error."""
+
+    def settle(self, outcome: object) -> None:
+        """Take the result or the exception. It is called once, in the event loop."""
+        raise NotImplementedError
+
+    def is_abandoned(self) -> bool:
+        """Return whether the caller has cancelled the records."""
+        raise NotImplementedError
+
+
 class PendingBatch:
     """A record batch of one partition.
 
@@ -205,7 +222,7 @@ class PendingBatch:
         time_ms = timestamp_ms  # as a C integer
         if not self.waiters:
             self.started_ms = time_ms
-        self.builder.append(key, value, headers, timestamp_ms=timestamp_ms)
+        self.builder.add(key, value, headers, timestamp_ms)
         self.waiters.append(waiter)
         is_short = size < SHORT_BYTES and 0 <= time_ms - self.started_ms < SHORT_MS
         self.size_bytes += size + (SHORT_FRAMING_BYTES if is_short else FRAMING_BYTES)
@@ -218,10 +235,15 @@ class PendingBatch:
         """Give each waiter a named tuple of type ``kind``: the topic, partition, offset and timestamp of its record."""
         partition, times = self.target.partition, self.builder.timestamps()
         for index, waiter in enumerate(self.waiters):
-            if waiter is not None and not waiter.done():
-                offset = None if base_offset is None else base_offset + index
-                stored_ms = times[index] if log_append_time_ms is None else log_append_time_ms
-                waiter.set_result(new_tuple(kind, (topic, partition, offset, stored_ms)))
+            if waiter is None:
+                continue
+            offset = None if base_offset is None else base_offset + index
+            stored_ms = times[index] if log_append_time_ms is None else log_append_time_ms
+            result = new_tuple(kind, (topic, partition, offset, stored_ms))
+            if type(waiter) is not Future and isinstance(waiter, Waiter):
+                waiter.settle(result)
+            elif not waiter.done():
+                waiter.set_result(result)
 
     @property
     def record_count(self) -> int:
@@ -289,10 +311,25 @@ class Appender:
         self, topic: str, value: Any, key: Any, headers: HeadersLike, partition: int | None, timestamp_ms: int | None
     ) -> "asyncio.Future[Any]":
         """Buffer a record and return its future. Raises as ``Producer.send_nowait`` does."""
-        # Complexity: it runs for each record (bench_clients), and in the interpreter each helper would cost a call.
         loop = asyncio._get_running_loop()
         if loop is None or loop is not self._loop:
             loop = self._loop = self._start()
+        future: Future[Any] = Future(loop=loop)
+        self.add(future, topic, value, key, headers, partition, timestamp_ms)
+        return future
+
+    def add(
+        self,
+        waiter: object,
+        topic: str,
+        value: Any,
+        key: Any,
+        headers: HeadersLike,
+        partition: int | None,
+        timestamp_ms: int | None,
+    ) -> None:
+        """Buffer a record whose outcome goes to ``waiter``. The caller has checked that the producer may send."""
+        # Complexity: it runs for each record (bench_defaults), and in the interpreter each helper would cost a call.
         if type(value) is bytes:
             size, is_framed = len(value), True
         else:
@@ -314,7 +351,6 @@ class Appender:
             raise RequestFailed(ErrorCode.INVALID_TIMESTAMP, f"timestamp_ms is {timestamp_ms!r:.100}, {reason}.")
         if partition is not None and type(partition) is not int:
             raise TypeError(f"partition is {type(partition).__name__}, not int.")
-        future = loop.create_future()
         known, batch, limit = self._topics.get(topic), None, 0
         if known is not None and is_framed and self._metadata.get(topic) is known.metadata:
             if key is not None and partition is None:
@@ -322,13 +358,12 @@ class Appender:
             if (found := known.batches.get(partition)) is not None:
                 batch, limit = found
         if batch is not None and not batch.is_closed and batch.fits(size, limit) and batch.is_near(timestamp_ms):
-            batch.add(key, value, fields, timestamp_ms, future, size)
+            batch.add(key, value, fields, timestamp_ms, waiter, size)
         else:
-            self._place(topic, key, value, fields, partition, timestamp_ms, size, future)
+            self._place(topic, key, value, fields, partition, timestamp_ms, size, waiter)
         tally = self._tally
         tally.sent += 1
         tally.sent_bytes += size
-        return future
 
     def _partition(self, key: bytes, count: int) -> int:
         return key_partition(key, count) if self._partitioner is None else as_integer(self._partitioner(key, count))

@@ -16,6 +16,7 @@ from ..errors import DeliveryFailed
 from ..handlers import describe
 from ..metrics import ProducerCounters
 from .accumulator import SendWaiter, SharedResult
+from .appender import Waiter
 from .transactional_id import CurrentTransaction
 
 log = logging.getLogger("ottla.client")
@@ -50,12 +51,17 @@ class FailureReporter:
             count += 1
             if waiter is None:
                 continue
-            future = waiter.future if isinstance(waiter, SharedResult) else waiter
-            if not future.done():
-                future.set_exception(error)
-                future.exception()  # asyncio would log a traceback for each record
-            if self._transaction is None:
-                self._fresh.append((future, topic, count, error))
+            if isinstance(waiter, Waiter):
+                waiter.settle(error)
+                if self._transaction is None and not waiter.is_raised:
+                    self._note_unraised(topic, count, error)
+            else:
+                future = waiter.future if isinstance(waiter, SharedResult) else waiter
+                if not future.done():
+                    future.set_exception(error)
+                    future.exception()  # asyncio would log a traceback for each record
+                if self._transaction is None:
+                    self._fresh.append((future, topic, count, error))
             count = 0
         if self._fresh:
             asyncio.get_running_loop().call_soon(self._sort_fresh)  # after the tasks that await these futures
@@ -64,7 +70,15 @@ class FailureReporter:
         """Note that ``send`` has raised the error of this future."""
         self._raised.add(future)
 
-    def refuse(self, topic: str, count: int, error: Exception) -> None:
+    def refuse(self, topic: str, waiter: Waiter, error: Exception) -> None:
+        """Fail records of the blocking SDK that were not buffered."""
+        if self._transaction is not None:
+            error = self._transaction.fail_call(error)
+        elif not waiter.is_raised:
+            self.count_refused(topic, waiter.record_count, error)
+        waiter.settle(error)
+
+    def count_refused(self, topic: str, count: int, error: Exception) -> None:
         """Report records of the blocking ``send_nowait`` that have failed before they were buffered."""
         self._tally.refused += count
         self._note_unraised(topic, count, error)

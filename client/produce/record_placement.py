@@ -4,7 +4,7 @@ import asyncio
 from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from itertools import accumulate
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.batch_format import MAX_DECOMPRESSED_BYTES, Header
@@ -43,12 +43,12 @@ class EncodedRecord(NamedTuple):
     partition: int | None
     timestamp_ms: int
     size: int
-    future: asyncio.Future[Any]
+    waiter: SendWaiter
 
     @property
     def waiters(self) -> list[SendWaiter | None]:
         """The waiter of each record."""
-        return [self.future]
+        return [self.waiter]
 
     @property
     def cost(self) -> int:
@@ -120,7 +120,7 @@ class Placement:
 
         Raises RecordTooLarge, TopicNotFound, BufferFull, and what a partitioner raises.
         """
-        key, value, headers, chosen, timestamp_ms, size, future = record
+        key, value, headers, chosen, timestamp_ms, size, waiter = record
         count = len(layout.targets)
         if smallest_batch_bytes(size) > layout.max_message_bytes:
             self._check_compressed(record, layout.max_message_bytes)
@@ -134,7 +134,7 @@ class Placement:
             value,
             headers,
             timestamp_ms,
-            future,
+            waiter,
             size=size,
             now_s=self._cluster.clock.monotonic(),
             batch_bytes_max=layout.max_message_bytes,
@@ -317,6 +317,7 @@ class Staging:
         self._progress = progress
         self._wake = wake
         self.held_bytes = 0
+        self.is_awaited = False  # a caller waits for staged records
 
     def stage(self, topic: ProducerTopic, record: EncodedRecord | EncodedRecords) -> None:
         """Keep a record, or several, until their topic's metadata are known. Raises BufferFull."""
@@ -368,7 +369,10 @@ class Staging:
                 # Only this record is faulty, or the partitioner failed for it.
                 self._failures.report(topic.name, record.waiters, error)
             self.held_bytes -= topic.staged.popleft().cost
-        self._wake()
+            if self.is_awaited:
+                self._accumulator.note_awaited()
+            self._wake()
+        self.is_awaited = self.is_awaited and self.held_bytes > 0
 
     def fail(self, topic: ProducerTopic, error: OttlaError) -> None:
         """Fail all staged records of the topic."""

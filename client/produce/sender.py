@@ -1,10 +1,9 @@
 """Sends a producer's batches to the partition leaders, with pipelined requests and retries.
 
-``Sender`` corresponds to Kafka's class of the same name, but is driven by the event loop and has no thread. ``wake``
-or a timer runs ``_step``, which expires old batches, requests a producer id or metadata if needed, and starts a *pump*
-for each leader with ready batches. A pump is a task that drains the accumulator into Produce requests, writes them in
-order, and ends when no batch is ready. Each response is awaited by a task of its own. So a slow broker never delays
-another.
+``Sender`` corresponds to Kafka's class of the same name, but is driven by callbacks of the event loop. ``wake`` or a
+timer runs ``_step``, which expires old batches, and writes the ready ones to their leaders as Produce requests. The
+connection calls ``_on_response``, which resolves the batches. Only the slow paths are tasks: they wait for a
+connection, for metadata, for a producer id, or for an overdue response. So a slow broker never delays another.
 
 The result of a batch decides what happens to it:
 
@@ -15,14 +14,17 @@ The result of a batch decides what happens to it:
 - Any other error fails it, and so does the delivery timeout. Without ``wait_for_space``, a full disk fails a batch
   that is certainly not stored.
 
-Invariants: Each broker has at most one pump and ``max_in_flight`` requests. A request has at most one batch of each
-partition. Every batch is resolved in the end, also after an unexpected exception or ``close``, so that no caller waits
-forever.
+Invariants: Each broker has at most ``max_in_flight`` requests. A request has at most one batch of each partition. Every
+batch is resolved in the end, also after an unexpected exception or ``close``, so that no caller waits forever.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable
+import math
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import partial
 
 from ottla.common.messages import grant_command
 from ottla.log.errors import StorageFull
@@ -38,11 +40,11 @@ from ottla.protocol.produce import (
     ProduceResponse,
     ProduceResult,
 )
-from ottla.protocol.requests import ErrorResponse
+from ottla.protocol.requests import ErrorResponse, Response
 
 from ..cluster.backoff import LONGEST_S, backoff_s
 from ..cluster.connection import Connection, ConnectionLost
-from ..cluster.metadata import Cluster, Writing, begin, response_from_leader
+from ..cluster.metadata import STALL_S, Cluster, response_from_leader
 from ..cluster.tasks import TaskSupervisor
 from ..errors import AuthenticationFailed, DeliveryTimeout, NotAuthorized, OttlaError, TopicNotFound, error_for
 from .accumulator import Accumulator
@@ -54,6 +56,9 @@ log = logging.getLogger("ottla.client")
 REQUEST_BYTES_MAX = 4 << 20
 TIMEOUT_S = 5.0
 """A problem is logged if a batch waits for longer. A failover is shorter."""
+MANY_CALLERS = 32
+"""With this many waiting callers, a connection counts as idle only if all are. Those whom the other brokers are about
+to acknowledge often send again, and would otherwise split each round into twice as many requests."""
 GRACE_S = 2.0
 """How long to wait for a response after the broker's own timeout has passed."""
 METADATA_AGE_S = 30.0
@@ -72,6 +77,18 @@ _NEVER_STORED = frozenset(
 """Retriable errors from before the append. After any other failure the batch may or may not be stored."""
 _GAP = frozenset({ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, ErrorCode.UNKNOWN_PRODUCER_ID})
 _TOPIC_GONE = frozenset({ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID})
+
+
+@dataclass(eq=False, slots=True)
+class InFlightRequest:
+    """A Produce request whose batches have no outcome yet."""
+
+    broker: BrokerId
+    connection: Connection
+    batches: list[PendingBatch]
+    sent_s: float
+    overdue_s: float  # when a task starts to watch it; infinity if none is needed, or one does
+    finished: asyncio.Future[None] | None = None  # what that task waits for
 
 
 class Sender:
@@ -113,13 +130,13 @@ class Sender:
         self._transaction = transaction
         self._problems: dict[TopicIdPartition, str] = {}  # the last error of each partition that is retried
         self._logged = False  # whether one of them was logged
-        # One permit for each request in flight. Invariant: it is released once, by the task that awaits the response,
-        # or by the pump if there is no such task.
-        self._slots: dict[BrokerId, asyncio.Semaphore] = {}
-        self._handled: set[int] = set()  # the batches that a running task handles
+        self._requests: defaultdict[BrokerId, list[InFlightRequest]] = defaultdict(list)
+        self.waiting_callers = 0
+        self._loop = asyncio.get_running_loop()
         self._jobs = TaskSupervisor(self.wake)
         self._scheduled = False
         self._timer: asyncio.TimerHandle | None = None
+        self._timer_s = math.inf
         self._refreshed_s = cluster.clock.monotonic()
         self._closed = False
 
@@ -129,7 +146,7 @@ class Sender:
         """Check for ready batches in the next iteration of the event loop. Repeated calls are cheap."""
         if not self._scheduled and not self._closed:
             self._scheduled = True
-            asyncio.get_running_loop().call_soon(self._step)
+            self._loop.call_soon(self._step)
 
     def _step(self) -> None:
         self._scheduled = False
@@ -142,34 +159,41 @@ class Sender:
             self._follow_topics()
             if self._accumulator.needs_identity:
                 self._jobs.start_once("identity", self._get_identity)
-            leaderless = False
-            for target in list(self._accumulator.ready(now_s)):
-                leader = self._cluster.leader(*target)
-                if leader is None or leader.broker not in self._cluster.brokers:
-                    leaderless = True
-                else:
-                    self._start_pump(leader.broker)
-            if leaderless or self._metadata_is_old(now_s):
+            by_leader = self._ready_by_leader(now_s)
+            if by_leader.pop(None, None) or self._metadata_is_old(now_s):
                 self._jobs.start_once("refresh", self._refresh)
-            self._set_timer(now_s)
+            is_busy = self.waiting_callers >= MANY_CALLERS and any(self._requests.values())
+            for broker, targets in by_leader.items():
+                assert broker is not None
+                self._send_to(broker, targets, now_s, is_busy)
+            self._set_timer(min(self._accumulator.next_event_s(now_s), self._watch_overdue(now_s)), now_s)
         except Exception:  # a bug, which the event loop logs
-            asyncio.get_running_loop().call_later(LONGEST_S, self.wake)
+            self._loop.call_later(LONGEST_S, self.wake)
             raise
 
-    def _start_pump(self, broker: BrokerId) -> None:
-        self._jobs.start_once(f"pump-{broker}", lambda: self._pump(broker))
+    def _ready_by_leader(self, now_s: float) -> dict[BrokerId | None, list[TopicIdPartition]]:
+        """Return the partitions with a ready batch. None is for those without a known leader."""
+        by_leader: dict[BrokerId | None, list[TopicIdPartition]] = {}
+        for target in self._accumulator.ready(now_s):
+            leader = self._cluster.leader(*target)
+            broker = leader.broker if leader is not None and leader.broker in self._cluster.brokers else None
+            by_leader.setdefault(broker, []).append(target)
+        return by_leader
 
     def _metadata_is_old(self, now_s: float) -> bool:
         age_s = METADATA_AGE_ACKS_0_S if self._acks == ACKS_NONE else METADATA_AGE_S
         return now_s - self._refreshed_s > age_s
 
-    def _set_timer(self, now_s: float) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-        at_s = self._accumulator.next_event_s(now_s)
-        if at_s is not None:
-            self._timer = asyncio.get_running_loop().call_later(max(0.001, at_s - now_s), self._step)
+    def _set_timer(self, at_s: float, now_s: float) -> None:
+        """Run ``_step`` by this time. An earlier timer stays, since a new one for each request costs more."""
+        if at_s < self._timer_s:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer, self._timer_s = self._loop.call_later(max(0.001, at_s - now_s), self._on_timer), at_s
+
+    def _on_timer(self) -> None:
+        self._timer, self._timer_s = None, math.inf
+        self._step()
 
     def _expired(self, batch: PendingBatch) -> OttlaError:
         after_s = self._accumulator.limits.delivery_timeout_s
@@ -237,136 +261,140 @@ class Sender:
 
     # --- sending -----------------------------------------------------------------------------------------------------
 
-    async def _pump(self, broker: BrokerId) -> None:
-        slots = self._slots.setdefault(broker, asyncio.Semaphore(self._max_in_flight))
-        while True:
-            await slots.acquire()
-            sent = False
-            batches: list[PendingBatch] = []
-            try:
-                connection = await self._cluster.connection(broker, "main")
-                # Drain only with a permit and a connection: until then batches can grow, and count as never sent.
-                batches = self._drain(broker)
-                self._handled.update(batch.number for batch in batches)
-                if not batches:
-                    return
-                if self._acks == ACKS_NONE:
-                    await self._send_without_acks(connection, batches)
-                else:
-                    await self._send(broker, connection, batches, slots)
-                    sent = True
-            except ConnectionLost:
-                await self._refresh()
+    def _send_to(self, broker: BrokerId, targets: list[TopicIdPartition], now_s: float, is_busy: bool) -> None:
+        requests = self._requests[broker]
+        connection = self._cluster.open_connection(broker)
+        while len(requests) < self._max_in_flight:
+            # Drain only when a request can be written: until then batches can grow, and count as never sent.
+            if connection is None or not connection.can_send:
+                self._jobs.start_once(f"connect-{broker}", partial(self._connect, broker))
                 return
-            except Exception as bug:
-                self._fail_for_bug(batches, bug)
-                raise
-            finally:
-                if not sent:
-                    self._release(batches)
-                    slots.release()
+            batches = self._accumulator.drain(now_s, REQUEST_BYTES_MAX, targets, is_idle=not (requests or is_busy))
+            if not batches:
+                return
+            self._write(InFlightRequest(broker, connection, batches, now_s, now_s + STALL_S))
 
-    def _drain(self, broker: BrokerId) -> list[PendingBatch]:
-        def leads(target: TopicIdPartition) -> bool:
-            leader = self._cluster.leader(*target)
-            return leader is not None and leader.broker == broker
-
-        self._follow_topics()
+    async def _connect(self, broker: BrokerId) -> None:
+        """Wait until the connection to a broker is open and can take a request."""
         try:
-            return self._accumulator.drain(self._cluster.clock.monotonic(), REQUEST_BYTES_MAX, leads)
-        except Exception as bug:
-            # Batches that were drained before the error count as in flight, but no task handles them.
-            stranded = [batch for batch in self._accumulator.in_flight if batch.number not in self._handled]
-            self._fail_for_bug(stranded, bug)
-            raise
+            connection = await self._cluster.connection(broker, "main")
+            await self._in_time(connection, connection.until_can_send())
+        except ConnectionLost:
+            await self._refresh()
+        else:
+            self._step()  # before the client's other requests use up the capacity again
 
-    def _release(self, batches: list[PendingBatch]) -> None:
-        self._handled.difference_update(batch.number for batch in batches)
+    async def _in_time(self, connection: Connection, writing: Awaitable[None]) -> None:
+        """Await a write, and drop the connection if the broker does not read. Raises ConnectionLost."""
+        try:
+            async with asyncio.timeout(self._request_timeout_s):
+                await writing
+        except TimeoutError:
+            self._cluster.drop(connection)
+            raise ConnectionLost(f"{connection.address}: too slow.") from None
+
+    def _write(self, request: InFlightRequest) -> None:
+        try:
+            parts = [batch.encoded() for batch in request.batches]
+            message = self._request(request.batches, parts)
+            if self._acks == ACKS_NONE:
+                request.overdue_s = math.inf
+                self._jobs.start("write", self._write_without_acks(request, message, parts))  # tasks start in order
+            else:
+                request.connection.call(message, parts, partial(self._on_response, request))
+        except Exception as bug:
+            self._fail_for_bug(request.batches, bug)
+        else:
+            self._requests[request.broker].append(request)
 
     def _fail_for_bug(self, batches: list[PendingBatch], bug: Exception) -> None:
         """Fail these batches after an unexpected error, so that their senders do not wait for ever."""
+        self._loop.call_exception_handler({"message": "a producer failed to send", "exception": bug})
         for batch in batches:
             self._accumulator.give_up(batch)
             self._on_failed(batch, unsent(self._shown(batch.target), bug))
+        self.wake()
 
-    def _request(self, batches: list[PendingBatch]) -> ProduceRequest:
+    def _request(self, batches: list[PendingBatch], parts: list[bytes]) -> ProduceRequest:
+        transaction = self._transaction
         return ProduceRequest(
             self._acks,
             int(self._request_timeout_s * 1000),
-            tuple(
-                ProducePartition(batch.target.topic_id, batch.target.partition, len(batch.encoded()))
-                for batch in batches
-            ),
-            transactional_id="" if self._transaction is None else self._transaction.transactional_id,
-            begins=self._transaction is not None,
+            tuple([ProducePartition(*batch.target, len(part)) for batch, part in zip(batches, parts, strict=True)]),
+            transactional_id="" if transaction is None else transaction.transactional_id,
+            begins=transaction is not None,
         )
 
-    async def _send_without_acks(self, connection: Connection, batches: list[PendingBatch]) -> None:
+    async def _write_without_acks(self, request: InFlightRequest, message: ProduceRequest, parts: list[bytes]) -> None:
         try:
-            async with asyncio.timeout(self._request_timeout_s):
-                await connection.send_without_response(self._request(batches), [batch.encoded() for batch in batches])
-        except (ConnectionLost, TimeoutError) as error:
-            self._cluster.drop(connection)
-            lost = ConnectionLost(f"{connection.address}: {error or 'too slow'}")
-            for batch in batches:
+            await self._in_time(request.connection, request.connection.send_without_response(message, parts))
+        except ConnectionLost as lost:
+            for batch in request.batches:
                 if self._accumulator.give_up(batch):
                     self._on_failed(batch, lost)
-            raise lost from error
-        for batch in batches:
-            if self._accumulator.succeeded(batch):
-                self._on_stored(batch, None, None)
-
-    async def _send(
-        self, broker: BrokerId, connection: Connection, batches: list[PendingBatch], slots: asyncio.Semaphore
-    ) -> None:
-        """Write a request, in order with the pump's others. Another task waits for the response."""
-        writing = begin(connection.send(self._request(batches), [batch.encoded() for batch in batches]))
-        task = self._jobs.start(f"response-{broker}", self._await_response(broker, connection, batches, writing))
-        task.add_done_callback(lambda _: self._release(batches))
-        task.add_done_callback(lambda _: slots.release())
-        await asyncio.wait([writing], timeout=self._request_timeout_s)
-
-    async def _await_response(
-        self, broker: BrokerId, connection: Connection, batches: list[PendingBatch], writing: Writing
-    ) -> None:
-        try:
-            await self._handle(broker, connection, batches, writing)
+            self._jobs.start_once("refresh", self._refresh)
         except Exception as bug:
-            self._fail_for_bug(batches, bug)
-            raise
-
-    async def _handle(
-        self,
-        broker: BrokerId,
-        connection: Connection,
-        batches: list[PendingBatch],
-        writing: Writing,
-    ) -> None:
-        try:
-            reply = await response_from_leader(
-                self._cluster,
-                broker,
-                connection,
-                writing,
-                [batch.target for batch in batches],
-                due_s=0.0,
-                timeout_s=self._request_timeout_s + GRACE_S,
-            )
-            response = reply.message
-        except ConnectionLost as lost:
-            self._failed(batches, ErrorCode.REQUEST_TIMED_OUT, str(lost))
-            await self._try_refresh()
-            return
-        if isinstance(response, ErrorResponse):
-            self._failed(batches, response.error, response.message)
-        elif not isinstance(response, ProduceResponse) or len(response.partitions) != len(batches):
-            self._failed(batches, ErrorCode.UNKNOWN_SERVER_ERROR, "the broker's response does not match the request.")
+            self._fail_for_bug(request.batches, bug)
         else:
-            await self._handle_results(broker, batches, response.partitions)
+            for batch in request.batches:
+                if self._accumulator.succeeded(batch):
+                    self._on_stored(batch, None, None)
+        finally:
+            self._requests[request.broker].remove(request)
+
+    def _watch_overdue(self, now_s: float) -> float:
+        """Start a task for each request that has become overdue. Returns when the next one will."""
+        next_s = math.inf
+        for requests in self._requests.values():
+            for request in requests:
+                if request.overdue_s <= now_s:
+                    request.overdue_s, request.finished = math.inf, self._loop.create_future()
+                    self._jobs.start("watch", self._watch(request, request.finished))
+                elif request.overdue_s < next_s:
+                    next_s = request.overdue_s
+        return next_s
+
+    async def _watch(self, request: InFlightRequest, finished: "asyncio.Future[None]") -> None:
+        deadline_s = request.sent_s + self._request_timeout_s + GRACE_S
+        try:
+            await response_from_leader(
+                self._cluster,
+                request.broker,
+                request.connection,
+                finished,
+                [batch.target for batch in request.batches],
+                overdue_s=0.0,
+                timeout_s=deadline_s - self._cluster.clock.monotonic(),
+            )
+        except ConnectionLost as lost:
+            self._on_response(request, lost)
 
     # --- outcomes ----------------------------------------------------------------------------------------------------
 
-    async def _handle_results(
+    def _on_response(self, request: InFlightRequest, response: Response | ConnectionLost) -> None:
+        requests, batches = self._requests[request.broker], request.batches
+        if self._closed or request not in requests:  # ``_watch`` has given it up
+            return
+        requests.remove(request)
+        if request.finished is not None and not request.finished.done():
+            request.finished.set_result(None)
+        try:
+            if isinstance(response, ProduceResponse) and len(response.partitions) == len(batches):
+                self._handle_results(request.broker, batches, response.partitions)
+            elif isinstance(response, ConnectionLost):
+                self._failed(batches, ErrorCode.REQUEST_TIMED_OUT, str(response))
+                self._jobs.start("check", self._check_metadata([]))
+            elif isinstance(response, ErrorResponse):
+                self._failed(batches, response.error, response.message)
+            else:
+                mismatch = "the broker's response does not match the request."
+                self._failed(batches, ErrorCode.UNKNOWN_SERVER_ERROR, mismatch)
+        except Exception as bug:
+            self._fail_for_bug(batches, bug)
+        if not self._accumulator.is_empty:
+            self.wake()  # after the tasks that these results have woken, so that their next records are sent together
+
+    def _handle_results(
         self, broker: BrokerId, batches: list[PendingBatch], results: tuple[ProduceResult, ...]
     ) -> None:
         stale = False
@@ -381,16 +409,18 @@ class Sender:
             hinted = leader is not None and leader.broker != broker
             stale = stale or (not hinted and result.error not in _GAP)
             self._failed_one(batch, result.error, result.message, hinted=hinted)
-        self.wake()
-        if stale and await self._try_refresh():
+        if stale:
+            self._jobs.start("check", self._check_metadata(batches))
+
+    async def _check_metadata(self, batches: list[PendingBatch]) -> None:
+        """Refresh the metadata after an error, and fail these batches if their topic was deleted."""
+        if await self._try_refresh():
             for batch in batches:
                 self._check_topic(batch.target)
-            self.wake()
 
     def _failed(self, batches: list[PendingBatch], error: ErrorCode, message: str) -> None:
         for batch in batches:
             self._failed_one(batch, error, message, hinted=False)
-        self.wake()
 
     def _failed_one(self, batch: PendingBatch, error: ErrorCode, message: str, *, hinted: bool) -> None:
         accumulator = self._accumulator
@@ -459,14 +489,17 @@ class Sender:
         hint = "The new topic does not have the record. Send it again if it belongs there."
         return TopicNotFound(f"the topic {name} was deleted and created again.", code=code, hint=hint)
 
-    async def close(self, error: OttlaError) -> None:
+    def stop(self, error: OttlaError) -> None:
         """Stop sending. All unresolved batches fail with ``error``."""
         self._closed = True
         if self._timer is not None:
             self._timer.cancel()
-        await self._jobs.close()
         for batch in self._accumulator.give_up_all():
             self._on_failed(batch, error)
+
+    async def close(self) -> None:
+        """End the tasks of a sender that has stopped."""
+        await self._jobs.close()
 
 
 def unsent(target: str, bug: Exception) -> OttlaError:

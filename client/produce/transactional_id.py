@@ -310,3 +310,8 @@ class CurrentTransaction:
             self.failure.__cause__ = cause
             self._on_failure()
         return self.failure
+
+    def fail_call(self, cause: Exception) -> Exception:
+        """Note the error of a call, and return what the call raises. Invalid arguments keep their own error."""
+        failure = self.fail(cause)
+        return failure if failure.retriable else cause

@@ -44,7 +44,7 @@ async def run(count: int, keys: list[bytes] | None) -> tuple[float, float]:
         waiter: asyncio.Future[object] = loop.create_future()
         accumulator.append(target, key, VALUE, (), 1, waiter, size=108, now_s=0.0, batch_bytes_max=1 << 20)
     accumulated = time.perf_counter()
-    while batches := accumulator.drain(0.0, 4 << 20, lambda _: True):
+    while batches := accumulator.drain(0.0, 4 << 20, accumulator.unfinished()):
         for batch in batches:
             batch.encoded()
             accumulator.succeeded(batch)

@@ -19,7 +19,7 @@ P1 = TopicIdPartition(TopicId("t"), 1)
 
 
 def drain(accumulator: Accumulator, now_s: float = 0.0) -> list[PendingBatch]:
-    return accumulator.drain(now_s, 4 << 20, lambda _: True)
+    return accumulator.drain(now_s, 4 << 20, accumulator.unfinished())
 
 
 class Log:
@@ -117,6 +117,7 @@ def test_nothing_is_sent_that_would_push_an_unacknowledged_batch_out_of_the_brok
 
 def test_batches_grow_while_others_are_on_their_way() -> None:
     accumulator = identified(batch_bytes=300, linger_s=5.0, grows=True)
+    in_flight = []
     add(accumulator, P0, 7)
 
     def size_of_next() -> int:
@@ -124,11 +125,12 @@ def test_batches_grow_while_others_are_on_their_way() -> None:
         while not add(accumulator, P0, 7):
             assert not drain(accumulator), "a batch that is not full lingers"
         (full,) = drain(accumulator)
+        in_flight.append(full)
         return full.size_bytes
 
     sizes = [size_of_next() for _ in range(3)]
     assert 250 < sizes[0] <= 300 < 500 < sizes[1] <= 600 < 1000 < sizes[2] <= 1200
-    for batch in accumulator.in_flight:
+    for batch in in_flight:
         accumulator.succeeded(batch)
     assert 250 < size_of_next() <= 300
 

@@ -23,7 +23,7 @@ def values(cluster: FakeCluster) -> list[bytes | None]:
 
 def drain(accumulator: Accumulator, *targets: TopicIdPartition) -> list[PendingBatch]:
     """Return the batches that are sent now to these partitions. The others have no leader."""
-    return accumulator.drain(0.0, 1 << 20, lambda target: target in targets)
+    return accumulator.drain(0.0, 1 << 20, targets)
 
 
 @pytest.mark.parametrize("options", [{}, {"acks": 1}, {"max_in_flight": 1}])

@@ -1,0 +1,264 @@
+"""Passes the records of the blocking SDK from the callers' threads to the event loop, and their outcomes back.
+
+A caller appends its record to a deque, and wakes the loop only if no call of ``Handover._take_all`` is due. That call
+passes all records to the producer at once. Every other call of the blocking SDK runs after the due ones, so ``flush``
+and the end of a transaction cover all earlier records, of all threads.
+
+No lock is needed: an operation on a deque or a dict is atomic. So a signal handler or a fork may come at any point.
+"""
+
+import threading
+import time
+from collections import deque
+from concurrent.futures import Future, _base
+from contextlib import suppress
+from typing import Any, TypeVar
+
+from ..errors import BufferFull, OttlaError
+from ..native_threads import in_callers_thread
+from ..produce.appender import Waiter
+from ..producer import Encoded, HandedOver, RecordMetadata
+from .threads import LoopThread, flush_if_terminated
+
+T = TypeVar("T")
+
+UNRESOLVED_MAX = 100_000
+"""The number of unacknowledged records at which ``send_nowait`` waits, or raises BufferFull."""
+CHECK_INTERVAL = 500
+"""The number of records after which a caller checks the backlog."""
+POLL_S = 0.001
+STALLED_POLLS = 1_000
+"""After this many polls without an acknowledgement, ``send_nowait`` raises BufferFull."""
+
+
+class Handover:
+    """The records that threads send through one producer or transaction of the asyncio SDK, ``inner``.
+
+    ``owner`` is its blocking wrapper. The futures of unresolved records keep it alive, for the flush at exit.
+    """
+
+    def __init__(self, inner: Any, background: LoopThread, owner: object) -> None:
+        self._inner = inner
+        self._background = background
+        self._owner = owner
+        self._records: HandedOver = deque()
+        self._due = background.due
+        self._take = self._take_all  # one object, since each access would create a new bound method
+        self._is_awaited = False
+        self._stalled_at = -1  # the value of ``resolved`` at which a caller has stopped waiting
+        self.sent = 0
+        self.resolved = 0
+        self.next_check = 0  # the value of ``sent`` from which a caller must call ``check_backlog``
+
+    def put(self, item: tuple[Any, ...], record_count: int) -> None:
+        """Hand over an item of HandedOver. Raises OttlaError if the client is closed."""
+        self._records.append(item)
+        self.sent += record_count
+        if self._take not in self._due:
+            self._wake()
+
+    def send(self, record: Encoded) -> RecordMetadata:
+        """Hand over a record and wait for its outcome. Ctrl-C cancels it."""
+        self._background.check_caller()
+        call = _BlockedCall()
+        try:
+            self._records.append((call, *record))
+            self.note_awaited()
+            call.wait()
+        except BaseException:
+            call.is_raised = False
+            self.note_cancelled()
+            raise
+        if isinstance(call.outcome, BaseException):
+            raise call.outcome
+        return call.outcome
+
+    def note_awaited(self) -> None:
+        """Note that a caller waits, so that the records so far do not linger on an idle connection."""
+        self._is_awaited = True
+        if self._take not in self._due:
+            self._wake()
+
+    def note_cancelled(self) -> None:
+        """Note that a caller has cancelled the future of a record."""
+        with suppress(OttlaError, RuntimeError):  # the client is closed
+            self._background.call_soon(self._inner._note_cancelled)
+
+    def _wake(self) -> None:
+        try:
+            self._background.call_once(self._take)
+        except Exception as error:
+            with suppress(IndexError):  # other threads may rely on this call
+                while True:
+                    self._records.popleft()[0].settle(error)
+            raise
+
+    def _take_all(self) -> None:
+        is_awaited, self._is_awaited = self._is_awaited, False  # first, since callers set it after their record
+        pop = self._records.popleft
+        self._inner._take(deque([pop() for _ in range(len(self._records))]), is_awaited=is_awaited)
+
+    def check_backlog(self) -> None:
+        """Wait while too many records are unresolved. Raises BufferFull if the brokers make no progress.
+
+        A caller that only sends is faster than the event loop, however fast the brokers are.
+        """
+        if not self.next_check:
+            flush_if_terminated()
+        elif self.sent - self.resolved >= CHECK_INTERVAL:
+            time.sleep(0)  # after each system call, the loop would wait 5 ms for the GIL
+        if self.sent - self.resolved >= UNRESOLVED_MAX:
+            self._wait_for_progress()
+        self.next_check = min(self.sent + CHECK_INTERVAL, self.resolved + UNRESOLVED_MAX)
+
+    def _wait_for_progress(self) -> None:
+        if self._stalled_at != self.resolved and not self._background.is_caller():
+            self.note_awaited()
+            resolved, polls = self.resolved, 0
+            while polls < STALLED_POLLS:
+                time.sleep(POLL_S)  # unlike a lock, this also works under gevent and in a signal handler
+                if self.sent - self.resolved < UNRESOLVED_MAX:
+                    return
+                resolved, polls = self.resolved, polls + 1 if resolved == self.resolved else 0
+            self._stalled_at = resolved
+        raise BufferFull(f"{UNRESOLVED_MAX} records are not acknowledged yet.", hint="Use send() instead.")
+
+
+# --- waiters ----------------------------------------------------------------------------------------------------------
+
+_UNRESOLVED: Any = object()
+
+
+class _BlockedCall(Waiter):
+    """A call of ``send``. A lock wakes its thread sooner than a future would."""
+
+    is_raised = True
+    outcome: RecordMetadata | BaseException
+
+    def __init__(self) -> None:
+        lock = threading.Lock()
+        lock.acquire()
+        self.wait = lock.acquire
+        self._notify = in_callers_thread(type(lock).release)
+        self._lock = lock
+
+    def settle(self, outcome: Any) -> None:
+        self.outcome = outcome
+        self._notify(self._lock)
+
+    def is_abandoned(self) -> bool:
+        return not self.is_raised
+
+
+class _LazyAttribute:
+    """An attribute of ``Future`` that ``SendFuture`` creates at its first use. The instance's own then hides it."""
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    def __get__(self, future: "SendFuture[Any] | None", owner: type | None = None) -> Any:
+        if future is None:
+            return self
+        future._observe()
+        return vars(future)[self._name]
+
+
+class SendFuture(Future[T], Waiter):
+    """A ``concurrent.futures.Future`` whose condition and lists exist only once somebody uses them.
+
+    They cost several times as much as the rest of a send, and most futures are never looked at. The event loop stores
+    ``_outcome``, and then reads ``_notify``. An observer stores ``_notify``, and then reads ``_outcome``. So at least
+    one of them publishes the outcome in the attributes of ``Future``, which change only under its condition.
+    """
+
+    _outcome: Any = _UNRESOLVED  # the result or the exception
+    _notify: Any = None  # publishes the outcome of a future that was observed while it was pending
+    _is_cancelled = False  # the loop must not use the condition, which under gevent belongs to the caller's thread
+
+    _condition: Any = _LazyAttribute()
+    _state: Any = _LazyAttribute()
+    _result: Any = _LazyAttribute()
+    _exception: Any = _LazyAttribute()
+    _waiters: Any = _LazyAttribute()
+    _done_callbacks: Any = _LazyAttribute()
+
+    def __init__(self, handover: Handover) -> None:
+        self._handover = handover
+
+    def settle(self, outcome: object) -> None:
+        """Take the result or the exception."""
+        self._outcome = outcome
+        self._handover.resolved += self.record_count
+        if self._notify is not None:
+            self._notify(self)
+
+    def is_abandoned(self) -> bool:
+        """Return whether the caller has cancelled the future."""
+        return self._is_cancelled
+
+    def _observe(self) -> None:
+        attributes = vars(self)
+        condition = attributes.get("_creating") or attributes.setdefault("_creating", threading.Condition())
+        with condition:
+            if "_condition" in attributes:
+                return
+            if self._outcome is _UNRESOLVED:
+                self._notify = in_callers_thread(SendFuture._publish)
+            outcome = self._outcome
+            is_error = isinstance(outcome, BaseException)
+            self._result = None if is_error or outcome is _UNRESOLVED else outcome
+            self._exception = outcome if is_error else None
+            self._waiters, self._done_callbacks = [], []
+            self._state = _base.PENDING if outcome is _UNRESOLVED else _base.FINISHED
+            self._condition = condition
+        if outcome is not _UNRESOLVED and self._notify is not None:
+            self._notify(self)  # the loop may have missed it, and under gevent it holds a timer
+
+    def _publish(self) -> None:
+        with self._condition:
+            if self._state != _base.PENDING:
+                return
+            self._state = _base.RUNNING  # so that ``cancel`` is too late
+        if isinstance(self._outcome, BaseException):
+            self.set_exception(self._outcome)
+        else:
+            self.set_result(self._outcome)
+
+    def done(self) -> bool:
+        """Return whether the future has its outcome, or is cancelled."""
+        is_resolved = self._outcome is not _UNRESOLVED
+        return is_resolved if self._notify is None else super().done()
+
+    def result(self, timeout: float | None = None) -> T:
+        """Wait for the result and return it. Raises the error of the record, CancelledError or TimeoutError."""
+        outcome: T = self._outcome
+        if outcome is _UNRESOLVED:
+            self._note_awaited(timeout)
+        elif self._notify is None and not isinstance(outcome, BaseException):
+            return outcome
+        return super().result(timeout)
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        """Wait for the outcome, and return the error or None. Raises CancelledError or TimeoutError."""
+        outcome = self._outcome
+        if outcome is _UNRESOLVED:
+            self._note_awaited(timeout)
+        elif self._notify is None:
+            return outcome if isinstance(outcome, BaseException) else None
+        return super().exception(timeout)
+
+    def _note_awaited(self, timeout: float | None) -> None:
+        if timeout != 0 and not self._is_cancelled:
+            self._handover.note_awaited()
+
+    def cancel(self) -> bool:
+        """Stop waiting for the outcome. The record may still be sent, and its failure is then logged."""
+        if not super().cancel():
+            return False
+        with self._condition:
+            is_first = not self._is_cancelled
+            self._is_cancelled = True
+        if is_first:
+            self.set_running_or_notify_cancel()  # wakes ``wait`` and ``as_completed``
+            self._handover.note_cancelled()
+        return True
