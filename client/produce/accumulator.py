@@ -369,7 +369,10 @@ class Accumulator:
         if self.limits.idempotent and not self._identity_for(queue):
             return None
         batch = queue.waiting[0]
-        lingers = (
+        return None if self._lingers(queue, batch, now_s, is_idle) else batch
+
+    def _lingers(self, queue: PartitionQueue, batch: PendingBatch, now_s: float, is_idle: bool) -> bool:
+        return (
             not batch.is_closed
             and not (is_idle and batch.number <= self._awaited_to)
             and batch.size_bytes < self._batch_bytes(queue)
@@ -377,7 +380,6 @@ class Accumulator:
             and batch.number > self._flush_to
             and self.memory.used_bytes * 2 < self.limits.buffer_bytes
         )
-        return None if lingers else batch
 
     def _identity_for(self, queue: PartitionQueue) -> ProducerIdAndEpoch | None:
         if queue.identity is not None and not queue.has_gap:

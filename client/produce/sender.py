@@ -392,7 +392,8 @@ class Sender:
         except Exception as bug:
             self._fail_for_bug(batches, bug)
         if not self._accumulator.is_empty:
-            self.wake()  # after the tasks that these results have woken, so that their next records are sent together
+            # After the tasks that all responses of this iteration have woken, so that their next records go together.
+            self._loop.call_soon(self.wake)
 
     def _handle_results(
         self, broker: BrokerId, batches: list[PendingBatch], results: tuple[ProduceResult, ...]
