@@ -3,6 +3,7 @@
 import functools
 import json
 import os
+import secrets
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Any
@@ -11,7 +12,6 @@ from django.core import mail
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.utils import timezone
-from django.utils.crypto import get_random_string
 
 from .. import sync
 from ..outbox.writer import AutocommitOutbox
@@ -70,7 +70,8 @@ class OttlaBackend(BaseTaskBackend):
         """Send a task, and return its result with the status READY. Raises Django's errors and those of ``send``."""
         self.validate_task(task)
         now = timezone.now()
-        result = self.result_of(task, get_random_string(32), args, kwargs, now)
+        name = secrets.token_hex(16)  # Django's get_random_string makes a system call for each character
+        result = self.result_of(task, name, args, kwargs, now)
         topic, run_after = self.topic_of(task.queue_name), task.run_after
         if run_after is not None and run_after.timestamp() > (now + LATER_FROM).timestamp():
             topic += LATER
