@@ -5,6 +5,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from math import inf
 
 from ottla.client import (
     BufferFull,
@@ -25,6 +26,8 @@ from ..rows import InputBatch, Rows, batches_of
 from ..state.changelog import ClusterChangelogs
 
 RECORDS_AT_ONCE = 2_000
+IDLE_S = 0.005
+"""Outputs that follow a pause of this length, which is the producer's linger, are sent at once."""
 STARTS_S = 30.0
 """How often a worker checks whether retention has emptied a partition."""
 TRANSACTION_S = 15.0
@@ -112,6 +115,29 @@ class ProducerOutputs:
         for future in sent:
             future.result()  # a failed one stays, so that no later commit passes its records
         del self._sent[: len(sent)]
+
+
+class PromptOutputs(ProducerOutputs):
+    """Sends records outside of transactions. Those after a pause do not linger, since they probably come alone."""
+
+    def __init__(self, producer: Producer[bytes, bytes], recorder: FormatRecorder) -> None:
+        super().__init__(producer, recorder)
+        self._sent_s = -inf
+        self._must_flush = asyncio.Event()
+
+    def send(self, topic: str, encoded: Rows, rows: Rows, partition: int | None = None) -> None:
+        super().send(topic, encoded, rows, partition)
+        now_s = asyncio.get_running_loop().time()
+        if now_s - self._sent_s >= IDLE_S:
+            self._must_flush.set()
+        self._sent_s = now_s
+
+    async def flush_after_pauses(self) -> None:
+        """Flush until cancelled. The engine does not wait for this, so a partition without a leader stops no other."""
+        while True:
+            await self._must_flush.wait()
+            self._must_flush.clear()
+            await self._producer.flush()  # ``stored`` raises the errors of the records
 
 
 class ClusterTransactionOutputs(ProducerOutputs):

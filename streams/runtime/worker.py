@@ -35,7 +35,7 @@ from ..steps.topic_limits import RecordLimits, TopicLimits, follow_limits, is_re
 from ..tools.checks import NO_INPUT, check_start, trimmed_hint
 from .app_definition import AppDefinition
 from .assignor import TaskAssignor, WorkerSubscription
-from .cluster_io import ClusterTransactionalIO, GroupInputs, ProducerOutputs
+from .cluster_io import ClusterTransactionalIO, GroupInputs, PromptOutputs
 from .engine import Engine, wall_clock_ms
 from .http_server import StreamsMetrics, http_port, parse_address
 from .internal_topics import PartitionWatch, create_internal_topics, trim_forever
@@ -263,8 +263,9 @@ class ApplicationWorker:
         codecs = opened_codecs(app.graph.codecs, client)
         await asyncio.gather(*(codec.learn_newest() for codec in codecs if codec.topic in app.graph.outputs))
         if not app.is_transactional:
-            producer = await opened.enter_async_context(client.producer())
-            return Engine(app, GroupInputs(consumer, codecs), ProducerOutputs(producer, recorder))
+            outputs = PromptOutputs(await opened.enter_async_context(client.producer()), recorder)
+            run_beside(outputs.flush_after_pauses(), opened)
+            return Engine(app, GroupInputs(consumer, codecs), outputs)
         run_beside(trim_forever(client, app.graph, consumer.committed), opened)
         storages: Storages = in_memory
         if self._stores is not None:
