@@ -188,8 +188,12 @@ class StatefulTask:
     @property
     def has_changes(self) -> bool:
         """Whether a commit would write something, although no record came."""
-        context, stores = self._context, self.stores.values()
-        return context.marks != self._marks or context.times != self._times or any(store.is_changed for store in stores)
+        return self._context.marks != self._marks or self._context.times != self._times or self.has_changed_stores
+
+    @property
+    def has_changed_stores(self) -> bool:
+        """Whether a store has changed since the last commit."""
+        return any(store.is_changed for store in self.stores.values())
 
     @property
     def changed_bytes(self) -> float:

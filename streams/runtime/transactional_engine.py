@@ -8,9 +8,10 @@ A task is created when all of its partitions are assigned. It restores its store
 records, and is dropped when a partition is revoked (after the open transaction) or lost (at once). The main loop is:
 
 * **Idle.** Fetched records go into the inboxes of their tasks, and steps that depend on time get a tick.
-* **Processing.** The tasks take turns for COMMIT_S, or for QUIET_COMMIT_S if no record is ready. A revocation, or too
-  much uncommitted state, ends this early. If functions may be slow, the transaction begins only after this phase, so
-  that it does not time out; the outputs are buffered until then.
+* **Processing.** The tasks take turns for up to COMMIT_S. If no record is ready, the transaction lingers until it is
+  LINGER_S old, unless ``CommitPacer`` lets it commit its results at once. A revocation, or too much uncommitted state,
+  ends this phase early. If functions may be slow, the transaction begins only after it, so that it does not time out;
+  the outputs are buffered until then.
 * **Committing.** The engine awaits the asynchronous calls, writes changelog and watermark records, and commits. Only
   then do the stores apply their changes to their committed entries.
 * **Aborted.** After a retriable abort, every task rolls back to the last commit, and the records since then are fetched
@@ -46,6 +47,7 @@ from ..state.store import Store
 from ..steps.failures import Counts, FailureHandler, log_totals
 from ..steps.step import TaskContext
 from .app_definition import AppDefinition
+from .commit_pacer import CommitPacer
 from .copartitioning import CopartitionCheck
 from .input_merge import Inbox
 from .stateful_task import StatefulTask, TaskInputs
@@ -54,18 +56,19 @@ from .watermarks import InputProgress, TimeContext
 log = logging.getLogger("ottla.streams")
 
 COMMIT_S = 1.0
+"""The commit interval while records are ready."""
 IDLE_COMMIT_S = 1.0
 """An idle worker commits positions that have moved without a record at most this often."""
-QUIET_COMMIT_S = 0.1
-"""The commit interval, and the shorter one while no record can be processed."""
+LINGER_S = 0.1
+"""The longest time for which a transaction waits for more records."""
 TICK_S = 0.5
 """How often steps that depend on time check whether something is due."""
 MARK_MS = 1_000
 """How often idle inputs advance their watermarks, and tasks before an ordered topic write them unrequested."""
 CALLS_S = 10.0
 """The log names the steps for whose calls a commit has waited this long, and again after each doubling."""
-END_POLL_S = 0.05
-"""How often a task whose records wait for another partition checks whether that is at its end."""
+END_POLL_S_MIN, END_POLL_S_MAX = 0.001, 0.05
+"""Pauses of a task whose records wait for another partition, between its checks whether that is at its end."""
 INBOX_MAX = 20_000
 """A task with more unhandled records of a partition reads no further ones."""
 
@@ -126,10 +129,12 @@ class _CurrentOutputs:
     def __init__(self) -> None:
         self._outputs: TransactionOutputs | None = None
         self.waiting: list[tuple[str, Rows, Rows, int | None]] = []
+        self.has_records = False  # whether steps have sent any since the last transaction
         self.is_over = asyncio.Event()
         self.is_over.set()
 
     def send(self, topic: str, encoded: Rows, rows: Rows, partition: int | None = None) -> None:
+        self.has_records = True
         if self._outputs is None:
             self.waiting.append((topic, encoded, rows, partition))
         else:
@@ -143,6 +148,7 @@ class _CurrentOutputs:
 
     def close(self) -> None:
         self._outputs = None
+        self.has_records = False
 
 
 class TransactionalEngine:
@@ -190,7 +196,9 @@ class TransactionalEngine:
         self._reading: asyncio.Task[Sequence[InputBatch]] | None = None
         self._wakeup = asyncio.Event()
         self._read: list[InputBatch] = []  # what was read before ``lose``, and is not in an inbox yet
+        self._read_s = -inf  # when records last reached an inbox
         self._transacted_s = -inf  # when the last transaction began
+        self._pacer = CommitPacer(LINGER_S)
         self._revocations = 0  # calls of ``revoke`` that wait; no transaction begins while there are any
         self._must_commit = False
         self._is_slow = False  # whether the last transaction was aborted, perhaps for taking too long
@@ -333,7 +341,7 @@ class TransactionalEngine:
                 if self._waits_for_marks():
                     self._progress.request_marks()
                 if not self._has_work() and not self._has_skipped():
-                    await self._wait(END_POLL_S if self._awaits_end() else self._until_due_s())
+                    await self._wait(self._end_poll_s() if self._awaits_end() else self._until_due_s())
                     continue
                 try:
                     await self._transact()
@@ -418,11 +426,18 @@ class TransactionalEngine:
         empty = ((topic, number) for number, counts in waiting for topic, count in counts.items() if not count)
         return not all(map(self._transactional_io.is_at_end, empty))
 
-    async def _wait(self, timeout_s: float | None) -> None:
-        """Wait for records, a loaded task, the end of a call, or the timeout."""
+    def _end_poll_s(self) -> float:
+        """Return a pause that doubles from the last read on. Mostly, only a marker of the same commit is missing."""
+        return min(END_POLL_S_MAX, max(END_POLL_S_MIN, asyncio.get_running_loop().time() - self._read_s))
+
+    def _begin_read(self) -> None:
         if self._reading is None:
             self._reading = asyncio.create_task(self._transactional_io.read())
             self._reading.add_done_callback(lambda _: self._wakeup.set())
+
+    async def _wait(self, timeout_s: float | None) -> None:
+        """Wait for records, a loaded task, the end of a call, or the timeout."""
+        self._begin_read()
         try:
             async with asyncio.timeout(timeout_s):
                 await self._wakeup.wait()
@@ -437,6 +452,7 @@ class TransactionalEngine:
             done, self._reading = self._reading, None
             read += done.result()
         for batch in read:
+            self._read_s = asyncio.get_running_loop().time()
             inbox = self._inbox((self._graph.subtopology_of(batch.topic), batch.partition))
             inbox.add(batch, self._now_ms())
             self._copartitioning.check(batch, self._partitions)
@@ -492,7 +508,9 @@ class TransactionalEngine:
         The cluster aborts a transaction that lasts long. So if functions may be slow, it begins only after them.
         """
         self._current.is_over.clear()
-        self._transacted_s = asyncio.get_running_loop().time()
+        loop = asyncio.get_running_loop()
+        self._transacted_s = loop.time()
+        self._pacer.begin(self._transacted_s)
         works_before_begin = self._is_slow or any(task.steps.has_calls for task in self.tasks.values())
         works_before_begin |= any(counts.is_slow for counts in self.counts.values())
         try:
@@ -508,6 +526,7 @@ class TransactionalEngine:
                     self._current.close()
         finally:
             self._must_commit = False
+            self._pacer.end(loop.time())
         # The stores commit only after the cluster has, so that an abort can still roll them back.
         self._is_slow = self._has_lost = False
         for task in self._loaded():
@@ -519,13 +538,39 @@ class TransactionalEngine:
         began_s = loop.time()
         while True:
             await self._handle(outputs, began_s + COMMIT_S)
-            until_s = began_s + (COMMIT_S if self._has_records() else QUIET_COMMIT_S)
-            if self._must_commit or until_s - loop.time() < 1e-6:  # a shorter timeout ends before the clock moves
+            if self._must_commit:
                 break
-            await self._wait(until_s - loop.time())
+            has_records = self._has_records()
+            left_s = began_s + (COMMIT_S if has_records else LINGER_S) - loop.time()
+            if left_s < 1e-6:  # a shorter timeout ends before the clock moves
+                if not has_records and self._has_results():
+                    self._pacer.lingered(self._read_s - began_s)
+                break
+            if has_records or not self._pacer.may_skip:
+                await self._wait(left_s)
+            elif not self._has_results():
+                await self._wait(min(left_s, self._end_poll_s()) if self._awaits_end() else left_s)
+            elif not await self._has_prefetched():
+                self._pacer.skipped()
+                break
             self._fill_inboxes()
             self._tick()
         await self._until_calls_end()
+
+    def _has_results(self) -> bool:
+        """Whether a commit would show outputs or changed stores, and need not wait for calls.
+
+        Watermarks alone are no reason to hurry: tasks that wait for another worker would exchange them without a pause.
+        """
+        tasks = self._loaded()
+        has_changed = self._current.has_records or any(task.has_changed_stores for task in tasks)
+        return has_changed and not any(task.steps.is_busy for task in tasks)
+
+    async def _has_prefetched(self) -> bool:
+        """Return whether more records are there without a wait. A read returns those of only one partition."""
+        self._begin_read()
+        await asyncio.sleep(0)
+        return self._reading is None or self._reading.done()
 
     async def _finish(self, outputs: TransactionOutputs) -> None:
         """Add the changes of the stores, the watermark records and the positions to the transaction."""
@@ -624,7 +669,7 @@ class TransactionalEngine:
 
     def _undo(self) -> None:
         self._current.waiting.clear()
-        self._has_lost = False
+        self._current.has_records = self._has_lost = False
         for task in self.tasks.values():
             if task.must_start_again:
                 task.start(self._transactional_io.changelogs, self._wakeup.set)

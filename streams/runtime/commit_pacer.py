@@ -1,0 +1,59 @@
+"""Decides whether a transaction lingers for more records, or commits as soon as it has results.
+
+A commit costs as much as hundreds of records, so a steady trickle must share commits. But a record that comes alone
+should not wait for others. So a transaction may skip its linger if the pacer has a credit, which is earned in two ways:
+
+* **By idleness.** Each full linger without a transaction earns one. These commits therefore never exceed the rate of a
+  worker that always lingers. A record needs one for each subtopology on its way.
+* **By useless lingers.** If the sender waits for each result, a linger only delays the next record. From the second
+  useless linger in a row on, each earns twice as many credits as the one before. A useful one ends that series.
+
+With a record every 20 ms, for example, the worker is never idle for a linger of 100 ms, and each linger is useful. Once
+its credits are spent, each transaction lingers.
+"""
+
+from math import inf
+
+CREDITS_MAX = 32
+"""At most so many commits are too early when a load begins."""
+BURST_SHARE = 0.2
+"""Records that arrive within this share of a linger were sent with the first one, so they do not justify it."""
+
+
+class CommitPacer:
+    """The credits of one worker. It does no I/O and reads no clock."""
+
+    def __init__(self, linger_s: float) -> None:
+        self._linger_s = linger_s
+        self._credits = 0
+        self._reward = 0  # for the next useless linger
+        self._ended_s = -inf  # when the last transaction ended
+
+    @property
+    def may_skip(self) -> bool:
+        """Whether the open transaction may commit without a linger."""
+        return self._credits > 0
+
+    def begin(self, now_s: float) -> None:
+        """Note that a transaction begins."""
+        self._earn(int(min(CREDITS_MAX, (now_s - self._ended_s) / self._linger_s)))
+
+    def skipped(self) -> None:
+        """Note that the transaction commits without a linger."""
+        assert self._credits > 0
+        self._credits -= 1
+
+    def lingered(self, busy_s: float) -> None:
+        """Note that results have waited for a whole linger. The last record came ``busy_s`` after its beginning."""
+        if busy_s > BURST_SHARE * self._linger_s:
+            self._reward = 0
+        else:
+            self._earn(self._reward)
+            self._reward = min(CREDITS_MAX, 2 * self._reward or 1)
+
+    def end(self, now_s: float) -> None:
+        """Note that the transaction has ended."""
+        self._ended_s = now_s
+
+    def _earn(self, credits: int) -> None:
+        self._credits = min(CREDITS_MAX, self._credits + credits)
