@@ -1,13 +1,13 @@
-"""The WebSocket handshake (RFC 6455, section 4) of client and server, with aiohttp's HTTP."""
+"""The client's side of the WebSocket handshake (RFC 6455, section 4), and what the server's side shares with it."""
 
+import asyncio
 import base64
-import binascii
 import hashlib
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Protocol
 
 import aiohttp
-from aiohttp import hdrs, web
+from aiohttp import hdrs
 
 from ottla.common.randomness import RandomSource
 
@@ -52,51 +52,9 @@ class _Early:
         """Ignore the end of data, because the WebSocketStream is notified as well."""
 
 
-def _proof_of(key: str) -> str:
+def proof_of(key: str) -> str:
+    """Return the server's Sec-WebSocket-Accept for the client's Sec-WebSocket-Key."""
     return base64.b64encode(hashlib.sha1(key.encode() + _GUID, usedforsecurity=False).digest()).decode()
-
-
-def _key_of(request: web.Request) -> str:
-    """Return the client's key. Raises HTTPBadRequest if the request is not a valid WebSocket handshake."""
-    headers = request.headers
-    if headers.get(hdrs.UPGRADE, "").strip().lower() != "websocket":
-        raise web.HTTPBadRequest(text="no WebSocket upgrade: the request has no 'Upgrade: websocket'\n")
-    if "upgrade" not in headers.get(hdrs.CONNECTION, "").lower():
-        raise web.HTTPBadRequest(text="no WebSocket upgrade: the request has no 'Connection: Upgrade'\n")
-    if headers.get(hdrs.SEC_WEBSOCKET_VERSION) != VERSION:
-        raise web.HTTPBadRequest(text=f"the WebSocket version is not {VERSION}\n")
-    key = headers.get(hdrs.SEC_WEBSOCKET_KEY, "")
-    try:
-        if len(base64.b64decode(key, validate=True)) == KEY_BYTES:
-            return key
-    except (binascii.Error, ValueError):
-        pass
-    raise web.HTTPBadRequest(text=f"Sec-WebSocket-Key must be {KEY_BYTES} bytes in base64\n")
-
-
-async def accept_stream(
-    request: web.Request, *, message_bytes_max: int, ping_interval_s: float | None = None
-) -> tuple[web.StreamResponse, WebSocketStream]:
-    """Accept a WebSocket. Returns the stream, and the response that the aiohttp handler must return when it has ended.
-
-    Raises HTTPBadRequest, and ConnectionError if the client has disconnected.
-    """
-    response = web.StreamResponse(
-        status=101,
-        headers={
-            hdrs.UPGRADE: "websocket",
-            hdrs.CONNECTION: "Upgrade",
-            hdrs.SEC_WEBSOCKET_ACCEPT: _proof_of(_key_of(request)),
-        },
-    )
-    response.force_close()
-    await response.prepare(request)
-    transport, http = request.transport, request.protocol
-    if transport is None:
-        raise ConnectionResetError("the client left during the handshake")
-    stream = WebSocketStream(transport, http, message_bytes_max=message_bytes_max, ping_interval_s=ping_interval_s)
-    _take_over(transport, http, stream)
-    return response, stream
 
 
 async def open_stream(
@@ -136,7 +94,8 @@ async def open_stream(
     except BaseException:
         response.close()
         raise
-    _take_over(connection.transport, connection.protocol, stream)
+    http: Any = connection.protocol
+    take_over(connection.transport, lambda parser: http.set_parser(parser, None), stream)
     return stream
 
 
@@ -147,18 +106,14 @@ def _check(response: aiohttp.ClientResponse, key: str) -> None:
         raise UpgradeRefused(response.status, message, explained=reported is not None)
     if response.headers.get(hdrs.UPGRADE, "").lower() != "websocket":
         raise UpgradeRefused(response.status, "the server switched to another protocol than WebSocket")
-    if response.headers.get(hdrs.SEC_WEBSOCKET_ACCEPT) != _proof_of(key):
+    if response.headers.get(hdrs.SEC_WEBSOCKET_ACCEPT) != proof_of(key):
         raise UpgradeRefused(response.status, "the server's proof does not match the WebSocket key")
 
 
-def _take_over(transport: Any, http: Any, stream: WebSocketStream) -> None:
-    # set_parser passes on bytes that were already read. The method takes one argument on aiohttp's server side, two on
-    # its client side.
+def take_over(transport: asyncio.BaseTransport, set_parser: Callable[[Any], object], stream: WebSocketStream) -> None:
+    """Pass a connection from aiohttp to ``stream``. ``set_parser`` of its protocol hands over what it has read."""
     early = _Early()
-    if isinstance(http, web.RequestHandler):
-        http.set_parser(early)  # type: ignore[arg-type]
-    else:
-        http.set_parser(early, None)
+    set_parser(early)
     transport.set_protocol(stream)
     if early.data:
         stream.feed(early.data)

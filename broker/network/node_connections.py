@@ -19,9 +19,9 @@ from ottla.raft.consensus.transport import BAD_FRAME
 from ottla.raft.controller.controller import Controller
 from ottla.raft.controller.log_elections import LogReport
 from ottla.raft.peers.handshake import HandshakeRefused, PeerIdentity, StreamPurpose, accept
+from ottla.wire.accept import accept_stream
 from ottla.wire.frames import CloseCode, Payload
 from ottla.wire.stream import StreamEnded, WebSocketStream
-from ottla.wire.upgrade import accept_stream
 
 from ..metrics.node_metrics import Metrics
 from ..peers import controller_channel as control, coordinator_messages as messages

@@ -9,8 +9,8 @@ from aiohttp import web
 
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.nodes import PlainClient
+from ottla.wire.accept import accept_stream
 from ottla.wire.stream import WebSocketStream
-from ottla.wire.upgrade import accept_stream
 
 from ..api.dispatch import Api
 from ..api.security.authorization import RequestAuthorizer

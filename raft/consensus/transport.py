@@ -24,9 +24,10 @@ from pysyncobj.node import Node
 
 from ottla.common.backoff import Backoff
 from ottla.common.randomness import RandomSource
+from ottla.wire.accept import accept_stream
 from ottla.wire.frames import CloseCode, Payload
 from ottla.wire.stream import StreamEnded, WebSocketStream
-from ottla.wire.upgrade import accept_stream, open_stream
+from ottla.wire.upgrade import open_stream
 
 from ..peers.handshake import (
     DIRECTORY_COPIED,

@@ -14,7 +14,7 @@ from aiohttp import web
 from ottla.common.backoff import exponential_s
 from ottla.common.clock import Clock
 from ottla.common.randomness import RandomSource
-from ottla.wire.upgrade import accept_stream
+from ottla.wire.accept import accept_stream
 
 from ..consensus.barrier import RunSync
 from ..consensus.proposals import AppliedIndex, Proposal, QuorumUnavailable, failed

@@ -19,7 +19,7 @@ from ottla.protocol.produce import (
     ProducePartition,
     ProduceRequest,
 )
-from ottla.wire.upgrade import accept_stream
+from ottla.wire.accept import accept_stream
 
 from ..small_quorum import TOPIC
 

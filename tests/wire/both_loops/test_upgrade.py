@@ -11,9 +11,10 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from ottla.common.randomness import SystemRandomSource
+from ottla.wire.accept import accept_stream
 from ottla.wire.frames import CloseCode
 from ottla.wire.stream import StreamEnded, WebSocketStream
-from ottla.wire.upgrade import UpgradeRefused, accept_stream, open_stream
+from ottla.wire.upgrade import UpgradeRefused, open_stream
 
 SIZES = (0, 1, 125, 126, 65_535, 65_536, 300_000, 3_000_000)
 MAX = 8 << 20
