@@ -8,42 +8,45 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, overload
 
-from ottla.common.clock import Clock
-from ottla.common.randomness import RandomSource
-from ottla.protocol.topic_patterns import BadPattern, check_pattern
+from .cluster.bulk_loading import without_collector
 
-from .admin import Admin
-from .cluster.connect_options import parse_servers, reach
-from .cluster.coordinator import GroupCoordinatorClient
-from .cluster.login import Login, TokenFunction
-from .cluster.metadata import Cluster
-from .cluster.option_names import check_names, fields_of, only_known_arguments
-from .cluster.tasks import awaited, name_of, named
-from .cluster.tls import scheme_of
-from .consume.arguments import GroupStart, Subscribed, chosen_functions, chosen_topics
-from .consume.options import ConsumerOptions, check_name
-from .consume.reader import Decoding, OnConsume, OnError
-from .consumer import Consumer
-from .errors import ConfigError, DeliveryFailed
-from .group.classic_membership import ClassicMembership, ClassicSubscription
-from .group.consumer_member import Subscription
-from .group.consumer_membership import ConsumerMembership
-from .group.membership import Membership, RebalanceListener
-from .group.options import GroupOptions
-from .group_consumer import GroupConsumer
-from .metrics import ClientMetrics, Latencies
-from .pattern_consumer import PatternConsumer
-from .produce.encoding import OnSend, RecordEncoding
-from .produce.options import ProducerOptions
-from .produce.transactional_id import TransactionalIds, check_transactional_id
-from .producer import CANCELLED_FLUSH_S, Producer
-from .queue.queue import Queue
-from .queue.shared_fetcher import SharedFetchers
-from .records import K, V
-from .serializers import AnyCodec, Codec, NeedsCluster, codec_for
-from .tables import require_arrow
-from .transaction import Transaction
-from .typed.annotations import TypeExpression
+with without_collector():
+    from ottla.common.clock import Clock
+    from ottla.common.randomness import RandomSource
+    from ottla.protocol.topic_patterns import BadPattern, check_pattern
+
+    from .admin import Admin
+    from .cluster.connect_options import parse_servers, reach
+    from .cluster.coordinator import GroupCoordinatorClient
+    from .cluster.login import Login, TokenFunction
+    from .cluster.metadata import Cluster
+    from .cluster.option_names import check_names, fields_of, only_known_arguments
+    from .cluster.tasks import awaited, name_of, named
+    from .cluster.tls import scheme_of
+    from .consume.arguments import GroupStart, Subscribed, chosen_functions, chosen_topics
+    from .consume.options import ConsumerOptions, check_name
+    from .consume.reader import Decoding, OnConsume, OnError
+    from .consumer import Consumer
+    from .errors import ConfigError, DeliveryFailed
+    from .group.classic_membership import ClassicMembership, ClassicSubscription
+    from .group.consumer_member import Subscription
+    from .group.consumer_membership import ConsumerMembership
+    from .group.membership import Membership, RebalanceListener
+    from .group.options import GroupOptions
+    from .group_consumer import GroupConsumer
+    from .metrics import ClientMetrics, Latencies
+    from .pattern_consumer import PatternConsumer
+    from .produce.encoding import OnSend, RecordEncoding
+    from .produce.options import ProducerOptions
+    from .produce.transactional_id import TransactionalIds, check_transactional_id
+    from .producer import CANCELLED_FLUSH_S, Producer
+    from .queue.queue import Queue
+    from .queue.shared_fetcher import SharedFetchers
+    from .records import K, V
+    from .serializers import AnyCodec, Codec, NeedsCluster, codec_for
+    from .tables import require_arrow
+    from .transaction import Transaction
+    from .typed.annotations import TypeExpression
 
 if TYPE_CHECKING:
     from .tables.scan import TableBound

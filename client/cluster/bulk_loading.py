@@ -12,7 +12,9 @@ def without_collector() -> Iterator[None]:
     The imports create a few hundred thousand objects, nearly all of them permanent. The collector would run more than
     a hundred times, find nothing, and take a tenth of the import time.
     """
-    was_on = gc.isenabled()
+    if not gc.isenabled():  # the program's choice, or another such block's, which may end at any time in its thread
+        yield
+        return
     gc.disable()
     try:
         yield
@@ -20,5 +22,4 @@ def without_collector() -> Iterator[None]:
         if gc.get_freeze_count() == 0:  # otherwise unfreeze() would also release what the program froze
             gc.freeze()
             gc.unfreeze()  # moves the new objects to the oldest generation
-        if was_on:
-            gc.enable()
+        gc.enable()
