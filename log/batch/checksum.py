@@ -1,5 +1,8 @@
 """CRC-32C (Castagnoli, RFC 3720 appendix B.4), the checksum of Kafka's v2 batches and of Ottla's own files."""
 
+from contextlib import suppress
+from importlib.machinery import PathFinder
+from importlib.util import find_spec, module_from_spec
 from typing import Protocol
 
 from ..model import Buffer
@@ -7,6 +10,18 @@ from ..model import Buffer
 
 class _Checksum(Protocol):
     def __call__(self, data: Buffer, value: int = 0, /) -> int: ...
+
+
+def _by_crc32c_extension() -> _Checksum:
+    """Load only the extension of the package crc32c. The rest, its command and metadata, takes 20 times as long."""
+    package = find_spec("crc32c")
+    spec = package and PathFinder.find_spec("crc32c._crc32c", package.submodule_search_locations or [])
+    if spec is None or spec.loader is None:
+        raise ImportError("crc32c is missing, or has another layout")
+    extension = module_from_spec(spec)
+    spec.loader.exec_module(extension)
+    implementation: _Checksum = extension.crc32c
+    return implementation
 
 
 def _by_crc32c_package() -> _Checksum:
@@ -28,10 +43,11 @@ def _by_crcmod() -> _Checksum:
 
 
 def _choose() -> _Checksum:
-    try:
+    with suppress(ImportError, AttributeError):
+        return _by_crc32c_extension()
+    with suppress(ImportError):
         return _by_crc32c_package()
-    except ImportError:
-        return _by_crcmod()
+    return _by_crcmod()
 
 
 crc32c: _Checksum = _choose()

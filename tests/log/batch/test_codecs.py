@@ -5,6 +5,7 @@ import gzip
 import random
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import cramjam
 import crcmod.predefined
@@ -29,7 +30,9 @@ CODECS = list(Compression)
 REAL_CODECS = CODECS[1:]
 
 
-@pytest.mark.parametrize("implementation", [checksum.crc32c, checksum._by_crc32c_package(), checksum._by_crcmod()])
+@pytest.mark.parametrize(
+    "implementation", [checksum._by_crc32c_extension(), checksum._by_crc32c_package(), checksum._by_crcmod()]
+)
 @pytest.mark.parametrize(("data", "expected"), VECTORS)
 def test_crc32c_vectors(implementation, data: bytes, expected: int) -> None:
     assert implementation(data, 0) == expected
@@ -37,11 +40,13 @@ def test_crc32c_vectors(implementation, data: bytes, expected: int) -> None:
     assert implementation(data[5:], implementation(data[:5], 0)) == expected
 
 
-def test_crcmod_stands_in_where_crc32c_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
-    def missing():
-        raise ImportError
+def test_the_package_stands_in_if_its_extension_has_moved(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(checksum, "PathFinder", SimpleNamespace(find_spec=lambda name, path: None))
+    assert checksum._choose() is checksum._by_crc32c_package()
 
-    monkeypatch.setattr(checksum, "_by_crc32c_package", missing)
+
+def test_crcmod_stands_in_where_crc32c_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "crc32c", None)
     assert checksum._choose()(b"123456789", 0) == crcmod.predefined.mkCrcFun("crc-32c")(b"123456789")
 
 
