@@ -15,9 +15,8 @@ with without_collector():
     from ottla.common.randomness import RandomSource
     from ottla.protocol.topic_patterns import BadPattern, check_pattern
 
-    from .admin import Admin
     from .cluster.connect_options import parse_servers, reach
-    from .cluster.coordinator import GroupCoordinatorClient
+    from .cluster.late_imports import LateAttribute, late_import
     from .cluster.login import Login, TokenFunction
     from .cluster.metadata import Cluster
     from .cluster.option_names import check_names, fields_of, only_known_arguments
@@ -28,10 +27,6 @@ with without_collector():
     from .consume.reader import Decoding, OnConsume, OnError
     from .consumer import Consumer
     from .errors import ConfigError, DeliveryFailed
-    from .group.classic_membership import ClassicMembership, ClassicSubscription
-    from .group.consumer_member import Subscription
-    from .group.consumer_membership import ConsumerMembership
-    from .group.membership import Membership, RebalanceListener
     from .group.options import GroupOptions
     from .group_consumer import GroupConsumer
     from .metrics import ClientMetrics, Latencies
@@ -40,8 +35,6 @@ with without_collector():
     from .produce.options import ProducerOptions
     from .produce.transactional_id import TransactionalIds, check_transactional_id
     from .producer import CANCELLED_FLUSH_S, Producer
-    from .queue.queue import Queue
-    from .queue.shared_fetcher import SharedFetchers
     from .records import K, V
     from .serializers import AnyCodec, Codec, NeedsCluster, codec_for
     from .tables import require_arrow
@@ -49,10 +42,12 @@ with without_collector():
     from .typed.annotations import TypeExpression
 
 if TYPE_CHECKING:
+    from .admin import Admin
+    from .queue.queue import Queue
+    from .queue.shared_fetcher import SharedFetchers
     from .tables.scan import TableBound
     from .tables.table import Table
 
-CLIENT_ID = "ottla-python"
 PRODUCER_ARGUMENTS = ("key", "value", "interceptors")
 TRANSACTION_ARGUMENTS = ("transactional_id", "consumer", "timeout_s", *PRODUCER_ARGUMENTS)
 GROUP_MAX = 255
@@ -107,7 +102,7 @@ def connect(
 
     def create() -> Client:
         client = Client(cluster(clock, chance if random_source is None else random_source))
-        client._shared_fetchers = SharedFetchers(client.cluster, cluster)
+        client._another_cluster = cluster
         client._another = create
         return client
 
@@ -125,14 +120,26 @@ class Client:
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
-        self.admin = Admin(cluster)
         self._commit_latencies_s = Latencies()  # of transactions
         self._producers: weakref.WeakSet[Producer[Any, Any]] = weakref.WeakSet()
         self._queues: weakref.WeakSet[Queue[Any, Any]] = weakref.WeakSet()
         self._consumers: set[Consumer[Any, Any] | GroupConsumer[Any, Any]] = set()
-        self._shared_fetchers = SharedFetchers(self.cluster)
         self._transactional_ids = TransactionalIds(self.cluster)
         self._another: Callable[[], Client] | None = None  # with the same arguments, for a forked process
+        self._another_cluster: Callable[[], Cluster] | None = None  # for the thread that renews the locks of jobs
+
+    @LateAttribute
+    def admin(self) -> "Admin":
+        """The admin client."""
+        from .admin import Admin
+
+        return Admin(self.cluster)
+
+    @LateAttribute
+    def _shared_fetchers(self) -> "SharedFetchers":
+        from .queue.shared_fetcher import SharedFetchers
+
+        return SharedFetchers(self.cluster, self._another_cluster)
 
     async def __aenter__(self) -> Self:
         self.cluster.check_loop()
@@ -342,7 +349,7 @@ class Client:
         start: GroupStart | None = None,
         key: KeyKind[K] = bytes,  # type: ignore[assignment]
         value: ValueKind[V] = bytes,  # type: ignore[assignment]
-    ) -> Queue[K, V]:
+    ) -> "Queue[K, V]":
         """Create a worker of a queue. Each record of the topic goes to one worker of the group, as a job.
 
         Of several topics, workers get jobs of a later one only while those before it have none.
@@ -359,6 +366,9 @@ class Client:
                 print(job.value)
                 await job.ack()
         """
+        with late_import:
+            from .queue.queue import Queue
+
         check_name("group", group, GROUP_MAX)
         decoding = Decoding(self._codec(key, "key"), self._codec(value, "value"))
         created: Queue[K, V] = Queue(self.cluster, self._shared_fetchers, chosen_topics(topic), group, start, decoding)
@@ -433,7 +443,10 @@ class Client:
         group_options: GroupOptions,
         decoding: Decoding,
     ) -> GroupConsumer[Any, Any]:
-        join = partial(_join, group, subscribed, options, group_options)
+        with late_import:
+            from .group.joining import create_membership
+
+        join = partial(create_membership, group, subscribed, options, group_options)
         return GroupConsumer(self.cluster, subscribed, group, start, options, group_options, join, decoding)
 
     def metrics(self) -> ClientMetrics:
@@ -463,38 +476,6 @@ class Client:
             await self.cluster.close()
         for failure in filter(None, failures):
             raise failure
-
-
-def _join(
-    group: str,
-    subscribed: Subscribed,
-    options: ConsumerOptions,
-    group_options: GroupOptions,
-    coordinator: GroupCoordinatorClient,
-    reader: RebalanceListener,
-) -> Membership:
-    rebalance_timeout_ms = int(group_options.max_poll_interval_s * 1000)
-    if group_options.protocol == "consumer":
-        about = Subscription(
-            group=group,
-            topics=subscribed.topics,
-            pattern=subscribed.pattern,
-            rebalance_timeout_ms=rebalance_timeout_ms,
-            instance_id=group_options.instance_id,
-            rack=options.rack or None,
-            assignor=group_options.assignor,
-            client_id=CLIENT_ID,
-        )
-        return ConsumerMembership(coordinator, about, subscribed, reader)
-    classic = ClassicSubscription(
-        group=group,
-        session_timeout_ms=int(group_options.session_timeout_s * 1000),
-        rebalance_timeout_ms=rebalance_timeout_ms,
-        assignors=group_options.chosen_assignors(),
-        instance_id=group_options.instance_id,
-        client_id=CLIENT_ID,
-    )
-    return ClassicMembership(coordinator, classic, subscribed, reader)
 
 
 def _check_needs_no_group(options: Iterable[str]) -> None:

@@ -31,10 +31,10 @@ from . import client as _client
 from .blocking.consumer import Consumer, GroupConsumer
 from .blocking.interrupts import hide_sdk_frames
 from .blocking.producer import Producer, Transaction
-from .blocking.queue import Job, Queue
 from .blocking.threads import CallbackThread, LoopThread
-from .blocking.wrapper import Admin, BlockingWrapper
+from .blocking.wrapper import BlockingWrapper
 from .client import KeyKind, ValueKind
+from .cluster.late_imports import LateAttribute, late_import
 from .cluster.login import TokenFunction
 from .cluster.option_names import only_known_arguments
 from .consume.arguments import GroupStart, chosen_functions
@@ -109,12 +109,16 @@ if TYPE_CHECKING:
         murmur2,
         partition_for_key,
     )
+    from .blocking.admin import Admin
+    from .blocking.queue import Job, Queue
     from .blocking.table import Table as Table
     from .tables.scan import TableBound
 
 PatternConsumer = GroupConsumer
 """A blocking consumer of a pattern has the class of one in a group."""
 CALLBACKS = ("on_assigned", "on_revoked", "on_lost")
+_LATE_MODULES = {"Admin": "admin", "Job": "queue", "Queue": "queue"}
+"""The modules of the blocking classes that are imported at their first use."""
 
 
 @only_known_arguments
@@ -160,17 +164,24 @@ class Client(BlockingWrapper):
 
     def __init__(self, inner: _client.Client) -> None:
         super().__init__(inner, LoopThread())
-        self.admin = Admin(inner.admin, self._background)
         self._workers: weakref.WeakSet[CallbackThread] = weakref.WeakSet()
         self._producers: weakref.WeakKeyDictionary[Producer[Any, Any], Callable[[_client.Client], object]]
         self._producers = weakref.WeakKeyDictionary()  # with the function that creates each in an asyncio client
+
+    @LateAttribute
+    def admin(self) -> "Admin":
+        """The admin client."""
+        from .blocking.admin import Admin
+
+        return Admin(self._inner.admin, self._background)
 
     def _after_fork(self) -> None:
         """Continue with a new asyncio client and new producers, which have no connections and no records yet."""
         if self._inner._another is None:
             return
         self._move_to(self._inner._another(), LoopThread())
-        self.admin._move_to(self._inner.admin, self._background)
+        if "admin" in vars(self):
+            self.admin._move_to(self._inner.admin, self._background)
         self._workers = weakref.WeakSet()
         for producer, create in self._producers.items():
             if not producer.closed:
@@ -333,7 +344,7 @@ class Client(BlockingWrapper):
         start: GroupStart | None = None,
         key: KeyKind[K] = bytes,  # type: ignore[assignment]
         value: ValueKind[V] = bytes,  # type: ignore[assignment]
-    ) -> Queue[K, V]:
+    ) -> "Queue[K, V]":
         """Create a worker of a queue, as ``ottla.client.Client.queue`` does. Raises ConfigError.
 
         Example:
@@ -343,6 +354,9 @@ class Client(BlockingWrapper):
                 print(job.value)
                 job.ack()
         """
+        with late_import:
+            from .blocking.queue import Queue
+
         make = self._inner.queue
         return self._background.call(
             lambda: Queue(make(topic, group=group, start=start, key=key, value=value), self._background)
@@ -493,7 +507,10 @@ __all__ = [
 
 
 def __getattr__(name: str) -> Any:
-    """Return an error, codec or other name that never waits: it is that of the asyncio SDK."""
+    """Return a class that is imported late, or a name that never waits and so is that of the asyncio SDK."""
+    if name in _LATE_MODULES:
+        with late_import:
+            return getattr(import_module(f"ottla.client.blocking.{_LATE_MODULES[name]}"), name)
     if name == "Table":  # it is not in __all__, since it needs an extra
         require_arrow()
         return import_module("ottla.client.blocking.table").Table

@@ -233,7 +233,9 @@ def _set_in_init(kind: type) -> set[str]:
 
 def _member(path: str, kind: type, name: str) -> Iterator[tuple[str, Entry]]:
     found = inspect.getattr_static(kind, name, None)
-    if isinstance(found, classmethod | staticmethod) or inspect.isroutine(found):
+    if type(found).__name__ == "LateAttribute":  # no method, whatever ``isroutine`` says; old releases lack the class
+        yield path, {"is": "attribute"}
+    elif isinstance(found, classmethod | staticmethod) or inspect.isroutine(found):
         function = getattr(kind, name)
         yield path, _function(function, skip=0 if isinstance(found, classmethod | staticmethod) else 1)
         yield from _results(f"{path}()", _hints(function).get("return"), (kind,))

@@ -16,6 +16,7 @@ import pytest
 import ottla.client as asyncio_sdk
 from ottla.client import admin, client, consumer, group_consumer, producer, sync, transaction
 from ottla.client.blocking.threads import LoopThread
+from ottla.client.cluster.late_imports import LateAttribute
 from ottla.client.consume.unfinished_records import Lease, UnfinishedRecords
 from ottla.client.errors import OttlaError, TopicNotFound
 from ottla.client.queue import queue
@@ -65,7 +66,7 @@ def test_the_mirror_has_every_name_with_the_same_parameters_and_no_other(origina
     for name in names:
         ours, theirs = public(mirror)[name], public(original)[name]
         assert isinstance(ours, property) == isinstance(theirs, property), name
-        if not isinstance(theirs, property):
+        if not isinstance(theirs, property | LateAttribute):
             parameters = [
                 [(p.name, p.kind, p.default) for p in inspect.signature(one).parameters.values()]
                 for one in (ours, theirs)
