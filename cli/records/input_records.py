@@ -4,8 +4,12 @@ import asyncio
 import codecs
 import os
 import stat
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from itertools import compress
+from operator import itemgetter
 from typing import NamedTuple, Protocol
 
 import msgspec
@@ -23,7 +27,7 @@ from ottla.protocol.json_text import (
     partition_number,
 )
 
-from .record_text import BadInputRecord, Headers, TextRecord
+from .record_text import BadInputRecord, Headers, TextRecord, split_keys
 
 # --- JSON records -----------------------------------------------------------------------------------------------------
 # Reads records from JSON: the lines that `ottla consume -o json` prints, and documents such as an array of them.
@@ -143,6 +147,29 @@ class InputRecord(NamedTuple):
     size: int
 
 
+@dataclass(frozen=True, slots=True)
+class TextLines:
+    """The records of lines of text, as columns of one length. They can be sent without an object for each record."""
+
+    lines: Sequence[bytes]
+    numbers: Sequence[int]
+    keys: Sequence[bytes | None]
+    values: Sequence[bytes]
+
+    def __iter__(self) -> Iterator[InputRecord]:
+        for line, number, key, value in zip(self.lines, self.numbers, self.keys, self.values, strict=True):
+            yield InputRecord(TextRecord(value, key), number, len(line))
+
+    def only(self, chosen: Sequence[object]) -> "TextLines":
+        """Return the records for which ``chosen`` has a true item."""
+        return TextLines(
+            list(compress(self.lines, chosen)),
+            list(compress(self.numbers, chosen)),
+            list(compress(self.keys, chosen)),
+            list(compress(self.values, chosen)),
+        )
+
+
 class BadPart(BadInputRecord):
     """A part of the input has a bad record. ``before`` has the records of this part that come before it."""
 
@@ -154,11 +181,11 @@ class BadPart(BadInputRecord):
 class RecordParser(Protocol):
     """Reads records from chunks of the input. Raises BadInputRecord, which names the location."""
 
-    def receive(self, chunk: bytes) -> list[InputRecord]:
+    def receive(self, chunk: bytes) -> Iterable[InputRecord]:
         """Return the records that ``chunk`` completes."""
         ...
 
-    def end(self) -> list[InputRecord]:
+    def end(self) -> Iterable[InputRecord]:
         """Return the rest at the end of the input."""
         ...
 
@@ -207,34 +234,31 @@ class LineSplitter:
         return [*lines, rest] if rest else lines
 
 
-class LineReader:
+class LineReader(ABC):
     """Reads each line as a record."""
 
-    def __init__(self, parse: Callable[[bytes], TextRecord], name: str = "") -> None:
+    def __init__(self, name: str = "") -> None:
         self._splitter = LineSplitter()
-        self._parse = parse
         self._name = name
         self._line = 0
 
-    def receive(self, chunk: bytes) -> list[InputRecord]:
+    def receive(self, chunk: bytes) -> Iterable[InputRecord]:
         """Return a record for each line that ``chunk`` completes. Raises BadInputRecord."""
         return self._read(lambda: self._splitter.receive(chunk))
 
-    def end(self) -> list[InputRecord]:
+    def end(self) -> Iterable[InputRecord]:
         """Return a record for each line that is left. Raises BadInputRecord."""
         return self._read(self._splitter.end)
 
-    def _read(self, split: Callable[[], list[bytes]]) -> list[InputRecord]:
+    def _read(self, split: Callable[[], list[bytes]]) -> Iterable[InputRecord]:
         try:
             return self._parsed(split())
         except NotText as error:
             raise BadInputRecord(f"{self.location(self._line + 1)}: {error}.") from error
 
-    def _parsed(self, lines: list[bytes]) -> list[InputRecord]:
-        first = self._line + 1
-        self._line += len(lines)
-        parse = self._parse
-        return [InputRecord(parse(line), number, len(line)) for number, line in enumerate(lines, first)]
+    @abstractmethod
+    def _parsed(self, lines: list[bytes]) -> Iterable[InputRecord]:
+        """Count the lines, and return their records."""
 
     def location(self, line: int) -> str:
         """Return the file's name and the line."""
@@ -246,24 +270,42 @@ class TextReader(LineReader):
 
     _has_objects = _has_text = False
 
-    def _parsed(self, lines: list[bytes]) -> list[InputRecord]:
-        records = super()._parsed(lines)
-        return records if self._has_text else [parsed for parsed in records if self._is_record(parsed.record)]
+    def __init__(self, separator: bytes | None, name: str = "") -> None:
+        super().__init__(name)
+        self._separator = separator
 
-    def _is_record(self, record: TextRecord) -> bool:
-        value = (record.value or b"").strip()
+    def _parsed(self, lines: list[bytes]) -> TextLines:
+        first = self._line + 1
+        self._line += len(lines)
+        return self._without_blanks(TextLines(lines, range(first, self._line + 1), *split_keys(lines, self._separator)))
+
+    def _without_blanks(self, part: TextLines) -> TextLines:
+        if self._has_text:
+            return part
+        if _are_objects(part.values):  # the fast path of ``_is_record``
+            self._has_objects = True
+            return part
+        return part.only(list(map(self._is_record, part.keys, part.values)))
+
+    def _is_record(self, key: bytes | None, value: bytes) -> bool:
+        value = value.strip()
         if value[:1] == b"{" and value[-1:] == b"}":
             self._has_objects = True
         elif value:
             self._has_text = True
-        return bool(value) or record.key is not None or self._has_text or not self._has_objects
+        return bool(value) or key is not None or self._has_text or not self._has_objects
 
 
-class FilledLineReader(LineReader):
+def _are_objects(values: Sequence[bytes]) -> bool:
+    """Return whether there are values, and each begins and ends as a JSON object."""
+    return all(values) and set(map(itemgetter(0), values)) == {*b"{"} and set(map(itemgetter(-1), values)) == {*b"}"}
+
+
+class FilledLineReader(TextReader):
     """Reads each line as a record, and skips empty lines."""
 
-    def _parsed(self, lines: list[bytes]) -> list[InputRecord]:
-        return [each for each in super()._parsed(lines) if each.size]
+    def _without_blanks(self, part: TextLines) -> TextLines:
+        return part.only(part.lines)
 
 
 class JsonReader(LineReader):
@@ -273,11 +315,11 @@ class JsonReader(LineReader):
     """
 
     def __init__(self, name: str = "") -> None:
-        super().__init__(parse_json_record, name)
+        super().__init__(name)
         self._whole: list[bytes] | None = None
         self._first = 0
 
-    def end(self) -> list[InputRecord]:
+    def end(self) -> Iterable[InputRecord]:
         """Return the records that are left. Raises BadInputRecord."""
         records = super().end()
         return records if self._whole is None else [*records, *kept(self._documents(self._whole))]
@@ -299,7 +341,7 @@ class JsonReader(LineReader):
 
     def _one(self, text: bytes, line: int) -> InputRecord:
         try:
-            return InputRecord(self._parse(text), line, len(text))
+            return InputRecord(parse_json_record(text), line, len(text))
         except BadInputRecord as error:
             raise BadInputRecord(f"{self.location(line)}: {error.args[0]}", hint=error.hint) from error
 

@@ -6,10 +6,10 @@ import re
 import stat
 import sys
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ottla.client.errors import BufferFull, OttlaError, RecordTooLarge, RequestFailed
 from ottla.common.command_errors import UsageProblem
@@ -26,6 +26,7 @@ from .input_records import (
     InputRecord,
     JsonReader,
     RecordParser,
+    TextLines,
     TextReader,
     check_file,
     is_utf16,
@@ -33,7 +34,7 @@ from .input_records import (
     open_inputs,
     read_chunks,
 )
-from .record_text import TextRecord, line_parser, merge_headers, parse_header, typed_bytes
+from .record_text import TextRecord, key_separator, merge_headers, parse_header, typed_bytes
 from .schema_records import SchemaReader
 
 if TYPE_CHECKING:
@@ -45,7 +46,7 @@ if TYPE_CHECKING:
 
 
 # --- Sending ----------------------------------------------------------------------------------------------------------
-# Sends the records of the input of `ottla produce`, one by one or in a transaction.
+# Sends the records of the input of `ottla produce`, through a producer or in a transaction.
 
 PROGRESS_S = 0.2
 
@@ -57,13 +58,17 @@ class ProduceInput(NamedTuple):
     make_reader: Callable[[], RecordParser]
 
 
-_Sent = tuple["RecordFuture", RecordParser, InputRecord]
-"""A record that waits for its acknowledgement, with its reader. A plain tuple is the fastest."""
+_Sent = tuple["asyncio.Future[Any]", RecordParser, int, int, int, int]
+"""Records that wait for one acknowledgement: their reader, first and last line, count and size in bytes.
+
+A plain tuple is the fastest.
+"""
 
 
-def _add_location(error: OttlaError, location: str) -> None:
-    """Add the record's location to an error that this record caused, as opposed to an error of the cluster."""
+def _add_location(error: OttlaError, reader: RecordParser, first: int, last: int) -> None:
+    """Add the lines to an error that one of their records caused, as opposed to an error of the cluster."""
     if isinstance(error, RecordTooLarge) or "has partitions" in str(error.args[0]):
+        location = reader.location(first) if first == last else f"{reader.location(first)} to {last}"
         error.args = (f"{location}: {error.args[0]}", *error.args[1:])
 
 
@@ -101,7 +106,7 @@ class _Sender:
             self._collect_acknowledged()
         await self._send_part(reader.end, reader)
 
-    async def _send_part(self, read: Callable[[], list[InputRecord]], reader: RecordParser) -> None:
+    async def _send_part(self, read: Callable[[], Iterable[InputRecord]], reader: RecordParser) -> None:
         """Send a part of the input. If a record is bad, those before it are sent only if parts before were."""
         try:
             records = read()
@@ -112,17 +117,17 @@ class _Sender:
             raise
         await self._send(records, reader)
 
-    async def _send(self, records: Sequence[InputRecord], reader: RecordParser) -> None:
-        """Send records. Waits only while the producer's buffer is full."""
-        for given in records:
+    async def _send(self, records: Iterable[InputRecord], reader: RecordParser) -> None:
+        """Send records one by one. Waits only while the producer's buffer is full."""
+        for record, line, size in records:
             while True:
                 try:
-                    self._waiting.append((self._send_nowait(given[0]), reader, given))
+                    self._waiting.append((self._send_nowait(record), reader, line, line, 1, size))
                     break
                 except BufferFull:
                     await self._wait_for_capacity()
                 except OttlaError as error:
-                    _add_location(error, reader.location(given.line))
+                    _add_location(error, reader, line, line)
                     raise
 
     def _send_nowait(self, record: TextRecord) -> "RecordFuture":
@@ -147,25 +152,18 @@ class _Sender:
         """Count and forget the acknowledged records. Raises the first refused record's error."""
         waiting = self._waiting
         while waiting and waiting[0][0].done():
-            future, reader, given = waiting.popleft()
+            future, reader, first, last, count, size = waiting.popleft()
             try:
                 future.result()
             except OttlaError as error:
-                _add_location(error, reader.location(given.line))
+                _add_location(error, reader, first, last)
                 raise
-            self.stored += 1
-            self.stored_bytes += given[2]
+            self.stored += count
+            self.stored_bytes += size
         now_s = self._clock.monotonic()
         if self._bar.drawn and now_s - self._shown_s >= PROGRESS_S:
             self._shown_s = now_s
             self._bar.to(self._read, note=self._summary())
-
-    def _count_stored(self) -> None:
-        """At the end, count the stored records among the rest. Only the first error is raised, and that was before."""
-        for future, _, given in self._waiting:
-            if future.done() and not future.cancelled() and future.exception() is None:
-                self.stored += 1
-                self.stored_bytes += given.size
 
     def _summary(self) -> str:
         seconds = max(self._clock.monotonic() - self._started_s, 1e-6)
@@ -200,6 +198,43 @@ class InputSender(_Sender):
             self._count_stored()
             self._bar.end()
             eprint(self._summary())
+
+    async def _send(self, records: Iterable[InputRecord], reader: RecordParser) -> None:
+        """Send lines of text as columns, which takes a fraction of the time, unless that changes the outcome.
+
+        Until a record is stored, the topic's limits may be unknown. The producer would accept the columns, and later
+        fail all of them for one bad record.
+        """
+        if not (isinstance(records, TextLines) and self.stored and await self._send_columns(records, reader)):
+            await super()._send(records, reader)
+
+    async def _send_columns(self, part: TextLines, reader: RecordParser) -> bool:
+        """Send all records and return True, or send none of them."""
+        count = len(part.values)
+        keyless = part.keys.count(None)
+        if not count or 0 < keyless < count:  # columns keep no order between records with and without a key
+            return False
+        keys = [self._key] * count if self._key is not None else None if keyless else part.keys
+        headers = [self._fixed] * count if self._fixed else None
+        while True:
+            try:
+                future = self._producer.send_columns_nowait(
+                    self._options.topic, part.values, keys, headers, self._options.partition
+                )
+                break
+            except BufferFull:
+                await self._wait_for_capacity()
+            except OttlaError:  # one by one, the bad record is named, and those before it are sent
+                return False
+        self._waiting.append((future, reader, part.numbers[0], part.numbers[-1], count, sum(map(len, part.lines))))
+        return True
+
+    def _count_stored(self) -> None:
+        """At the end, count the stored records among the rest. Only the first error is raised, and that was before."""
+        self.stored = self._producer.metrics().records_acknowledged  # a failed future may have some stored records
+        for future, *_, size in self._waiting:
+            if future.done() and not future.cancelled() and future.exception() is None:
+                self.stored_bytes += size
 
 
 class TransactionalInputSender(_Sender):
@@ -360,7 +395,7 @@ def _reader_for(options: ProduceOptions, name: str, writer: "JsonWriter | None")
     elif options.as_json:
         make = partial(JsonReader, name)
     else:
-        make = partial(TextReader if writer is None else FilledLineReader, line_parser(options.separator), name)
+        make = partial(TextReader if writer is None else FilledLineReader, key_separator(options.separator), name)
     return make if writer is None else lambda: SchemaReader(make(), writer)
 
 

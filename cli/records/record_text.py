@@ -4,6 +4,7 @@ import base64
 import json
 import re
 from collections.abc import Callable, Sequence
+from itertools import repeat
 from typing import TYPE_CHECKING, NamedTuple
 
 from ottla.client.errors import OttlaError
@@ -40,19 +41,24 @@ def typed_bytes(text: str) -> bytes:
     return text.encode(errors="surrogateescape")
 
 
-def line_parser(separator: str | None) -> Callable[[bytes], TextRecord]:
-    """Return a function that reads a line as a value, or as key and value around the first ``separator``."""
-    if separator is None:
-        return TextRecord
-    mark = typed_bytes(unescape(separator))
-    if not mark:
+def key_separator(text: str | None) -> bytes | None:
+    """Return the argument of ``-k`` as bytes. Raises UsageProblem."""
+    if text == "":
         raise UsageProblem("the separator of -k is empty", hint="Give it a character, such as -k :")
+    return None if text is None else typed_bytes(unescape(text))
 
-    def parse(line: bytes) -> TextRecord:
-        key, found, value = line.partition(mark)
-        return TextRecord(value, key) if found else TextRecord(line)
 
-    return parse
+def split_keys(lines: Sequence[bytes], separator: bytes | None) -> tuple[Sequence[bytes | None], Sequence[bytes]]:
+    """Return the keys and values around each line's first ``separator``. A line without it is a value without a key."""
+    if separator is None or not lines:
+        return [None] * len(lines), lines
+    keys, found, values = zip(*map(bytes.partition, lines, repeat(separator)), strict=True)
+    if all(found):
+        return keys, values
+    return (
+        [key if has_key else None for key, has_key in zip(keys, found, strict=True)],
+        [value if has_key else line for value, line, has_key in zip(values, lines, found, strict=True)],
+    )
 
 
 def parse_header(text: str) -> tuple[str, bytes]:

@@ -1,6 +1,6 @@
 """Writes the input of `ottla produce --schema` by the newest schema of its topic."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from ottla.client.errors import OttlaError
@@ -27,14 +27,14 @@ class SchemaReader:
     def end(self) -> list[InputRecord]:
         return self._read(self._reader.end)
 
-    def _read(self, read: Callable[[], list[InputRecord]]) -> list[InputRecord]:
+    def _read(self, read: Callable[[], Iterable[InputRecord]]) -> list[InputRecord]:
         try:
             records = read()
         except BadPart as error:
             raise BadPart(error, kept(self._written(error.before))) from error
         return kept(self._written(records))
 
-    def _written(self, records: list[InputRecord]) -> Iterator[InputRecord]:
+    def _written(self, records: Iterable[InputRecord]) -> Iterator[InputRecord]:
         for given in records:
             value = given.record.value
             if value is None:

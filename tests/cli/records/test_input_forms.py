@@ -6,7 +6,6 @@ from pathlib import Path
 import pytest
 
 from ottla.cli.records.input_records import TextReader
-from ottla.cli.records.record_text import TextRecord
 from ottla.client.testing import LocalCluster
 
 from .commands import ottla, servers, stored
@@ -112,4 +111,11 @@ def test_a_binary_table_is_not_cut_into_lines(servers: LocalCluster) -> None:
 
 @pytest.mark.parametrize(("text", "lines"), [(b"{}\n\n{}\r\n \r\n", [1, 3]), (b"a\n{}\n\n", [1, 2, 3]), (b"\n", [1])])
 def test_blank_lines_are_records_except_in_json_lines(text: bytes, lines: list[int]) -> None:
-    assert [record.line for record in TextReader(TextRecord).receive(text)] == lines
+    assert [record.line for record in TextReader(None).receive(text)] == lines
+
+
+@pytest.mark.parametrize(("first", "lines"), [(b"{}\n", []), (b"{}\n{a\n", [3]), (b"a}\n{}\n", [3]), (b"{", [1])])
+def test_earlier_parts_decide_whether_a_blank_line_is_a_record(first: bytes, lines: list[int]) -> None:
+    reader = TextReader(None)
+    reader.receive(first)
+    assert [record.line for record in reader.receive(b"\n")] == lines

@@ -7,11 +7,12 @@ from ottla.cli.records.input_records import LineSplitter, parse_json_record
 from ottla.cli.records.record_text import (
     BadInputRecord,
     TextRecord,
-    line_parser,
+    key_separator,
     merge_headers,
     parse_header,
     record_formatter,
     show_json,
+    split_keys,
     unescape,
 )
 from ottla.client.consumer import ConsumerRecord
@@ -56,13 +57,11 @@ def test_an_empty_line_is_a_record_and_the_last_line_needs_no_newline() -> None:
 
 
 def test_key_and_value_part_at_the_first_separator() -> None:
-    parse = line_parser("\\t")
-    assert parse(b"k\tv\tw") == TextRecord(b"v\tw", b"k")
-    assert parse(b"no separator") == TextRecord(b"no separator")
-    assert parse(b"\tv") == TextRecord(b"v", b"")
-    assert line_parser(None)(b"a=b") == TextRecord(b"a=b")
+    lines = [b"k\tv\tw", b"no separator", b"\tv"]
+    assert split_keys(lines, key_separator("\\t")) == ([b"k", None, b""], [b"v\tw", b"no separator", b"v"])
+    assert split_keys([b"a=b"], key_separator(None)) == ([None], [b"a=b"])
     with pytest.raises(UsageProblem):
-        line_parser("")
+        key_separator("")
 
 
 @pytest.mark.parametrize(
