@@ -26,7 +26,8 @@ class ProducerOptions:
 
     * ``acks``: "all" (in-sync replicas), 1 (leader) or 0 (no acknowledgement: no offsets, and losses go unnoticed).
     * ``idempotent``: store each record once despite retries. None means True if acks is "all".
-    * ``linger_ms``: how long a batch waits for more records.
+    * ``linger_ms``: the longest time that a batch waits for more records. If a caller waits for the batch, as ``send``
+      does, it lingers only behind other requests.
     * ``batch_size``, ``buffer_bytes``: limits in bytes, for a batch and for all unacknowledged records. With the
       default of 64 KB, batches grow up to 1 MB while others are on their way, since larger ones cost the brokers less.
     * ``max_in_flight``: requests per broker, 1 to 5. To keep order without idempotence, a partition has only one.
