@@ -162,6 +162,7 @@ class Transaction(SendsColumns[K, V]):
     async def _deliver(self, opened: CurrentTransaction, producer: Producer[K, V]) -> None:
         """Wait until all records and offsets are acknowledged. Raises the transaction's first error."""
         if self._consumed is not None and opened.failure is None and self._consumed.record_offsets():
+            producer._note_awaited()  # so that the records are replicated while the offsets are
             work = self._consumed.commit(self._named(opened), timeout_s=self._options.delivery_timeout_s)
             await self._await_part(opened, work)
         while self._calls and opened.failure is None:  # other tasks still send, perhaps because the buffer was full
