@@ -92,7 +92,8 @@ class _FrameDecoder(Generic[FrameT]):
     """Decodes frames of one kind. ``decode`` raises BadFrame unless its argument is exactly one frame."""
 
     def __init__(self, message_type: object, frame: type[FrameT]) -> None:
-        self._decoder = msgspec.msgpack.Decoder(tuple[int, message_type])  # type: ignore[valid-type]
+        self._message_type = message_type
+        self._decoder: msgspec.msgpack.Decoder[Any] | None = None  # it takes milliseconds, and a client needs only one
         self._frame: type[FrameT] = frame
 
     def decode(self, frame: Buffer) -> FrameT:
@@ -106,6 +107,8 @@ class _FrameDecoder(Generic[FrameT]):
         if end > size:
             raise BadFrame(f"a header of {header_length} bytes does not fit into a frame of {size}")
         view = memoryview(frame)
+        if self._decoder is None:
+            self._decoder = msgspec.msgpack.Decoder(tuple[int, self._message_type])  # type: ignore[name-defined]
         try:
             correlation_id, message = self._decoder.decode(view[_PREFIX_BYTES:end])
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:

@@ -22,7 +22,7 @@ def _encode(number: int) -> bytes:
 
 VARINTS = (
     *(bytes((number << 1,)) for number in range(64)),
-    *(bytes((number << 1 & 0x7F | 0x80, number >> 6)) for number in range(64, TABLE_SIZE)),
+    *((number >> 6 << 8 | number << 1 & 0x7F | 0x80).to_bytes(2, "little") for number in range(64, TABLE_SIZE)),
 )
 """Encoded small numbers.
 
