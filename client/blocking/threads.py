@@ -50,6 +50,7 @@ class LoopThread:
         self._starting = native_lock()
         self.due: dict[Callable[[], None], None] = {}
         """The functions that ``call_once`` has scheduled. A lookup here tells any thread that a call will follow."""
+        _instances.add(self)
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop | None:
@@ -146,18 +147,17 @@ class LoopThread:
         self._join = start_thread(functools.partial(_run_loop, created.put), "ottla-client")
         if isinstance(loop := created.get(), Exception):
             raise loop
-        _started.add(self)
         _watch_exit(os.getpid())
         return loop
 
     def lose_thread(self) -> None:
         """Note in a forked process that the thread is missing."""
         self._starting = native_lock()  # another thread may have held the old one
-        if not self.stopped:
+        self.due.clear()
+        if self._loop is not None:
             self.stopped = self._lost_by_fork = True
             _inherited.append((self._loop, [mirror._inner for mirror in self.mirrors]))
             self._loop = None
-            self.due.clear()
             for mirror in list(self.mirrors):
                 mirror._after_fork()
 
@@ -238,13 +238,13 @@ async def _on_behalf_of(caller: threading.Thread, make: Callable[[], Awaitable[T
 
 # --- forks and exit ---------------------------------------------------------------------------------------------------
 
-_started: "weakref.WeakSet[LoopThread]" = weakref.WeakSet()
+_instances: "weakref.WeakSet[LoopThread]" = weakref.WeakSet()
 _inherited: list[object] = []
 """The parent's loops and objects in a forked process. Freeing them would run their clean-up on the parent's sockets."""
 
 
 def _after_fork() -> None:
-    for background in list(_started):
+    for background in list(_instances):
         background.lose_thread()
 
 
@@ -267,8 +267,8 @@ def flush_if_terminated() -> None:
 
 
 def _before_exit() -> None:
-    for background in list(_started):
-        for mirror in [] if background.stopped else list(background.mirrors):
+    for background in list(_instances):
+        for mirror in [] if background.loop is None else list(background.mirrors):
             mirror._before_exit()
 
 

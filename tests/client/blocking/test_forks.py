@@ -132,6 +132,24 @@ def test_the_end_of_a_pool_loses_no_record(servers: LocalCluster) -> None:
         assert sorted(int(record.value) for record in consumer.read_to_end()) == list(range(100))
 
 
+STARTING = """
+import os, signal, sys
+import ottla.client.sync as ottla
+client = ottla.connect(sys.argv[1])
+client._background._starting.acquire()  # as another thread does at the client's first call
+if child := os.fork():
+    sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+signal.alarm(50)
+print(client.producer().send("starting", b"v").offset)
+"""
+
+
+def test_a_fork_while_another_thread_starts_the_client(servers: LocalCluster) -> None:
+    command = [sys.executable, "-W", "ignore", "-c", STARTING, ",".join(servers)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert (done.returncode, done.stdout, done.stderr) == (0, "0\n", "")
+
+
 MISSED = """
 import multiprocessing, signal, sys, threading, time
 import ottla.client.sync as ottla
