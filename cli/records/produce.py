@@ -211,10 +211,9 @@ class InputSender(_Sender):
     async def _send_columns(self, part: TextLines, reader: RecordParser) -> bool:
         """Send all records and return True, or send none of them."""
         count = len(part.values)
-        keyless = part.keys.count(None)
-        if not count or 0 < keyless < count:  # columns keep no order between records with and without a key
+        if not count:
             return False
-        keys = [self._key] * count if self._key is not None else None if keyless else part.keys
+        keys = [self._key] * count if self._key is not None else None if part.keys.count(None) == count else part.keys
         headers = [self._fixed] * count if self._fixed else None
         while True:
             try:

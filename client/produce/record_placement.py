@@ -145,7 +145,7 @@ class Placement:
         self._accumulator.memory.check_capacity(records.cost)
         if smallest_batch_bytes(records.columns.largest) > layout.max_message_bytes:
             self._check_sizes(records, layout.max_message_bytes)
-        parts = self._by_partition(layout, records)
+        parts = self._by_partition(topic, layout, records.columns)
         for chosen in parts:
             if chosen is not None and not 0 <= chosen < len(layout.targets):
                 raise _no_partition(topic, layout, chosen)
@@ -164,14 +164,18 @@ class Placement:
                     batch_bytes_max=layout.max_message_bytes,
                 )
 
-    def _by_partition(self, layout: TopicLayout, records: EncodedRecords) -> dict[int | None, EncodedColumns]:
-        """Return the records by partition. None is for those without a key."""
-        columns = records.columns
+    def _by_partition(
+        self, topic: ProducerTopic, layout: TopicLayout, columns: EncodedColumns
+    ) -> dict[int | None, EncodedColumns]:
+        """Return the records by partition. That is None if none has a key."""
         if columns.partition is not None or columns.keys is None:
             return {columns.partition: columns}
         numbers = self._recent_keys.partitions(columns.keys, len(layout.targets))
         if numbers.count(numbers[0]) == len(numbers):
             return {numbers[0]: columns}
+        if None in numbers:  # they must keep their place among the keyed records of their partition
+            sticky = self._choose(topic, layout, columns.sizes[numbers.index(None)])
+            numbers = [sticky if number is None else number for number in numbers]
         indexes: defaultdict[int | None, list[int]] = defaultdict(list)
         for index, number in enumerate(numbers):
             indexes[number].append(index)

@@ -34,6 +34,13 @@ def stored(cluster: FakeCluster, topic: str = "t") -> list[list[Record]]:
     return [partition.records() for partition in cluster.topics[topic].partitions]
 
 
+async def test_records_without_a_key_keep_their_place_in_a_partition() -> None:
+    async with FakeCluster() as cluster, connect(cluster.servers) as client, client.producer() as producer:
+        cluster.create("t")
+        await soon(producer.send_columns("t", VALUES, KEYS))
+        assert [record.value for record in stored(cluster)[0]] == VALUES
+
+
 async def test_they_are_stored_like_single_records() -> None:
     async with FakeCluster(2) as cluster, connect(cluster.servers) as client:
         for topic in ("single", "columns"):
