@@ -15,7 +15,7 @@ from .cluster.metadata import Cluster
 from .errors import BufferFull, DeliveryTimeout, OttlaError
 from .metrics import ProducerCounters, ProducerMetrics
 from .produce.accumulator import Accumulator, DeliveryProgress, SharedResult
-from .produce.appender import Appender, PendingBatch, Waiter, header_list
+from .produce.appender import Appender, PendingBatch, encode_with, header_list
 from .produce.encoding import (
     EncodedColumns,
     HeadersLike,
@@ -31,8 +31,9 @@ from .produce.record_placement import EncodedRecord, EncodedRecords, Placement, 
 from .produce.sender import Sender
 from .produce.transactional_id import CurrentTransaction
 from .produce.unflushed import warn_of_unflushed
+from .produce.waiters import Waiter
 from .records import K, V
-from .serializers import Unframed, encode_with
+from .serializers import Unframed
 from .tables import require_arrow
 
 T = TypeVar("T")
@@ -419,8 +420,8 @@ class Producer(SendsColumns[K, V]):
         if delay_s is not None or deliver_at is not None:
             headers = with_delivery(headers, delay_s, deliver_at, self._cluster.clock)
         if self._encoding is None:
-            return self._appender.send(topic, value, key, headers, partition, timestamp_ms)
-        return self._appender.send(*self.encoded(topic, value, key, headers, partition, timestamp_ms))
+            return self._appender.send_nowait(topic, value, key, headers, partition, timestamp_ms)
+        return self._appender.send_nowait(*self.encoded(topic, value, key, headers, partition, timestamp_ms))
 
     def _place(self, topic: str, *fields: Any) -> None:
         """Buffer a record for which the appender knows no open batch."""
@@ -516,16 +517,13 @@ class Producer(SendsColumns[K, V]):
 
     def _buffer_all(self, records: HandedOver) -> None:
         """Remove records, and buffer or refuse each. Raises BufferFull, and then leaves the rest."""
-        add = self._appender.add
         while records:
             try:
                 self._started()
-                while records:
-                    record = records[0]
-                    if len(record) == 3:
-                        self._buffer_columns(record[0], record[2])
-                    else:
-                        add(*record)
+                self._appender.add_all(records)
+                if records:
+                    waiter, _, columns = records[0]
+                    self._buffer_columns(waiter, columns)
                     records.popleft()
             except BufferFull:
                 raise
@@ -564,7 +562,7 @@ class Producer(SendsColumns[K, V]):
 
     def _on_failed(self, batch: PendingBatch, error: OttlaError) -> None:
         topic = self._placement.names.get(batch.target.topic_id, batch.target.topic_id)
-        self._failures.report(topic, batch.waiters, error)
+        self._failures.report_batch(topic, batch, error)
         self._appender.note_resolved(topic, batch)
         self._progress.note()
 

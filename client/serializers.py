@@ -350,15 +350,3 @@ def encoder_for(kind: type) -> "Callable[[Any], bytes] | None":
 
 
 AnyCodec = Codec[Any] | ClusterCodec[Any]
-
-
-def encode_with(codec: AnyCodec | None, value: Any, what: str, topic: str = "") -> bytes | None:
-    """Encode a key or value for sending. Raises UnencodableRecord."""
-    data: bytes | None = value
-    if codec is not None and value is not None:
-        chosen = codec.for_topic(topic) if isinstance(codec, ClusterCodec) else codec
-        try:
-            data = chosen.encode(value)
-        except Exception as error:  # the codec may be the user's and raise anything
-            raise UnencodableRecord(f"the {what} cannot be encoded: {error}.") from error
-    return data

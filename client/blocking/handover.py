@@ -12,11 +12,12 @@ import time
 from collections import deque
 from concurrent.futures import Future, _base
 from contextlib import suppress
+from itertools import repeat
 from typing import Any, TypeVar
 
 from ..errors import BufferFull, OttlaError
 from ..native_threads import in_callers_thread
-from ..produce.appender import Waiter
+from ..produce.waiters import LazyWaiter, Receipt, Waiter
 from ..producer import Encoded, HandedOver, RecordMetadata
 from .threads import LoopThread, flush_if_terminated
 
@@ -84,6 +85,10 @@ class Handover:
         with suppress(OttlaError, RuntimeError):  # the client is closed
             self._background.call_soon(self._inner._note_cancelled)
 
+    def note_resolved(self, count: int) -> None:
+        """Count records that have their outcome."""
+        self.resolved += count
+
     def _wake(self) -> None:
         try:
             self._background.call_once(self._take)
@@ -95,8 +100,8 @@ class Handover:
 
     def _take_all(self) -> None:
         is_awaited, self._is_awaited = self._is_awaited, False  # first, since callers set it after their record
-        pop = self._records.popleft
-        self._inner._take(deque([pop() for _ in range(len(self._records))]), is_awaited=is_awaited)
+        records = deque(map(deque.popleft, repeat(self._records, len(self._records))))
+        self._inner._take(records, is_awaited=is_awaited)
 
     def check_backlog(self) -> None:
         """Wait while too many records are unresolved. Raises BufferFull if the brokers make no progress.
@@ -163,15 +168,17 @@ class _LazyAttribute:
         return vars(future)[self._name]
 
 
-class SendFuture(Future[T], Waiter):
+class SendFuture(Future[T], LazyWaiter):
     """A ``concurrent.futures.Future`` whose condition and lists exist only once somebody uses them.
 
     They cost several times as much as the rest of a send, and most futures are never looked at. The event loop stores
-    ``_outcome``, and then reads ``_notify``. An observer stores ``_notify``, and then reads ``_outcome``. So at least
-    one of them publishes the outcome in the attributes of ``Future``, which change only under its condition.
+    ``_outcome`` or ``_receipt``, and then reads ``_notify``. An observer stores ``_notify``, and then reads the other
+    two. So at least one of them publishes the outcome in the attributes of ``Future``, under its condition.
     """
 
     _outcome: Any = _UNRESOLVED  # the result or the exception
+    _receipt: Receipt | None = None
+    _index = 0
     _notify: Any = None  # publishes the outcome of a future that was observed while it was pending
     _is_cancelled = False  # the loop must not use the condition, which under gevent belongs to the caller's thread
 
@@ -188,9 +195,24 @@ class SendFuture(Future[T], Waiter):
     def settle(self, outcome: object) -> None:
         """Take the result or the exception."""
         self._outcome = outcome
-        self._handover.resolved += self.record_count
+        if self._receipt is None:
+            self._handover.resolved += self.record_count
         if self._notify is not None:
             self._notify(self)
+
+    def link(self, receipt: Receipt, index: int) -> None:
+        """Note that the outcome will be in this receipt."""
+        self._index = index
+        self._receipt = receipt
+        if receipt.on_complete is None:
+            receipt.on_complete = self._handover.note_resolved
+        if self._notify is not None:
+            receipt.watch(self, index)
+
+    def _current_outcome(self) -> Any:
+        if self._outcome is _UNRESOLVED and self._receipt is not None:
+            return self._receipt.outcome(self._index, _UNRESOLVED)
+        return self._outcome
 
     def is_abandoned(self) -> bool:
         """Return whether the caller has cancelled the future."""
@@ -202,9 +224,11 @@ class SendFuture(Future[T], Waiter):
         with condition:
             if "_condition" in attributes:
                 return
-            if self._outcome is _UNRESOLVED:
+            if self._current_outcome() is _UNRESOLVED:
                 self._notify = in_callers_thread(SendFuture._publish)
-            outcome = self._outcome
+                if self._receipt is not None:
+                    self._receipt.watch(self, self._index)
+            outcome = self._current_outcome()
             is_error = isinstance(outcome, BaseException)
             self._result = None if is_error or outcome is _UNRESOLVED else outcome
             self._exception = outcome if is_error else None
@@ -226,12 +250,12 @@ class SendFuture(Future[T], Waiter):
 
     def done(self) -> bool:
         """Return whether the future has its outcome, or is cancelled."""
-        is_resolved = self._outcome is not _UNRESOLVED
+        is_resolved = self._current_outcome() is not _UNRESOLVED
         return is_resolved if self._notify is None else super().done()
 
     def result(self, timeout: float | None = None) -> T:
         """Wait for the result and return it. Raises the error of the record, CancelledError or TimeoutError."""
-        outcome: T = self._outcome
+        outcome: T = self._current_outcome()
         if outcome is _UNRESOLVED:
             self._note_awaited(timeout)
         elif self._notify is None and not isinstance(outcome, BaseException):
@@ -240,7 +264,7 @@ class SendFuture(Future[T], Waiter):
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
         """Wait for the outcome, and return the error or None. Raises CancelledError or TimeoutError."""
-        outcome = self._outcome
+        outcome = self._current_outcome()
         if outcome is _UNRESOLVED:
             self._note_awaited(timeout)
         elif self._notify is None:

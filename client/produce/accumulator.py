@@ -49,9 +49,9 @@ from .appender import (
     SHORT_MS,
     BufferMemory,
     PendingBatch,
-    Waiter,
 )
 from .encoding import EncodedColumns
+from .waiters import Waiter
 
 # --- batches and partition queues -------------------------------------------------------------------------------------
 

@@ -6,6 +6,7 @@ from ottla.log.primitives cimport i64
 # What users give stays a Python object until it is checked: a typed argument would refuse subclasses, and raise other
 # errors. Limits are doubles, since an option may be a float.
 
+cpdef encode_with(codec, value, what, topic)
 cpdef tuple header_list(headers)
 cpdef i64 content_size(content, what) except -1
 cpdef i64 header_size(name, content) except -1
@@ -13,6 +14,10 @@ cpdef i64 header_size(name, content) except -1
 @cython.locals(data=bytes, length=i64, whole=i64, at=i64, mask=i64, state=i64, word=i64)
 cpdef i64 key_hash(key) except -1
 cpdef key_partition(key, partition_count)
+cpdef _result(kind, topic, partition, base_offset, log_append_time_ms, list times, i64 index)
+
+cdef object _thread_id, _new_future
+cdef list _forks
 
 
 @cython.final
@@ -23,13 +28,13 @@ cdef class BufferMemory:
 
 @cython.final
 cdef class PendingBatch:
-    cdef public i64 buffered_bytes, size_bytes, started_ms
+    cdef public i64 buffered_bytes, lazy_count, size_bytes, started_ms
     cdef public bint is_closed
     cdef public list waiters
     cdef public BufferMemory memory
     cdef public BatchBuilder builder
     cdef public object attempts, begun_s, data, identity, in_flight, maybe_stored, number, ordinal, sequence
-    cdef public object target, transactional
+    cdef public object receipt, target, transactional
 
     @cython.locals(apart_ms=i64, limit_ms=i64)
     cpdef bint is_near(self, i64 timestamp_ms) except -1
@@ -48,12 +53,18 @@ cdef class OpenBatches:
 
 @cython.final
 cdef class Appender:
-    cdef object _clock, _tally, _partitioner, _start, _place, _loop
+    cdef object _clock, _tally, _partitioner, _start, _place, _loop, _thread
+    cdef i64 _forks
     cdef dict _metadata, _topics
 
     cpdef send(self, topic, value, key, headers, partition, timestamp_ms)
+    cpdef send_nowait(self, topic, value, key, headers, partition, timestamp_ms)
+    cdef _checked_loop(self)
     @cython.locals(size=i64, is_framed=bint, fields=tuple, known=OpenBatches, batch=PendingBatch, limit=object)
     cpdef add(self, waiter, topic, value, key, headers, partition, timestamp_ms)
+    @cython.locals(record=tuple)
+    cpdef add_all(self, records)
+    cdef _link(self, waiter, PendingBatch batch)
     cdef _partition(self, key, count)
     @cython.locals(known=OpenBatches)
     cpdef note_open(self, topic, metadata, partition, batch, limit)

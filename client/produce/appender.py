@@ -1,4 +1,4 @@
-"""What a producer does for each record: check it, hash its key, add it to a batch, and later resolve its future.
+"""What a producer does for each record: encode and check it, hash its key, add it to a batch, and resolve its future.
 
 This is the only compiled module of the SDK. Whatever happens once per batch is in accumulator.py and
 record_placement.py. ``Appender`` passes a record on to them unless it knows an open batch with space for it. They tell
@@ -7,11 +7,15 @@ it which batch the record has joined, so the next records of that partition can 
 An open batch is valid for the topic's metadata that it was chosen with, until it is closed or full.
 """
 
+import _thread
 import asyncio
+import os
 import sys
 import time
 from asyncio import Future
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from operator import index as as_integer
 from typing import Any
 
@@ -26,7 +30,23 @@ from ottla.protocol.metadata import TopicMetadata
 from ..errors import BufferFull, RequestFailed
 from ..metrics import ProducerCounters
 from ..records import TEN_DIGITS, timestamp_error
-from ..serializers import Unframed
+from ..serializers import AnyCodec, ClusterCodec, UnencodableRecord, Unframed
+from .waiters import UNOBSERVED, LazyFuture, LazyWaiter, Receipt, Waiter
+
+# --- codecs -----------------------------------------------------------------------------------------------------------
+
+
+def encode_with(codec: AnyCodec | None, value: Any, what: str, topic: str) -> bytes | None:
+    """Encode a key or value for sending. Raises UnencodableRecord."""
+    data: bytes | None = value
+    if codec is not None and value is not None:
+        chosen = codec.for_topic(topic) if isinstance(codec, ClusterCodec) else codec
+        try:
+            data = chosen.encode(value)
+        except Exception as error:  # the codec may be the user's and raise anything
+            raise UnencodableRecord(f"the {what} cannot be encoded: {error}.") from error
+    return data
+
 
 # --- sizes ------------------------------------------------------------------------------------------------------------
 
@@ -125,20 +145,18 @@ class BufferMemory:
             )
 
 
-class Waiter:
-    """Gets the outcome of records that another thread has sent, in place of an asyncio future."""
-
-    record_count = 1
-    is_raised = False
-    """Whether a caller waits for the outcome, and will raise an error."""
-
-    def settle(self, outcome: object) -> None:
-        """Take the result or the exception. It is called once, in the event loop."""
-        raise NotImplementedError
-
-    def is_abandoned(self) -> bool:
-        """Return whether the caller has cancelled the records."""
-        raise NotImplementedError
+def _result(
+    kind: type[tuple[Any, ...]],
+    topic: str,
+    partition: int,
+    base_offset: int | None,
+    log_append_time_ms: int | None,
+    times: list[int],
+    index: int,
+) -> tuple[Any, ...]:
+    offset = None if base_offset is None else base_offset + index
+    stored_ms = times[index] if log_append_time_ms is None else log_append_time_ms
+    return new_tuple(kind, (topic, partition, offset, stored_ms))
 
 
 class PendingBatch:
@@ -157,10 +175,12 @@ class PendingBatch:
         "identity",
         "in_flight",
         "is_closed",
+        "lazy_count",
         "maybe_stored",
         "memory",
         "number",
         "ordinal",
+        "receipt",
         "sequence",
         "size_bytes",
         "started_ms",
@@ -186,6 +206,8 @@ class PendingBatch:
         self.builder = BatchBuilder(compression)
         self.data: bytes | None = None
         self.waiters: list[Any] = []
+        self.receipt: Receipt | None = None  # for lazy futures
+        self.lazy_count = 0
         self.buffered_bytes = 0
         self.size_bytes = HEADER_SIZE
         self.started_ms = 0  # the first record's timestamp
@@ -234,12 +256,14 @@ class PendingBatch:
     ) -> None:
         """Give each waiter a named tuple of type ``kind``: the topic, partition, offset and timestamp of its record."""
         partition, times = self.target.partition, self.builder.timestamps()
+        if self.receipt is not None:
+            result_of = partial(_result, kind, topic, partition, base_offset, log_append_time_ms, times)
+            self.receipt.complete(result_of, self.lazy_count)
+        unobserved = UNOBSERVED
         for index, waiter in enumerate(self.waiters):
-            if waiter is None:
+            if waiter is None or waiter is unobserved:
                 continue
-            offset = None if base_offset is None else base_offset + index
-            stored_ms = times[index] if log_append_time_ms is None else log_append_time_ms
-            result = new_tuple(kind, (topic, partition, offset, stored_ms))
+            result = _result(kind, topic, partition, base_offset, log_append_time_ms, times, index)
             if type(waiter) is not Future and isinstance(waiter, Waiter):
                 waiter.settle(result)
             elif not waiter.done():
@@ -282,6 +306,20 @@ class OpenBatches:
         self.batches: dict[int | None, tuple[PendingBatch, int]] = {}
 
 
+_thread_id = _thread.get_ident
+_new_future = Future.__new__
+_forks = [0]
+"""The number of forks by which this process came about."""
+
+
+def _count_fork() -> None:
+    _forks[0] += 1
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_count_fork)
+
+
 class Appender:
     """Accepts the encoded records of one producer.
 
@@ -305,18 +343,33 @@ class Appender:
         self._start = start
         self._place = place
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._thread: object = None  # that of ``_loop``
+        self._forks = 0
         self._topics: dict[str, OpenBatches] = {}
 
     def send(
         self, topic: str, value: Any, key: Any, headers: HeadersLike, partition: int | None, timestamp_ms: int | None
     ) -> "asyncio.Future[Any]":
-        """Buffer a record and return its future. Raises as ``Producer.send_nowait`` does."""
-        loop = asyncio._get_running_loop()
-        if loop is None or loop is not self._loop:
-            loop = self._loop = self._start()
-        future: Future[Any] = Future(loop=loop)
+        """Buffer a record whose future the caller will await. Raises as ``Producer.send_nowait`` does."""
+        future: Future[Any] = Future(loop=self._checked_loop())
         self.add(future, topic, value, key, headers, partition, timestamp_ms)
         return future
+
+    def send_nowait(
+        self, topic: str, value: Any, key: Any, headers: HeadersLike, partition: int | None, timestamp_ms: int | None
+    ) -> "asyncio.Future[Any]":
+        """Buffer a record and return its future, which may be lazy."""
+        self._checked_loop()
+        future: Future[Any] = self.add(None, topic, value, key, headers, partition, timestamp_ms)
+        return future
+
+    def _checked_loop(self) -> asyncio.AbstractEventLoop:
+        """Return the producer's loop if the caller runs in it. Asking asyncio costs a system call in Python 3.11."""
+        loop = self._loop
+        if loop is None or _thread_id() != self._thread or self._forks != _forks[0] or not loop.is_running():
+            loop = self._loop = self._start()
+            self._thread, self._forks = _thread_id(), _forks[0]
+        return loop
 
     def add(
         self,
@@ -327,8 +380,8 @@ class Appender:
         headers: HeadersLike,
         partition: int | None,
         timestamp_ms: int | None,
-    ) -> None:
-        """Buffer a record whose outcome goes to ``waiter``. The caller has checked that the producer may send."""
+    ) -> Any:
+        """Buffer a record and return its waiter, a new future for None. The caller has checked that it may send."""
         # Complexity: it runs for each record (bench_defaults), and in the interpreter each helper would cost a call.
         if type(value) is bytes:
             size, is_framed = len(value), True
@@ -358,12 +411,42 @@ class Appender:
             if (found := known.batches.get(partition)) is not None:
                 batch, limit = found
         if batch is not None and not batch.is_closed and batch.fits(size, limit) and batch.is_near(timestamp_ms):
-            batch.add(key, value, fields, timestamp_ms, waiter, size)
+            if waiter is None or isinstance(waiter, LazyWaiter):
+                batch.add(key, value, fields, timestamp_ms, UNOBSERVED, size)
+                waiter = self._link(waiter, batch)
+            else:
+                batch.add(key, value, fields, timestamp_ms, waiter, size)
         else:
+            if waiter is None:
+                waiter = Future(loop=self._loop)
             self._place(topic, key, value, fields, partition, timestamp_ms, size, waiter)
         tally = self._tally
         tally.sent += 1
         tally.sent_bytes += size
+        return waiter
+
+    def add_all(self, records: "deque[tuple[Any, ...]]") -> None:
+        """Remove and buffer the first items that are the arguments of ``add``. One that raises stays."""
+        while records:
+            record = records[0]
+            if len(record) != 7:
+                return
+            waiter, topic, value, key, headers, partition, timestamp_ms = record
+            self.add(waiter, topic, value, key, headers, partition, timestamp_ms)
+            records.popleft()
+
+    def _link(self, waiter: Any, batch: PendingBatch) -> Any:
+        """Link a LazyWaiter, or a new LazyFuture for None, to the last record of a batch, and return it."""
+        if batch.receipt is None:
+            batch.receipt = Receipt(batch.waiters, self._loop)
+        batch.lazy_count += 1
+        index = len(batch.waiters) - 1
+        if waiter is None:
+            waiter = _new_future(LazyFuture)
+            waiter._receipt, waiter._index = batch.receipt, index
+        else:
+            waiter.link(batch.receipt, index)
+        return waiter
 
     def _partition(self, key: bytes, count: int) -> int:
         return key_partition(key, count) if self._partitioner is None else as_integer(self._partitioner(key, count))

@@ -11,8 +11,8 @@ from ottla.protocol.error_codes import ErrorCode
 from ..cluster.tasks import failed, name_of
 from ..errors import ConfigError, RequestFailed
 from ..records import TEN_DIGITS, timestamp_error
-from ..serializers import AnyCodec, Unframed, encode_with
-from .appender import HeadersLike as HeadersLike, content_size, header_list, header_size
+from ..serializers import AnyCodec, Unframed
+from .appender import HeadersLike as HeadersLike, content_size, encode_with, header_list, header_size
 
 
 class OutgoingRecord(NamedTuple):

@@ -16,8 +16,9 @@ from ..errors import DeliveryFailed
 from ..handlers import describe
 from ..metrics import ProducerCounters
 from .accumulator import SendWaiter, SharedResult
-from .appender import Waiter
+from .appender import PendingBatch
 from .transactional_id import CurrentTransaction
+from .waiters import Waiter
 
 log = logging.getLogger("ottla.client")
 
@@ -40,6 +41,13 @@ class FailureReporter:
         self._unraised = 0
         self.flushed = 0  # the unraised failures that a flush has raised; it never exceeds ``_unraised``
         self.logs = True
+
+    def report_batch(self, topic: str, batch: PendingBatch, error: Exception) -> None:
+        """Fail the records of a batch."""
+        if batch.receipt is not None:
+            outcome = error if self._transaction is None else self._transaction.fail(error)
+            batch.receipt.complete(lambda _: outcome, batch.lazy_count)
+        self.report(topic, batch.waiters, error)
 
     def report(self, topic: str, waiters: Sequence[SendWaiter | None], error: Exception) -> None:
         """Fail these waiters. None stands for a record whose outcome the next waiter reports."""

@@ -24,9 +24,10 @@ from ottla.log.batch.batch_format import Header
 
 from ..cluster.metadata import Cluster
 from ..errors import ConfigError, RecordTooLarge
+from ..produce.appender import encode_with
 from ..produce.encoding import EncodedColumns, OutgoingColumns, RecordEncoding
 from ..records import timestamp_error
-from ..serializers import JsonCodec, UnencodableRecord, codec_for, encode_with
+from ..serializers import JsonCodec, UnencodableRecord, codec_for
 from ..table_headers import TRUNCATE_KEY
 from .cells import Convert
 from .frames import Column, Float32, check_schema, from_array, from_object, is_plain, open_frame, shortest

@@ -13,9 +13,10 @@ from hypothesis import given, strategies as st
 from ottla.client.client import connect
 from ottla.client.cluster.tasks import CallbackFailed
 from ottla.client.errors import ConfigError
+from ottla.client.produce.appender import encode_with
 from ottla.client.produce.encoding import OutgoingRecord
 from ottla.client.records import ConsumerRecord
-from ottla.client.serializers import UndecodableRecord, UnencodableRecord, codec_for, encode_with
+from ottla.client.serializers import UndecodableRecord, UnencodableRecord, codec_for
 from ottla.client.tracing import trace_context, trace_headers
 from tests.client.fake_broker import FakeCluster
 
@@ -150,7 +151,7 @@ async def test_what_would_stop_every_consumer_is_not_sent(kind: Any, value: Any)
 def test_what_is_right_is_sent_as_before(kind: Any, value: Any) -> None:
     codec = codec_for(kind)
     assert codec is not None
-    assert encode_with(codec, value, "value") == (None if value is None else msgspec.json.encode(value))
+    assert encode_with(codec, value, "value", "t") == (None if value is None else msgspec.json.encode(value))
 
 
 class Shout:

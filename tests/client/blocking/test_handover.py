@@ -13,7 +13,8 @@ import pytest
 
 from ottla.client import sync
 from ottla.client.blocking import handover
-from ottla.client.blocking.handover import SendFuture
+from ottla.client.blocking.handover import Handover, SendFuture
+from ottla.client.produce.waiters import UNOBSERVED, Receipt
 from ottla.client.testing import cluster
 from tests.calls import counted_calls
 from tests.polling import DEADLINE_S, wait_until
@@ -232,16 +233,34 @@ def test_a_callback_may_send(client, topic):
         wait_until(lambda: producer.metrics().records_acknowledged == 2)
 
 
-def test_an_outcome_is_published_once_wherever_it_interrupts_the_first_observer():
+@pytest.mark.parametrize("linked", ["never", "before", "meanwhile", "meanwhile, and resolved later"])
+def test_an_outcome_is_published_once_wherever_it_interrupts_the_first_observer(linked):
     for line in itertools.count():
-        future, called, left = SendFuture(SimpleNamespace(resolved=0)), [], itertools.count(line, -1)
-        loop_thread = threading.Thread(target=future.settle, args=["stored"])
+        counter = Handover(None, SimpleNamespace(due={}), None)
+        future, called, left = SendFuture(counter), [], itertools.count(line, -1)
+        waiters = [future if linked == "never" else UNOBSERVED]
+        receipt, is_notifying = Receipt(waiters, None), threading.Event()
 
-        def trace(frame, event, _, future=future, left=left, loop_thread=loop_thread):
-            if event == "line" and frame.f_code.co_name == "_observe" and next(left) == 0:
+        def resolve(waiters=waiters, receipt=receipt, is_notifying=is_notifying):
+            receipt.complete(lambda _: "stored", 1)
+            waiter = waiters[0]
+            is_notifying.set()
+            waiter.settle("stored")
+
+        def in_loop(future=future, receipt=receipt, resolve=resolve, is_notifying=is_notifying):
+            if linked.startswith("meanwhile"):
+                future.link(receipt, 0)
+            is_notifying.set() if "later" in linked else resolve()
+
+        if linked == "before":
+            future.link(receipt, 0)
+        loop_thread = threading.Thread(target=in_loop)
+
+        def trace(frame, event, _, left=left, loop_thread=loop_thread, is_notifying=is_notifying):
+            if event == "line" and frame.f_code.co_name in ("_observe", "watch") and next(left) == 0:
                 loop_thread.start()
-                wait_until(lambda: future._handover.resolved, interval_s=0.001)
-                loop_thread.join(0.002)  # it may need the observer's lock
+                assert is_notifying.wait(DEADLINE_S)
+                loop_thread.join(0.001)  # it may need the observer's lock
             return trace
 
         previous = sys.gettrace()
@@ -253,5 +272,6 @@ def test_an_outcome_is_published_once_wherever_it_interrupts_the_first_observer(
         if loop_thread.ident is None:
             break
         loop_thread.join()
-        assert (called, future.done(), future.result(0)) == ([future], True, "stored"), line
+        resolve() if "later" in linked else None
+        assert (called, future.done(), future.result(0), counter.resolved) == ([future], True, "stored", 1), line
     assert line > 8
