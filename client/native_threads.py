@@ -105,8 +105,8 @@ class _ThreadPerCall(ThreadPoolExecutor):
 class SteadyClock(SystemClock):
     """A clock whose timers run although a test has replaced ``time.monotonic``, as freezegun does."""
 
-    def monotonic(self) -> float:
-        return time.clock_gettime(time.CLOCK_MONOTONIC) if hasattr(time, "clock_gettime") else time.monotonic()
+    if hasattr(time, "clock_gettime"):
+        monotonic = staticmethod(partial(time.clock_gettime, time.CLOCK_MONOTONIC))  # a send reads it seven times
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:

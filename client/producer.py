@@ -15,12 +15,11 @@ from .cluster.metadata import Cluster
 from .errors import BufferFull, DeliveryTimeout, OttlaError
 from .metrics import ProducerCounters, ProducerMetrics
 from .produce.accumulator import Accumulator, DeliveryProgress, SharedResult
-from .produce.appender import Appender, PendingBatch, encode_with, header_list
+from .produce.appender import Appender, PendingBatch
 from .produce.encoding import (
     EncodedColumns,
     HeadersLike,
     OutgoingColumns,
-    OutgoingRecord,
     RecordEncoding,
     encode_columns,
 )
@@ -167,6 +166,7 @@ class Producer(SendsColumns[K, V]):
     ) -> None:
         options.check()
         self._encoding = encoding if encoding != RecordEncoding() else None
+        self._encode: Callable[..., Encoded] = (encoding or RecordEncoding()).encoder().encode
         self._tally = ProducerCounters(cluster.clock.monotonic())
         self.at_end = warn_of_unflushed(self, self._tally)
         self._cluster = cluster
@@ -322,7 +322,7 @@ class Producer(SendsColumns[K, V]):
         if delay_s is not None or deliver_at is not None:
             headers = with_delivery(headers, delay_s, deliver_at, self._cluster.clock)
         if self._encoding is not None:
-            topic, value, key, headers, partition, timestamp_ms = self.encoded(
+            topic, value, key, headers, partition, timestamp_ms = self._encode(
                 topic, value, key, headers, partition, timestamp_ms
             )
         return await self._acknowledged(self._appender.send, topic, value, key, headers, partition, timestamp_ms)
@@ -370,16 +370,7 @@ class Producer(SendsColumns[K, V]):
 
         Raises UnencodableRecord, and what an interceptor raises.
         """
-        encoding = self._encoding
-        if encoding is None:
-            return topic, value, key, headers, partition, timestamp_ms
-        key_codec, value_codec, interceptors = encoding
-        if interceptors:
-            record = OutgoingRecord(topic, key, value, header_list(headers), partition, timestamp_ms)
-            topic, key, value, headers, partition, timestamp_ms = encoding.intercepted(record)
-        stored_key = key if key_codec is None else encode_with(key_codec, key, "key", topic)
-        stored_value = value if value_codec is None else encode_with(value_codec, value, "value", topic)
-        return topic, stored_value, stored_key, headers, partition, timestamp_ms
+        return self._encode(topic, value, key, headers, partition, timestamp_ms)
 
     async def send_encoded(
         self,
@@ -421,7 +412,7 @@ class Producer(SendsColumns[K, V]):
             headers = with_delivery(headers, delay_s, deliver_at, self._cluster.clock)
         if self._encoding is None:
             return self._appender.send_nowait(topic, value, key, headers, partition, timestamp_ms)
-        return self._appender.send_nowait(*self.encoded(topic, value, key, headers, partition, timestamp_ms))
+        return self._appender.send_nowait(*self._encode(topic, value, key, headers, partition, timestamp_ms))
 
     def _place(self, topic: str, *fields: Any) -> None:
         """Buffer a record for which the appender knows no open batch."""
@@ -487,6 +478,12 @@ class Producer(SendsColumns[K, V]):
 
     def _take(self, records: HandedOver, *, is_awaited: bool) -> None:
         """Buffer records in order, each as soon as there is space. All errors go to their waiters."""
+        if is_awaited and self._sender is not None:
+            self._sender.step_after(partial(self._take_now, records, is_awaited))
+        else:
+            self._take_now(records, is_awaited)
+
+    def _take_now(self, records: HandedOver, is_awaited: bool) -> None:
         if not self._held and not self._progress.held_back:
             try:  # noqa: SIM105, since suppress() would slow down each call of ``send``
                 self._buffer_all(records)

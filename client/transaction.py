@@ -260,6 +260,8 @@ class Transaction(SendsColumns[K, V]):
         """Return the arguments for ``send_encoded``, as ``Producer.encoded`` does. Any thread may call this."""
         return self._encoded(lambda producer: producer.encoded(topic, value, key, headers, partition, timestamp_ms))
 
+    _encode = encoded  # the blocking SDK calls this of a Producer too
+
     def _encoded(self, encode: Callable[[Producer[K, V]], T]) -> T:
         opened, producer = self._running()
         try:

@@ -58,7 +58,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         inner: _producer.Producer[K, V] | _transaction.Transaction[K, V] = self._inner
         if delay_s is not None or deliver_at is not None:
             headers = with_delivery(headers, delay_s, deliver_at, inner._cluster.clock)
-        record = inner.encoded(topic, value, key, headers, partition, timestamp_ms)  # in this thread
+        record = inner._encode(topic, value, key, headers, partition, timestamp_ms)  # in this thread
         return self._handover.send(record)
 
     def send_nowait(
@@ -92,7 +92,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
             if delay_s is not None or deliver_at is not None:
                 headers = with_delivery(headers, delay_s, deliver_at, self._inner._cluster.clock)
             if self._encodes:  # in this thread
-                record = self._inner.encoded(topic, value, key, headers, partition, timestamp_ms)
+                record = self._inner._encode(topic, value, key, headers, partition, timestamp_ms)
                 topic, value, key, headers, partition, timestamp_ms = record
             if headers is not None:
                 headers = header_list(headers)  # the caller may change its own after this call

@@ -123,6 +123,7 @@ class Connection:
         self._turn = asyncio.Lock()  # keeps their order
         self._has_capacity = asyncio.Event()
         self._lost: ConnectionLost | None = None
+        self._is_dropped = False
         self._deadlines = Deadlines()
         stream.deliver(self._take, self._ended)
 
@@ -167,7 +168,7 @@ class Connection:
     @property
     def usable(self) -> bool:
         """Whether the connection can still carry requests."""
-        return self._lost is None and not self._stream.closed
+        return self._lost is None and not self._is_dropped and not self._stream.closed
 
     @property
     def idle(self) -> bool:
@@ -333,6 +334,11 @@ class Connection:
                 self._loop.call_soon(waiter, self._lost)  # its owner may be writing a request
             elif not waiter.done():
                 waiter.set_exception(self._lost)
+
+    def close_soon(self) -> "asyncio.Task[None]":
+        """Start ``close``. From now on the connection is not ``usable``."""
+        self._is_dropped = True
+        return asyncio.create_task(self.close())
 
     async def close(self) -> None:
         """Close the stream. Requests without a response fail with ConnectionLost."""
@@ -501,7 +507,7 @@ class ConnectionPool:
         for key, held in list(self._connections.items()):
             if held is connection:
                 del self._connections[key]
-                task = asyncio.create_task(connection.close())
+                task = connection.close_soon()
                 self._closing.add(task)
                 task.add_done_callback(self._closing.discard)
 

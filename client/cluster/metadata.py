@@ -226,6 +226,8 @@ class Cluster:
         self._logged_cluster_ids: set[str] = set()
         self._servers = tuple(servers)
         self._topics = TopicCache()
+        self.leader_of = self._topics.leader
+        """Does what ``leader`` does, with fewer calls."""
         self._outage = Outage(self.clock)
         self._reachability = Reachability(self.clock)
         self._is_of_node = dial is not None

@@ -172,6 +172,7 @@ class Accumulator:
         self.identity: ProducerIdAndEpoch | None = None
         self.memory = BufferMemory(limits.buffer_bytes)
         self.last_number = 0
+        self.to_send = 0  # the unresolved batches that are not in flight
         self._flush_to = 0  # batches up to this number do not linger
         self._awaited_to = 0  # batches up to this number do not linger on an idle connection
         self._queues: dict[TopicIdPartition, PartitionQueue] = {}
@@ -279,6 +280,7 @@ class Accumulator:
         self._unfinished[batch.target] = queue
         self.last_number = batch.number
         self._unresolved[batch.number] = batch
+        self.to_send += 1
 
     # --- sending batches ---------------------------------------------------------------------------------------------
 
@@ -291,11 +293,6 @@ class Accumulator:
         """Note that a caller waits for the current batches. Returns whether that is new for any of them."""
         before, self._awaited_to = self._awaited_to, self.last_number
         return before != self.last_number
-
-    @property
-    def is_empty(self) -> bool:
-        """Whether every batch is resolved."""
-        return not self._unresolved
 
     def is_flushed(self, number: int) -> bool:
         """Return whether every batch up to ``number`` is resolved."""
@@ -399,6 +396,7 @@ class Accumulator:
         batch.in_flight = True
         batch.attempts += 1
         queue.in_flight += 1
+        self.to_send -= 1
 
     def _number(self, queue: PartitionQueue, batch: PendingBatch) -> None:
         identity = self._identity_for(queue)
@@ -541,6 +539,7 @@ class Accumulator:
         assert batch.in_flight
         batch.in_flight = False
         queue.in_flight -= 1
+        self.to_send += 1
         return queue
 
     def _leave_gap(self, queue: PartitionQueue) -> None:
@@ -556,9 +555,10 @@ class Accumulator:
             queue.sent.remove(batch)
         else:
             queue.waiting.remove(batch)
-        if queue.is_empty:
+        if not queue.waiting and not queue.sent:
             del self._unfinished[queue.target]
         del self._unresolved[batch.number]
+        self.to_send -= 1
         self.memory.used_bytes -= batch.buffered_bytes
         assert self.memory.used_bytes >= 0
 

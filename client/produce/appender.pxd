@@ -21,6 +21,13 @@ cdef list _forks
 
 
 @cython.final
+cdef class RecordEncoder:
+    cdef object _key, _value, _intercept
+
+    cpdef encode(self, topic, value, key, headers, partition, timestamp_ms)
+
+
+@cython.final
 cdef class BufferMemory:
     cdef public i64 used_bytes
     cdef public double limit_bytes

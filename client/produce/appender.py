@@ -48,6 +48,28 @@ def encode_with(codec: AnyCodec | None, value: Any, what: str, topic: str) -> by
     return data
 
 
+class RecordEncoder:
+    """Applies a producer's codecs. ``intercept`` takes and returns the fields of a record, with the key first."""
+
+    def __init__(
+        self, key: AnyCodec | None, value: AnyCodec | None, intercept: Callable[..., tuple[Any, ...]] | None
+    ) -> None:
+        self._key = key
+        self._value = value
+        self._intercept = intercept
+
+    def encode(self, topic: str, value: Any, key: Any, headers: Any, partition: Any, timestamp_ms: Any) -> Any:
+        """Return the arguments, with the key and the value as bytes. Raises UnencodableRecord."""
+        if self._intercept is not None:
+            record = self._intercept(topic, key, value, header_list(headers), partition, timestamp_ms)
+            topic, key, value, headers, partition, timestamp_ms = record
+        if self._key is not None:
+            key = encode_with(self._key, key, "key", topic)
+        if self._value is not None:
+            value = encode_with(self._value, value, "value", topic)
+        return topic, value, key, headers, partition, timestamp_ms
+
+
 # --- sizes ------------------------------------------------------------------------------------------------------------
 
 HeadersLike = Mapping[str, bytes | None] | Sequence[Header] | None

@@ -12,7 +12,7 @@ from ..cluster.tasks import failed, name_of
 from ..errors import ConfigError, RequestFailed
 from ..records import TEN_DIGITS, timestamp_error
 from ..serializers import AnyCodec, Unframed
-from .appender import HeadersLike as HeadersLike, content_size, encode_with, header_list, header_size
+from .appender import HeadersLike as HeadersLike, RecordEncoder, content_size, encode_with, header_list, header_size
 
 
 class OutgoingRecord(NamedTuple):
@@ -36,6 +36,11 @@ class RecordEncoding(NamedTuple):
     key: AnyCodec | None = None
     value: AnyCodec | None = None
     interceptors: tuple[OnSend, ...] = ()
+
+    def encoder(self) -> RecordEncoder:
+        """Return the encoder for single records."""
+        intercept = (lambda *fields: self.intercepted(OutgoingRecord(*fields))) if self.interceptors else None
+        return RecordEncoder(self.key, self.value, intercept)
 
     def intercepted(self, record: OutgoingRecord) -> OutgoingRecord:
         """Pass the record through all interceptors.

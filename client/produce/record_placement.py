@@ -111,6 +111,7 @@ class Placement:
         self._cluster = cluster
         self._options = options
         self._accumulator = accumulator
+        self._known_topics = cluster.known_topics
         self.names: dict[str, str] = {}
         self.counts: dict[str, int] = {}
         self._recent_keys = RecentKeys(options.partitioner)
@@ -215,7 +216,7 @@ class Placement:
 
     def layout(self, topic: ProducerTopic) -> TopicLayout | None:
         """Return the topic's layout from the newest cached metadata, or None if the topic is unknown."""
-        metadata = self._cluster.known_topic(topic.name)
+        metadata = self._known_topics.get(topic.name)
         if metadata is topic.metadata:
             return topic.seen
         topic.metadata, topic.seen = metadata, None

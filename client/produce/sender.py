@@ -131,6 +131,7 @@ class Sender:
         self._problems: dict[TopicIdPartition, str] = {}  # the last error of each partition that is retried
         self._logged = False  # whether one of them was logged
         self._requests: defaultdict[BrokerId, list[InFlightRequest]] = defaultdict(list)
+        self._connections: dict[BrokerId, Connection | None] = {}  # saves the lookup by address
         self.waiting_callers = 0
         self._loop = asyncio.get_running_loop()
         self._jobs = TaskSupervisor(self.wake)
@@ -147,6 +148,14 @@ class Sender:
         if not self._scheduled and not self._closed:
             self._scheduled = True
             self._loop.call_soon(self._step)
+
+    def step_after(self, buffer: Callable[[], None]) -> None:
+        """Call ``buffer``, and then check for ready batches at once. This saves an iteration of the event loop."""
+        self._scheduled = True
+        try:
+            buffer()
+        finally:
+            self._step()
 
     def _step(self) -> None:
         self._scheduled = False
@@ -175,7 +184,7 @@ class Sender:
         """Return the partitions with a ready batch. None is for those without a known leader."""
         by_leader: dict[BrokerId | None, list[TopicIdPartition]] = {}
         for target in self._accumulator.ready(now_s):
-            leader = self._cluster.leader(*target)
+            leader = self._cluster.leader_of(target)
             broker = leader.broker if leader is not None and leader.broker in self._cluster.brokers else None
             by_leader.setdefault(broker, []).append(target)
         return by_leader
@@ -263,8 +272,10 @@ class Sender:
 
     def _send_to(self, broker: BrokerId, targets: list[TopicIdPartition], now_s: float, is_busy: bool) -> None:
         requests = self._requests[broker]
-        connection = self._cluster.open_connection(broker)
-        while len(requests) < self._max_in_flight:
+        connection = self._connections.get(broker)
+        if connection is None or not connection.usable:
+            connection = self._connections[broker] = self._cluster.open_connection(broker)
+        while len(requests) < self._max_in_flight and self._accumulator.to_send:
             # Drain only when a request can be written: until then batches can grow, and count as never sent.
             if connection is None or not connection.can_send:
                 self._jobs.start_once(f"connect-{broker}", partial(self._connect, broker))
@@ -391,7 +402,7 @@ class Sender:
                 self._failed(batches, ErrorCode.UNKNOWN_SERVER_ERROR, mismatch)
         except Exception as bug:
             self._fail_for_bug(batches, bug)
-        if not self._accumulator.is_empty:
+        if self._accumulator.to_send:
             # After the tasks that all responses of this iteration have woken, so that their next records go together.
             self._loop.call_soon(self.wake)
 
