@@ -100,6 +100,27 @@ def test_all_calls_of_all_threads_keep_their_order(client, topic, buffer_bytes):
     assert values_in(client, topic) == [b"%d" % number for number in range(4 * 44)]
 
 
+def test_a_small_record_does_not_overtake_one_that_waits_for_space(client, servers, topic):
+    values = [b"a" * 400, b"b" * 600, b"c"]
+    with client.producer(buffer_bytes=1_000) as producer, paused(servers):
+        for value in values:
+            producer.send_nowait(topic, value)
+            producer.metrics()  # the loop takes each record by itself
+    assert values_in(client, topic) == values
+
+
+def test_a_flush_covers_records_that_have_just_begun_to_wait_for_space(client, topic):
+    async def send_and_flush():
+        futures = [producer.send_nowait(topic, b"x" * 400) for _ in range(3)]
+        producer._handover._take()  # as for another thread, after the task of the flush was created
+        await producer._inner.flush()
+        return [future.done() for future in futures]
+
+    with client.producer(buffer_bytes=500) as producer:
+        producer.send(topic, b"v")
+        assert client._background.run(send_and_flush) == [True] * 3
+
+
 def test_headers_may_be_changed_after_the_call(client, topic):
     headers = {}
     with client.producer() as producer, loop_blocked(client):
