@@ -82,7 +82,7 @@ class TransactionAborted(OttlaError):
     """The transaction was aborted: readers of committed records get none of it. Run its block again.
 
     ``__cause__`` is the error behind it, if there is one. ``retriable`` is False if that error would come
-    again, for example because a record is too large.
+    again, for example because a record is too large or a permission is missing.
     """
 
     code = "OTTLA-TRANSACTION-ABORTED"

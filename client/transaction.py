@@ -179,6 +179,8 @@ class Transaction(SendsColumns[K, V]):
         If the error is the transaction's own, this may raise Fenced or another TransactionAborted, which explain it.
         """
         failure = opened.fail(error)
+        if error is failure and isinstance(failure.__cause__, OttlaError) and not failure.retriable:
+            self._id.log_refusal(failure)
         assert self._stopping is not None
         try:
             await asyncio.wait([self._stopping])

@@ -7,6 +7,7 @@ older one are refused. If an end gets no response, its identity is only used to 
 import asyncio
 import itertools
 import logging
+import math
 from collections.abc import Callable
 
 from msgspec.structs import replace
@@ -26,7 +27,7 @@ from ..cluster.coordinator import GroupCoordinatorClient, TransactionCoordinator
 from ..cluster.metadata import Cluster
 from ..cluster.tasks import CallbackFailed
 from ..consume.options import check_name
-from ..errors import CommitUnknown, ConfigError, Fenced, OttlaError, TransactionAborted, error_for
+from ..errors import CommitUnknown, ConfigError, Fenced, NotAuthorized, OttlaError, TransactionAborted, error_for
 from ..serializers import UnencodableRecord
 
 log = logging.getLogger("ottla.client")
@@ -34,6 +35,7 @@ log = logging.getLogger("ottla.client")
 ATTEMPT_S = 5.0
 ABORT_S = 5.0
 """How long an abort is tried."""
+LOG_INTERVAL_S = 10.0
 ID_MAX = 1024
 RAISES_EPOCH = 2
 """Version of a transaction whose end raises the producer's epoch."""
@@ -63,6 +65,7 @@ class TransactionalId:
         self._unfinished: EndTransactionRequest | None = None
         self._is_unsure = False  # whether an attempt of the last request may have been applied unnoticed
         self._is_fenced = False
+        self._refused_s = self._logged_s = -math.inf
 
     @property
     def is_idle(self) -> bool:
@@ -157,6 +160,14 @@ class TransactionalId:
                 error,
             )
             return False
+
+    def log_refusal(self, failure: TransactionAborted) -> None:
+        """Log an abort that will come again, if the last one was recent: the program probably retries it for ever."""
+        now_s, before_s = self._cluster.clock.monotonic(), self._refused_s
+        self._refused_s = now_s
+        if now_s - before_s < LOG_INTERVAL_S <= now_s - self._logged_s:
+            self._logged_s = now_s
+            log.warning("Transactions are aborted again and again, and a retry does not help. %s", failure)
 
     def timed_out(self) -> TransactionAborted:
         """Return the error for a transaction that the coordinator has aborted."""
@@ -303,9 +314,10 @@ class CurrentTransaction:
         """Note an error, and return the first one."""
         if self.failure is None:
             reason = str(cause) if isinstance(cause, OttlaError) else repr(cause)
+            is_retriable = isinstance(cause, OttlaError) and cause.code not in _REFUSED_AGAIN
             self.failure = TransactionAborted(
                 f"the transaction {self.transactional_id} was aborted: {reason}",
-                retriable=isinstance(cause, OttlaError) and cause.code not in _REFUSED_AGAIN,
+                retriable=is_retriable and not isinstance(cause, NotAuthorized),
             )
             self.failure.__cause__ = cause
             self._on_failure()
@@ -314,4 +326,4 @@ class CurrentTransaction:
     def fail_call(self, cause: Exception) -> Exception:
         """Note the error of a call, and return what the call raises. Invalid arguments keep their own error."""
         failure = self.fail(cause)
-        return failure if failure.retriable else cause
+        return failure if failure.retriable or isinstance(failure.__cause__, NotAuthorized) else cause

@@ -187,3 +187,15 @@ def test_the_consoles_token_lasts_twelve_hours() -> None:
     token, end_ms = tokens.make(Authentication("a", 1), 0), 12 * 3_600_000
     assert tokens.login(token, end_ms - 1) == Authentication("a", 1, None, end_ms, is_console=True)
     assert tokens.login(token, end_ms) is None
+
+
+def test_a_transaction_without_a_grant_is_not_retriable_and_its_retries_are_logged(ann: User, caplog: Any) -> None:
+    with sync.connect(ann.servers, user="admin", password=OLD) as client:
+        client.admin.grant(ann.name, "write", f"transactional-id:{ann.name}")
+    with sync.connect(ann.servers, user=ann.name, password=OLD) as client:
+        for _ in range(3):
+            with pytest.raises(sync.TransactionAborted) as raised, client.transaction(ann.name) as transaction:
+                transaction.send("orders", b"v")
+            assert not raised.value.retriable
+            assert isinstance(raised.value.__cause__, NotAuthorized)
+    assert caplog.text.count("a retry does not help") == 1
