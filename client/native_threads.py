@@ -7,6 +7,7 @@ Heartbeats would also stop while another greenlet computes. So the SDK uses what
 
 import _queue
 import asyncio
+import logging
 import sys
 import threading
 import time
@@ -111,7 +112,17 @@ class SteadyClock(SystemClock):
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
     """Create the event loop of the calling thread, which ``start_thread`` has started."""
-    loop = asyncio.new_event_loop()
+    logger, thread = logging.getLogger("asyncio"), threading.get_ident()
+
+    def is_of_other_thread(record: logging.LogRecord) -> bool:
+        return threading.get_ident() != thread
+
+    # asyncio logs its selector. If a log handler makes the first send, it holds its lock while it waits for this loop.
+    logger.addFilter(is_of_other_thread)
+    try:
+        loop = asyncio.new_event_loop()
+    finally:
+        logger.removeFilter(is_of_other_thread)
     if isinstance(loop, asyncio.BaseEventLoop):  # uvloop has a clock of its own
         loop.time = SteadyClock().monotonic  # type: ignore[method-assign]
     loop.set_default_executor(_ThreadPerCall())

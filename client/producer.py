@@ -29,7 +29,7 @@ from .produce.partitioner import StickyChoice, partition_for_key
 from .produce.record_placement import EncodedRecord, EncodedRecords, Placement, ProducerTopic, Staging
 from .produce.sender import Sender
 from .produce.transactional_id import CurrentTransaction
-from .produce.unflushed import warn_of_unflushed
+from .produce.unflushed import warn_at_end, warn_of_unflushed
 from .produce.waiters import Waiter
 from .records import K, V
 from .serializers import Unframed
@@ -143,6 +143,13 @@ class RecordMetadata(NamedTuple):
     timestamp_ms: int
 
 
+class Backlog(NamedTuple):
+    """Whether records of the blocking SDK wait for space in a producer's buffer, and its count of acknowledged ones."""
+
+    is_full: bool
+    acknowledged: int
+
+
 RecordFuture = asyncio.Future[RecordMetadata]
 Encoded = tuple[str, Any, Any, HeadersLike, int | None, int | None]
 """The arguments of ``send``, with the key and value encoded as bytes."""
@@ -168,7 +175,7 @@ class Producer(SendsColumns[K, V]):
         self._encoding = encoding if encoding != RecordEncoding() else None
         self._encode: Callable[..., Encoded] = (encoding or RecordEncoding()).encoder().encode
         self._tally = ProducerCounters(cluster.clock.monotonic())
-        self.at_end = warn_of_unflushed(self, self._tally)
+        self.at_end = warn_at_end(self, self._tally)
         self._cluster = cluster
         self._clock = cluster.clock
         self._options = options
@@ -540,6 +547,10 @@ class Producer(SendsColumns[K, V]):
             waiter, topic, *_ = records.popleft()
             self._failures.refuse(topic, waiter, error)
 
+    def _backlog(self) -> Backlog:
+        """Return the state of the buffer. Any thread may call this."""
+        return Backlog(bool(self._held), self._tally.acknowledged)
+
     def _note_cancelled(self) -> None:
         """Note that the caller has cancelled the future of a record. Only a transaction is affected."""
 
@@ -564,10 +575,11 @@ class Producer(SendsColumns[K, V]):
         self._progress.note()
 
     async def flush(self) -> None:
-        """Wait until all records sent so far are acknowledged or failed, which the delivery timeout bounds.
+        """Wait until all records sent so far are acknowledged or failed.
 
-        The errors of ``send_nowait`` are in its futures, and are logged. With ``on_error="raise"``, this raises
-        DeliveryFailed if such records have failed since the last flush, whichever task has sent them.
+        The delivery timeout bounds a record's wait for space in the buffer, and then its delivery. The errors of
+        ``send_nowait`` are in its futures, and are logged. With ``on_error="raise"``, this raises DeliveryFailed if
+        such records have failed since the last flush, whichever task has sent them.
         """
         flushed = self._failures.flushed
         await self._drain()
@@ -580,7 +592,8 @@ class Producer(SendsColumns[K, V]):
             async with asyncio.timeout(CANCELLED_FLUSH_S):
                 await self._drain()
         await self._failures.log_all()
-        self.at_end()
+        self.at_end.detach()  # calling it does nothing once the exit handler of ``weakref`` has run
+        warn_of_unflushed(self._tally)
 
     def _check_failures(self, flushed_before: int) -> None:
         if self._options.on_error == "raise":

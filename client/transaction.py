@@ -41,7 +41,7 @@ from .limits import SECONDS_MAX
 from .produce.encoding import EncodedColumns, HeadersLike, OutgoingColumns, RecordEncoding
 from .produce.options import ProducerOptions, with_delivery
 from .produce.transactional_id import CurrentTransaction, TransactionalId
-from .producer import Encoded, HandedOver, Producer, RecordFuture, RecordMetadata, SendsColumns
+from .producer import Backlog, Encoded, HandedOver, Producer, RecordFuture, RecordMetadata, SendsColumns
 from .records import K, V
 
 log = logging.getLogger("ottla.client")
@@ -352,6 +352,10 @@ class Transaction(SendsColumns[K, V]):
             return
         self._is_empty = self._is_empty and not records
         producer._take(records, is_awaited=is_awaited)
+
+    def _backlog(self) -> Backlog:
+        producer = self._producer
+        return Backlog(False, 0) if producer is None else producer._backlog()
 
     def _note_cancelled(self) -> None:
         """Make the transaction abort-only, since a cancelled record of the blocking SDK may or may not be sent."""

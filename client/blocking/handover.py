@@ -19,7 +19,7 @@ from ..errors import BufferFull, OttlaError
 from ..native_threads import in_callers_thread
 from ..produce.waiters import LazyWaiter, Receipt, Waiter
 from ..producer import Encoded, HandedOver, RecordMetadata
-from .threads import LoopThread, flush_if_terminated
+from .threads import LoopThread, flush_if_terminated, warn_if_exited
 
 T = TypeVar("T")
 
@@ -27,9 +27,12 @@ UNRESOLVED_MAX = 100_000
 """The number of unacknowledged records at which ``send_nowait`` waits, or raises BufferFull."""
 CHECK_INTERVAL = 500
 """The number of records after which a caller checks the backlog."""
+CHECK_INTERVAL_BYTES = 4 << 20
+LARGE_BYTES = 1 << 10
+"""The bytes of larger values count toward the next check too."""
 POLL_S = 0.001
 STALLED_POLLS = 1_000
-"""After this many polls without an acknowledgement, ``send_nowait`` raises BufferFull."""
+"""After this many polls without an acknowledgement, ``send_nowait`` stops waiting."""
 
 
 class Handover:
@@ -46,9 +49,12 @@ class Handover:
         self._due = background.due
         self._take = self._take_all  # one object, since each access would create a new bound method
         self._is_awaited = False
-        self._stalled_at = -1  # the value of ``resolved`` at which a caller has stopped waiting
+        self._stalled_at = -1  # the number of acknowledged records at which a caller has stopped waiting
+        self._untaken_bytes = 0  # approximately, of the large values in ``_records``
+        self._unchecked_bytes = 0
         self.sent = 0
         self.resolved = 0
+        self.flushed_at_exit = -1  # the value of ``sent`` then
         self.next_check = 0  # the value of ``sent`` from which a caller must call ``check_backlog``
 
     def put(self, item: tuple[Any, ...], record_count: int) -> None:
@@ -57,6 +63,14 @@ class Handover:
         self.sent += record_count
         if self._take not in self._due:
             self._wake()
+            warn_if_exited()
+
+    def note_large(self, size_bytes: int) -> None:
+        """Count the bytes of records that will be handed over."""
+        self._untaken_bytes += size_bytes
+        self._unchecked_bytes += size_bytes
+        if self._unchecked_bytes >= CHECK_INTERVAL_BYTES:
+            self.next_check = 1
 
     def send(self, record: Encoded) -> RecordMetadata:
         """Hand over a record and wait for its outcome. Ctrl-C cancels it."""
@@ -80,6 +94,11 @@ class Handover:
         if self._take not in self._due:
             self._wake()
 
+    def refuse_in_loop(self) -> None:
+        """Raise OTTLA-BLOCKING-IN-LOOP if the caller is the event loop, which would wait for itself."""
+        if self._background.is_caller():
+            self._background.check_caller()
+
     def note_cancelled(self) -> None:
         """Note that a caller has cancelled the future of a record."""
         with suppress(OttlaError, RuntimeError):  # the client is closed
@@ -100,33 +119,44 @@ class Handover:
 
     def _take_all(self) -> None:
         is_awaited, self._is_awaited = self._is_awaited, False  # first, since callers set it after their record
+        self._untaken_bytes = 0
         records = deque(map(deque.popleft, repeat(self._records, len(self._records))))
         self._inner._take(records, is_awaited=is_awaited)
 
     def check_backlog(self) -> None:
-        """Wait while too many records are unresolved. Raises BufferFull if the brokers make no progress.
+        """Wait while the buffer is full or too many records are unresolved, unless the brokers acknowledge none.
 
-        A caller that only sends is faster than the event loop, however fast the brokers are.
+        A caller that only sends is faster than the event loop, however fast the brokers are. Raises BufferFull.
         """
         if not self.next_check:
             flush_if_terminated()
         elif self.sent - self.resolved >= CHECK_INTERVAL:
             time.sleep(0)  # after each system call, the loop would wait 5 ms for the GIL
-        if self.sent - self.resolved >= UNRESOLVED_MAX:
-            self._wait_for_progress()
+        has_space = not self._is_backlogged() or (not self._background.is_caller() and self._wait_for_space())
+        if not has_space and self.sent - self.resolved >= UNRESOLVED_MAX:
+            hint = "The cluster is down or overloaded. Call flush(), which waits, and send the record again."
+            raise BufferFull(f"{UNRESOLVED_MAX} records are not acknowledged yet.", hint=hint)
+        self._unchecked_bytes = 0
         self.next_check = min(self.sent + CHECK_INTERVAL, self.resolved + UNRESOLVED_MAX)
 
-    def _wait_for_progress(self) -> None:
-        if self._stalled_at != self.resolved and not self._background.is_caller():
-            self.note_awaited()
-            resolved, polls = self.resolved, 0
-            while polls < STALLED_POLLS:
-                time.sleep(POLL_S)  # unlike a lock, this also works under gevent and in a signal handler
-                if self.sent - self.resolved < UNRESOLVED_MAX:
-                    return
-                resolved, polls = self.resolved, polls + 1 if resolved == self.resolved else 0
-            self._stalled_at = resolved
-        raise BufferFull(f"{UNRESOLVED_MAX} records are not acknowledged yet.", hint="Use send() instead.")
+    def _is_backlogged(self) -> bool:
+        is_full = self._inner._backlog().is_full or self._untaken_bytes >= 2 * CHECK_INTERVAL_BYTES
+        return is_full or self.sent - self.resolved >= UNRESOLVED_MAX
+
+    def _wait_for_space(self) -> bool:
+        """Return True once there is space, or False if the brokers make no progress."""
+        acknowledged, polls = self._inner._backlog().acknowledged, 0
+        if acknowledged == self._stalled_at:
+            return False
+        self.note_awaited()
+        while self._is_backlogged():
+            if polls == STALLED_POLLS:
+                self._stalled_at = acknowledged
+                return False
+            time.sleep(POLL_S)  # unlike a lock, this also works under gevent and in a signal handler
+            before, acknowledged = acknowledged, self._inner._backlog().acknowledged
+            polls = polls + 1 if acknowledged == before else 0
+        return True
 
 
 # --- waiters ----------------------------------------------------------------------------------------------------------
@@ -273,6 +303,7 @@ class SendFuture(Future[T], LazyWaiter):
 
     def _note_awaited(self, timeout: float | None) -> None:
         if timeout != 0 and not self._is_cancelled:
+            self._handover.refuse_in_loop()
             self._handover.note_awaited()
 
     def cancel(self) -> bool:

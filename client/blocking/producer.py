@@ -16,7 +16,7 @@ from ..produce.options import with_delivery
 from ..producer import RecordMetadata
 from ..records import K, V
 from ..tables import require_arrow
-from .handover import Handover, SendFuture
+from .handover import LARGE_BYTES, Handover, SendFuture
 from .threads import STOP_TIMEOUT_S, LoopThread, blocking, forwarded
 from .wrapper import BlockingWrapper
 
@@ -75,8 +75,8 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
     ) -> "Future[RecordMetadata]":
         """Send one record and return a future with the result of ``send``, including errors of invalid records.
 
-        Failures are also logged and counted; see ``flush``. While 100,000 records are not acknowledged, this
-        waits for the brokers. It raises BufferFull if they acknowledge none for a second.
+        Failures are also logged and counted; see ``flush``. If the buffer is full, this waits as long as the brokers
+        acknowledge records. If they do not, it accepts up to 100,000 records, and then raises BufferFull.
 
         Example:
 
@@ -98,6 +98,8 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
                 headers = header_list(headers)  # the caller may change its own after this call
         except Exception as error:
             return self._refused(topic, 1, error)
+        if isinstance(value, bytes) and len(value) > LARGE_BYTES:
+            handover.note_large(len(value))
         future: SendFuture[RecordMetadata] = SendFuture(handover)
         handover.put((future, topic, value, key, headers, partition, timestamp_ms), 1)
         return future
@@ -140,6 +142,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
             return self._refused(topic, length_hint(values) or 1, error)
         future: SendFuture[None] = SendFuture(self._handover)
         future.record_count = len(columns.sizes)
+        self._handover.note_large(sum(columns.sizes))
         self._handover.put((future, topic, columns), future.record_count)
         return future
 
@@ -194,8 +197,11 @@ class Producer(BlockingSender[K, V]):
 
     def _before_exit(self) -> None:
         """Flush for a limited time. A producer at module level has no block whose end would do that."""
-        with suppress(TimeoutError):
-            self._background.run(self._inner._flush_at_exit, STOP_TIMEOUT_S)
+        handover = self._handover
+        if handover.flushed_at_exit != handover.sent:  # otherwise an outage would delay the exit twice
+            handover.flushed_at_exit = handover.sent
+            with suppress(TimeoutError):
+                self._background.run(self._inner._flush_at_exit, STOP_TIMEOUT_S)
 
     start = blocking(_producer.Producer.start)
     close = blocking(_producer.Producer.close)

@@ -254,7 +254,7 @@ if hasattr(os, "register_at_fork"):
 
 @functools.cache
 def _watch_exit(process: int) -> None:
-    """Register ``_before_exit``, once in each process."""
+    """Register ``_before_exit``, once in each process. It precedes the handlers that the program has so far."""
     atexit.register(_before_exit)
     if (multiprocessing := sys.modules.get("multiprocessing.util")) is not None:
         multiprocessing.Finalize(None, _before_exit, exitpriority=0)  # its forked processes skip ``atexit``
@@ -272,9 +272,28 @@ def _before_exit() -> None:
             mirror._before_exit()
 
 
+_must_warn_of_exit = False
+
+
+@atexit.register
+def _after_exit_handlers() -> None:
+    """Flush what the program's own exit handlers have sent. Those that were registered after this one run before it."""
+    global _must_warn_of_exit
+    _before_exit()
+    _must_warn_of_exit = True
+
+
+def warn_if_exited() -> None:
+    """Log once that a record comes too late for the flush at exit."""
+    global _must_warn_of_exit
+    if _must_warn_of_exit:
+        _must_warn_of_exit = False
+        log.warning("send_nowait was called after the flush at exit. Its records are lost unless you call flush().")
+
+
 def _created_before_fork() -> OttlaError:
     return OttlaError(
-        "this consumer, queue, table or transaction was created in another process, before a fork.",
+        "this consumer, queue, table, transaction or future was created in another process, before a fork.",
         code="OTTLA-OTHER-LOOP",
         hint="Create it in the new process. The client and its producers work there as they are.",
     )
@@ -392,7 +411,13 @@ def _check_blocking(*, is_own_loop: bool) -> None:
     code = None if frame is None else frame.f_code
     is_module = code is not None and code.co_name == "<module>"  # a cell with ``await`` is compiled as a coroutine
     is_coroutine = code is not None and code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR)
-    if is_own_loop or (is_coroutine and not is_module):
+    if is_own_loop:
+        raise OttlaError(
+            "the blocking SDK was called in its own event loop, as from a future's callback.",
+            code="OTTLA-BLOCKING-IN-LOOP",
+            hint="Use only send_nowait there, or pass the work to another thread.",
+        )
+    if is_coroutine and not is_module:
         raise OttlaError(
             "the blocking SDK was called from a coroutine, whose event loop it would block.",
             code="OTTLA-BLOCKING-IN-LOOP",

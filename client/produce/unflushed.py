@@ -9,7 +9,7 @@ from ..metrics import ProducerCounters
 log = logging.getLogger("ottla.client")
 
 
-def warn_of_unflushed(producer: object, tally: ProducerCounters) -> "weakref.finalize[..., object]":
+def warn_at_end(producer: object, tally: ProducerCounters) -> "weakref.finalize[..., object]":
     """Log a warning when ``producer`` ends with unacknowledged records. ``tally`` is where it counts them.
 
     Call ``detach`` on the result once all records have an outcome. Nothing waits, so the program ends without delay.
@@ -18,8 +18,14 @@ def warn_of_unflushed(producer: object, tally: ProducerCounters) -> "weakref.fin
 
 
 def _warn(tally: ProducerCounters, process: int) -> None:
+    if os.getpid() == process:  # a forked process has copies of its parent's records
+        warn_of_unflushed(tally)
+
+
+def warn_of_unflushed(tally: ProducerCounters) -> None:
+    """Log a warning if a producer has unacknowledged records."""
     left = tally.sent - tally.acknowledged - tally.failed
-    if left > 0 and os.getpid() == process:  # a forked process has copies of its parent's records
+    if left > 0:
         log.warning(
             "%d %s not acknowledged when the program ended, and may be lost. "
             "Call flush(), or use the producer in a with block.",

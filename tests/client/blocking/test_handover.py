@@ -3,6 +3,7 @@
 import asyncio
 import concurrent.futures
 import itertools
+import logging
 import sys
 import threading
 from concurrent.futures import CancelledError, ThreadPoolExecutor, as_completed, wait
@@ -168,6 +169,48 @@ def test_without_acknowledgements_only_the_first_call_waits_for_its_buffer_full(
     assert (len(sleeps), values_in(client, topic)) == (2, [b"v"] * 4)
 
 
+def test_large_records_wait_for_space_instead_of_filling_the_memory(client, topic, monkeypatch):
+    monkeypatch.setattr(handover, "CHECK_INTERVAL_BYTES", 20_000)
+    monkeypatch.setattr(handover, "STALLED_POLLS", 100_000)
+    with client.producer(buffer_bytes=50_000) as producer:
+        futures = []
+        for _ in range(100):
+            futures.append(producer.send_nowait(topic, b"x" * 10_000))
+            assert len(futures) <= 20 or futures[-21].done()
+    assert len(values_in(client, topic)) == 100
+
+
+def test_in_an_outage_a_full_buffer_makes_only_one_call_wait(client, servers, topic, monkeypatch):
+    monkeypatch.setattr(handover, "CHECK_INTERVAL_BYTES", 2_000)
+    monkeypatch.setattr(handover, "STALLED_POLLS", 2)
+    sleeps = []
+    monkeypatch.setattr(handover, "time", SimpleNamespace(sleep=sleeps.append))
+    with client.producer(buffer_bytes=5_000) as producer, paused(servers):
+        for _ in range(30):
+            producer.send_nowait(topic, b"x" * 2_000)
+            producer.metrics()
+    assert (len(sleeps), len(values_in(client, topic))) == (2, 30)
+
+
+def test_a_log_handler_may_make_the_first_send(servers, topic):
+    handler, loggers = logging.Handler(), [logging.getLogger(name) for name in ("asyncio", topic)]
+    handler.emit = lambda record: producer.send_nowait(topic, record.getMessage().encode())
+    client = sync.connect(servers)
+    producer = client.producer()
+    try:
+        for logger in loggers:
+            logger.addHandler(handler)
+            logger.setLevel("DEBUG")
+        loggers[1].debug("hello")
+    finally:
+        for logger in loggers:
+            logger.removeHandler(handler)
+            logger.setLevel("NOTSET")
+    with client:
+        producer.flush()
+        assert values_in(client, topic) == [b"hello"]
+
+
 def test_records_beyond_the_buffer_fail_at_the_delivery_timeout(client, servers, topic):
     with client.producer(buffer_bytes=1_000, delivery_timeout_s=0.05) as producer, paused(servers):
         futures = [producer.send_nowait(topic, b"x" * 400) for _ in range(50)]
@@ -252,6 +295,12 @@ def test_a_callback_may_send(client, topic):
         with loop_blocked(client):
             producer.send_nowait(topic, b"a").add_done_callback(lambda _: producer.send_nowait(topic, b"b"))
         wait_until(lambda: producer.metrics().records_acknowledged == 2)
+
+
+def test_a_callback_that_would_wait_for_the_loop_gets_an_error(client, topic, caplog):
+    with client.producer() as producer, loop_blocked(client):
+        producer.send_nowait(topic, b"a").add_done_callback(lambda _: producer.send_nowait(topic, b"b").result())
+    assert "called in its own event loop" in caplog.text
 
 
 @pytest.mark.parametrize("linked", ["never", "before", "meanwhile", "meanwhile, and resolved later"])

@@ -61,6 +61,24 @@ def test_a_blocking_producer_flushes_at_exit(servers: LocalCluster) -> None:
         assert sorted(record.value for record in consumer.read_to_end()) == [b"0", b"1", b"2", b"3", b"4"]
 
 
+IN_HANDLER = """
+import atexit, sys
+{}
+import ottla.client.sync as ottla
+producer = ottla.connect(sys.argv[1]).producer(linger_ms=60_000)
+{}
+producer.start()
+"""
+REGISTER = "atexit.register(lambda: producer.send_nowait('handler', b'v'))"
+
+
+def test_a_record_of_an_exit_handler_is_flushed_or_named(servers: LocalCluster) -> None:
+    assert stderr_of(IN_HANDLER.format("", REGISTER), servers) == ""
+    with sync.connect(servers) as client, client.consumer("handler") as consumer:
+        assert len(list(consumer.read_to_end())) == 1
+    assert "after the flush at exit" in stderr_of(IN_HANDLER.format(REGISTER, ""), servers)
+
+
 @pytest.mark.long
 def test_flushed_records_cause_no_warning(servers: LocalCluster) -> None:
     assert stderr_of(BLOCKING + "producer.flush()", servers) == ""
