@@ -15,7 +15,7 @@ has a context for each partition that this broker leads.
 For a request or a timeout, the shard returns a ``CoordinatorResult``: records and responses. The records are replayed
 at once and added to the *current batch*, which is flushed to the log in the next turn of the event loop. So all
 decisions of one turn share one append, one round of replication and one timeout. While an earlier batch is being
-replicated, the flush waits for that, but no longer than ``linger_s``. Invariants:
+replicated, the flush may be delayed by ``linger_s``. Invariants:
 
 * The shard is the replay of the log and the current batch. The records of a decision are always in one batch.
 * The shard includes uncommitted records. So a response, also to a read, waits until the high watermark has passed
@@ -127,32 +127,13 @@ class DeferredResponses:
         return taken
 
 
-class _Linger:
-    """Calls ``flush`` when the previous batch is committed, or after ``linger_s``."""
-
-    def __init__(self, replica: Replica, flush: Callable[[], None], linger_s: float) -> None:
-        self._flush = flush
-        self._timer = asyncio.get_running_loop().call_later(linger_s, self._expire, replica)
-
-    def _expire(self, replica: Replica) -> None:
-        replica.stop_waiting(self)
-        self._flush()
-
-    def committed(self, replica: Replica) -> None:
-        self._timer.cancel()
-        asyncio.get_running_loop().call_soon(self._flush)  # the replica is still completing its waiters
-
-    def lost(self, replica: Replica, error: ErrorCode) -> None:
-        pass  # the context is closed
-
-
 class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
     """One partition's shard in one leader epoch, with its log and pending requests. Valid only after ``loaded``."""
 
     what = "the state"
     """The subject of a request, as error messages name it."""
     linger_s = 0.0
-    """The longest time for which a new batch waits for more decisions while the previous one is not committed."""
+    """How long a new batch waits for more decisions if the previous one is not committed yet."""
 
     def __init__(self, replica: Replica, state: StateT, clock: Clock, commit_timeout_s: float) -> None:
         self.replica = replica
@@ -359,7 +340,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
                 return False
             self._batch = batch
             if self.linger_s and leader.high_watermark < self.end:
-                self.replica.when_committed(self.end, _Linger(self.replica, self.flush, self.linger_s))
+                asyncio.get_running_loop().call_later(self.linger_s, self.flush)
             else:
                 asyncio.get_running_loop().call_soon(self.flush)
         self.end = Offset(self.end + len(records))

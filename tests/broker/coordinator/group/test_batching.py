@@ -121,18 +121,6 @@ async def test_a_batch_lingers_only_while_another_is_being_replicated(here: Coor
     assert [batch.record_count for batch in batches(here)] == [1, 1, 2]
 
 
-async def test_a_linger_ends_when_the_previous_batch_is_committed(here: Coordinating, shard) -> None:
-    shard.linger_s = 3_600.0
-    futures = []
-    for offset in (2, 3, 4):
-        futures.append(submit(shard, offset))
-        await asyncio.sleep(0)
-    here.followers_fetch()
-    assert [future.done() for future in futures] == [True, False, False]
-    assert await errors(here, futures) == [ErrorCode.NONE] * 3
-    assert [batch.record_count for batch in batches(here)] == [1, 2]
-
-
 async def test_a_read_waits_for_the_current_batch(here: Coordinating, shard) -> None:
     submit(shard, 2)
     dry_run = submit(shard, 3, validate_only=True)
