@@ -16,7 +16,7 @@ from itertools import repeat
 from typing import Any, TypeVar
 
 from ..errors import BufferFull, OttlaError
-from ..native_threads import in_callers_thread
+from ..native_threads import SteadyClock, in_callers_thread
 from ..produce.waiters import LazyWaiter, Receipt, Waiter
 from ..producer import Encoded, HandedOver, RecordMetadata
 from .threads import LoopThread, flush_if_terminated, warn_if_exited
@@ -31,8 +31,9 @@ CHECK_INTERVAL_BYTES = 4 << 20
 LARGE_BYTES = 1 << 10
 """The bytes of larger values count toward the next check too."""
 POLL_S = 0.001
-STALLED_POLLS = 1_000
-"""After this many polls without an acknowledgement, ``send_nowait`` stops waiting."""
+STALLED_S = 10.0
+"""After this long without an acknowledgement, ``send_nowait`` no longer waits. A failover is shorter."""
+_monotonic = SteadyClock().monotonic
 
 
 class Handover:
@@ -49,7 +50,7 @@ class Handover:
         self._due = background.due
         self._take = self._take_all  # one object, since each access would create a new bound method
         self._is_awaited = False
-        self._stalled_at = -1  # the number of acknowledged records at which a caller has stopped waiting
+        self._progress = -1, 0.0  # the number of acknowledged records, and since when it is known
         self._untaken_bytes = 0  # approximately, of the large values in ``_records``
         self._unchecked_bytes = 0
         self.sent = 0
@@ -132,31 +133,25 @@ class Handover:
             flush_if_terminated()
         elif self.sent - self.resolved >= CHECK_INTERVAL:
             time.sleep(0)  # after each system call, the loop would wait 5 ms for the GIL
-        has_space = not self._is_backlogged() or (not self._background.is_caller() and self._wait_for_space())
-        if not has_space and self.sent - self.resolved >= UNRESOLVED_MAX:
+        if not self._wait_for_space() and self.sent - self.resolved >= UNRESOLVED_MAX:
             hint = "The cluster is down or overloaded. Call flush(), which waits, and send the record again."
             raise BufferFull(f"{UNRESOLVED_MAX} records are not acknowledged yet.", hint=hint)
         self._unchecked_bytes = 0
         self.next_check = min(self.sent + CHECK_INTERVAL, self.resolved + UNRESOLVED_MAX)
 
-    def _is_backlogged(self) -> bool:
-        is_full = self._inner._backlog().is_full or self._untaken_bytes >= 2 * CHECK_INTERVAL_BYTES
-        return is_full or self.sent - self.resolved >= UNRESOLVED_MAX
-
     def _wait_for_space(self) -> bool:
-        """Return True once there is space, or False if the brokers make no progress."""
-        acknowledged, polls = self._inner._backlog().acknowledged, 0
-        if acknowledged == self._stalled_at:
-            return False
-        self.note_awaited()
-        while self._is_backlogged():
-            if polls == STALLED_POLLS:
-                self._stalled_at = acknowledged
+        """Return True once there is space, or False if the caller must not wait for it."""
+        while True:
+            is_full, acknowledged = self._inner._backlog()
+            now_s, unresolved = _monotonic(), self.sent - self.resolved
+            if acknowledged != self._progress[0] or not unresolved:
+                self._progress = acknowledged, now_s
+            if not is_full and self._untaken_bytes < 2 * CHECK_INTERVAL_BYTES and unresolved < UNRESOLVED_MAX:
+                return True
+            if now_s - self._progress[1] >= STALLED_S or self._background.is_caller():
                 return False
+            self.note_awaited()
             time.sleep(POLL_S)  # unlike a lock, this also works under gevent and in a signal handler
-            before, acknowledged = acknowledged, self._inner._backlog().acknowledged
-            polls = polls + 1 if acknowledged == before else 0
-        return True
 
 
 # --- waiters ----------------------------------------------------------------------------------------------------------

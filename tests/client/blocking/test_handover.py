@@ -40,6 +40,15 @@ def topic(client, request):
     return name
 
 
+@pytest.fixture
+def sleeps(monkeypatch):
+    """Replace the time of ``send_nowait``. Each of its sleeps takes a second, and is listed."""
+    slept = []
+    monkeypatch.setattr(handover, "time", SimpleNamespace(sleep=slept.append))
+    monkeypatch.setattr(handover, "_monotonic", lambda: len(slept))
+    return slept
+
+
 def values_in(client, topic):
     with client.consumer(topic) as consumer:
         return [record.value for record in consumer.read_to_end()]
@@ -143,7 +152,7 @@ def test_an_error_that_send_raises_is_not_logged_or_raised_again(client, topic, 
 
 def test_a_caller_that_outruns_the_loop_waits_instead_of_failing(client, topic, monkeypatch):
     monkeypatch.setattr(handover, "UNRESOLVED_MAX", 50)
-    monkeypatch.setattr(handover, "STALLED_POLLS", 100_000)
+    monkeypatch.setattr(handover, "STALLED_S", DEADLINE_S)
     with client.producer(linger_ms=600_000) as producer:
         futures = []
         for _ in range(500):
@@ -152,11 +161,10 @@ def test_a_caller_that_outruns_the_loop_waits_instead_of_failing(client, topic, 
     assert len(values_in(client, topic)) == 500
 
 
-def test_without_acknowledgements_only_the_first_call_waits_for_its_buffer_full(client, servers, topic, monkeypatch):
+def test_without_acknowledgements_only_the_first_call_waits_for_its_buffer_full(
+    client, servers, topic, monkeypatch, sleeps
+):
     monkeypatch.setattr(handover, "UNRESOLVED_MAX", 3)
-    monkeypatch.setattr(handover, "STALLED_POLLS", 2)
-    sleeps = []
-    monkeypatch.setattr(handover, "time", SimpleNamespace(sleep=sleeps.append))
     with client.producer() as producer:
         with paused(servers):
             for _ in range(3):
@@ -166,12 +174,22 @@ def test_without_acknowledgements_only_the_first_call_waits_for_its_buffer_full(
                     producer.send_nowait(topic, b"refused")
         producer.flush()
         producer.send_nowait(topic, b"v")
-    assert (len(sleeps), values_in(client, topic)) == (2, [b"v"] * 4)
+    assert (len(sleeps), values_in(client, topic)) == (10, [b"v"] * 4)
+
+
+def test_no_call_waits_if_the_outage_is_old_when_the_limit_is_reached(client, servers, topic, monkeypatch, sleeps):
+    monkeypatch.setattr(handover, "UNRESOLVED_MAX", 1)
+    with client.producer() as producer, paused(servers):
+        producer.send_nowait(topic, b"v")
+        sleeps += [None] * 60
+        with pytest.raises(sync.BufferFull):
+            producer.send_nowait(topic, b"refused")
+    assert len(sleeps) == 60
 
 
 def test_large_records_wait_for_space_instead_of_filling_the_memory(client, topic, monkeypatch):
     monkeypatch.setattr(handover, "CHECK_INTERVAL_BYTES", 20_000)
-    monkeypatch.setattr(handover, "STALLED_POLLS", 100_000)
+    monkeypatch.setattr(handover, "STALLED_S", DEADLINE_S)
     with client.producer(buffer_bytes=50_000) as producer:
         futures = []
         for _ in range(100):
@@ -180,16 +198,13 @@ def test_large_records_wait_for_space_instead_of_filling_the_memory(client, topi
     assert len(values_in(client, topic)) == 100
 
 
-def test_in_an_outage_a_full_buffer_makes_only_one_call_wait(client, servers, topic, monkeypatch):
+def test_in_an_outage_a_full_buffer_makes_only_one_call_wait(client, servers, topic, monkeypatch, sleeps):
     monkeypatch.setattr(handover, "CHECK_INTERVAL_BYTES", 2_000)
-    monkeypatch.setattr(handover, "STALLED_POLLS", 2)
-    sleeps = []
-    monkeypatch.setattr(handover, "time", SimpleNamespace(sleep=sleeps.append))
     with client.producer(buffer_bytes=5_000) as producer, paused(servers):
         for _ in range(30):
             producer.send_nowait(topic, b"x" * 2_000)
             producer.metrics()
-    assert (len(sleeps), len(values_in(client, topic))) == (2, 30)
+    assert (len(sleeps), len(values_in(client, topic))) == (10, 30)
 
 
 def test_a_log_handler_may_make_the_first_send(servers, topic):
