@@ -406,7 +406,8 @@ class Producer(SendsColumns[K, V]):
         """Send one record and return a future with the result of ``send``.
 
         Raises BufferFull if the brokers are slower than the caller, RecordTooLarge, and UnencodableRecord if a codec
-        fails. Without a codec, raises TypeError for keys and values that are neither bytes nor None.
+        fails. Without a codec, raises TypeError for keys and values that are neither bytes nor None. The blocking SDK
+        waits while the buffer is full, and raises only BufferFull: all other errors are in the future, and are logged.
 
         Example:
 
@@ -586,14 +587,17 @@ class Producer(SendsColumns[K, V]):
         await self._failures.log_all()
         self._check_failures(flushed)
 
-    async def _flush_at_exit(self) -> None:
-        """Flush for a limited time, and warn of the records that are left. Later exit handlers may still send."""
+    async def _flush_at_exit(self) -> bool:
+        """Flush for a limited time, and return whether that was enough. Warns of the records that are left."""
+        is_flushed = False
         with suppress(TimeoutError):
             async with asyncio.timeout(CANCELLED_FLUSH_S):
                 await self._drain()
+                is_flushed = True
         await self._failures.log_all()
         self.at_end.detach()  # calling it does nothing once the exit handler of ``weakref`` has run
         warn_of_unflushed(self._tally)
+        return is_flushed
 
     def _check_failures(self, flushed_before: int) -> None:
         if self._options.on_error == "raise":

@@ -7,6 +7,7 @@ and the end of a transaction cover all earlier records, of all threads.
 No lock is needed: an operation on a deque or a dict is atomic. So a signal handler or a fork may come at any point.
 """
 
+import logging
 import threading
 import time
 from collections import deque
@@ -19,12 +20,16 @@ from ..errors import BufferFull, OttlaError
 from ..native_threads import SteadyClock, in_callers_thread
 from ..produce.waiters import LazyWaiter, Receipt, Waiter
 from ..producer import Encoded, HandedOver, RecordMetadata
-from .threads import LoopThread, flush_if_terminated, warn_if_exited
+from .threads import STOP_TIMEOUT_S, LoopThread, flush_if_terminated, has_exited
+
+log = logging.getLogger("ottla.client")
 
 T = TypeVar("T")
 
 UNRESOLVED_MAX = 100_000
 """The number of unacknowledged records at which ``send_nowait`` waits, or raises BufferFull."""
+STALLED_BYTES_MAX = 256 << 20
+"""The bytes of large values beyond a full buffer at which ``send_nowait`` raises BufferFull."""
 CHECK_INTERVAL = 500
 """The number of records after which a caller checks the backlog."""
 CHECK_INTERVAL_BYTES = 4 << 20
@@ -42,7 +47,7 @@ class Handover:
     ``owner`` is its blocking wrapper. The futures of unresolved records keep it alive, for the flush at exit.
     """
 
-    def __init__(self, inner: Any, background: LoopThread, owner: object) -> None:
+    def __init__(self, inner: Any, background: LoopThread, owner: Any) -> None:
         self._inner = inner
         self._background = background
         self._owner = owner
@@ -53,9 +58,11 @@ class Handover:
         self._progress = -1, 0.0  # the number of acknowledged records, and since when it is known
         self._untaken_bytes = 0  # approximately, of the large values in ``_records``
         self._unchecked_bytes = 0
+        self._excess_bytes = 0  # accepted since the buffer last had space
         self.sent = 0
         self.resolved = 0
-        self.flushed_at_exit = -1  # the value of ``sent`` then
+        self._flushed_at_exit = -1  # the value of ``sent`` then
+        self._exit_timeouts = 0
         self.next_check = 0  # the value of ``sent`` from which a caller must call ``check_backlog``
 
     def put(self, item: tuple[Any, ...], record_count: int) -> None:
@@ -64,7 +71,8 @@ class Handover:
         self.sent += record_count
         if self._take not in self._due:
             self._wake()
-            warn_if_exited()
+            if has_exited:
+                self._owner._before_exit()
 
     def note_large(self, size_bytes: int) -> None:
         """Count the bytes of records that will be handed over."""
@@ -109,6 +117,19 @@ class Handover:
         """Count records that have their outcome."""
         self.resolved += count
 
+    def flush_at_exit(self) -> None:
+        """Flush a producer's new records for a limited time. An outage delays the exit only once."""
+        if self._flushed_at_exit == self.sent or self._background.is_caller():
+            return
+        self._flushed_at_exit = self.sent
+        if not self._exit_timeouts:
+            with suppress(TimeoutError):
+                if self._background.run(self._inner._flush_at_exit, STOP_TIMEOUT_S):
+                    return
+        self._exit_timeouts += 1
+        if self._exit_timeouts == 2:
+            log.warning("The flush at exit has timed out, so the records that exit handlers still send may be lost.")
+
     def _wake(self) -> None:
         try:
             self._background.call_once(self._take)
@@ -133,10 +154,14 @@ class Handover:
             flush_if_terminated()
         elif self.sent - self.resolved >= CHECK_INTERVAL:
             time.sleep(0)  # after each system call, the loop would wait 5 ms for the GIL
-        if not self._wait_for_space() and self.sent - self.resolved >= UNRESOLVED_MAX:
-            hint = "The cluster is down or overloaded. Call flush(), which waits, and send the record again."
-            raise BufferFull(f"{UNRESOLVED_MAX} records are not acknowledged yet.", hint=hint)
-        self._unchecked_bytes = 0
+        unchecked_bytes, self._unchecked_bytes = self._unchecked_bytes, 0
+        if self._wait_for_space():
+            self._excess_bytes = 0
+        else:
+            self._excess_bytes += unchecked_bytes
+            if (unresolved := self.sent - self.resolved) >= UNRESOLVED_MAX or self._excess_bytes >= STALLED_BYTES_MAX:
+                hint = "The cluster is down or overloaded. Call flush(), which waits, and send the record again."
+                raise BufferFull(f"{unresolved} records are not acknowledged yet.", hint=hint)
         self.next_check = min(self.sent + CHECK_INTERVAL, self.resolved + UNRESOLVED_MAX)
 
     def _wait_for_space(self) -> bool:

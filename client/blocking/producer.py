@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable, Sequence
 from concurrent.futures import Future
-from contextlib import suppress
 from contextvars import ContextVar
 from datetime import datetime, timedelta
 from functools import partial
@@ -17,7 +16,7 @@ from ..producer import RecordMetadata
 from ..records import K, V
 from ..tables import require_arrow
 from .handover import LARGE_BYTES, Handover, SendFuture
-from .threads import STOP_TIMEOUT_S, LoopThread, blocking, forwarded
+from .threads import LoopThread, blocking, forwarded
 from .wrapper import BlockingWrapper
 
 _ENTERED: ContextVar[tuple[_transaction.Transaction[Any, Any], ...]] = ContextVar("ottla_transactions", default=())
@@ -76,7 +75,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         """Send one record and return a future with the result of ``send``, including errors of invalid records.
 
         Failures are also logged and counted; see ``flush``. If the buffer is full, this waits as long as the brokers
-        acknowledge records. If they do not, it accepts up to 100,000 records, and then raises BufferFull.
+        acknowledge records. After 10 s without, it accepts up to 100,000 records or 256 MB, and then raises BufferFull.
 
         Example:
 
@@ -197,11 +196,7 @@ class Producer(BlockingSender[K, V]):
 
     def _before_exit(self) -> None:
         """Flush for a limited time. A producer at module level has no block whose end would do that."""
-        handover = self._handover
-        if handover.flushed_at_exit != handover.sent:  # otherwise an outage would delay the exit twice
-            handover.flushed_at_exit = handover.sent
-            with suppress(TimeoutError):
-                self._background.run(self._inner._flush_at_exit, STOP_TIMEOUT_S)
+        self._handover.flush_at_exit()
 
     start = blocking(_producer.Producer.start)
     close = blocking(_producer.Producer.close)

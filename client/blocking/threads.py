@@ -272,23 +272,15 @@ def _before_exit() -> None:
             mirror._before_exit()
 
 
-_must_warn_of_exit = False
+has_exited: list[bool] = []
+"""Not empty once the last flush at exit is over. Older exit handlers, such as that of ``logging``, may still send."""
 
 
 @atexit.register
 def _after_exit_handlers() -> None:
     """Flush what the program's own exit handlers have sent. Those that were registered after this one run before it."""
-    global _must_warn_of_exit
     _before_exit()
-    _must_warn_of_exit = True
-
-
-def warn_if_exited() -> None:
-    """Log once that a record comes too late for the flush at exit."""
-    global _must_warn_of_exit
-    if _must_warn_of_exit:
-        _must_warn_of_exit = False
-        log.warning("send_nowait was called after the flush at exit. Its records are lost unless you call flush().")
+    has_exited.append(True)
 
 
 def _created_before_fork() -> OttlaError:

@@ -7,7 +7,7 @@ import logging
 import sys
 import threading
 from concurrent.futures import CancelledError, ThreadPoolExecutor, as_completed, wait
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from types import SimpleNamespace
 
 import pytest
@@ -205,6 +205,21 @@ def test_in_an_outage_a_full_buffer_makes_only_one_call_wait(client, servers, to
             producer.send_nowait(topic, b"x" * 2_000)
             producer.metrics()
     assert (len(sleeps), len(values_in(client, topic))) == (10, 30)
+
+
+def test_in_an_outage_the_memory_of_large_records_is_bounded(client, servers, topic, monkeypatch, sleeps):
+    monkeypatch.setattr(handover, "CHECK_INTERVAL_BYTES", 2_000)
+    monkeypatch.setattr(handover, "STALLED_BYTES_MAX", 20_000)
+    with client.producer(buffer_bytes=5_000) as producer:
+        for _ in range(2):
+            accepted = []
+            with paused(servers):
+                for _ in range(30):
+                    with suppress(sync.BufferFull):
+                        accepted.append(producer.send_nowait(topic, b"x" * 2_000))
+                    producer.metrics()
+            producer.flush()
+            assert 10 <= len(accepted) <= 13
 
 
 def test_a_log_handler_may_make_the_first_send(servers, topic):

@@ -69,14 +69,21 @@ producer = ottla.connect(sys.argv[1]).producer(linger_ms=60_000)
 {}
 producer.start()
 """
-REGISTER = "atexit.register(lambda: producer.send_nowait('handler', b'v'))"
+REGISTER = "atexit.register(lambda: [producer.send_nowait('handler', b'v') for _ in range(3)])"
 
 
-def test_a_record_of_an_exit_handler_is_flushed_or_named(servers: LocalCluster) -> None:
-    assert stderr_of(IN_HANDLER.format("", REGISTER), servers) == ""
-    with sync.connect(servers) as client, client.consumer("handler") as consumer:
-        assert len(list(consumer.read_to_end())) == 1
-    assert "after the flush at exit" in stderr_of(IN_HANDLER.format(REGISTER, ""), servers)
+@pytest.mark.parametrize("topic", ["before-import", "after-import"])
+def test_the_records_of_an_exit_handler_are_flushed(servers: LocalCluster, topic: str) -> None:
+    program = IN_HANDLER.format(*((REGISTER, "") if topic == "before-import" else ("", REGISTER)))
+    assert stderr_of(program.replace("handler", topic), servers) == ""
+    with sync.connect(servers) as client, client.consumer(topic) as consumer:
+        assert len(list(consumer.read_to_end())) == 3
+
+
+def test_in_an_outage_an_exit_handler_waits_once_and_its_records_are_named() -> None:
+    program = IN_HANDLER.format(REGISTER, "import ottla.client.producer as module\nmodule.CANCELLED_FLUSH_S = 0.1")
+    printed = stderr_of(program, [NOBODY])
+    assert (printed.count("not acknowledged when the program ended"), printed.count("exit handlers")) == (1, 1)
 
 
 @pytest.mark.long
