@@ -58,7 +58,8 @@ def in_root(
     system = read_only("/usr", "/bin", "/sbin", "/lib", "/lib64", "/dev", "/etc/alternatives", "/etc/ld.so.cache")
     system += read_only("/etc/hosts", "/etc/ssl/certs", sys.base_prefix)
     steps = [["mount", "--bind", root, root], ["mount", "-t", "proc", "proc", root / "proc"]]
-    for source, target, access in (*system, *mounts):
+    # Parents first, as Docker does: a tmpfs on /tmp must not hide a Python below it.
+    for source, target, access in sorted((*system, *mounts), key=lambda mount: len(Path(mount[1]).parts)):
         place = root / target.lstrip("/")
         if os.path.isdir(source):
             steps.append(["mkdir", "-p", place])

@@ -110,7 +110,7 @@ async def test_a_revocation_waits_for_the_handler_and_ends_the_reading() -> None
         fill(cluster.create("t"), 0, 10, per_batch=10)
         async with in_group(client) as consumer:
             columns = consumer.columns(max_records=4)
-            await soon(anext(columns))
+            await soon(asyncio.ensure_future(anext(columns)))  # a task that ends, so that another may read on
             next(iter(cluster.groups.members.values())).target = set()
             cluster.groups.epoch += 1
             seen = len(cluster.groups.heartbeats)

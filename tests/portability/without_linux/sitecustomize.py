@@ -21,6 +21,8 @@ MISSING_ON_WINDOWS = {
     socket: "MSG_DONTWAIT",
 }
 LINUX_FUNCTIONS = {"prctl", "mallopt", "malloc_trim"}
+if hasattr(os, "process_cpu_count"):
+    os.process_cpu_count = os.cpu_count  # as Python 3.13 defines it without sched_getaffinity
 
 
 def remove(missing):

@@ -4,6 +4,7 @@ import asyncio
 import io
 from collections import defaultdict
 from collections.abc import AsyncIterator
+from http import HTTPStatus
 from typing import Any
 
 import pytest
@@ -151,7 +152,7 @@ async def test_statuses_decide_what_becomes_of_a_record(site: tuple[str, Site]) 
         server.statuses["v1"] = 422
         outcome = await write_bisecting(sink.write, Batch(records))  # type: ignore[arg-type]
         assert (outcome.done, outcome.error) == (5, None)
-        assert [str(bad) for bad in outcome.bad] == ["127.0.0.1/t/k/1 returned 422 Unprocessable Entity: no"]
+        assert [str(bad) for bad in outcome.bad] == [f"127.0.0.1/t/k/1 returned 422 {HTTPStatus(422).phrase}: no"]
         assert sorted(server.requests) == [
             ("DELETE", "/t/k/0", ""),
             ("PUT", "/t/k/0", "v0"),
