@@ -106,7 +106,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Correct it.",
     ),
     "BLOCKING-IN-LOOP": ("An `async def` called `ottla.client.sync`.", "Use `ottla.client` there."),
-    "BUFFER-FULL": ("The producer's buffer is full in `send_nowait`.", "Use `await send(...)`, which waits."),
+    "BUFFER-FULL": (
+        "The producer's buffer is full in `send_nowait`.",
+        "Flush and send again, or use `send`, which waits.",
+    ),
     "CALLBACK-FAILED": ("Your callback, assignor or interceptor raised an error.", "See `__cause__`."),
     "CANNOT-LISTEN": ("The node cannot listen on this address.", "Use an address of this machine."),
     "CHECKPOINT-DAMAGED": (

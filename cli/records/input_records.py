@@ -148,7 +148,7 @@ class InputRecord(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class TextLines:
+class InputLines:
     """The records of lines of text, as columns of one length. They can be sent without an object for each record."""
 
     lines: Sequence[bytes]
@@ -160,9 +160,9 @@ class TextLines:
         for line, number, key, value in zip(self.lines, self.numbers, self.keys, self.values, strict=True):
             yield InputRecord(TextRecord(value, key), number, len(line))
 
-    def only(self, chosen: Sequence[object]) -> "TextLines":
+    def only(self, chosen: Sequence[object]) -> "InputLines":
         """Return the records for which ``chosen`` has a true item."""
-        return TextLines(
+        return InputLines(
             list(compress(self.lines, chosen)),
             list(compress(self.numbers, chosen)),
             list(compress(self.keys, chosen)),
@@ -274,12 +274,14 @@ class TextReader(LineReader):
         super().__init__(name)
         self._separator = separator
 
-    def _parsed(self, lines: list[bytes]) -> TextLines:
+    def _parsed(self, lines: list[bytes]) -> InputLines:
         first = self._line + 1
         self._line += len(lines)
-        return self._without_blanks(TextLines(lines, range(first, self._line + 1), *split_keys(lines, self._separator)))
+        return self._without_blanks(
+            InputLines(lines, range(first, self._line + 1), *split_keys(lines, self._separator))
+        )
 
-    def _without_blanks(self, part: TextLines) -> TextLines:
+    def _without_blanks(self, part: InputLines) -> InputLines:
         if self._has_text:
             return part
         if _are_objects(part.values):  # the fast path of ``_is_record``
@@ -304,7 +306,7 @@ def _are_objects(values: Sequence[bytes]) -> bool:
 class FilledLineReader(TextReader):
     """Reads each line as a record, and skips empty lines."""
 
-    def _without_blanks(self, part: TextLines) -> TextLines:
+    def _without_blanks(self, part: InputLines) -> InputLines:
         return part.only(part.lines)
 
 

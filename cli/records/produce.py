@@ -23,10 +23,10 @@ from .input_records import (
     BadPart,
     FileReader,
     FilledLineReader,
+    InputLines,
     InputRecord,
     JsonReader,
     RecordParser,
-    TextLines,
     TextReader,
     check_file,
     is_utf16,
@@ -205,10 +205,10 @@ class InputSender(_Sender):
         Until a record is stored, the topic's limits may be unknown. The producer would accept the columns, and later
         fail all of them for one bad record.
         """
-        if not (isinstance(records, TextLines) and self.stored and await self._send_columns(records, reader)):
+        if not (isinstance(records, InputLines) and self.stored and await self._send_columns(records, reader)):
             await super()._send(records, reader)
 
-    async def _send_columns(self, part: TextLines, reader: RecordParser) -> bool:
+    async def _send_columns(self, part: InputLines, reader: RecordParser) -> bool:
         """Send all records and return True, or send none of them."""
         count = len(part.values)
         if not count:

@@ -24,6 +24,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import MetadataRequest
 from ottla.protocol.produce import InitProducerIdRequest, ProduceRequest
 from tests.client.fake_broker import FakeCluster
+from tests.polling import until
 
 from ..nobody import NOBODY
 
@@ -427,7 +428,7 @@ async def test_an_unforeseen_failure_fails_its_batches_and_no_others(
             assert failed.value.code == "OTTLA-SEND-FAILED"
             await ended(producer.send("t", b"after"))
             await ended(producer.close())
-        assert (await values(cluster))[-1] == b"after"
+        await until(lambda: values(cluster), accept=lambda stored: stored[-1:] == [b"after"])  # acks=0 awaits nothing
 
 
 async def test_a_partitioner_that_raises_fails_its_record_and_no_other() -> None:
