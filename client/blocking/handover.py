@@ -119,14 +119,14 @@ class Handover:
 
     def flush_at_exit(self) -> None:
         """Flush a producer's new records for a limited time. An outage delays the exit only once."""
-        if self._flushed_at_exit == self.sent or self._background.is_caller():
+        sent, is_flushed = self.sent, False
+        if self._flushed_at_exit == sent or self._background.is_caller():
             return
-        self._flushed_at_exit = self.sent
         if not self._exit_timeouts:
             with suppress(TimeoutError):
-                if self._background.run(self._inner._flush_at_exit, STOP_TIMEOUT_S):
-                    return
-        self._exit_timeouts += 1
+                is_flushed = self._background.run(self._inner._flush_at_exit, STOP_TIMEOUT_S)
+        self._flushed_at_exit = sent  # only now: SIGTERM may interrupt this flush, and its handler must wait too
+        self._exit_timeouts += not is_flushed
         if self._exit_timeouts == 2:
             log.warning("The flush at exit has timed out, so the records that exit handlers still send may be lost.")
 

@@ -281,6 +281,14 @@ def _after_exit_handlers() -> None:
     """Flush what the program's own exit handlers have sent. Those that were registered after this one run before it."""
     _before_exit()
     has_exited.append(True)
+    log.addFilter(_to_stderr)
+
+
+def _to_stderr(record: logging.LogRecord) -> bool:
+    """Bypass the program's log handlers. ``logging.shutdown`` holds the lock of one while it waits for its records."""
+    if logging.lastResort is not None and record.levelno >= logging.lastResort.level:
+        logging.lastResort.emit(record)
+    return False
 
 
 def _created_before_fork() -> OttlaError:

@@ -132,6 +132,31 @@ def test_the_end_of_a_pool_loses_no_record(servers: LocalCluster) -> None:
         assert sorted(int(record.value) for record in consumer.read_to_end()) == list(range(100))
 
 
+EXITING = """
+import multiprocessing, os, signal, sys
+import ottla.client.sync as ottla
+from ottla.client.blocking.threads import LoopThread
+producer, run = ottla.connect(sys.argv[1]).producer(linger_ms=600_000), LoopThread.run
+def terminated(*arguments):
+    LoopThread.run = run
+    signal.raise_signal(signal.SIGTERM)
+def work():
+    producer.send_nowait("exiting", b"v")
+    LoopThread.run = terminated  # at the flush at exit, as a pool's idle worker is
+child = multiprocessing.get_context("fork").Process(target=work)
+child.start()
+child.join()
+print(child.exitcode)
+"""
+
+
+def test_sigterm_during_the_flush_at_exit_loses_no_record(servers: LocalCluster) -> None:
+    command = [sys.executable, "-W", "ignore", "-c", EXITING, ",".join(servers)]
+    assert subprocess.run(command, capture_output=True, text=True, timeout=120, check=False).stdout == "-15\n"
+    with sync.connect(servers) as client, client.consumer("exiting") as consumer:
+        assert len(list(consumer.read_to_end())) == 1
+
+
 STARTING = """
 import os, signal, sys
 import ottla.client.sync as ottla

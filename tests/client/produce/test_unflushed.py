@@ -80,6 +80,25 @@ def test_the_records_of_an_exit_handler_are_flushed(servers: LocalCluster, topic
         assert len(list(consumer.read_to_end())) == 3
 
 
+BUFFERED_LOG = """
+import logging.handlers, sys
+import ottla.client.sync as ottla
+producer = ottla.connect(sys.argv[1]).producer()
+producer.start()
+handler = logging.Handler()
+handler.emit = lambda record: producer.send_nowait("buffered-log", record.getMessage().encode())
+logging.getLogger().addHandler(logging.handlers.MemoryHandler(100, target=handler))
+for line in ("x" * 2_000_000, "a", "b"):
+    logging.warning(line)
+"""
+
+
+def test_a_failure_while_logging_shuts_down_is_printed_and_loses_no_other_record(servers: LocalCluster) -> None:
+    assert "1 record for buffered-log failed: RecordTooLarge" in stderr_of(BUFFERED_LOG, servers)
+    with sync.connect(servers) as client, client.consumer("buffered-log") as consumer:
+        assert sorted(record.value for record in consumer.read_to_end()) == [b"a", b"b"]
+
+
 def test_in_an_outage_an_exit_handler_waits_once_and_its_records_are_named() -> None:
     program = IN_HANDLER.format(REGISTER, "import ottla.client.producer as module\nmodule.CANCELLED_FLUSH_S = 0.1")
     printed = stderr_of(program, [NOBODY])
