@@ -61,6 +61,9 @@ IDLE_COMMIT_S = 1.0
 """An idle worker commits positions that have moved without a record at most this often."""
 LINGER_S = 0.1
 """The longest time for which a transaction waits for more records."""
+LINGER_S_MIN = 0.002
+"""The merge compares the times of watermark records in milliseconds. If a transaction wrote its own in the millisecond
+in which its input came, an earlier one of another task would seem to cover that input, and records could overtake."""
 TICK_S = 0.5
 """How often steps that depend on time check whether something is due."""
 MARK_MS = 1_000
@@ -550,6 +553,8 @@ class TransactionalEngine:
                 await self._wait(left_s)
             elif not self._has_results():
                 await self._wait(min(left_s, self._end_poll_s()) if self._awaits_end() else left_s)
+            elif (early_s := began_s + LINGER_S_MIN - loop.time()) >= 1e-6:
+                await self._wait(early_s)
             elif not await self._has_prefetched():
                 self._pacer.skipped()
                 break

@@ -22,9 +22,11 @@ def test_a_random_program_equals_its_definition_however_its_input_arrives(seed: 
     assert difference(seed) is None
 
 
-@pytest.mark.parametrize("number", [722, 893, 1814])
+@pytest.mark.parametrize("number", [722, 893, 1814, 361])
 def test_a_program_that_has_shown_a_fault(number: int) -> None:
-    """A rounding error of virtual time; a window's result that overtook a timer; a flat_map before a diamond."""
+    """A rounding error of virtual time; a window's result that overtook a timer; a flat_map before a diamond;
+    commits within one millisecond.
+    """
     assert difference(number) is None
 
 

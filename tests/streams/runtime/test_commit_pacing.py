@@ -15,7 +15,7 @@ from ottla.streams import App
 from ottla.streams.rows import synthetic_rows
 from ottla.streams.runtime.cluster_io import IDLE_S, PromptOutputs
 from ottla.streams.runtime.commit_pacer import CREDITS_MAX
-from ottla.streams.runtime.transactional_engine import END_POLL_S_MAX, LINGER_S, TransactionalEngine
+from ottla.streams.runtime.transactional_engine import END_POLL_S_MAX, LINGER_S, LINGER_S_MIN, TransactionalEngine
 from ottla.streams.simulation.memory import MemoryTopics, MemoryTransactionalIO
 from ottla.streams.testing import VirtualLoop
 
@@ -95,7 +95,7 @@ async def test_an_idle_worker_passes_a_record_through_all_subtopologies_at_once(
         began_s = now_s()
         worker.send("to be or not to be")
         await worker.until_outputs(6)
-        assert now_s() == began_s
+        assert now_s() - began_s == pytest.approx(2 * LINGER_S_MIN)
 
 
 @in_virtual_time
@@ -132,7 +132,7 @@ async def test_a_sender_that_waits_for_each_result_seldom_waits_for_a_linger() -
             await worker.until_outputs(number)
             latencies_s.append(now_s() - began_s)
             await asyncio.sleep(0.001)
-        assert median(latencies_s[-100:]) == 0
+        assert median(latencies_s[-100:]) == pytest.approx(2 * LINGER_S_MIN)
         assert sum(latencies_s[-100:]) < 10 * LINGER_S
 
 
