@@ -49,12 +49,14 @@ def find_batch(segment: Segment, position: int) -> int | None:
     """Return the position of the next batch, from ``position`` on, with a valid CRC and a later offset, or None."""
     while position + HEADER_SIZE <= segment.size_bytes:
         window = segment.read_range(position, VERIFY_BYTES)
+        if len(window) < HEADER_SIZE:  # the file has been shortened since it was opened
+            break
         candidate = window.find(MAGIC, MAGIC_POSITION)
         while candidate >= 0:
             if _is_batch(segment, window, position, candidate - MAGIC_POSITION):
                 return position + candidate - MAGIC_POSITION
             candidate = window.find(MAGIC, candidate + 1)
-        position += max(1, len(window) - HEADER_SIZE + 1)
+        position += len(window) - HEADER_SIZE + 1
     return None
 
 

@@ -26,7 +26,7 @@ cdef class Segment:
     cdef _find(self, offset)
 
     @cython.locals(position=i64, base_offset=object)
-    cdef tuple _whole_batches(self, data, i64 start, upper_bound)
+    cdef tuple _whole_batches(self, data, i64 start, offset, upper_bound)
     cdef i64 _checked_size(self, i64 length, i64 position)
     cdef _remember_start(self, offset, position)
     cpdef bint has_capacity_for(self, i64 size_bytes, i64 last_offset, i64 segment_bytes)

@@ -51,10 +51,17 @@ class ScannedBatch(NamedTuple):
 
 
 def offset_after(data: bytes) -> Offset:
-    """Return the offset after the last of the whole batches in ``data``, which must not be empty."""
+    """Return the offset after the last of the whole batches in ``data``, which must not be empty.
+
+    Raises CorruptLog: the bytes may be those of a FileRegion, which nobody has parsed.
+    """
     position, next_offset = 0, 0
     while position < len(data):
+        if position + HEADER_SIZE > len(data):
+            raise CorruptLog(f"the batch after offset {next_offset} is cut short; restart the node to check the log")
         base_offset, length, last_delta = EXTENT.unpack_from(data, position)
+        if length + PREFIX_SIZE < HEADER_SIZE:
+            raise CorruptLog(f"impossible batch length {length} at offset {base_offset}; restart the node")
         position += length + PREFIX_SIZE
         next_offset = base_offset + last_delta + 1
     return Offset(next_offset)
@@ -143,7 +150,8 @@ class Segment:
         """Return whole batches from the one that contains ``offset``, all below ``upper_bound``.
 
         They have at most ``max_bytes``, but a single larger batch is returned whole. Returns no bytes if there is none.
-        Raises CorruptLog if a length is impossible.
+        Raises CorruptLog if a length or an offset is impossible, or the file is shorter than it was. So a reader that
+        continues after the last batch always advances.
         """
         data = self._read(offset, max_bytes, upper_bound, may_be_piece=False)
         assert isinstance(data, bytes)
@@ -154,9 +162,9 @@ class Segment:
         if start is None:
             return b""
         data = self._file.read(start, self._bytes_to_read(start, max(max_bytes, HEADER_SIZE)))
-        end, next_offset = self._whole_batches(data, start, upper_bound)
+        end, next_offset = self._whole_batches(data, start, offset, upper_bound)
         if end == 0:
-            return self._read_one(data, start, upper_bound, may_be_piece)
+            return self._read_one(data, start, offset, upper_bound, may_be_piece)
         self._remember_start(next_offset, start + end)
         return data if end == len(data) else data[:end]
 
@@ -270,6 +278,8 @@ class Segment:
                 if base_offset >= offset - last_delta:
                     return position + cursor
                 cursor += self._checked_size(length, position + cursor)
+            if not cursor:
+                raise self._cut_short(position)
             position += cursor
         raise CorruptLog(f"{self.path}: no batch has offset {offset}; restart the node to check the log")
 
@@ -285,24 +295,29 @@ class Segment:
         boundary = self.index.position_not_above(start + max_bytes)
         return boundary - start if boundary > start else max_bytes
 
-    def _whole_batches(self, data: bytes, start: int, upper_bound: Offset) -> tuple[int, Offset]:
-        """Return how many bytes of ``data`` are whole batches below ``upper_bound``, and the offset after them."""
-        position, next_offset = 0, Offset(0)
+    def _whole_batches(self, data: bytes, start: int, offset: Offset, upper_bound: Offset) -> tuple[int, Offset]:
+        """Return how many bytes of ``data`` are whole batches below ``upper_bound``, and the offset after them.
+
+        They end before a batch whose offsets do not rise from ``offset`` on, since no CRC covers a base offset.
+        """
+        position, next_offset = 0, offset
         limit = len(data)
         if upper_bound >= self.next_offset:
             upper_bound = self.next_offset
         while position + HEADER_SIZE <= limit:
             base_offset, length, last_delta = EXTENT.unpack_from(data, position)
             end = position + self._checked_size(length, start + position)
-            if end > limit or base_offset >= upper_bound - last_delta:
+            if end > limit or not next_offset - last_delta <= base_offset < upper_bound - last_delta:
                 break
             position, next_offset = end, Offset(base_offset + last_delta + 1)
         return position, next_offset
 
-    def _read_one(self, data: bytes, start: int, upper_bound: Offset, may_be_piece: bool) -> Content:
+    def _read_one(self, data: bytes, start: int, offset: Offset, upper_bound: Offset, may_be_piece: bool) -> Content:
         """Return the batch at ``start``, which is larger than the requested size."""
+        if len(data) < HEADER_SIZE:
+            raise self._cut_short(start)
         base_offset, length, last_delta = EXTENT.unpack_from(data)
-        if base_offset >= self.next_offset - last_delta:  # otherwise a reader would wait here forever
+        if not offset - last_delta <= base_offset < self.next_offset - last_delta:  # a reader would stay here forever
             raise CorruptLog(f"{self.path}: impossible offsets at byte {start}; restart the node to check the log")
         if base_offset >= upper_bound - last_delta:
             return b""
@@ -311,8 +326,11 @@ class Segment:
             return self._file.piece(start, size)
         whole = self._file.read(start, size)
         if len(whole) < size:
-            raise CorruptLog(f"{self.path}: the batch at byte {start} is cut short; restart the node to check the log")
+            raise self._cut_short(start)
         return whole
+
+    def _cut_short(self, position: int) -> CorruptLog:
+        return CorruptLog(f"{self.path}: the batch at byte {position} is cut short; restart the node to check the log")
 
     def _checked_size(self, length: int, position: int) -> int:
         size = length + PREFIX_SIZE
