@@ -8,6 +8,7 @@ import mmap
 import struct
 import zlib
 from collections.abc import Callable
+from contextlib import suppress
 from enum import IntEnum
 
 from ottla.common.errors import ConfigError
@@ -78,8 +79,22 @@ def decompress(codec: Compression, data: Buffer, max_bytes: int) -> bytes:
     Raises CorruptBatch if it is damaged or has more than ``max_bytes`` decompressed, and ConfigError if the codec's
     library is not installed.
     """
+    return _decompressed(_DECOMPRESS[codec], codec, data, max_bytes)
+
+
+def decompress_produced(codec: Compression, data: memoryview, max_bytes: int) -> bytes:
+    """Do the work of ``decompress``, but refuse framing that some of Kafka's clients cannot read."""
+    if decompressed_size_bound(codec, data) == UNBOUNDED and codec is Compression.LZ4:
+        with suppress(struct.error):  # the data ends early, which its decompression reports
+            _lz4_bound(data, UNBOUNDED)
+    return _decompressed(
+        _decompress_member if codec is Compression.GZIP else _DECOMPRESS[codec], codec, data, max_bytes
+    )
+
+
+def _decompressed(work: Callable[[Buffer, int], bytes], codec: Compression, data: Buffer, max_bytes: int) -> bytes:
     try:
-        restored = _DECOMPRESS[codec](data, max_bytes)
+        restored = work(data, max_bytes)
     except CorruptBatch:
         raise
     except ImportError as error:
@@ -121,14 +136,17 @@ def _snappy_bound(data: memoryview) -> int:
     return len(data) * SNAPPY_RATIO_MAX
 
 
-def _lz4_bound(data: memoryview) -> int:
-    _, bound = _lz4_frame(data)
+def _lz4_bound(data: memoryview, blocks_max: int = BLOCKS_MAX) -> int:
+    end, bound = _lz4_frame(data, blocks_max)
+    if end != len(data):  # Java's client ignores what follows the frame, but librdkafka stops at such a batch
+        problem = "ends early" if end > len(data) else f"has {len(data) - end} bytes after its frame"
+        raise CorruptBatch(f"lz4 data {problem}")
     if not data[4] & 0x20:
         raise CorruptBatch("lz4 data has linked blocks, which Kafka's Java client cannot read")
     return bound
 
 
-def _lz4_frame(data: Buffer) -> tuple[int, int]:
+def _lz4_frame(data: Buffer, blocks_max: int = BLOCKS_MAX) -> tuple[int, int]:
     """Return the end of the first frame, and a bound of its decompressed size.
 
     | magic: u32 | flags: u8 | block size: u8 | options | u8 | ( length: u32 | block )* | 0: u32 | optional checksum |
@@ -140,7 +158,7 @@ def _lz4_frame(data: Buffer) -> tuple[int, int]:
     blocks, checksum_bytes = 0, 4 if flags & 0x10 else 0
     while (length := _UINT32.unpack_from(data, position)[0]) != 0:
         position += 4 + (length & 0x7FFFFFFF) + checksum_bytes
-        if (blocks := blocks + 1) > BLOCKS_MAX:
+        if (blocks := blocks + 1) > blocks_max:
             return len(data), UNBOUNDED
     return position + (8 if flags & 0x04 else 4), blocks << (8 + 2 * (sizes >> 4 & 7))
 
@@ -199,6 +217,17 @@ def _decompress_gzip(data: Buffer, max_bytes: int) -> bytes:
     if not restored:
         raise CorruptBatch("gzip data is empty")
     return b"".join(restored)
+
+
+def _decompress_member(data: Buffer, max_bytes: int) -> bytes:
+    """Decompress gzip data of one member. librdkafka skips the records in further ones, without an error."""
+    member = zlib.decompressobj(31)
+    restored = member.decompress(data, max_bytes + 1)
+    if not member.eof and len(restored) <= max_bytes:
+        raise CorruptBatch("gzip data ends early")
+    if member.unused_data:
+        raise CorruptBatch(f"gzip data has {len(member.unused_data)} bytes after its first member")
+    return restored
 
 
 def _compress_snappy(data: Buffer, level: int | None) -> bytes:

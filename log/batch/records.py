@@ -221,11 +221,11 @@ class RecordBatch:
         return bytes(content) if codec is Compression.NONE else decompress(codec, content, MAX_DECOMPRESSED_BYTES)
 
     def decompressed_bytes_max(self) -> int:
-        """Return a size that the records do not exceed when they are decompressed. 0: they cannot be."""
+        """Return a size that the records do not exceed when they are decompressed."""
         try:
             bound = decompressed_size_bound(self.compression, memoryview(self.buffer)[HEADER_SIZE:])
-        except CorruptBatch:
-            return 0
+        except CorruptBatch:  # a stored batch may have framing that is refused today, but can be decompressed
+            return MAX_DECOMPRESSED_BYTES
         return min(bound, MAX_DECOMPRESSED_BYTES)
 
     def columns(self, max_bytes: int = MAX_DECOMPRESSED_BYTES) -> DecodedColumns:

@@ -14,7 +14,7 @@ from .batch_format import (
     MAX_DECOMPRESSED_BYTES,
     TRANSACTIONAL_BIT,
 )
-from .compression import Compression, decompress, decompressed_size_bound
+from .compression import Compression, decompress_produced, decompressed_size_bound
 from .markers import read_marker
 from .records import RecordBatch, batch_at
 from .varints import decode_varint
@@ -118,8 +118,7 @@ def validate_records(
     try:
         if batch.attributes & CODEC_MASK or batch.size_bytes - HEADER_SIZE > max_bytes:
             codec, content = batch.compression, memoryview(batch.buffer)[HEADER_SIZE:]
-            decompressed_size_bound(codec, content)  # it refuses framing that our libraries accept, but Java's do not
-            largest_ms = _walk(decompress(codec, content, max_bytes), 0, batch, rules, now_ms)
+            largest_ms = _walk(decompress_produced(codec, content, max_bytes), 0, batch, rules, now_ms)
         else:
             largest_ms = _walk(bytes(batch.buffer), HEADER_SIZE, batch, rules, now_ms)
     except DecompressionLimitExceeded:

@@ -13,6 +13,7 @@ MALFORMED = {
     "offset deltas from 1",
     "a producer id without an epoch",
     "bytes after the batch",
+    "two members of gzip",
 }
 
 

@@ -6,13 +6,13 @@ import pytest
 from hypothesis import given, strategies as st
 
 from ottla.log.batch.batch_format import MAX_DECOMPRESSED_BYTES
-from ottla.log.batch.compression import Compression, compress, decompressed_size_bound
+from ottla.log.batch.compression import BLOCKS_MAX, LZ4_PLAIN_HEADER, Compression, compress, decompressed_size_bound
 from ottla.log.batch.records import RecordBatch
 from ottla.log.batch.validation import RECORD_ERRORS_MAX, InvalidRecords, needs_validation, rules_of, validate_records
 from ottla.log.config import LogConfig
 from ottla.log.errors import DecompressionLimitExceeded, InvalidBatch
 
-from ...compatibility.differential.batches import CODECS, LOG_APPEND_TIME, Batch, Record
+from ...compatibility.differential.batches import CODECS, LOG_APPEND_TIME, LZ4, Batch, Record
 from ...compatibility.differential.odd_batches import DAY_MS, ODDITIES
 from ..builders import NOW_MS
 
@@ -41,11 +41,11 @@ UNREADABLE = (
     *("a record length too large", "equal offset deltas", "falling offset deltas", "offset deltas from 1"),
     *("a count too large", "a count too small", "bytes after the records", "records cut short"),
     *("marked as compressed", "compressed data cut short", "no compressed data", "zstd without its checksum"),
-    "lz4 with linked blocks",
+    *("lz4 with linked blocks", "two members of gzip"),
 )
 READABLE = (
     *("no timestamps", "timestamps before 1970", "base timestamp far ahead", "a record without a key"),
-    *("a record with attributes", "a header name that is not UTF-8", "two members of gzip", "two frames of zstd"),
+    *("a record with attributes", "a header name that is not UTF-8", "two frames of zstd"),
     *("zstd without a size", "lz4 with size and checksums"),
 )
 
@@ -141,3 +141,20 @@ def test_a_suspicious_batch_is_never_left_out(codec):
         assert is_needed(three(codec, compression=bytes))
     large = bytes(MAX_DECOMPRESSED_BYTES + 1)
     assert is_needed(three(codec, compression=lambda plain: compress(Compression(codec), large, 1)))
+
+
+@pytest.mark.parametrize("codec", CODECS[1:])
+@pytest.mark.parametrize("rest", [b"\0", bytes(4), b"\1" * 20])
+def test_bytes_after_the_compressed_data_are_refused(codec, rest):
+    with pytest.raises(InvalidBatch, match="unreadable"):
+        stored(three(codec, compression=lambda plain: compress(Compression(codec), plain) + rest))
+
+
+def test_bytes_after_an_lz4_frame_of_very_many_blocks_are_refused():
+    def in_single_bytes(plain):
+        return LZ4_PLAIN_HEADER + b"".join(b"\1\0\0\x80%c" % byte for byte in plain) + bytes(4)
+
+    records = [Record(NOW_MS, value=bytes(BLOCKS_MAX))]
+    assert stored(Batch(records, LZ4, compression=in_single_bytes)).record_count == 1
+    with pytest.raises(InvalidBatch, match="after its frame"):
+        stored(Batch(records, LZ4, compression=lambda plain: in_single_bytes(plain) + bytes(4)))
