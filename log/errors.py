@@ -82,6 +82,15 @@ class UnknownProducerId(LogError):
     code = "UNKNOWN_PRODUCER_ID"
 
 
+class TooManyProducers(LogError):
+    """The partition cannot remember another producer without forgetting one that may still retry a batch.
+
+    Every client retries after this code with the same epoch and sequence, and knows that nothing was stored.
+    """
+
+    code = "NOT_ENOUGH_REPLICAS"
+
+
 class OffsetOutOfRange(LogError):
     """An offset below the log start offset or above the log end offset."""
 

@@ -195,7 +195,7 @@ class DelayedProduce:
                 batch, need_all, self._allow_unknown_producer, in_transaction, by_coordinator, self._now_ms
             )
         except ApiError as reason:
-            self._refuse_batch(index, replica, reason)
+            self._refuse_batch(index, replica, reason, batch)
             return
         replica.traffic.batches += 1
         first, log_start = stored.base_offset, replica.log.log_start_offset
@@ -211,7 +211,9 @@ class DelayedProduce:
         else:
             replica.when_durable(Offset(stored.last_offset + 1), self)
 
-    def _refuse_batch(self, index: int, replica: Replica, refused: ApiError) -> None:
+    def _refuse_batch(self, index: int, replica: Replica, refused: ApiError, batch: RecordBatch | None = None) -> None:
+        if batch is not None and refused.error.retriable:
+            replica.log.note_refused(batch)
         replica.traffic.batches += 1
         replica.traffic.refused_batches += 1
         self.refusals += 1
@@ -255,8 +257,10 @@ class DelayedProduce:
         self, index: int, replica: Replica, outcome: RecordBatch | ApiError, refused: ApiError | None
     ) -> None:
         self.deferred -= 1
-        if isinstance(outcome := refused or outcome, ApiError):
+        if isinstance(outcome, ApiError):
             self._refuse_batch(index, replica, outcome)
+        elif refused is not None:
+            self._refuse_batch(index, replica, refused, outcome)
         else:
             self._store(index, replica, outcome)
         if not self._waiting and not self.deferred:

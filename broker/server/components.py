@@ -296,6 +296,7 @@ class Components(QuorumComponents):
             environment.rng,
             reserve_bytes=settings.disk_reserve_bytes,
             producer_expiration_ms=settings.producer_id_expiration_ms,
+            producer_expiration_min_ms=settings.producer_id_expiration_min_ms,
         )
 
     def restore_ballast(self) -> None:

@@ -33,7 +33,7 @@ from ..model import BrokerEpoch, Offset, TopicId, TopicPartition
 from ..partition.checkpoint import write_atomically
 from ..partition.data_directory import NO_SPACE
 from ..partition.partition_log import PartitionLog
-from ..partition.producer_state import EXPIRATION_MS
+from ..partition.producer_state import EXPIRATION_MIN_MS, EXPIRATION_MS
 from ..partition.recent_batches import RecentBudget
 from .interrupted_moves import InterruptedMoves
 from .manager import RESERVE_BYTES, LogManager, Quarantined, Removals, Stray, release_ballast
@@ -191,6 +191,7 @@ class LogDirectories:
         rng: RandomSource,
         reserve_bytes: int = RESERVE_BYTES,
         producer_expiration_ms: int = EXPIRATION_MS,
+        producer_expiration_min_ms: int = EXPIRATION_MIN_MS,
     ) -> "LogDirectories":
         """Open each directory and create those that do not exist. Blocks.
 
@@ -213,6 +214,7 @@ class LogDirectories:
                     rng,
                     reserve_bytes,
                     producer_expiration_ms=producer_expiration_ms,
+                    producer_expiration_min_ms=producer_expiration_min_ms,
                     recent_budget=recent_budget,
                 )
                 was_claimed = storage.exists(path / META_FILE)

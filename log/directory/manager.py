@@ -55,7 +55,7 @@ from ..partition.checkpoint import (
 from ..partition.damage import restore_topic_id
 from ..partition.data_directory import NO_SPACE, UNSYNCED_BYTES_MAX, DataDirectory
 from ..partition.partition_log import LogConfig, PartitionLog
-from ..partition.producer_state import EXPIRATION_MS
+from ..partition.producer_state import EXPIRATION_MIN_MS, EXPIRATION_MS
 from ..partition.recent_batches import RecentBudget
 from .directory_checkpoints import DirectoryCheckpoints, LogOffsets
 
@@ -226,6 +226,7 @@ class LogManager:
         unsynced_bytes_max: int = UNSYNCED_BYTES_MAX,
         producer_expiration_ms: int = EXPIRATION_MS,
         recent_budget: RecentBudget | None = None,
+        producer_expiration_min_ms: int = EXPIRATION_MIN_MS,
     ) -> None:
         """Create the directory if it does not exist, and read its checkpoints. Raises OSError."""
         if not storage.exists(data_directory):
@@ -236,7 +237,13 @@ class LogManager:
         self._clock = clock
         self._rng = rng
         self._shared = DataDirectory(
-            storage, data_directory, clock, reserve_bytes, producer_expiration_ms, recent_budget
+            storage,
+            data_directory,
+            clock,
+            reserve_bytes,
+            producer_expiration_ms,
+            recent_budget,
+            producer_expiration_min_ms,
         )
         self._logs: dict[TopicPartition, PartitionLog] = {}
         self._checkpoints = DirectoryCheckpoints(storage, data_directory, self.logs)

@@ -10,7 +10,7 @@ from ottla.common.clock import Clock
 from ..environment.storage import Storage
 from ..errors import CorruptLog, LogError, StorageFailed, StorageFull
 from ..model import Offset
-from .producer_state import EXPIRATION_MS
+from .producer_state import EXPIRATION_MIN_MS, EXPIRATION_MS
 from .recent_batches import RecentBudget
 
 # --- data directory ---------------------------------------------------------------------------------------------------
@@ -42,10 +42,12 @@ class DataDirectory:
         reserve_bytes: int = 0,
         producer_expiration_ms: int = EXPIRATION_MS,
         recent_budget: RecentBudget | None = None,
+        producer_expiration_min_ms: int = EXPIRATION_MIN_MS,
     ) -> None:
         self.path = path
         self.recent_budget = recent_budget or RecentBudget()  # the directories of a node share one
         self.producer_expiration_ms = producer_expiration_ms
+        self.producer_expiration_min_ms = producer_expiration_min_ms
         self.failed: LogError | None = None
         self.unsynced_bytes = 0
         self.unsynced_bytes_max = UNSYNCED_BYTES_MAX

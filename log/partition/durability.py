@@ -191,7 +191,7 @@ class Durability:
             active.try_to_seal()
             if active.is_sealed:
                 active.sync_indexes()
-            self._snapshots.take(self._end, producers.capture())
+            self._snapshots.take(self._end, producers.capture_lazily())
         if self.sync() != self._end:
             raise StorageFull(f"{self._directory}: the disk is full, so the files beside the log could not be written")
 

@@ -25,8 +25,7 @@ class IndexCheck:
         self._read_to, self._end = segment.base_offset, segment.next_offset
         offset, entries = log.producer_snapshot(segment.base_offset)
         # In a compacted segment, the transactions that were open at its start have lost their aborted records.
-        if offset == segment.base_offset >= log.empty_batches_end:
-            self._producers.restore(entries, 0)
+        self._unrestored = entries if offset == segment.base_offset >= log.empty_batches_end else None
 
     def note(self, batch: RecordBatch) -> None:
         """Check the next batch. Raises CorruptBatch."""
@@ -35,6 +34,9 @@ class IndexCheck:
             raise CorruptBatch(f"{self._path}: its time index lacks the batch at offset {batch.base_offset}")
         if batch.producer_id is None or not batch.is_transactional:
             return
+        if self._unrestored is not None:  # here, so that it happens in the executor
+            self._producers.restore(self._unrestored, 0)
+            self._unrestored = None
         aborted = self._producers.update(batch, 0)
         if aborted is not None:
             stored, earlier = self._aborted.get(aborted.last_offset), self._markers.get(batch.producer_id, -1)

@@ -31,6 +31,7 @@ of the directory if it deletes segments. A roll soon after it waits for one sync
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Protocol
@@ -57,6 +58,7 @@ from .damage import mark_corrupt, refuse_if_marked_corrupt
 from .data_directory import DataDirectory, SyncPoint
 from .durability import Durability
 from .leader_epochs import EpochStart, LeaderEpochCache
+from .producer_replay import ON_LOOP_ITEMS_MAX, PreparedReplay, replayed
 from .producer_state import OpenTransaction, ProducerStateManager
 from .recent_batches import BATCH_BYTES_MAX, RecentBatches
 from .recovery import OFFSET_MAX, RecoveredLog, recover
@@ -137,7 +139,7 @@ class PartitionLog:
         self.latest_epoch = self._epochs.cache.latest
         self._saved_epoch: int | None = -1  # the latest epoch, once an append has found it in its file
         self.recent = RecentBatches(data_directory.recent_budget)
-        self._producers: ProducerStateManager = recovered.producers
+        self._replay: PreparedReplay | None = None
         # False only if the log has no aborted transaction, so that reads can skip the transaction indexes. It is never
         # reset.
         self.has_aborted = any(segment.aborted.may_have_entries for segment in recovered.segments)
@@ -152,7 +154,7 @@ class PartitionLog:
         self.written_log_start = Offset(0)  # the log start offset in the checkpoint on disk
         self.cuts = 0  # number of truncations; background work compares it to notice one
         self.moves = 0  # number of moves to another directory, for the same purpose
-        self._producers.expiration_ms = data_directory.producer_expiration_ms
+        self._use_producers(recovered.producers)
         self._snapshots = recovered.snapshots
         self._is_clean = recovered.is_clean  # nothing has changed since the last clean stop
         self._swap = PendingSwap(storage, directory, data_directory, segments)
@@ -468,9 +470,13 @@ class PartitionLog:
         """Return the remembered batches of every idempotent producer, each producer's oldest first."""
         return self._producers.capture()
 
-    def producer_snapshot(self, offset: Offset) -> tuple[Offset, list[SnapshotEntry]]:
+    def producer_ids(self) -> frozenset[ProducerId]:
+        """Return the idempotent producers that the log has not forgotten."""
+        return self._producers.ids()
+
+    def producer_snapshot(self, offset: Offset) -> tuple[Offset, Iterator[SnapshotEntry]]:
         """Return the newest snapshot of the producers that is not above ``offset``, with its offset."""
-        return self._snapshots.newest(offset) or (Offset(0), [])
+        return self._snapshots.newest(offset) or (Offset(0), iter(()))
 
     @property
     def first_unwritten_snapshot(self) -> Offset | None:
@@ -533,8 +539,8 @@ class PartitionLog:
 
         ``allow_unknown_producer`` and ``in_transaction`` are explained at ``ProducerStateManager.check``,
         ``by_coordinator`` at ``validated``. Raises CorruptBatch, InvalidBatch, BatchTooLarge, OutOfOrderSequence,
-        InvalidProducerEpoch, UnknownProducerId, InvalidTransactionState, StorageFull or StorageFailed; the log is then
-        unchanged.
+        InvalidProducerEpoch, UnknownProducerId, TooManyProducers, InvalidTransactionState, StorageFull or
+        StorageFailed; the log is then unchanged.
 
         A caller with many batches passes ``now_ms``, so that the clock is read once.
         """
@@ -542,7 +548,7 @@ class PartitionLog:
         if now_ms is None:
             now_ms = self._clock.now_ms()
         batch = validated(data, self.rules, now_ms, by_coordinator)
-        first, result = self._producers.check(batch, allow_unknown_producer, in_transaction), AppendResult()
+        first, result = self._producers.check(batch, allow_unknown_producer, in_transaction, now_ms), AppendResult()
         result.is_duplicate = first is not None
         if first is None:
             result.log_append_time_ms = now_ms if self.rules.is_stamped else None
@@ -553,15 +559,19 @@ class PartitionLog:
             result.base_offset, result.last_offset = first.base_offset, first.last_offset
         return result
 
+    def note_refused(self, batch: RecordBatch) -> None:
+        """See ``ProducerStateManager.note_refused``."""
+        self._producers.note_refused(batch)
+
     def append_marker(self, marker: Marker, leader_epoch: LeaderEpoch, *, raises_epoch: bool) -> Offset:
         """Append the end of a producer's transaction, unless the log has it already.
 
         The marker is committed once the high watermark reaches the returned offset. ``raises_epoch`` is explained at
-        ``ProducerStateManager.check_marker``. Raises CoordinatorFenced, InvalidProducerEpoch, StorageFull or
-        StorageFailed; the log is then unchanged.
+        ``ProducerStateManager.check_marker``. Raises CoordinatorFenced, InvalidProducerEpoch, TooManyProducers,
+        StorageFull or StorageFailed; the log is then unchanged.
         """
-        if not self._producers.check_marker(marker, raises_epoch=raises_epoch):
-            now_ms = self._clock.now_ms()
+        now_ms = self._clock.now_ms()
+        if not self._producers.check_marker(marker, raises_epoch=raises_epoch, now_ms=now_ms):
             batch = RecordBatch.parse(build_marker(marker, now_ms))
             self._append_stamped(batch, leader_epoch, None, now_ms)
         return self.log_end_offset
@@ -621,17 +631,27 @@ class PartitionLog:
         self._epochs_changed()
 
     def prepare_truncation(self, offset: Offset | None) -> Callable[[], None] | None:
-        """Return a blocking function that writes the checkpoint which a truncation would wait for, if there is one.
+        """Return a blocking function for work that a truncation would wait for, or None if none is left.
 
-        ``offset`` is that for ``truncate_to``, or None for ``truncate_fully_and_start_at``. Call ``end_truncation``
-        afterwards in any case. This method and the function raise StorageFull and StorageFailed.
+        The work is to write the checkpoint, or to rebuild the state of the producers. ``offset`` is that for
+        ``truncate_to``, or None for ``truncate_fully_and_start_at``. Call ``end_truncation`` afterwards in any case.
+        This method and the function raise StorageFull and StorageFailed.
         """
         if offset is None or offset < self.local_start_offset:
             offset = Offset(0)
         elif offset < self.log_end_offset:
             with self._shared.guarded():
                 offset = self._segments.batch_start(offset)
+            if self._has_long_replay(offset):
+                self._replay = PreparedReplay(self._storage, self._snapshots, self.segments, offset)
+                return partial(self._replay.run, self._clock.now_ms())
         return self._durability.limit_checkpoint(offset) if self._durability.must_checkpoint_for(offset) else None
+
+    def _has_long_replay(self, end: Offset) -> bool:
+        if not self._producers.holds_from(end) or (self._replay is not None and self._replay.end == end):
+            return False
+        batches_max = end - self._segments.containing(end).base_offset  # a snapshot is taken where a segment begins
+        return len(self._producers) + batches_max > ON_LOOP_ITEMS_MAX
 
     def end_truncation(self) -> None:
         """Let checkpoints have the recovery point again, after a prepared truncation is done or given up."""
@@ -823,7 +843,7 @@ class PartitionLog:
 
     def _note_rolled(self) -> None:
         self.recent.clear()  # as in Kafka, a read ends with its segment
-        self._snapshots.take(self.log_end_offset, self._producers.capture())
+        self._snapshots.take(self.log_end_offset, self._producers.capture_lazily())
         # Recovery cannot distinguish a torn segment that has a successor from damage, so flush soon.
         self._shared.on_flush_wanted()
 
@@ -853,15 +873,18 @@ class PartitionLog:
         # Otherwise the retry of a truncated batch would be acknowledged as a duplicate, and never stored.
         if self._producers.holds_from(end):
             self._rebuild_producers(end)
+        self._replay = None
 
     def _rebuild_producers(self, end: Offset) -> None:
-        now_ms = self._clock.now_ms()
-        start, entries = self._snapshots.newest(end) or (Offset(0), [])
-        self._producers.restore(entries, now_ms, start)
-        for segment in self._segments:
-            if segment.next_offset > start:
-                for _, batch in segment.scan(segment.position_of(max(start, segment.base_offset))):
-                    self._producers.update(batch, now_ms)
+        producers = self._replay.producers if self._replay is not None and self._replay.end == end else None
+        if producers is None:
+            producers = replayed(self._snapshots, self._segments, end, self._clock.now_ms())
+        self._use_producers(producers)
+
+    def _use_producers(self, producers: ProducerStateManager) -> None:
+        self._producers = producers
+        producers.expiration_ms = self._shared.producer_expiration_ms
+        producers.expiration_min_ms = self._shared.producer_expiration_min_ms
 
     # --- retention, compaction, moves and syncs -----------------------------------------------------------------------
 

@@ -24,12 +24,13 @@ cdef class _Producer:
 
 @cython.final
 cdef class ProducerStateManager:
-    cdef public i64 expiration_ms, _producers_max, _end, _oldest_seen_ms
-    cdef public dict _producers
+    cdef public i64 expiration_ms, expiration_min_ms, _producers_max, _idle_max, _end, _oldest_seen_ms
+    cdef public object _producers
+    cdef dict _refused
     cdef public OpenTransactions transactions
 
     @cython.locals(producer=_Producer)
-    cpdef check(self, RecordBatch batch, bint allow_unknown_producer=*, bint in_transaction=*)
+    cpdef check(self, RecordBatch batch, bint allow_unknown_producer=*, bint in_transaction=*, i64 now_ms=*)
 
     @cython.locals(producer=_Producer)
     cpdef update(self, RecordBatch batch, i64 now_ms)

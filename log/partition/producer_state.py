@@ -7,7 +7,8 @@ After a restart or a truncation it is rebuilt from a producer snapshot and the b
 Each batch has a producer id, a producer epoch and a base sequence. Sequences continue from batch to batch within an
 epoch, and wrap from 2^31-1 to 0. The last five batches are cached, because a producer may have as many in flight::
 
-    unknown producer      the sequence must be 0 (unless ``allow_unknown_producer``), or else UnknownProducerId
+    unknown producer      the sequence must be 0 (unless ``allow_unknown_producer``), or else UnknownProducerId, or in a
+                          transaction OutOfOrderSequence; without space for the producer, TooManyProducers
     lower epoch           InvalidProducerEpoch
     higher epoch          the sequence must be 0, or else OutOfOrderSequence; likewise if no batch is cached
     same epoch, cached    a duplicate: the offsets of the first copy are returned
@@ -17,6 +18,10 @@ A transaction is *open* from its first batch in this partition, *ended* by a com
 the marker is below the high watermark. Until then another leader may have a log without the marker. ``read_committed``
 consumers stop at the last stable offset, which is the first offset of the oldest transaction that is not stable.
 
+A forgotten producer's retry would be stored again. So the leader refuses new producers rather than forget one that has
+written within ``expiration_min_ms`` (decision 18). Other replicas need no clock for this: they keep the PRODUCERS_MAX
+producers that wrote last, which include all that the leader has kept.
+
 Invariants:
 
 - A producer has at most one open transaction, and does not expire while it has one.
@@ -24,9 +29,12 @@ Invariants:
 """
 
 import struct
-from collections import deque
-from collections.abc import Iterable
+from collections import OrderedDict, deque
+from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import NamedTuple
+
+from ottla.common.scheduling import allow_thread_switch
 
 from ..batch.batch_format import CONTROL_BIT, SEQUENCE_COUNT, TRANSACTIONAL_BIT
 from ..batch.markers import Marker, read_marker
@@ -36,6 +44,7 @@ from ..errors import (
     InvalidProducerEpoch,
     InvalidTransactionState,
     OutOfOrderSequence,
+    TooManyProducers,
     UnknownProducerId,
 )
 from ..model import Offset, ProducerEpoch, ProducerId
@@ -109,8 +118,14 @@ class OpenTransactions:
 BATCHES_KEPT = 5
 EXPIRATION_MS = 24 * 3600 * 1000
 """Default of producer.id.expiration.ms: a producer that sent nothing for a day is forgotten."""
-PRODUCERS_MAX = 10_000
-"""Limit per partition. Beyond it, the producer that has been silent longest is forgotten, whatever its age."""
+EXPIRATION_MIN_MS = 600_000
+"""Default of producer.id.expiration.min.ms: twice the longest default delivery timeout, which is librdkafka's."""
+IDLE_PRODUCERS_MAX = 10_000
+"""A partition with more producers forgets them after the minimum time already."""
+PRODUCERS_MAX = 120_000
+"""Limit per partition, which takes about 45 MB."""
+STEP_PRODUCERS = 1000
+"""The producers that one append forgets or examines at most, and the refused ones that are remembered."""
 
 
 class DuplicateBatch(NamedTuple):
@@ -167,10 +182,36 @@ class _Producer:
         packed = _STORED.pack(sequence, last_sequence, base_offset, last_offset, timestamp)
         self._packed = (older[_STORED.size : _KEPT_BYTES] if len(older) == _KEPT_BYTES else older) + packed
 
+    def last_offset(self) -> Offset:
+        """Return the last offset of the newest cached batch. There must be one."""
+        return Offset(_STORED.unpack_from(self._packed, len(self._packed) - _STORED.size)[3])
+
+    def row(self, number: int) -> tuple[int, int, int, int, bytes]:
+        """Return what a snapshot needs; see ``CapturedProducers``."""
+        return number, self.epoch, self.coordinator_epoch, self.seen_ms, self._packed
+
     @property
     def batches(self) -> list[_Stored]:
         """The cached batches, oldest first."""
-        return list(map(_Stored._make, _STORED.iter_unpack(self._packed)))
+        return _unpacked(self._packed)
+
+
+def _unpacked(packed: bytes) -> list[_Stored]:
+    return list(map(_Stored._make, _STORED.iter_unpack(packed)))
+
+
+class CapturedProducers:
+    """The producers at one moment. Iterating creates the entries of a snapshot, which is work for an executor."""
+
+    def __init__(self, rows: list[tuple[int, int, int, int, bytes]], open_from: dict[ProducerId, Offset]) -> None:
+        self._rows = rows
+        self._open_from = open_from
+
+    def __iter__(self) -> Iterator[SnapshotEntry]:
+        for number, epoch, coordinator_epoch, seen_ms, packed in self._rows:
+            first_offset = self._open_from.get(ProducerId(number), -1)
+            for batch in _unpacked(packed) or (None,):
+                yield SnapshotEntry(number, epoch, *_captured(batch, seen_ms), coordinator_epoch, first_offset)
 
 
 class ProducerStateManager:
@@ -181,8 +222,13 @@ class ProducerStateManager:
 
     def __init__(self, expiration_ms: int = EXPIRATION_MS, producers_max: int = PRODUCERS_MAX) -> None:
         self.expiration_ms = expiration_ms
+        self.expiration_min_ms = EXPIRATION_MIN_MS
         self._producers_max = producers_max
-        self._producers: dict[ProducerId, _Producer] = {}  # ordered, longest silent first
+        self._idle_max = min(IDLE_PRODUCERS_MAX, producers_max)
+        # Longest silent first. A dict would search its first entry among all that were deleted before it.
+        self._producers: OrderedDict[ProducerId, _Producer] = OrderedDict()
+        # The lowest refused sequence of the unknown producers that were refused last, by id and epoch.
+        self._refused: dict[tuple[ProducerId | None, ProducerEpoch | None], int] = {}
         self.transactions = OpenTransactions()
         self._end = Offset(0)  # after the last batch or marker that is part of this state
         self._oldest_seen_ms = _LONG_AGO_MS  # no producer has been silent since an earlier time
@@ -191,22 +237,21 @@ class ProducerStateManager:
         return len(self._producers)
 
     def check(
-        self, batch: RecordBatch, allow_unknown_producer: bool = False, in_transaction: bool = False
+        self, batch: RecordBatch, allow_unknown_producer: bool = False, in_transaction: bool = False, now_ms: int = 0
     ) -> DuplicateBatch | None:
         """Return where ``batch`` is already stored, or None if it may be appended.
 
-        Raises InvalidProducerEpoch, OutOfOrderSequence, UnknownProducerId or InvalidTransactionState if it may not.
-        ``allow_unknown_producer`` lets an unknown producer continue at any sequence, because such a client does not
-        know how to start again (decision 18). ``in_transaction`` means that the coordinator has this partition in the
-        producer's transaction.
+        Raises InvalidProducerEpoch, OutOfOrderSequence, UnknownProducerId, TooManyProducers or InvalidTransactionState
+        if it may not. ``allow_unknown_producer`` lets an unknown producer continue at any sequence, because such a
+        client does not know how to start again (decision 18). ``in_transaction`` means that the coordinator has this
+        partition in the producer's transaction.
         """
         if batch.producer_id is None:
             return None
         assert batch.producer_epoch is not None
         producer = self._producers.get(batch.producer_id)
         if producer is None:
-            if not allow_unknown_producer and batch.base_sequence is not None:
-                _check_first(batch)
+            self._check_unknown(batch, allow_unknown_producer, now_ms)
         elif batch.producer_epoch != producer.epoch or producer.next_sequence < 0:
             _check_epoch(batch.producer_id, batch.producer_epoch, producer)
             if batch.base_sequence is not None:  # offsets that are committed in a transaction have none
@@ -216,6 +261,52 @@ class ProducerStateManager:
         if batch.attributes & TRANSACTIONAL_BIT or batch.producer_id in self.transactions.open:
             self._check_transaction(batch, in_transaction)
         return None
+
+    def _check_unknown(self, batch: RecordBatch, may_continue: bool, now_ms: int) -> None:
+        sequence = batch.base_sequence or 0
+        if sequence and not may_continue:
+            _refuse_unknown(batch)
+        self._check_space(now_ms, is_new=not sequence and batch.max_timestamp >= now_ms - self.expiration_min_ms)
+        if self._refused and sequence > (
+            first := self._refused.get((batch.producer_id, batch.producer_epoch), sequence)
+        ):
+            raise OutOfOrderSequence(
+                f"producer {batch.producer_id} sent sequence {sequence}, but its batch with sequence {first} was "
+                "refused; retry that first"
+            )
+
+    def note_refused(self, batch: RecordBatch) -> None:
+        """Note that the leader has refused a batch with a retriable error, so that no later batch overtakes it.
+
+        This matters only for an unknown producer, whose next sequence is not known (Kafka's VerificationStateEntry).
+        """
+        if batch.base_sequence is None or batch.producer_id in self._producers:
+            return
+        session = batch.producer_id, batch.producer_epoch
+        self._refused[session] = min(batch.base_sequence, self._refused.pop(session, batch.base_sequence))
+        if len(self._refused) > STEP_PRODUCERS:
+            del self._refused[next(iter(self._refused))]
+
+    def _check_space(self, now_ms: int, is_new: bool) -> None:
+        """Raise TooManyProducers unless another producer fits, or may replace the one that has been silent longest.
+
+        After a restart or a long catch-up, all producers count as active, however old their batches are. So a producer
+        is also replaced if its timestamps are old, but only by a batch that ``is_new``: one that has a recent timestamp
+        and begins a sequence. A retry of the replaced producer is not new, so it is refused, whatever the clocks say.
+        """
+        if len(self._producers) < self._producers_max:
+            return
+        for number, oldest in islice(self._producers.items(), STEP_PRODUCERS):
+            if number not in self.transactions:
+                since_ms = now_ms - min(self.expiration_min_ms, self.expiration_ms)
+                largest_ms = max([each.timestamp for each in oldest.batches], default=-1)
+                if oldest.seen_ms < since_ms or (is_new and largest_ms < now_ms - self.expiration_min_ms):
+                    return
+                break
+        raise TooManyProducers(
+            f"{self._producers_max} producers have written to this partition within producer.id.expiration.min.ms "
+            f"({self.expiration_min_ms}), so it takes no new ones for now; reuse producers, or add partitions"
+        )
 
     def _check_transaction(self, batch: RecordBatch, in_transaction: bool) -> None:
         assert batch.producer_id is not None
@@ -229,15 +320,16 @@ class ProducerStateManager:
                 f"producer {batch.producer_id} has no open transaction with this partition; begin a new one"
             )
 
-    def check_marker(self, marker: Marker, *, raises_epoch: bool) -> bool:
+    def check_marker(self, marker: Marker, *, raises_epoch: bool, now_ms: int = 0) -> bool:
         """Return whether this log has ``marker`` already, so that it must not be written again.
 
         ``raises_epoch`` is true for a transaction of KIP-890, whose end raises the producer's epoch: its marker has the
-        new epoch. So a late marker of an earlier transaction can be recognised. Raises CoordinatorFenced and
-        InvalidProducerEpoch.
+        new epoch. So a late marker of an earlier transaction can be recognised. Raises CoordinatorFenced,
+        InvalidProducerEpoch and TooManyProducers.
         """
         producer = self._producers.get(marker.producer_id)
         if producer is None:
+            self._check_space(now_ms, is_new=True)
             return False
         if marker.coordinator_epoch < producer.coordinator_epoch:
             raise CoordinatorFenced(
@@ -263,15 +355,15 @@ class ProducerStateManager:
         producer_id, epoch, producers = batch.producer_id, batch.producer_epoch, self._producers
         if producer_id is None or epoch is None:
             return None
-        # Removing and inserting it keeps the dict ordered by activity, so ``expire`` needs to look only at its front.
-        producer = producers.pop(producer_id, None)
+        producer = producers.get(producer_id)
         if producer is None:
-            producer = _Producer(epoch, now_ms)
+            producer = producers[producer_id] = _Producer(epoch, now_ms)
+            self._refused.pop((producer_id, epoch), None)
         elif producer.epoch != epoch:
             # Sequences begin again in a new epoch. The coordinator's epoch stays, to fence a deposed coordinator.
-            producer = _Producer(epoch, now_ms, producer.coordinator_epoch, producer.markers)
+            producer = producers[producer_id] = _Producer(epoch, now_ms, producer.coordinator_epoch, producer.markers)
         producer.seen_ms = now_ms
-        producers[producer_id] = producer
+        producers.move_to_end(producer_id)  # so ``expire`` needs to look only at the front
         self._end = producer.next_offset = batch.next_offset
         aborted = None
         if batch.attributes & CONTROL_BIT:
@@ -282,7 +374,7 @@ class ProducerStateManager:
             if batch.attributes & TRANSACTIONAL_BIT and batch.record_count:  # compaction leaves empty batches
                 self.transactions.begin(producer_id, batch.base_offset)
         # ``_oldest_seen_ms`` spares most appends this call. A negative age means that the clock was set back.
-        if not 0 <= now_ms - self._oldest_seen_ms <= self.expiration_ms or len(producers) > self._producers_max:
+        if not 0 <= now_ms - self._oldest_seen_ms <= self.expiration_ms or len(producers) > self._idle_max:
             self.expire(now_ms)
         return aborted
 
@@ -305,19 +397,21 @@ class ProducerStateManager:
 
         A producer with an open transaction stays.
         """
+        producers = self._producers
         self._oldest_seen_ms = _LONG_AGO_MS
-        while self._producers:
-            oldest = next(iter(self._producers))
-            producer = self._producers[oldest]
-            silent = now_ms - producer.seen_ms > self.expiration_ms
-            if not silent and len(self._producers) <= self._producers_max:
+        for _ in range(min(len(producers), STEP_PRODUCERS)):  # the next append continues
+            oldest, producer = next(iter(producers.items()))
+            limit_ms = self.expiration_ms
+            if len(producers) > self._idle_max:
+                limit_ms = min(limit_ms, self.expiration_min_ms)
+            if now_ms - producer.seen_ms <= limit_ms and len(producers) <= self._producers_max:
                 self._oldest_seen_ms = producer.seen_ms
                 return
-            del self._producers[oldest]
             if oldest in self.transactions:
                 producer.seen_ms = now_ms
-                self._producers[oldest] = producer
-                return  # one at a time, because all producers may have open transactions
+                producers.move_to_end(oldest)
+            else:
+                del producers[oldest]
 
     def holds_from(self, offset: Offset) -> bool:
         """Return whether a producer's batch or marker reaches ``offset``, so that a truncation affects this state."""
@@ -325,9 +419,11 @@ class ProducerStateManager:
 
     def last_offsets(self) -> dict[ProducerId, Offset]:
         """Return the last offset of each producer's last batch."""
-        return {
-            number: producer.batches[-1].last_offset for number, producer in self._producers.items() if producer.batches
-        }
+        return {number: each.last_offset() for number, each in self._producers.items() if each.next_sequence >= 0}
+
+    def ids(self) -> frozenset[ProducerId]:
+        """Return the producers that are remembered."""
+        return frozenset(self._producers)
 
     def is_in_transaction(self, producer_id: ProducerId, epoch: ProducerEpoch) -> bool:
         """Return whether this session of a producer has an open transaction here."""
@@ -352,7 +448,7 @@ class ProducerStateManager:
 
     def epochs_without_batches(self) -> dict[ProducerId, ProducerEpoch]:
         """Return the epochs of the producers of which no batches are remembered."""
-        return {number: producer.epoch for number, producer in self._producers.items() if not producer.batches}
+        return {number: each.epoch for number, each in self._producers.items() if each.next_sequence < 0}
 
     def clear(self) -> None:
         """Forget everything, before the state is rebuilt."""
@@ -366,17 +462,12 @@ class ProducerStateManager:
 
         A producer without batches has one entry, whose sequence is absent.
         """
-        return [
-            SnapshotEntry(
-                producer_id,
-                producer.epoch,
-                *_captured(batch, producer.seen_ms),
-                producer.coordinator_epoch,
-                self.transactions.open.get(producer_id, -1),
-            )
-            for producer_id, producer in self._producers.items()
-            for batch in producer.batches or (None,)
-        ]
+        return list(self.capture_lazily())
+
+    def capture_lazily(self) -> Iterable[SnapshotEntry]:
+        """Return the same as ``capture``, but leave most of the work to whoever iterates."""
+        rows = [producer.row(number) for number, producer in self._producers.items()]
+        return CapturedProducers(rows, dict(self.transactions.open))
 
     def restore(self, entries: Iterable[SnapshotEntry], now_ms: int, up_to: Offset = Offset(0)) -> None:  # noqa: B008
         """Replace the state by entries that were captured at the log end offset ``up_to``.
@@ -385,7 +476,9 @@ class ProducerStateManager:
         """
         self.clear()
         open_from: dict[ProducerId, Offset] = {}
-        for entry in entries:
+        for number, entry in enumerate(entries):
+            if not number % STEP_PRODUCERS:
+                allow_thread_switch()
             if entry.producer_id < 0 or entry.producer_epoch < 0:
                 continue
             self._restore(entry, now_ms)
@@ -421,12 +514,14 @@ def _check_epoch(producer_id: ProducerId, epoch: ProducerEpoch, producer: _Produ
         )
 
 
-def _check_first(batch: RecordBatch) -> None:
-    if batch.base_sequence != 0:
-        raise UnknownProducerId(
-            f"producer {batch.producer_id} is not known here, so its batch must start at sequence 0, not "
-            f"{batch.base_sequence}; raise the producer's epoch and start again"
-        )
+def _refuse_unknown(batch: RecordBatch) -> None:
+    """Refuse an unknown producer's batch whose sequence is not 0."""
+    if batch.is_transactional:  # after UnknownProducerId, Kafka's clients would abort, or number their batches anew
+        _check_new_epoch(batch)
+    raise UnknownProducerId(
+        f"producer {batch.producer_id} is not known here, so its batch must start at sequence 0, not "
+        f"{batch.base_sequence}; raise the producer's epoch and start again"
+    )
 
 
 def _check_new_epoch(batch: RecordBatch) -> None:

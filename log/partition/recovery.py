@@ -185,13 +185,13 @@ class _Recovery:
     def run(self) -> int:
         """Run the pass and return the size of a torn tail that was cut off."""
         cut_bytes = 0
-        lost: dict[Offset, list[SnapshotEntry]] = {}  # snapshots that the last run had not written, or that are dropped
+        lost: dict[Offset, Iterable[SnapshotEntry]] = {}  # snapshots that the last run had not written, or are dropped
         for number, segment in enumerate(self._segments):
             if number and (gap := self._gap_before(number)) is not None:
                 cut_bytes = self._judge(number - 1, self._segments[number - 1].size_bytes, gap)
                 break
             if number and segment.base_offset > self._producers_from:
-                lost[segment.base_offset] = self.producers.capture()
+                lost[segment.base_offset] = self.producers.capture_lazily()
             damage = self._take_in(number, segment)
             if damage is not None:
                 cut_bytes = self._judge(number, *damage)

@@ -4,7 +4,7 @@
 The log may change meanwhile, so the caller must check afterwards that it was not truncated.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
@@ -20,7 +20,7 @@ from ..partition.leader_epochs import EpochStart, LeaderEpochCache, encode_epoch
 from ..partition.partition_log import PartitionLog
 from ..partition.producer_state import ProducerStateManager
 from ..remote_pointer import RemotePart
-from ..segment.producer_snapshot import SnapshotEntry, decode_snapshot, encode_snapshot
+from ..segment.producer_snapshot import SnapshotEntry, encode_snapshot, snapshot_entries
 from ..segment.txn_index import AbortedTransaction
 from .part import Block, Footer, PartName, batch_size, cut_blocks, encode_footer, next_index
 
@@ -54,7 +54,7 @@ class PartSource(NamedTuple):
     epochs: Sequence[EpochStart]
     has_gaps: bool
     known_producers: frozenset[ProducerId]  # that the log has not forgotten
-    producers: Sequence[SnapshotEntry]  # before the batches in ``replayed``
+    producers: Iterable[SnapshotEntry]  # before the batches in ``replayed``; to be read once
     replayed: Sequence[FileRange]  # they end where the part begins
 
 
@@ -90,7 +90,7 @@ def next_source(
         return None
     replayed: list[FileRange] = []
     if previous is not None and previous.blocks:
-        producers = decode_snapshot(previous.producers)
+        producers: Iterable[SnapshotEntry] = snapshot_entries(previous.producers)
     else:
         since, producers = log.producer_snapshot(offset)
         for each in log.segments[: log.segments.index(segment) + 1]:
@@ -103,7 +103,7 @@ def next_source(
         log.aborted_transactions(offset, min(stable, segment.next_offset)),
         log.epochs.entries,
         log.has_gaps,
-        frozenset(ProducerId(each.producer_id) for each in log.producers()),
+        log.producer_ids(),
         producers,
         replayed,
     )
@@ -145,7 +145,7 @@ def build_part(
         tuple(blocks),
         tuple(each for each in source.aborted if each.first_offset < end_offset),
         encode_epochs(epochs.entries),
-        encode_snapshot([each for each in producers.capture() if each.producer_id in kept]),
+        encode_snapshot(each for each in producers.capture_lazily() if each.producer_id in kept),
         () if previous is None else next_index(previous, source.log_start_offset),
     )
     encoded = encode_footer(footer)

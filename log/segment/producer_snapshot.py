@@ -12,7 +12,7 @@ Kafka uses a producer's last entry, and Ottla restores all five (docs/internals/
 
 import struct
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -43,14 +43,22 @@ class SnapshotEntry(NamedTuple):
     current_txn_first_offset: int = -1
 
 
-def encode_snapshot(entries: Sequence[SnapshotEntry]) -> bytes:
+def encode_snapshot(entries: Iterable[SnapshotEntry]) -> bytes:
     """Return the content of a snapshot file."""
-    body = COUNT.pack(len(entries)) + b"".join(ENTRY.pack(*entry) for entry in entries)
+    packed = bytearray()
+    for entry in entries:
+        packed += ENTRY.pack(*entry)
+    body = COUNT.pack(len(packed) // ENTRY.size) + packed
     return HEAD.pack(VERSION, crc32c(body)) + body
 
 
 def decode_snapshot(data: bytes) -> list[SnapshotEntry]:
     """Return the entries of a snapshot file. Raises ValueError with the reason if it is invalid."""
+    return list(snapshot_entries(data))
+
+
+def snapshot_entries(data: bytes) -> Iterator[SnapshotEntry]:
+    """Do the checks of ``decode_snapshot``, but leave the decoding to whoever iterates."""
     if len(data) < HEAD.size + COUNT.size:
         raise ValueError("the file is cut short")
     version, crc = HEAD.unpack_from(data)
@@ -62,7 +70,7 @@ def decode_snapshot(data: bytes) -> list[SnapshotEntry]:
     (count,) = COUNT.unpack_from(body)
     if count < 0 or len(body) != COUNT.size + count * ENTRY.size:
         raise ValueError(f"{count} entries do not make {len(body)} bytes")
-    return [SnapshotEntry._make(entry) for entry in ENTRY.iter_unpack(body[COUNT.size :])]
+    return map(SnapshotEntry._make, ENTRY.iter_unpack(data[HEAD.size + COUNT.size :]))
 
 
 class ProducerSnapshots:
@@ -76,12 +84,12 @@ class ProducerSnapshots:
         self._storage = storage
         self._directory = directory
         self._lock = threading.Lock()  # held only for a rename
-        self._unwritten: dict[Offset, list[SnapshotEntry]] = {}
+        self._unwritten: dict[Offset, Iterable[SnapshotEntry]] = {}
         self._on_disk = {
             Offset(int(name[:NAME_DIGITS])) for name in storage.listdir(directory) if is_snapshot_name(name)
         }
 
-    def newest(self, at_most: Offset) -> tuple[Offset, list[SnapshotEntry]] | None:
+    def newest(self, at_most: Offset) -> tuple[Offset, Iterator[SnapshotEntry]] | None:
         """Return the newest valid snapshot not above ``at_most``, with its offset; None if there is none."""
         for offset in sorted({*self._on_disk, *self._unwritten}, reverse=True):
             if offset > at_most:
@@ -90,7 +98,7 @@ class ProducerSnapshots:
             if entries is None:
                 entries = self._read(offset)
             if entries is not None:
-                return offset, entries
+                return offset, iter(entries)
         return None
 
     @property
@@ -98,7 +106,7 @@ class ProducerSnapshots:
         """The offset of the oldest snapshot that is only in memory."""
         return min(list(self._unwritten), default=None)
 
-    def take(self, offset: Offset, entries: list[SnapshotEntry]) -> None:
+    def take(self, offset: Offset, entries: Iterable[SnapshotEntry]) -> None:
         """Store the producers' state at ``offset``. It stays in memory until ``write``."""
         self._unwritten[offset] = entries
 
@@ -172,9 +180,9 @@ class ProducerSnapshots:
             self._storage.remove(self._path(offset))
             self._on_disk.discard(offset)
 
-    def _read(self, offset: Offset) -> list[SnapshotEntry] | None:
+    def _read(self, offset: Offset) -> Iterator[SnapshotEntry] | None:
         try:
-            return decode_snapshot(self._storage.read_bytes(self._path(offset)))
+            return snapshot_entries(self._storage.read_bytes(self._path(offset)))
         except (OSError, ValueError):
             return None
 

@@ -163,7 +163,10 @@ class KafkaProduce:
         self.postponed: asyncio.Task[None] | None = None
         timeout_ms = int(WAIT_S_MAX * 1000) if acks == ACKS_NONE else timeout_ms if timeout_ms > 0 else 0
         options = ProduceRequest(acks, timeout_ms, (), transactional_id or "", version >= _JOINS_SINCE)
-        self._pending = DelayedProduce(api.produces, options, caller, True)
+        # Each transaction of KIP-890 has a new epoch, and so begins at sequence 0 (KAFKA-18202).
+        self._pending = DelayedProduce(
+            api.produces, options, caller, not (transactional_id and version >= _JOINS_SINCE)
+        )
         caller.subject = self._pending
         self._append(topics, transactional_id, version)
         if not (self._pending.refusals and self._postpones(topics)):

@@ -10,6 +10,7 @@ from ottla.broker.api.batch_validator import BatchSource
 from ottla.broker.api.fetch import LongPolls
 from ottla.broker.api.list_offsets import list_offsets
 from ottla.broker.api.produce import DelayedProduce
+from ottla.broker.errors import ApiError
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.batch.records import batches_in
 from ottla.log.model import LeaderEpoch
@@ -18,6 +19,7 @@ from ottla.protocol.fetch import FetchPartition, FetchRequest, ReplicaFetchReque
 from ottla.protocol.offsets import EARLIEST, LATEST, ListOffsetsRequest, OffsetQuery
 from ottla.protocol.produce import ProduceRequest
 from ottla.raft.metadata.commands import DeleteTopic, FenceBroker
+from tests.log import builders
 
 from ..producing import context_of, response_to
 from ..small_quorum import OTHER, TOPIC, A, B, C, OneBroker, SmallQuorum, a_batch, fetch
@@ -68,6 +70,21 @@ async def waiting(pending: DelayedProduce) -> asyncio.Task:
 async def result_of(pending):
     (result,) = (await response_to(pending)).partitions
     return result
+
+
+async def test_a_transactions_second_batch_does_not_overtake_a_first_one_that_was_not_verified(broker):
+    class Verifier:
+        refusals = iter([ApiError(ErrorCode.NOT_ENOUGH_REPLICAS, "the coordinator is loading")])
+
+        def admit(self, request, replica, batch, then):
+            then(next(self.refusals, None))
+
+    broker.produces.transactions, errors = Verifier(), []
+    for sequence in (7, 8, 7, 8):
+        pending = DelayedProduce(broker.produces, ProduceRequest(1, LONG_MS, (), "t"), BatchSource(), True)
+        pending.append(TOPIC, 0, builders.batch(producer=(1, 0, sequence), transactional=True, timestamps=(1,)))
+        errors.append((await result_of(pending)).error.name)
+    assert errors == ["NOT_ENOUGH_REPLICAS", "OUT_OF_ORDER_SEQUENCE_NUMBER", "NONE", "NONE"]
 
 
 async def test_acks_all_waits_for_every_in_sync_replica(broker):

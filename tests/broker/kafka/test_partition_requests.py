@@ -98,6 +98,21 @@ async def test_a_produce_honours_acks_and_timeout(
     begin.return_value.append.assert_called_once_with(TOPIC_ID, -1, b"batch")
 
 
+@pytest.mark.parametrize(("name", "version", "is_allowed"), [("t", 12, False), ("t", 11, True), (None, 12, True)])
+@pytest.mark.interpreted
+async def test_only_a_transaction_with_its_own_epoch_must_begin_at_sequence_0(
+    name: str | None, version: int, is_allowed: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    begin = Mock(return_value=Mock(refusals=0))
+    monkeypatch.setattr("ottla.broker.kafka.apis.produce.DelayedProduce", begin)
+    schema = request_class(ApiKey.PRODUCE, version)
+    frame = memoryview(frame_of(schema(transactional_id=name, acks=-1, timeout=milliseconds(1), topic_data=())))
+    view: Any = FakeView()
+    view.api.produces = None
+    KafkaProduce(view, KafkaClient("", ""), read_header(frame), frame, Mock())
+    assert begin.call_args.args[3] is is_allowed
+
+
 # --- where clients are sent -------------------------------------------------------------------------------------------
 
 

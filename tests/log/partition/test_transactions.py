@@ -125,9 +125,9 @@ def test_a_marker_without_records_keeps_late_batches_out() -> None:
 def test_a_producer_with_an_open_transaction_is_never_forgotten() -> None:
     clock = HandClock()
     log = open_log(CrashingStorage(), clock=clock)
-    log._producers._producers_max = 3
     for producer in range(1, 6):
         send(log, producer, 0, 0, first=True)
+    log._producers._producers_max = log._producers._idle_max = 3
     clock.seconds = 10 * 24 * 3600
     for sequence in range(1, 8):
         send(log, 5, 0, sequence)

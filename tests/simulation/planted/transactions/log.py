@@ -60,7 +60,7 @@ def _expires_open_ones_too(
         transactions.open.pop(producer, None)
 
 
-def _without_open_ones(producers: ProducerStateManager, *, capture: Any = ProducerStateManager.capture) -> Any:
+def _without_open_ones(producers: ProducerStateManager, *, capture: Any = ProducerStateManager.capture_lazily) -> Any:
     return [entry._replace(current_txn_first_offset=-1) for entry in capture(producers)]
 
 
@@ -101,7 +101,7 @@ TXN_LOG: dict[str, Bug] = {
         "KIP-98",
     ),
     "snapshot_without_open": Bug(
-        put(ProducerStateManager, "capture", _without_open_ones),
+        put(ProducerStateManager, "capture_lazily", _without_open_ones),
         "A snapshot of the producers has their open transactions",
         "KIP-98",
     ),

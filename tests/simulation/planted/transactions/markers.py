@@ -58,9 +58,11 @@ def _equal_epoch_is_enough(
     marker: Any,
     *,
     raises_epoch: bool,
+    now_ms: int,
     check: Any = ProducerStateManager.check_marker,
 ) -> bool:
-    return check(producers, marker, raises_epoch=raises_epoch and marker.producer_id not in producers.transactions)
+    is_open = marker.producer_id in producers.transactions
+    return check(producers, marker, raises_epoch=raises_epoch and not is_open, now_ms=now_ms)
 
 
 def _only_after_records(
