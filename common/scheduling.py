@@ -2,10 +2,12 @@
 
 import asyncio
 import time
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from typing import Protocol, TypeVar
 
 T = TypeVar("T")
+R = TypeVar("R")
 
 
 class RunBlocking(Protocol):
@@ -55,6 +57,53 @@ async def in_turns(items: Iterable[T], at_once: int = AT_ONCE) -> AsyncIterator[
         if start:
             await asyncio.sleep(0)
         yield present[start : start + at_once]
+
+
+async def map_in_turns(convert: Callable[[T], R], items: Iterable[T], at_once: int = AT_ONCE) -> list[R]:
+    """Return the results for the current items, and let other tasks run after every ``at_once``."""
+    return [convert(item) async for some in in_turns(items, at_once) for item in some]
+
+
+class TurnLimit:
+    """Limits the work that concurrent tasks begin in one turn of the event loop. The others wait in their order.
+
+    A thousand short requests that arrive together are otherwise one long turn.
+    """
+
+    def __init__(self, work_max: int) -> None:
+        self._work_max = work_max
+        self._begun = 0  # in this turn; if it is not 0, ``_next_turn`` is scheduled
+        self._waiting: deque[tuple[asyncio.Future[None], int]] = deque()
+
+    @property
+    def is_reached(self) -> bool:
+        """Whether further work must wait for the next turn."""
+        return self._begun >= self._work_max
+
+    async def admit(self, work: int = 1) -> None:
+        """Return when so much work, at least 1, may begin. More than the limit begins as the last of its turn."""
+        if not self.is_reached:
+            self.count(work)
+            return
+        turn = asyncio.get_running_loop().create_future()
+        self._waiting.append((turn, work))
+        await turn
+
+    def count(self, work: int) -> None:
+        """Count work, at least 1, that is done in this turn."""
+        if not self._begun:
+            asyncio.get_running_loop().call_soon(self._next_turn)
+        self._begun += work
+
+    def _next_turn(self) -> None:
+        self._begun = 0
+        while self._waiting and not self.is_reached:
+            turn, work = self._waiting.popleft()
+            if not turn.done():
+                turn.set_result(None)
+                self.count(work)
+        if self._begun:
+            self._begun = self._work_max  # no later task may pass those that were just woken
 
 
 async def in_slices(steps: Iterable[T]) -> AsyncIterator[list[T]]:
