@@ -20,3 +20,21 @@ def counted_calls() -> Iterator[Counter[str]]:
         yield calls
     finally:
         sys.setprofile(None)
+
+
+@contextmanager
+def counted_lines() -> Iterator[Counter[str]]:
+    """Count the lines that run in this thread, by the qualified names of their functions. This shows loops too."""
+    lines = Counter[str]()
+
+    def trace(frame, event, _):
+        if event == "line":
+            lines[frame.f_code.co_qualname] += 1
+        return trace
+
+    before = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        yield lines
+    finally:
+        sys.settrace(before)

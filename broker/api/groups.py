@@ -7,8 +7,10 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from ottla.common.scheduling import in_turns, map_in_turns
 from ottla.protocol.classic_groups import HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest
 from ottla.protocol.committed_offsets import (
+    CommittedPartition,
     FetchedOffset,
     OffsetCommitRequest,
     OffsetCommitResponse,
@@ -18,7 +20,7 @@ from ottla.protocol.committed_offsets import (
     OffsetFetchResponse,
     OffsetPartition,
 )
-from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
+from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import STREAMS_GROUPS_LEVEL
 from ottla.protocol.group_admin import (
@@ -41,7 +43,7 @@ from ottla.protocol.group_admin import (
 )
 from ottla.protocol.groups import GroupRequest, GroupResponse
 from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
-from ottla.protocol.message import CLASSIC, CONSUMER
+from ottla.protocol.message import CLASSIC, CONSUMER, JOIN_EPOCH
 from ottla.protocol.share_groups import (
     AlterShareOffsetsRequest,
     DeleteShareOffsetsRequest,
@@ -61,6 +63,7 @@ from ottla.protocol.streams_groups import (
 from ottla.raft.metadata.feature_levels import level_to_use
 
 from ..coordinator.group import consumer
+from ..coordinator.group.assigned_partitions import NO_PARTITIONS
 from ..coordinator.group.classic_state import ClassicGroup
 from ..coordinator.group.consumer import assignor_of
 from ..coordinator.group.consumer_state import ConsumerGroupState
@@ -72,6 +75,7 @@ from ..coordinator.group.coordinator import (
     progress_of,
 )
 from ..coordinator.group.decision import INTERNAL_TOPIC, DirectRequest, GroupResult, leaderless, refusal
+from ..coordinator.group.group_table import GroupTable
 from ..coordinator.group.offsets import OffsetMetadataManager
 from ..coordinator.group.share.protocol import describe as describe_share_group
 from ..coordinator.group.share.service import ShareService
@@ -87,7 +91,7 @@ from ..replication.replica_manager import ReplicaManager
 # A request for many committed offsets is handled in steps, so that other tasks run in between.
 
 STEP = 1_000
-"""Partitions that are looked up at once, which takes a few milliseconds."""
+"""Partitions that are looked up, committed or deleted at once, which takes a few milliseconds."""
 
 
 async def fetch_in_steps(
@@ -119,6 +123,19 @@ async def fetch_in_steps(
     return OffsetFetchResponse(ErrorCode.NONE, tuple(found))
 
 
+async def commit_in_steps(
+    request: OffsetCommitRequest, commit: Callable[[OffsetCommitRequest], Awaitable[GroupResponse]]
+) -> GroupResponse:
+    """Commit many offsets, and return their outcomes or the first error. The steps before an error stay committed."""
+    done: list[CommittedPartition] = []
+    async for some in in_turns(request.partitions, STEP):
+        response = await commit(msgspec.structs.replace(request, partitions=tuple(some)))
+        if not isinstance(response, OffsetCommitResponse) or response.error is not ErrorCode.NONE:
+            return response
+        done += response.partitions
+    return OffsetCommitResponse(ErrorCode.NONE, tuple(done))
+
+
 def _sorted(held: Iterable[tuple[str, int]]) -> Iterator[OffsetPartition]:
     """Iterate over partitions by topic and number. Sorting all of them at once would take too long."""
     topics: dict[str, list[int]] = {}
@@ -132,6 +149,9 @@ def _sorted(held: Iterable[tuple[str, int]]) -> Iterator[OffsetPartition]:
 BARRIER_S = 5.0
 """How long an OffsetFetch waits for the confirmation that this broker is still the coordinator."""
 
+
+_OF_MEMBERS = ConsumerGroupHeartbeatRequest | StreamsGroupHeartbeatRequest | JoinGroupRequest | SyncGroupRequest
+"""The requests whose work grows with their group."""
 
 T = TypeVar("T")
 
@@ -196,34 +216,25 @@ class GroupsApi:
             case FindCoordinatorRequest():
                 return await self._find(request)
             case ListGroupsRequest():
-                return self._list(request)
+                return await self._list(request)
             case DescribeGroupsRequest():
-                found = [
-                    self._described(group_id, self._describe_classic, DescribedGroup) for group_id in request.group_ids
-                ]
-                return DescribeGroupsResponse(tuple(found))
+                found = await self._described(request.group_ids, self._describe_classic, DescribedGroup)
+                return DescribeGroupsResponse(found)
             case ConsumerGroupDescribeRequest():
-                consumers = [
-                    self._described(group_id, self._describe_consumer, DescribedConsumerGroup)
-                    for group_id in request.group_ids
-                ]
-                return ConsumerGroupDescribeResponse(tuple(consumers))
+                consumers = await self._described(request.group_ids, self._describe_consumer, DescribedConsumerGroup)
+                return ConsumerGroupDescribeResponse(consumers)
             case StreamsGroupDescribeRequest():
-                streams = [
-                    self._described(group_id, self._describe_streams, DescribedStreamsGroup)
-                    for group_id in request.group_ids
-                ]
-                return StreamsGroupDescribeResponse(tuple(streams))
+                streams = await self._described(request.group_ids, self._describe_streams, DescribedStreamsGroup)
+                return StreamsGroupDescribeResponse(streams)
+            case OffsetCommitRequest() if len(request.partitions) > STEP:
+                return await commit_in_steps(request, self._of_one)
             case StreamsGroupHeartbeatRequest():
                 response = await self._of_one(request)
                 assert isinstance(response, StreamsGroupHeartbeatResponse)
                 return await create_missing(response, self._create_topic) if response.missing_topics else response
             case ShareGroupDescribeRequest():
-                share = [
-                    self._described(group_id, self._describe_share, DescribedShareGroup)
-                    for group_id in request.group_ids
-                ]
-                return ShareGroupDescribeResponse(tuple(share))
+                share = await self._described(request.group_ids, self._describe_share, DescribedShareGroup)
+                return ShareGroupDescribeResponse(share)
             case (
                 ShareGroupHeartbeatRequest()
                 | DescribeShareOffsetsRequest()
@@ -299,6 +310,8 @@ class GroupsApi:
         try:
             if isinstance(request, OffsetFetchRequest):
                 await self._still_coordinator()
+            elif isinstance(request, _OF_MEMBERS):
+                await self._coordinator.admit(request.group_id, request.member_id, _topics_in(request))
             if (
                 isinstance(request, StreamsGroupHeartbeatRequest)
                 and level_to_use(self._manager.image) < STREAMS_GROUPS_LEVEL
@@ -322,7 +335,15 @@ class GroupsApi:
 
         if isinstance(request, OffsetFetchRequest):
             return await fetch_in_steps(request, shard.state.offsets, handle)
-        return await handle(request)
+        response = await handle(request)
+        if (
+            isinstance(request, ConsumerGroupHeartbeatRequest)
+            and isinstance(response, ConsumerGroupHeartbeatResponse)
+            and (request.member_epoch, response.error) == (JOIN_EPOCH, ErrorCode.NONE)
+            and await shard.first_target(request.group_id, response.member_epoch)
+        ):
+            return await handle(msgspec.structs.replace(request, member_id=response.member_id))
+        return response
 
     async def _still_coordinator(self) -> None:
         """Raise ApiError unless this broker is confirmed as the present coordinator.
@@ -362,33 +383,37 @@ class GroupsApi:
 
     # --- administration ----------------------------------------------------------------------------------------------
 
-    def _list(self, request: ListGroupsRequest) -> ListGroupsResponse:
+    async def _list(self, request: ListGroupsRequest) -> ListGroupsResponse:
         shards = self._coordinator.shards()
-        groups = [
-            listed
-            for shard in shards
-            if shard.loaded
-            for group_id in shard.state.all_ids()
-            if _passes(listed := shard.state.listed(group_id), request)
-        ]
-        loading = any(not shard.loaded for shard in shards)
-        error = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS if loading else ErrorCode.NONE
-        return ListGroupsResponse(
-            error,
-            tuple(sorted(groups, key=lambda group: group.group_id)),
-            leaderless(self._manager.image, INTERNAL_TOPIC),
-        )
+        tables = [shard.state for shard in shards if shard.loaded]
+        table_of: dict[str, GroupTable] = {}
+        async for (table,) in in_turns(tables, 1):
+            table_of.update(dict.fromkeys(table.all_ids(), table))
+        states, types = {s.lower() for s in request.states}, {t.lower() for t in request.types}
+        groups = []
+        async for some in in_turns(sorted(table_of)):  # only merges the sorted ids of the tables
+            for listed in (table_of[each].listed(each) for each in some if each in table_of[each]):
+                if (not states or listed.state.lower() in states) and (not types or listed.group_type in types):
+                    groups.append(listed)
+        error = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS if len(tables) < len(shards) else ErrorCode.NONE
+        return ListGroupsResponse(error, tuple(groups), leaderless(self._manager.image, INTERNAL_TOPIC))
 
-    def _described(
-        self, group_id: str, describe: Callable[[GroupCoordinatorContext, str], T], failed: Callable[..., T]
-    ) -> T:
-        try:
-            return describe(self._coordinator.shard_of(group_id, may_be_empty=True), group_id)
-        except ApiError as refused:
-            return failed(group_id, refused.error, message=str(refused))
+    async def _described(
+        self,
+        group_ids: Iterable[str],
+        describe: Callable[[GroupCoordinatorContext, str], Awaitable[T]],
+        failed: Callable[..., T],
+    ) -> tuple[T, ...]:
+        found = []
+        async for (group_id,) in in_turns(group_ids, 1):
+            try:
+                found.append(await describe(self._coordinator.shard_of(group_id, may_be_empty=True), group_id))
+            except ApiError as refused:
+                found.append(failed(group_id, refused.error, message=str(refused)))
+        return tuple(found)
 
     @staticmethod
-    def _describe_classic(shard: GroupCoordinatorContext, group_id: str) -> DescribedGroup:
+    async def _describe_classic(shard: GroupCoordinatorContext, group_id: str) -> DescribedGroup:
         group = shard.state.groups.get(group_id)
         if group is None and group_id in shard.state.offsets:
             return DescribedGroup(group_id, ErrorCode.NONE, "Empty")
@@ -411,12 +436,16 @@ class GroupsApi:
         )
 
     @staticmethod
-    def _describe_consumer(shard: GroupCoordinatorContext, group_id: str) -> DescribedConsumerGroup:
+    async def _describe_consumer(shard: GroupCoordinatorContext, group_id: str) -> DescribedConsumerGroup:
         group = shard.state.groups.get(group_id)
         if not isinstance(group, ConsumerGroupState):
             raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no consumer group {group_id}")
-        members = tuple(
-            DescribedConsumer(
+        group = group.copy()  # the original may change between the turns
+
+        def describe(member_id: str) -> DescribedConsumer:
+            member, target = group.members[member_id], group.target.get(member_id, NO_PARTITIONS)
+            assignment = consumer.as_topics(member.held)
+            return DescribedConsumer(
                 member_id=member_id,
                 member_epoch=member.current.epoch,
                 instance_id=member.subscription.instance_id,
@@ -424,13 +453,14 @@ class GroupsApi:
                 client_id=member.subscription.client_id,
                 client_host=member.subscription.client_host,
                 subscribed_topic_names=member.subscription.topics,
-                assignment=consumer.as_topics(member.held),
-                target_assignment=consumer.as_topics(group.target.get(member_id, frozenset())),
+                assignment=assignment,
+                target_assignment=assignment if target == member.held else consumer.as_topics(target),
                 subscribed_topic_regex=member.subscription.regex,
                 member_type=CLASSIC if member.classic else CONSUMER,
             )
-            for member_id, member in sorted(group.members.items())
-        )
+
+        at_once = max(1, STEP * len(group.members) // max(1, len(group.taken)))
+        members = tuple(await map_in_turns(describe, sorted(group.members), at_once))
         return DescribedConsumerGroup(
             group_id,
             ErrorCode.NONE,
@@ -442,14 +472,14 @@ class GroupsApi:
         )
 
     @staticmethod
-    def _describe_streams(shard: GroupCoordinatorContext, group_id: str) -> DescribedStreamsGroup:
+    async def _describe_streams(shard: GroupCoordinatorContext, group_id: str) -> DescribedStreamsGroup:
         group = shard.state.groups.get(group_id)
         if not isinstance(group, StreamsGroupState):
             raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no streams group {group_id}")
         return shard.state.streams.describe(group)
 
     @staticmethod
-    def _describe_share(shard: GroupCoordinatorContext, group_id: str) -> DescribedShareGroup:
+    async def _describe_share(shard: GroupCoordinatorContext, group_id: str) -> DescribedShareGroup:
         group = shard.state.groups.get(group_id)
         if not isinstance(group, ShareGroupState):
             raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no share group {group_id}")
@@ -465,12 +495,22 @@ class GroupsApi:
             return DeletedGroup(group_id, refused.error)
 
         def decide(waiter: Any) -> GroupResult:
-            records = shard.state.delete(group_id)
+            records = shard.state.delete(group_id, STEP)
             return GroupResult([] if validate_only else records, [(waiter, OffsetDeleteResponse(ErrorCode.NONE))])
 
-        response = await shard.handle(request, decide)
-        assert isinstance(response, OffsetDeleteResponse)
-        return DeletedGroup(group_id, response.error)
+        while True:
+            is_last = validate_only or len(shard.state.offsets.partitions_of(group_id)) <= STEP
+            response = await shard.handle(request, decide)
+            assert isinstance(response, OffsetDeleteResponse)
+            if is_last or response.error is not ErrorCode.NONE:
+                return DeletedGroup(group_id, response.error)
+            await asyncio.sleep(0)
+
+
+def _topics_in(request: DirectRequest) -> int:
+    if not isinstance(request, ConsumerGroupHeartbeatRequest):
+        return 0
+    return len(request.subscribed_topic_names or ()) + len(request.topic_partitions or ())
 
 
 def _only_offsets(request: DirectRequest) -> bool:
@@ -478,8 +518,3 @@ def _only_offsets(request: DirectRequest) -> bool:
     return isinstance(request, OffsetFetchRequest) or (
         isinstance(request, OffsetCommitRequest) and request.transaction is None
     )
-
-
-def _passes(group: Any, request: ListGroupsRequest) -> bool:
-    states, types = {s.lower() for s in request.states}, {t.lower() for t in request.types}
-    return (not states or group.state.lower() in states) and (not types or group.group_type in types)

@@ -30,7 +30,7 @@ A response that is not committed in time becomes COORDINATOR_NOT_AVAILABLE; its 
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache, partial
@@ -70,6 +70,10 @@ REPLAY_RECORDS = 500
 """Records that are replayed before other tasks can run."""
 BATCH_BYTES = 1 << 20
 """Decisions are added to the current batch up to this size, unless the topic has a lower limit."""
+SWEEP_RECORDS = 1_000
+"""Records that one step of a sweep examines. Its tombstones are one batch."""
+TIMEOUTS_AT_ONCE = 100
+"""Timeouts that are handled in one turn of the event loop. After a load, all sessions have the same deadline."""
 RETRY_S = 1.0
 """Pause after a timeout whose records could not be appended."""
 
@@ -417,8 +421,24 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
                 )
         pending.replies = []
 
+    def sweep_steps(self) -> Iterator[None]:
+        """Remove what has expired. Each yield ends a short step, after which the state may change. Raises ApiError."""
+        yield from ()
+
+    def sweeping(self) -> Iterator[None]:
+        """Take the steps of a sweep while this context leads, until the log refuses a record."""
+        try:
+            for _ in self.sweep_steps() if self.loaded and self.leads else ():
+                yield
+                if not self.leads:
+                    return
+        except ApiError as refused:
+            log.warning("coordinator.not_swept", partition=str(self.replica.name), problem=str(refused))
+
     def sweep(self) -> None:
-        """Remove what has expired."""
+        """Take all steps of a sweep at once."""
+        for _ in self.sweeping():
+            pass
 
     # --- time --------------------------------------------------------------------------------------------------------
 
@@ -439,7 +459,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         if not self.leads:
             return
         now_s = self._clock.monotonic()
-        for key in self.state.timers.expired(now_s):
+        for key in self.state.timers.expired(now_s, TIMEOUTS_AT_ONCE):
             if self.closed:  # a flush has failed
                 return
             try:
@@ -640,7 +660,8 @@ class CoordinatorRuntime(ABC, Generic[ContextT]):
             if self.clock.monotonic() >= sweep_at_s:
                 sweep_at_s = self.clock.monotonic() + self._sweep_s
                 for shard in list(self._shards.values()):
-                    shard.sweep()
+                    for _ in shard.sweeping():
+                        await asyncio.sleep(0)
                     await asyncio.sleep(0)
 
     def finish(self) -> None:

@@ -3,6 +3,7 @@
 import heapq
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
+from math import inf
 from typing import Any, Generic, TypeVar
 
 from ottla.log.batch.batch_builder import BatchBuilder
@@ -107,10 +108,11 @@ class Timers(Generic[K]):
         """When to call ``expired`` again: at the first timeout or earlier. None without one."""
         return self._heap[0][0] if self._heap else None
 
-    def expired(self, now_s: float) -> list[K]:
-        """Remove and return the keys whose time has come, the earliest first."""
+    def expired(self, now_s: float, most: float = inf) -> list[K]:
+        """Remove and return the keys whose time has come, the earliest first. It looks at no more than ``most``."""
         keys: list[K] = []
-        while self._heap and self._heap[0][0] <= now_s:
+        while self._heap and self._heap[0][0] <= now_s and most > 0:
+            most -= 1
             queued_s, _, key = heapq.heappop(self._heap)
             if self._queued.get(key) != queued_s:
                 continue  # replaced by an earlier entry

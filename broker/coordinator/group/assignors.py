@@ -1,137 +1,145 @@
 """The assignors that run on the group coordinator (KIP-848). They are deterministic and do no I/O.
 
 ``subscriptions`` has the topics of each member, ``counts`` the partitions of each topic, and ``current`` the current
-target assignment.
+target assignment. Members with the same topics should have the same object in ``subscriptions``, which is then read
+once. So the time is near linear in the partitions, the members and the distinct subscriptions.
 """
 
 import heapq
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
+from itertools import chain
 
 from ottla.log.model import TopicId, TopicIdPartition
 
-from .records import AssignedPartitions
+from .assigned_partitions import AssignedPartitions, TargetAssignment
 
 Subscriptions = Mapping[str, Collection[TopicId]]
-TargetAssignment = dict[str, AssignedPartitions]
-ServerAssignor = Callable[[Subscriptions, Mapping[TopicId, int], Mapping[str, AssignedPartitions]], TargetAssignment]
+ServerAssignor = Callable[[Subscriptions, Mapping[TopicId, int], TargetAssignment], dict[str, AssignedPartitions]]
+
+_Partition = tuple[TopicId, int]
+
+
+class _Pool:
+    """Topics that have the same subscribers. For the balance, all their partitions are interchangeable."""
+
+    def __init__(self, members: Iterable[str]) -> None:
+        self.members = sorted(members)
+        self.topics: list[TopicId] = []
+        self._heap: list[tuple[int, str]] = []
+
+    def count(self, loads: Mapping[str, int]) -> None:
+        """Read the numbers of the members' partitions anew."""
+        self._heap = sorted((loads[member], member) for member in self.members)
+
+    def least(self, loads: Mapping[str, int]) -> str:
+        """Return the subscriber with the fewest partitions. One that has lost some since ``count`` may be missed."""
+        heap = self._heap
+        while heap[0][0] != loads[member := heap[0][1]]:
+            heapq.heapreplace(heap, (loads[member], member))
+        return member
+
+
+def _pools(subscriptions: Subscriptions) -> list[_Pool]:
+    """Return the pools of all subscribed topics, those with the fewest subscribers first."""
+    alike: dict[int, list[str]] = {}
+    for member in sorted(subscriptions):
+        alike.setdefault(id(subscriptions[member]), []).append(member)
+    classes = list(alike.values())
+    readers: dict[TopicId, list[int]] = {}
+    for number, members in enumerate(classes):
+        for topic_id in subscriptions[members[0]]:
+            readers.setdefault(topic_id, []).append(number)
+    pools: dict[tuple[int, ...], _Pool] = {}
+    for topic_id in sorted(readers):
+        if (key := tuple(readers[topic_id])) not in pools:
+            pools[key] = _Pool(chain.from_iterable(classes[number] for number in key))
+        pools[key].topics.append(topic_id)
+    return sorted(pools.values(), key=lambda pool: len(pool.members))
 
 
 def uniform(
-    subscriptions: Subscriptions, counts: Mapping[TopicId, int], current: Mapping[str, AssignedPartitions]
-) -> TargetAssignment:
+    subscriptions: Subscriptions, counts: Mapping[TopicId, int], current: TargetAssignment
+) -> dict[str, AssignedPartitions]:
     """Distribute partitions as evenly as the subscriptions allow, with few moves.
 
     This is KIP-848's default assignor.
     """
-    owned: dict[str, set[TopicIdPartition]] = {member: set() for member in subscriptions}
-    readers: dict[TopicId, list[str]] = {}
-    for member in sorted(subscriptions):
-        for topic_id in subscriptions[member]:
-            readers.setdefault(topic_id, []).append(member)
-    free = dict.fromkeys(all_partitions(readers, counts))
-    for member in sorted(subscriptions):
-        for partition in sorted(current.get(member, ())):
-            if partition in free and partition.topic_id in subscriptions[member]:
-                owned[member].add(partition)
-                del free[partition]
-    loads = _Loads(owned, readers)
-    for partition in free:
-        loads.give(partition, loads.least(partition.topic_id))
-    while _level(loads):
+    pools = _pools(subscriptions)
+    pool_of = {topic_id: number for number, pool in enumerate(pools) for topic_id in pool.topics}
+    free = {topic_id: set(range(counts.get(topic_id, 0))) for topic_id in pool_of}
+    # A member gives away the last partitions of a stack first, so those that it has just got before its own.
+    stacks: dict[str, dict[int, list[_Partition]]] = {member: {} for member in sorted(subscriptions)}
+    for member, owned in stacks.items():
+        had = AssignedPartitions.of(current.get(member, ())).topics
+        for topic_id in sorted(had, reverse=True):
+            if topic_id in subscriptions[member] and (kept := had[topic_id] & free[topic_id]):
+                free[topic_id] -= kept
+                owned.setdefault(pool_of[topic_id], []).extend([(topic_id, number) for number in sorted(kept)])
+    loads = {member: sum(map(len, owned.values())) for member, owned in stacks.items()}
+    for at, pool in enumerate(pools):
+        pool.count(loads)
+        for topic_id in pool.topics:
+            for number in sorted(free[topic_id]):
+                taker = pool.least(loads)
+                stacks[taker].setdefault(at, []).append((topic_id, number))
+                loads[taker] += 1
+    while _level(pools, stacks, loads):
         pass
-    return {member: frozenset(partitions) for member, partitions in owned.items()}
+    return {
+        member: AssignedPartitions.of(chain.from_iterable(owned.values()))  # type: ignore[arg-type]
+        for member, owned in stacks.items()
+    }
 
 
-class _Loads:
-    """The number of partitions of each member, and the member with the fewest among a topic's subscribers.
-
-    Each set of subscribers has a heap. Outdated entries are skipped when they reach the top.
-    """
-
-    def __init__(self, owned: dict[str, set[TopicIdPartition]], readers: Mapping[TopicId, list[str]]) -> None:
-        self.owned = owned
-        self._heaps: dict[tuple[str, ...], list[tuple[int, str]]] = {}
-        self._of_topic = {topic_id: tuple(members) for topic_id, members in readers.items()}
-        self._of_member: dict[str, list[list[tuple[int, str]]]] = {member: [] for member in owned}
-        for members in self._of_topic.values():
-            if members not in self._heaps:
-                heap = self._heaps[members] = [(len(owned[member]), member) for member in members]
-                heapq.heapify(heap)
-                for member in members:
-                    self._of_member[member].append(heap)
-
-    def least(self, topic_id: TopicId) -> str:
-        """Return the subscriber of this topic that has the fewest partitions."""
-        heap = self._heaps[self._of_topic[topic_id]]
-        while heap[0][0] != len(self.owned[heap[0][1]]):
-            heapq.heappop(heap)
-        return heap[0][1]
-
-    def give(self, partition: TopicIdPartition, member: str) -> None:
-        """Assign a free partition to ``member``."""
-        self.owned[member].add(partition)
-        self._changed(member)
-
-    def move(self, partition: TopicIdPartition, giver: str, taker: str) -> None:
-        """Move a partition from one member to another."""
-        self.owned[giver].remove(partition)
-        self._changed(giver)
-        self.give(partition, taker)
-
-    def _changed(self, member: str) -> None:
-        for heap in self._of_member[member]:
-            heapq.heappush(heap, (len(self.owned[member]), member))
-
-
-def _level(loads: _Loads) -> bool:
+def _level(pools: list[_Pool], stacks: Mapping[str, dict[int, list[_Partition]]], loads: dict[str, int]) -> bool:
     """Move single partitions from members with many to members with at least two fewer. Returns whether any was moved.
 
     Each move reduces the sum of the squares, so this ends. Taking from the member with the most partitions keeps the
-    number of moves low: no member gives away a partition that it would get back.
+    number of moves low. A giver tries its pools by the load that their least subscriber had at the last try, since
+    keeping that order exact would cost a step for each pool and move. A pass without a move has seen only exact loads.
     """
-    moved, owned = False, loads.owned
-    stacks = {member: _by_topic(partitions) for member, partitions in owned.items()}
-    heaviest = [(-len(partitions), member) for member, partitions in owned.items()]
-    heapq.heapify(heaviest)
+    for pool in pools:
+        pool.count(loads)
+    lowest = [loads[pool.least(loads)] for pool in pools]
+    untried = {member: sorted((lowest[at], at) for at in owned if owned[at]) for member, owned in stacks.items()}
+    heaviest = sorted((-load, member) for member, load in loads.items())
+    moved = False
     while heaviest:
         size, giver = heapq.heappop(heaviest)
-        topics = [topic_id for topic_id, numbers in stacks[giver].items() if numbers]
-        if -size != len(owned[giver]) or not topics:
-            continue
-        topic_id = min(topics, key=lambda topic_id: (len(owned[loads.least(topic_id)]), topic_id))
-        taker = loads.least(topic_id)
-        if len(owned[giver]) - len(owned[taker]) < 2:
-            continue
-        partition = stacks[giver][topic_id].pop()
-        loads.move(partition, giver, taker)
-        stacks[taker].setdefault(topic_id, []).append(partition)
-        for member in (giver, taker):
-            heapq.heappush(heaviest, (-len(owned[member]), member))
-        moved = True
+        tries = untried[giver]
+        while tries and -size == loads[giver]:
+            at = tries[0][1]
+            taker, stack = pools[at].least(loads), stacks[giver][at]
+            if not stack or loads[giver] - loads[taker] < 2:
+                heapq.heappop(tries)
+                continue
+            stacks[taker].setdefault(at, []).append(stack.pop())
+            loads[giver] -= 1
+            loads[taker] += 1
+            heapq.heapreplace(tries, (loads[taker], at))
+            heapq.heappush(heaviest, (-loads[giver], giver))
+            moved = True
     return moved
 
 
-def _by_topic(partitions: Collection[TopicIdPartition]) -> dict[TopicId, list[TopicIdPartition]]:
-    found: dict[TopicId, list[TopicIdPartition]] = {}
-    for partition in sorted(partitions):
-        found.setdefault(partition.topic_id, []).append(partition)
-    return found
-
-
 def range_(
-    subscriptions: Subscriptions, counts: Mapping[TopicId, int], current: Mapping[str, AssignedPartitions]
-) -> TargetAssignment:
+    subscriptions: Subscriptions, counts: Mapping[TopicId, int], current: TargetAssignment
+) -> dict[str, AssignedPartitions]:
     """Assign adjacent partitions of each topic, ordered by member id, like Kafka's range assignor.
 
     A member gets the same partition numbers of every topic. So topics that are partitioned alike can be joined.
     """
-    owned: dict[str, set[TopicIdPartition]] = {member: set() for member in subscriptions}
-    for topic_id, count in counts.items():
-        members = sorted(member for member, topics in subscriptions.items() if topic_id in topics)
-        for index, member in enumerate(members):
-            first, end = index * count // len(members), (index + 1) * count // len(members)
-            owned[member].update(TopicIdPartition(topic_id, number) for number in range(first, end))
-    return {member: frozenset(partitions) for member, partitions in owned.items()}
+    owned: dict[str, list[tuple[TopicId, range]]] = {member: [] for member in subscriptions}
+    for pool in _pools(subscriptions):
+        members = len(pool.members)
+        for topic_id in pool.topics:
+            first, count = 0, counts.get(topic_id, 0)
+            while first < count:
+                index = ((first + 1) * members - 1) // count  # skips the members whose ranges are empty
+                end = (index + 1) * count // members
+                owned[pool.members[index]].append((topic_id, range(first, end)))
+                first = end
+    return {member: AssignedPartitions.of_topics(topics) for member, topics in owned.items()}
 
 
 def all_partitions(topics: Collection[TopicId], counts: Mapping[TopicId, int]) -> list[TopicIdPartition]:

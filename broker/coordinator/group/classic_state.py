@@ -16,6 +16,8 @@ from .records import GROUP, ClassicGroupValue, ClassicMemberValue, GroupKey, Gro
 
 CONSUMERS = "consumer"
 """Protocol type of groups whose members are consumers, with subscriptions in Kafka's format."""
+_TOPICS_AT = 6
+"""A subscription begins with its version and the number of its topics. Each name has a length of two bytes."""
 
 
 class ClassicGroupState(StrEnum):
@@ -134,14 +136,18 @@ class ClassicGroup:
         """Return the topics to which the members subscribe, or None if they are unknown now."""
         if self.protocol_type != CONSUMERS or self.state is not ClassicGroupState.STABLE:
             return None
-        try:
-            return {
-                topic
-                for member in self.members.values()
-                for topic in decode_subscription(member.metadata(self.protocol)).topics
-            }
-        except ValueError:
-            return None
+        topics: set[str] = set()
+        known = None  # the start of the last decoded subscription, up to the end of its topics
+        for member in self.members.values():
+            data = member.metadata(self.protocol)
+            if known is None or not data.startswith(known):
+                try:
+                    names = decode_subscription(data).topics
+                except ValueError:
+                    return None
+                topics.update(names)
+                known = data[: _TOPICS_AT + sum(2 + len(name.encode()) for name in names)]
+        return topics
 
     @property
     def rebalance_s(self) -> float:
@@ -150,7 +156,11 @@ class ClassicGroup:
 
     def supports(self, names: list[str]) -> bool:
         """Return whether one of these assignors is supported by all members."""
-        return not self.members or any(name in self.common() for name in names)
+        first = next(iter(self.members.values()), None)
+        # The members have an assignor in common, so whoever has all of one member's has that one too.
+        if first is None or (first.protocols and set(first.names) <= set(names)):
+            return True
+        return not self.common().isdisjoint(names)
 
     def common(self) -> set[str]:
         """Return the assignors that all members support."""

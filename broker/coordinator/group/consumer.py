@@ -4,7 +4,8 @@ The counterparts in Kafka are GroupMetadataManager, TargetAssignmentBuilder and 
 rebalance barrier: each member converges by its own heartbeats. Three epochs follow each other:
 
 * The *group epoch* rises when members, subscriptions or subscribed topics change.
-* The *target epoch* is the group epoch for which the target assignment was computed. The next heartbeat updates it.
+* The *target epoch* is the group epoch for which the target assignment was computed. The next heartbeat updates it,
+  or has that done in the background; see ``targets``.
 * A *member epoch* is the target epoch that the member has reached. It fences the member's heartbeats and commits.
 
 | member     | meaning                                                   | ends when                                   |
@@ -24,14 +25,12 @@ Invariants:
 * Decisions return records, and only replaying these changes the group. Within a decision they are applied to a copy.
 """
 
-import hashlib
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Any
 
 import msgspec
 
-from ottla.log.model import TopicId, TopicIdPartition
 from ottla.protocol.consumer_groups import (
     ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatResponse,
@@ -42,9 +41,10 @@ from ottla.protocol.message import JOIN_EPOCH, STATIC_LEAVE_EPOCH
 from ottla.protocol.topic_patterns import BadPattern, check_pattern
 
 from ...errors import ApiError
-from .assignors import ASSIGNORS, DEFAULT_ASSIGNOR
-from .consumer_state import EMPTY_SUBSCRIPTION, NOTHING, ConsumerGroupMember, ConsumerGroupState
-from .decision import DecisionBuilder, FindTopic, GroupLimits, TopicLookup, check_own_epoch
+from .assigned_partitions import NO_PARTITIONS, AssignedPartitions
+from .assignors import ASSIGNORS, DEFAULT_ASSIGNOR, ServerAssignor
+from .consumer_state import EMPTY_SUBSCRIPTION, NOTHING, ConsumerGroupMember, ConsumerGroupState, subscription_of
+from .decision import GroupLimits, TopicLookup, check_own_epoch
 from .records import (
     CONSUMER_GROUP,
     CURRENT,
@@ -54,64 +54,37 @@ from .records import (
     TARGET_MEMBER,
     UNRELEASED,
     UNREVOKED,
-    AssignedPartitions,
     ConsumerGroupValue,
     CurrentValue,
     GroupRecord,
-    MemberValue,
     TargetMemberValue,
-    TargetValue,
-    by_topic,
 )
+from .subscribers import SubscribedTopics
+from .targets import AssignLater, TargetDecision, retarget
 
 # --- target assignment ------------------------------------------------------------------------------------------------
 
 
-class ConsumerGroupDecision(DecisionBuilder[ConsumerGroupState]):
+class ConsumerGroupDecision(TargetDecision):
     """The records of a decision about a consumer group."""
+
+    group: ConsumerGroupState
+    target_kind, target_member_kind = TARGET, TARGET_MEMBER
 
     def __init__(self, group: ConsumerGroupState) -> None:
         super().__init__(group, ConsumerGroupState.copy)
 
+    def write_epoch(self, epoch: int, metadata_hash: int) -> None:
+        self.write_group(CONSUMER_GROUP, ConsumerGroupValue(epoch, metadata_hash))
 
-def retarget(decision: ConsumerGroupDecision, topics: TopicLookup, *, changed: bool) -> None:
-    """Start a new group epoch if members, subscriptions or topics have changed, and compute its target assignment."""
-    group = decision.group
-    wanted = {member_id: names_read(member, topics) for member_id, member in group.members.items()}
-    names = set().union(*wanted.values())
-    counts, metadata_hash = topic_metadata(names, topics.find)
-    if changed or metadata_hash != group.metadata_hash:
-        decision.write_group(CONSUMER_GROUP, ConsumerGroupValue(group.epoch + 1, metadata_hash))
-    group = decision.group
-    if group.target_epoch >= group.epoch:
-        return
-    ids = {name: topic[0] for name in names if (topic := topics.find(name)) is not None}
-    subscriptions = {member_id: {ids[name] for name in read if name in ids} for member_id, read in wanted.items()}
-    target = ASSIGNORS[assignor_of(group)](subscriptions, counts, group.target)
-    for member_id, partitions in sorted(target.items()):
-        if group.target.get(member_id) != partitions:
-            decision.write_member(TARGET_MEMBER, member_id, TargetMemberValue(partitions))
-    decision.write_group(TARGET, TargetValue(group.epoch))
+    def assignor(self) -> ServerAssignor:
+        return ASSIGNORS[assignor_of(self.group)]
 
 
 def assignor_of(group: ConsumerGroupState) -> str:
     """Return the assignor that most members request."""
     votes = Counter(member.subscription.assignor for member in group.members.values() if member.subscription.assignor)
     return min(votes, key=lambda name: (-votes[name], name)) if votes else DEFAULT_ASSIGNOR
-
-
-def names_read(member: ConsumerGroupMember, topics: TopicLookup) -> set[str]:
-    """Return the topics to which a member subscribes, by name and by regular expression."""
-    regex = member.subscription.regex
-    return {*member.subscription.topics, *(topics.matching(regex) if regex else ())}
-
-
-def topic_metadata(names: set[str], find_topic: FindTopic) -> tuple[dict[TopicId, int], int]:
-    """Return the number of partitions of each topic that exists, and a hash that changes with the topics."""
-    existing = [(name, *topic) for name in sorted(names) if (topic := find_topic(name)) is not None]
-    # The hash is stored, so it must be the same in every process, which Python's ``hash`` is not.
-    digest = hashlib.blake2b(msgspec.msgpack.encode(existing), digest_size=8).digest()
-    return {topic_id: count for _, topic_id, count in existing}, int.from_bytes(digest, "big", signed=True)
 
 
 # --- reconciliation (Kafka's CurrentAssignmentBuilder) ----------------------------------------------------------------
@@ -122,32 +95,23 @@ def reconcile(group: ConsumerGroupState, member_id: str, owned: AssignedPartitio
 
     ``owned`` has the partitions that the member reports as its own, or None if the request does not contain them.
     """
-    current, target = group.members[member_id].current, group.target.get(member_id, frozenset())
+    current, target = group.members[member_id].current, group.target.get(member_id, NO_PARTITIONS)
     if current.state == STABLE and current.epoch == group.target_epoch:
         return current
     if current.state == UNREVOKED and (owned is None or owned & current.revoking):
         return current  # it has not given up the partitions yet
     kept = current.assigned & target
-    leaving = current.assigned - target
+    leaving = current.assigned ^ kept
     if leaving and (owned is None or owned & leaving):
         # The member keeps its epoch and owns these partitions until it confirms, so it can still commit their offsets.
         return CurrentValue(current.epoch, current.previous_epoch, UNREVOKED, kept, leaving)
-    return _given(group.owners, member_id, current, group.target_epoch, target, kept)
+    return _given(group.held_by_others(member_id, target ^ kept), current, group.target_epoch, target)
 
 
-def _given(
-    owners: Mapping[TopicIdPartition, str],
-    member_id: str,
-    current: CurrentValue,
-    epoch: int,
-    target: AssignedPartitions,
-    kept: AssignedPartitions,
-) -> CurrentValue:
-    free = frozenset(partition for partition in target - kept if owners.get(partition, member_id) == member_id)
-    state = STABLE if kept | free == target else UNRELEASED
+def _given(blocked: AssignedPartitions, current: CurrentValue, epoch: int, target: AssignedPartitions) -> CurrentValue:
     # The previous epoch is kept, because the response with the new one may be lost.
     previous = current.epoch if current.epoch != epoch else current.previous_epoch
-    return CurrentValue(epoch, previous, state, kept | free)
+    return CurrentValue(epoch, previous, UNRELEASED if blocked else STABLE, target - blocked)
 
 
 # --- heartbeats and group state ---------------------------------------------------------------------------------------
@@ -160,6 +124,7 @@ def heartbeat(
     topics: TopicLookup,
     limits: GroupLimits,
     topics_changed: bool = True,
+    later: AssignLater | None = None,
 ) -> tuple[list[GroupRecord], ConsumerGroupHeartbeatResponse]:
     """Decide on the heartbeat of a new or existing member. Raises ApiError.
 
@@ -173,7 +138,7 @@ def heartbeat(
     _note(decision, request, member_id)
     changed = subscription_of(decision.group.members[member_id].subscription) != before
     if changed or topics_changed or decision.group.target_epoch < decision.group.epoch:
-        retarget(decision, topics, changed=changed)
+        retarget(decision, topics, changed=changed, later=later)
     current = decision.group.members[member_id].current
     stepped = reconcile(decision.group, member_id, owned)
     if stepped != current:
@@ -227,7 +192,7 @@ def remove(group: ConsumerGroupState, member_ids: Iterable[str]) -> list[GroupRe
         for kind in (CURRENT, TARGET_MEMBER, MEMBER):
             decision.write_member(kind, member_id, None)
     if decision.records:
-        decision.write_group(CONSUMER_GROUP, ConsumerGroupValue(group.epoch + 1, group.metadata_hash))
+        decision.write_epoch(group.epoch + 1, group.metadata_hash)
     return decision.records
 
 
@@ -268,16 +233,7 @@ def state_of(group: ConsumerGroupState) -> str:
 
 def as_topics(partitions: AssignedPartitions) -> tuple[TopicPartitions, ...]:
     """Return partitions by topic, as responses contain them."""
-    return tuple(TopicPartitions(topic_id, tuple(numbers)) for topic_id, numbers in by_topic(partitions).items())
-
-
-SubscribedTopics = tuple[tuple[str, ...], str | None]
-"""Topic names, and a regular expression or None."""
-
-
-def subscription_of(subscription: MemberValue) -> SubscribedTopics:
-    """Return the topics to which the member subscribes."""
-    return subscription.topics, subscription.regex
+    return tuple(TopicPartitions(topic_id, numbers) for topic_id, numbers in partitions.by_topic())
 
 
 # --- the steps of a heartbeat ----------------------------------------------------------------------------------------
@@ -389,4 +345,4 @@ def _note(decision: ConsumerGroupDecision, request: ConsumerGroupHeartbeatReques
 
 
 def _set_of(topics: Iterable[TopicPartitions]) -> AssignedPartitions:
-    return frozenset(TopicIdPartition(topic.topic_id, n) for topic in topics for n in topic.partitions)
+    return AssignedPartitions.of_topics((topic.topic_id, topic.partitions) for topic in topics)

@@ -2,8 +2,8 @@
 
 No I/O.
 
-Invariant: a partition has one owner. ``owners`` has the member to which the partition is assigned, or which has not
-confirmed its revocation yet. No record gives the partition to another member before that.
+Invariant: a partition has one owner. That is the member to which the partition is assigned, or which has not confirmed
+its revocation yet. No record gives the partition to another member before that.
 """
 
 import msgspec
@@ -11,6 +11,7 @@ import msgspec
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.message import STATIC_LEAVE_EPOCH
 
+from .assigned_partitions import NO_PARTITIONS, AssignedPartitions
 from .records import (
     CONSUMER_GROUP,
     CURRENT,
@@ -18,7 +19,6 @@ from .records import (
     STABLE,
     TARGET,
     TARGET_MEMBER,
-    AssignedPartitions,
     ConsumerGroupValue,
     CurrentValue,
     GroupKey,
@@ -28,14 +28,20 @@ from .records import (
     TargetMemberValue,
     TargetValue,
 )
+from .subscribers import SubscribedTopics, Subscribers
 
 DEFAULT_REBALANCE_MS = 300_000
 """The rebalance timeout of a member that does not state one."""
-NOTHING = CurrentValue(epoch=0, previous_epoch=0, state=STABLE, assigned=frozenset())
+NOTHING = CurrentValue(epoch=0, previous_epoch=0, state=STABLE, assigned=NO_PARTITIONS)
 """The assignment of a new member."""
 
 EMPTY_SUBSCRIPTION = MemberValue(None, None, "", (), DEFAULT_REBALANCE_MS, None)
 """The description of a member that has not sent one."""
+
+
+def subscription_of(subscription: MemberValue) -> SubscribedTopics:
+    """Return the topics to which the member subscribes."""
+    return subscription.topics, subscription.regex
 
 
 class ConsumerGroupMember(msgspec.Struct, frozen=True):
@@ -57,7 +63,7 @@ class ConsumerGroupMember(msgspec.Struct, frozen=True):
     @property
     def held(self) -> AssignedPartitions:
         """The partitions that no other member may get."""
-        return self.current.assigned | self.current.revoking
+        return AssignedPartitions.of(self.current.assigned) | self.current.revoking
 
 
 class ConsumerGroupState:
@@ -75,8 +81,18 @@ class ConsumerGroupState:
         self.instances: dict[str, str] = {}  # member ids of static members, by instance id
         self.target_epoch = 0
         self.target: dict[str, AssignedPartitions] = {}
-        self.owners: dict[TopicIdPartition, str] = {}
+        self.taken = NO_PARTITIONS  # the partitions that have an owner
+        self.subscribers = Subscribers()
         self.empty_since_ms = 0  # wall clock time from which expiry is counted, if there are no members
+
+    @property
+    def owners(self) -> dict[TopicIdPartition, str]:
+        """The owner of each partition that has one. This takes a step for each partition."""
+        return {partition: member_id for member_id, member in self.members.items() for partition in member.held}
+
+    def held_by_others(self, member_id: str, wanted: AssignedPartitions) -> AssignedPartitions:
+        """Return those of the wanted partitions that another member owns."""
+        return (self.taken & wanted) - self.members[member_id].held
 
     def copy(self) -> "ConsumerGroupState":
         """Return a copy, on which records can be tried.
@@ -86,7 +102,7 @@ class ConsumerGroupState:
         other = ConsumerGroupState(self.group_id)
         other.epoch, other.metadata_hash, other.target_epoch = self.epoch, self.metadata_hash, self.target_epoch
         other.members, other.instances = dict(self.members), dict(self.instances)
-        other.target, other.owners = dict(self.target), dict(self.owners)
+        other.target, other.taken, other.subscribers = dict(self.target), self.taken, self.subscribers
         other.empty_since_ms = self.empty_since_ms
         return other
 
@@ -117,10 +133,14 @@ class ConsumerGroupState:
             and self.instances.get(instance) == member_id
         ):
             del self.instances[instance]
-        if subscription is None:
+        old = None if before is None else subscription_of(before.subscription)
+        new = None if subscription is None else subscription_of(subscription)
+        self.subscribers = self.subscribers.changed(member_id, old, new)
+        if subscription is None or new is None:
             self._owns(member_id, NOTHING)
             self.members.pop(member_id, None)
             return
+        subscription = msgspec.structs.replace(subscription, topics=self.subscribers.shared_names(new))
         self.members[member_id] = ConsumerGroupMember(subscription, before.current if before is not None else NOTHING)
         if subscription.instance_id is not None:
             self.instances[subscription.instance_id] = member_id
@@ -130,12 +150,9 @@ class ConsumerGroupState:
         if member is None:
             if current is NOTHING:
                 return  # a tombstone that follows that of its member
-            member = ConsumerGroupMember(
-                EMPTY_SUBSCRIPTION
-            )  # after compaction, a member's description may follow its assignment
-        for partition in member.held:
-            if self.owners.get(partition) == member_id:
-                del self.owners[partition]
-        self.members[member_id] = member = ConsumerGroupMember(member.subscription, current)
-        for partition in member.held:
-            self.owners[partition] = member_id
+            self._subscription(member_id, EMPTY_SUBSCRIPTION)  # after compaction, it may follow the assignment
+            member = self.members[member_id]
+        self.members[member_id] = changed = ConsumerGroupMember(member.subscription, current)
+        # A log that is compacted while it is loaded may show two owners for a while. Symmetric differences have the
+        # same result in any order.
+        self.taken ^= member.held ^ changed.held

@@ -1,8 +1,10 @@
 """A broker's group coordinator. It coordinates the groups in those partitions of `__consumer_offsets` that it leads."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from collections import deque
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
+from functools import partial
 from heapq import nsmallest
 from itertools import chain
 from math import inf
@@ -13,6 +15,7 @@ from msgspec.structs import replace
 
 from ottla.common.clock import Clock
 from ottla.common.randomness import RandomSource, new_id
+from ottla.common.scheduling import RunBlocking, TurnLimit, in_turns
 from ottla.log.batch.batch_format import HEADER_SIZE, MAGIC
 from ottla.log.batch.markers import Marker, read_marker
 from ottla.log.batch.records import RecordBatch, batches_in
@@ -24,14 +27,15 @@ from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
 from ottla.protocol.message import GROUP_ID_BYTES_MAX
 from ottla.protocol.primitives import Malformed
 from ottla.protocol.subscriptions import decode_assignment
-from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.image import Topic
 
 from ...errors import ApiError
 from ...replication.replica import Replica
-from ...replication.replica_manager import ReplicaManager
-from ..runtime import CoordinatorContext, CoordinatorRuntime
+from ...replication.replica_manager import ReplicaManager, changed_topics, replaced_topics
+from ..runtime import SWEEP_RECORDS, CoordinatorContext, CoordinatorRuntime
 from ..share.interface import Persister, SharePartitionKey
 from ..state_machine import CoordinatorBatch, EncodedRecord, TransactionalProducer
+from .assigned_partitions import NO_PARTITIONS
 from .classic_state import CONSUMERS, ClassicGroup
 from .consumer_state import ConsumerGroupState
 from .decision import INTERNAL_TOPIC, GroupLimits, GroupResult, OneGroupRequest, coordinator_error, refusal
@@ -39,7 +43,8 @@ from .group_table import GroupTable, MatchedTopics
 from .offsets import must_wait
 from .records import GroupRecord, OffsetCommitKey, decode_offset_commit, decode_record, encode_key, encode_value
 from .shard import GroupCoordinatorShard
-from .share.offsets import StateChanges, StateInitialization
+from .share.offsets import StateChanges, StateDeletion, StateInitialization
+from .share.state import ShareGroupState
 from .streams.describe import partitions_of
 from .streams.state import StreamsGroupState
 
@@ -50,6 +55,10 @@ log = structlog.get_logger(__name__)
 
 STABLE_S = 0.5
 """How long a request for stable offsets waits for transactions to end. Kafka's clients retry after fixed pauses."""
+GROUP_WORK = 10
+"""The sweep of a group costs as much as that of so many offsets."""
+FIRST_TARGET_S = 2.0
+"""How long the join of a group's only member waits for a target. Otherwise a later heartbeat gets the partitions."""
 
 
 class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRecord, OneGroupRequest, GroupResponse]):
@@ -61,6 +70,8 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
     def __init__(self, replica: Replica, state: GroupCoordinatorShard, clock: Clock, commit_timeout_s: float) -> None:
         super().__init__(replica, state, clock, commit_timeout_s)
         self._changed: asyncio.Event | None = None  # exists while a request waits for the next change
+        self._assigning: dict[str, asyncio.Task[None]] = {}  # the tasks that compute targets, by group id
+        self._outdated: set[str] = set()  # groups that may have changed since their task took its input
 
     @staticmethod
     def encode(record: GroupRecord) -> EncodedRecord:
@@ -80,6 +91,46 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
     @staticmethod
     def append_error(error: ErrorCode) -> ErrorCode:
         return coordinator_error(error)
+
+    # --- targets of large groups -------------------------------------------------------------------------------------
+
+    def assign_later(self, run_blocking: RunBlocking, group_id: str) -> None:
+        """Compute a group's target in an executor, from the next turn of the event loop on. See ``targets``."""
+        self._outdated.add(group_id)
+        if group_id not in self._assigning:
+            self._assigning[group_id] = asyncio.create_task(
+                self._assign(run_blocking, group_id), name=f"assign-{group_id}"
+            )
+
+    async def first_target(self, group_id: str, member_epoch: int) -> bool:
+        """Wait for the target of a group's only member, which expects all partitions. Returns whether it is newer."""
+        task, group = self._assigning.get(group_id), self.state.groups.get(group_id)
+        if not isinstance(group, ConsumerGroupState | ShareGroupState) or len(group.members) != 1:
+            return False
+        if task is not None:
+            await asyncio.wait([task], timeout=FIRST_TARGET_S)
+        return group.target_epoch > member_epoch
+
+    async def _assign(self, run_blocking: RunBlocking, group_id: str) -> None:
+        state = self.state
+        try:
+            while self.leads and group_id in self._outdated:
+                self._outdated.remove(group_id)
+                group = state.groups.get(group_id)
+                if not isinstance(group, ConsumerGroupState | ShareGroupState):
+                    return
+                computed = await run_blocking(partial(state.target_input(group).compute, state.find_topic))
+                if computed is not None and self.leads and state.groups.get(group_id) is group:
+                    result, is_newest = state.set_target(group, computed, self._clock.monotonic())
+                    self.apply_result(result)
+                    if not is_newest:
+                        self._outdated.add(group_id)
+        except Exception as error:  # a refused append, or a bug
+            unknown = None if isinstance(error, ApiError) else error
+            log.warning("groups.not_assigned", group=group_id, problem=str(error), exc_info=unknown)
+            state.seen_topics.pop(group_id, None)  # so that the next heartbeat tries again
+        finally:
+            del self._assigning[group_id]
 
     # --- transactions ------------------------------------------------------------------------------------------------
 
@@ -111,6 +162,8 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
 
     def close(self) -> None:
         super().close()
+        for task in self._assigning.values():
+            task.cancel()
         self._note_change()
 
     def report_loaded(self, records: int, seconds: float) -> None:
@@ -123,18 +176,19 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
             seconds=seconds,
         )
 
-    def sweep(self) -> None:
-        """Remove expired offsets and groups, until the log refuses a record."""
+    def sweep_steps(self) -> Iterator[None]:
+        """Remove expired offsets and groups. Raises ApiError."""
+        work = 0
         for group_id in self.state.all_ids():
-            if not self.leads or not self.loaded:
-                return
-            records = self.state.sweep(group_id, self._clock.now_ms())
-            if records:
-                try:
+            held = list(self.state.offsets.partitions_of(group_id))
+            for first in range(0, max(1, len(held)), SWEEP_RECORDS):
+                among = held[first : first + SWEEP_RECORDS] if len(held) > SWEEP_RECORDS else None
+                if records := self.state.sweep(group_id, self._clock.now_ms(), among):
                     self.apply_result(GroupResult(records))
-                except ApiError as refused:
-                    log.warning("groups.not_swept", group=group_id, problem=str(refused))
-                    return
+                work += GROUP_WORK + len(among or held)
+                if work >= SWEEP_RECORDS:
+                    work = 0
+                    yield
 
     # --- metrics -----------------------------------------------------------------------------------------------------
 
@@ -237,7 +291,9 @@ def _only_record(batch: RecordBatch) -> _Rows | None:
 # --- initialization of share state ------------------------------------------------------------------------------------
 
 AT_ONCE = 1_000
-"""The most partitions whose share state is initialized or deleted at a time."""
+"""So many partitions, in whole topics, are initialized or deleted before that is recorded."""
+CONCURRENT_MAX = 200
+"""The most requests about share state that a group has in flight."""
 PAUSE_S = 0.5
 """Pause after a failure."""
 
@@ -281,9 +337,8 @@ class ShareStateInitializer:
                 left = await _left(shard, group_id, done)
                 if left == StateChanges():
                     return
-                some = left.first(AT_ONCE)
-                done = await self._apply_changes(group_id, some)
-                if done == some:
+                done = await self._apply_changes(group_id, left)
+                if done == left:
                     continue
             except ApiError as refused:
                 done = StateChanges()
@@ -295,35 +350,37 @@ class ShareStateInitializer:
 
     async def _apply_changes(self, group_id: str, work: StateChanges) -> StateChanges:
         """Apply the changes, and return those that certainly succeeded. Raises ApiError if none did."""
-        initializations = [self._make(group_id, each) for each in work.make]
-        removals = [
-            self.states.delete(SharePartitionKey(group_id, *partition), epoch) for partition, epoch in work.remove
-        ]
-        results = await asyncio.gather(*initializations, *removals, return_exceptions=True)
+        results: list[BaseException | None] = []
+        changes: list[StateInitialization | StateDeletion] = [*work.make, *work.remove]
+        async for some in in_turns(changes, CONCURRENT_MAX):
+            results += await asyncio.gather(*(self._change(group_id, each) for each in some), return_exceptions=True)
         failures = [result for result in results if result is not None]
         for failure in failures:
             if not isinstance(failure, ApiError) or len(failures) == len(results):
                 raise failure
-        initialized, removed = results[: len(initializations)], results[len(initializations) :]
+        initialized, removed = results[: len(work.make)], results[len(work.make) :]
         return StateChanges(
             tuple(each for each, failure in zip(work.make, initialized, strict=True) if failure is None),
             tuple(each for each, failure in zip(work.remove, removed, strict=True) if failure is None),
         )
 
-    async def _make(self, group_id: str, making: StateInitialization) -> None:
-        key = SharePartitionKey(group_id, *making.partition)
-        await self.states.initialize(key, making.state_epoch, making.start)
+    async def _change(self, group_id: str, change: StateInitialization | StateDeletion) -> None:
+        key = SharePartitionKey(group_id, *change.partition)
+        if isinstance(change, StateDeletion):
+            await self.states.delete(key, change.state_epoch)
+        else:
+            await self.states.initialize(key, change.state_epoch, change.start)
 
 
 async def _left(shard: GroupCoordinatorContext, group_id: str, done: StateChanges) -> StateChanges:
-    """Record the completed changes, and return those that committed records still require. Raises ApiError.
+    """Record the completed changes, and return the next ones that committed records require. Raises ApiError.
 
     Nothing is left for this broker if it is no longer the coordinator.
     """
     left: list[StateChanges] = []
 
     def decide(waiter: object) -> GroupResult:
-        return shard.state.share.done(group_id, done, waiter, left)
+        return shard.state.share.done(group_id, done, waiter, left, AT_ONCE)
 
     response = await shard.handle(OpenQueueRequest(group_id, ()), decide)
     assert isinstance(response, OpenQueueResponse)
@@ -348,6 +405,26 @@ def group_id_error(group_id: str, *, may_be_empty: bool = False) -> str | None:
     return f"the group id has {size} bytes, not up to {GROUP_ID_BYTES_MAX}" if size > GROUP_ID_BYTES_MAX else None
 
 
+TURN_WORK_MAX = 16
+"""Requests of members that are decided in one turn. One that computes a small group's target takes up to 3 ms."""
+REQUEST_TOPICS = 200
+"""So many topics in a request or in its member's target count as one more request."""
+VERSIONS_MAX = 64
+NAMES_MAX = 500
+"""The names of changed topics are kept for so many changes, of up to so many topics each."""
+
+
+def _changed_names(before: Mapping[str, Topic], now: Mapping[str, Topic]) -> list[str]:
+    """Return the names of the topics that were created or deleted, or have another number of partitions."""
+    changed = changed_topics(before, now)
+    grown = [
+        each.name
+        for each in changed
+        if each.name not in before or len(before[each.name].partitions) != len(each.partitions)
+    ]
+    return list(dict.fromkeys([*grown, *replaced_topics(before, now, changed)]))
+
+
 class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
     """Coordinates the groups of this broker.
 
@@ -370,10 +447,13 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         super().__init__(manager, create_topic, sweep_s)
         self.initializer = ShareStateInitializer(share_states)
         self._rng = rng
+        self._turns = TurnLimit(TURN_WORK_MAX)
         self._limits = limits
         self._commit_timeout_s = commit_timeout_s
-        self._seen: MetadataImage | None = None
-        self._matched = MatchedTopics()
+        self._seen: Mapping[str, Topic] | None = None  # the topics that were last compared
+        self._versioned: Mapping[str, Topic] = {}  # those with which ``_version`` began
+        self._changed_names: deque[list[str]] = deque(maxlen=VERSIONS_MAX)
+        self._matched = MatchedTopics(_changed_names)
         self._version = 0
 
     def new_member_id(self, client_id: str = "") -> str:
@@ -394,6 +474,14 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         self._check_topics()
         return shard
 
+    async def admit(self, group_id: str, member_id: str, topics: int = 0) -> None:
+        """Wait for a turn of the event loop that has time for a member's request, which names so many topics."""
+        with suppress(ApiError):
+            group = self.context(group_id).state.groups.get(group_id)
+            if isinstance(group, ConsumerGroupState | ShareGroupState):
+                topics += len(group.target.get(member_id, NO_PARTITIONS).topics)
+        await self._turns.admit(1 + topics // REQUEST_TOPICS)
+
     def coordinates(self, group_id: str) -> bool:
         """Return whether this broker coordinates the group now, and the group exists."""
         try:
@@ -403,10 +491,12 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
 
     def _create_context(self, replica: Replica) -> GroupCoordinatorContext:
         state = GroupCoordinatorShard(self._limits, self.find_topic, self.matching)
-        state.topics_version = self._version
+        state.topics_version, state.changed_names = self._version, self._changed_names
         state.count_all = self._count_all
         state.configs_of = lambda group_id: self._manager.image.group_configs.get(group_id, {})
-        return GroupCoordinatorContext(replica, state, self.clock, self._commit_timeout_s)
+        context = GroupCoordinatorContext(replica, state, self.clock, self._commit_timeout_s)
+        state.defer_large_targets(partial(context.assign_later, self._manager.run_blocking))
+        return context
 
     def sync_shards(self) -> None:
         """Load and unload shards, and resume the pending state changes of share groups, also those of an earlier
@@ -439,14 +529,22 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
 
     def matching(self, pattern: str) -> tuple[str, ...]:
         """Return the names of all topics in the newest image that match a valid regular expression."""
-        return self._matched.names(pattern, self._manager.image.topics)
+        self._check_topics()
+        return self._matched.names(pattern, self._versioned)
 
     def _check_topics(self) -> None:
         """Inform the shards if topics have changed. Groups check their subscriptions with the next heartbeats."""
-        image = self._manager.image
-        if self._seen is not None and self._seen.topics is image.topics:
+        before, now = self._seen, self._manager.image.topics
+        if before is now:
             return
-        self._seen = image
+        self._seen = now
+        if before is None or len(names := _changed_names(before, now)) > NAMES_MAX:
+            self._changed_names.clear()  # every group checks its topics
+        elif names:
+            self._changed_names.append(names)
+        else:
+            return  # only leaders, replicas or configs have changed
+        self._versioned = now
         self._version += 1
         for shard in self._shards.values():
             shard.state.topics_version = self._version
@@ -482,7 +580,7 @@ class GroupProgress(NamedTuple):
     members: int
     committed: Mapping[TopicPartitionKey, Offset]
     assigned: frozenset[TopicPartitionKey] = frozenset()
-    assigned_by_id: frozenset[TopicIdPartition] = frozenset()
+    assigned_by_id: Set[TopicIdPartition] = frozenset()
 
 
 def progress_of(tables: Sequence[GroupTable], groups_max: int, offsets_max: int) -> list[GroupProgress]:
@@ -493,7 +591,7 @@ def progress_of(tables: Sequence[GroupTable], groups_max: int, offsets_max: int)
         table = next(table for table in tables if group_id in table)
         group = table.groups.get(group_id)
         assigned = _assigned(table, group)
-        by_id = frozenset(group.owners if isinstance(group, ConsumerGroupState) else ())
+        by_id = group.taken if isinstance(group, ConsumerGroupState) else NO_PARTITIONS
         left -= max(len(table.offsets.of(group_id)), len(assigned), len(by_id))
         if left < 0:
             break

@@ -1,9 +1,12 @@
 """The groups in one partition of `__consumer_offsets`, as its records define them. No I/O."""
 
-from collections.abc import Callable, Mapping
+from bisect import bisect_left
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from itertools import islice
 from typing import Any, NamedTuple
 
 from ottla.log.batch.markers import Marker
+from ottla.log.model import TopicPartitionKey
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_admin import ListedGroup
 from ottla.protocol.message import CLASSIC, CONSUMER, SHARE, STREAMS
@@ -12,11 +15,19 @@ from ottla.protocol.topic_patterns import matching
 from ...errors import ApiError
 from . import consumer, offsets
 from .classic_state import ClassicGroup
-from .consumer import names_read
 from .consumer_state import ConsumerGroupState
 from .decision import FindTopic, GroupLimits, TopicLookup, limits_with
 from .offsets import OffsetMetadataManager
-from .records import CONSUMER_GROUP, GROUP, ClassicGroupValue, GroupKey, GroupRecord, MemberKey, OffsetCommitKey
+from .records import (
+    CONSUMER_GROUP,
+    GROUP,
+    ClassicGroupValue,
+    CommittedOffset,
+    GroupKey,
+    GroupRecord,
+    MemberKey,
+    OffsetCommitKey,
+)
 from .share import records as share
 from .share.offsets import expired as expired_progress
 from .share.state import ShareGroupState, forget as forget_share_group
@@ -38,7 +49,8 @@ _LAST = frozenset({CONSUMER_GROUP, share.GROUP, streams.GROUP})
 class GroupTable:
     """The groups of one partition, with their offsets and limits.
 
-    ``find_topic`` looks up a topic in the newest image. The coordinator changes ``topics_version`` when topics change.
+    ``find_topic`` looks up a topic in the newest image. The coordinator raises ``topics_version`` when topics are
+    created, deleted or get more partitions. ``changed_names`` has their names for each of the last versions.
     """
 
     def __init__(
@@ -48,6 +60,7 @@ class GroupTable:
         self.find_topic = find_topic
         self.topics = TopicLookup(find_topic, matching or (lambda pattern: ()))
         self.topics_version = 0
+        self.changed_names: Sequence[Collection[str]] = ()
         # A group id may be in either of these without the other: a consumer that assigns its own partitions commits
         # offsets, but never joins.
         self.groups: dict[str, AnyGroup] = {}
@@ -62,6 +75,13 @@ class GroupTable:
     def limits_of(self, group_id: str) -> GroupLimits:
         """Return the limits and times of one group."""
         return limits_with(self.limits, self.configs_of(group_id))
+
+    def have_topics_changed(self, group: ConsumerGroupState | ShareGroupState) -> bool:
+        """Return whether the topics of a group may have changed since its last heartbeat."""
+        seen = self.seen_topics.get(group.group_id)
+        if seen is None or self.topics_version - seen > len(self.changed_names):
+            return True
+        return any(map(group.subscribers.read_any, islice(reversed(self.changed_names), self.topics_version - seen)))
 
     # --- records -----------------------------------------------------------------------------------------------------
 
@@ -131,55 +151,60 @@ class GroupTable:
 
     # --- whole groups ------------------------------------------------------------------------------------------------
 
-    def delete(self, group_id: str) -> list[GroupRecord]:
-        """Return tombstones for a group and its offsets. Raises ApiError."""
+    def delete(self, group_id: str, offsets_max: int | None = None) -> list[GroupRecord]:
+        """Return tombstones for a group and its offsets, or only for ``offsets_max`` of more. Raises ApiError."""
         group = self.groups.get(group_id)
         if group is None and group_id not in self.offsets:
             raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {group_id}")
         if group is not None and (group.members or (isinstance(group, ClassicGroup) and group.pending)):
             raise ApiError(ErrorCode.NON_EMPTY_GROUP, f"{group_id} has {len(group.members)} members; stop them first")
-        records = list(offsets.tombstones(group_id, self.offsets.partitions_of(group_id)))
-        return records + (self.forget_group(group) if group is not None else [])
+        held = self.offsets.partitions_of(group_id)
+        records = list(offsets.tombstones(group_id, islice(held, offsets_max)))
+        return records + (self.forget_group(group) if group is not None and len(records) == len(held) else [])
 
-    def sweep(self, group_id: str, now_ms: int) -> list[GroupRecord]:
+    def sweep(
+        self, group_id: str, now_ms: int, among: Collection[TopicPartitionKey] | None = None
+    ) -> list[GroupRecord]:
         """Return tombstones for expired data of a group.
 
         These are offsets of deleted topics, and old offsets of topics that no member reads. The group itself expires
         when it has neither members nor offsets. While a transaction may still commit some, nothing expires. A share
-        group keeps its share state in all topics that exist.
+        group keeps its share state in all topics that exist. With ``among``, only the offsets of these partitions can
+        expire.
         """
         group, committed = self.groups.get(group_id), self.offsets.of(group_id)
         if isinstance(group, ShareGroupState):
             return expired_progress(group, self.find_topic) or ([] if group.in_use else self.forget_group(group))
-        orphaned = self._of_deleted_topics(group_id)
+        pending = self.offsets.pending.of(group_id)
+        if among is None:
+            among = self.offsets.partitions_of(group_id)
+        orphaned = {partition for partition in among if self._is_orphaned(partition, committed, pending)}
         records = list(offsets.tombstones(group_id, sorted(orphaned)))
-        if self.offsets.pending.of(group_id).keys() - orphaned:
+        if any(not self._is_orphaned(each, committed, pending) for each in pending):
             return records
-        read = self.read_topics(group)
+        read = self.read_topics(group) if committed else None
         if read is not None:
-            unread = {partition for partition in committed if partition[0] not in read} - orphaned
+            unread = [each for each in among if each[0] not in read and each in committed and each not in orphaned]
             since_ms = _retention_start_ms(group)
             records += offsets.expired(self.offsets, group_id, unread, since_ms, now_ms, self.limits.retention_ms)
         # There is one tombstone for each removed offset, so equal numbers mean that no offset is left.
-        if group is not None and _is_unused(group) and len(records) == len(committed.keys() | orphaned):
+        if group is not None and _is_unused(group) and len(records) == len(self.offsets.partitions_of(group_id)):
             records += self.forget_group(group)
         return records
 
-    def _of_deleted_topics(self, group_id: str) -> set[tuple[str, int]]:
-        """Return the partitions whose offsets belong to a deleted topic.
+    def _is_orphaned(
+        self,
+        partition: TopicPartitionKey,
+        committed: Mapping[TopicPartitionKey, CommittedOffset],
+        pending: Mapping[TopicPartitionKey, Mapping[Any, CommittedOffset]],
+    ) -> bool:
+        """Return whether the partition has offsets, and they belong to a deleted topic.
 
         Pending offsets take precedence over the committed one: they may belong to a new topic with the same name.
         """
-        pending = self.offsets.pending.of(group_id)
-        return {
-            partition
-            for partition, commit in self.offsets.of(group_id).items()
-            if partition not in pending and self._is_gone(partition[0], commit.topic_id)
-        } | {
-            partition
-            for partition, commits in pending.items()
-            if all(self._is_gone(partition[0], commit.topic_id) for commit in commits.values())
-        }
+        if partition in pending:
+            return all(self._is_gone(partition[0], commit.topic_id) for commit in pending[partition].values())
+        return partition in committed and self._is_gone(partition[0], committed[partition].topic_id)
 
     def read_topics(self, group: AnyGroup | None) -> set[str] | None:
         """Return the topics that the members read, or None if only the members know.
@@ -190,7 +215,7 @@ class GroupTable:
         if group is None or not group.members:
             return set()
         if isinstance(group, ConsumerGroupState):
-            return {name for member in group.members.values() for name in names_read(member, self.topics)}
+            return group.subscribers.names(self.topics.matching)
         if isinstance(group, ShareGroupState):
             return set()  # it has no committed offsets
         if isinstance(group, StreamsGroupState):
@@ -252,27 +277,31 @@ def _is_unused(group: AnyGroup) -> bool:
 PATTERNS_MAX = 1_000
 """Limit of the cached patterns."""
 IMAGES_MAX = 16
-"""A pattern that is not used during so many changes of the topics is removed, since each one keeps its own set of
-names."""
+"""A pattern that is not used during so many changes of the topics is removed, since each one keeps the topics
+among which it was matched."""
 
 
 class _Matched(NamedTuple):
     """The names that match a pattern.
 
-    ``among`` has all topic names when they were matched, ``image`` counts the changes.
+    ``among`` has the topics when they were matched, ``image`` counts the changes.
     """
 
-    among: frozenset[str]
+    among: Mapping[str, Any]
     image: int
     names: tuple[str, ...]
+
+
+ChangedNames = Callable[[Mapping[str, Any], Mapping[str, Any]], Iterable[str]]
+"""Returns at least the names that only one of two images' topics have."""
 
 
 class MatchedTopics:
     """Finds the topics that match a pattern. The caller passes the topics of the newest image."""
 
-    def __init__(self) -> None:
+    def __init__(self, changed_names: ChangedNames = lambda before, now: before.keys() ^ now.keys()) -> None:
+        self._changed_names = changed_names
         self._topics: Mapping[str, Any] | None = None
-        self._all: frozenset[str] = frozenset()
         self._image = 0
         self._matched: dict[str, _Matched] = {}
 
@@ -281,23 +310,26 @@ class MatchedTopics:
         if self._topics is not topics:
             self._turn_to(topics)
         matched = self._matched.get(pattern)
-        if matched is None or matched.among is not self._all:
-            matched = self._match(pattern, matched)
+        if matched is None or matched.among is not topics:
+            names = matching(pattern, topics) if matched is None else self._updated(pattern, matched, topics)
             if len(self._matched) >= PATTERNS_MAX and pattern not in self._matched:
                 self._matched.clear()
-            self._matched[pattern] = matched
+            matched = self._matched[pattern] = _Matched(topics, self._image, names)
         return matched.names
 
     def _turn_to(self, topics: Mapping[str, Any]) -> None:
-        self._topics, self._all = topics, frozenset(topics)
+        self._topics = topics
         self._image += 1
         oldest = self._image - IMAGES_MAX
         for pattern in [pattern for pattern, matched in self._matched.items() if matched.image < oldest]:
             del self._matched[pattern]
 
-    def _match(self, pattern: str, before: _Matched | None) -> _Matched:
-        if before is None:
-            return _Matched(self._all, self._image, matching(pattern, self._all))
-        kept = [name for name in before.names if name in self._all]
-        new = matching(pattern, self._all - before.among)
-        return _Matched(self._all, self._image, tuple(sorted([*kept, *new])))
+    def _updated(self, pattern: str, before: _Matched, topics: Mapping[str, Any]) -> tuple[str, ...]:
+        changed = matching(pattern, self._changed_names(before.among, topics))
+        if not changed:
+            return before.names
+        names = list(before.names)
+        for name in changed:
+            at = bisect_left(names, name)
+            names[at : at + (name in before.among)] = [name] if name in topics else []
+        return tuple(names)

@@ -5,7 +5,7 @@ A partition that a member may still be reading is never given to another member.
 
 from collections.abc import Iterable, Mapping
 
-from ottla.log.model import TopicId, TopicIdPartition, TopicPartition
+from ottla.log.model import TopicId, TopicPartition
 from ottla.protocol.classic_groups import (
     HeartbeatRequest,
     HeartbeatResponse,
@@ -25,10 +25,11 @@ from ottla.protocol.subscriptions import MemberSubscription, decode_assignment, 
 
 from ...errors import ApiError
 from ..state_machine import ResponseHandle, Timers
+from .assigned_partitions import NO_PARTITIONS, AssignedPartitions
 from .classic import PENDING, REVOKE, SESSION, SYNC, GroupTimerKey, check_session, rebalance_ms
 from .classic_state import CONSUMERS, ClassicGroup, ClassicMember
-from .consumer import ConsumerGroupDecision, forget, names_read, reconcile, remove, retarget, subscription_of, take_over
-from .consumer_state import ConsumerGroupMember, ConsumerGroupState
+from .consumer import ConsumerGroupDecision, forget, reconcile, remove, take_over
+from .consumer_state import ConsumerGroupMember, ConsumerGroupState, subscription_of
 from .decision import FindTopic, GroupLimits, GroupReply, GroupResult, TopicLookup
 from .records import (
     CONSUMER_GROUP,
@@ -40,7 +41,6 @@ from .records import (
     TARGET_MEMBER,
     UNRELEASED,
     UNREVOKED,
-    AssignedPartitions,
     ClassicMetadata,
     ConsumerGroupValue,
     CurrentValue,
@@ -51,6 +51,7 @@ from .records import (
     TargetMemberValue,
     TargetValue,
 )
+from .targets import AssignLater, retarget
 
 # --- classic to consumer ---------------------------------------------------------------------------------------------
 
@@ -79,7 +80,7 @@ def upgrade(group: ClassicGroup, limits: GroupLimits, find_topic: FindTopic) -> 
     check_upgrade(group, limits)
     group_id, epoch = group.group_id, group.generation
     subscription = {member_id: _subscription(group, member) for member_id, member in group.members.items()}
-    taken: set[TopicIdPartition] = set()
+    taken = NO_PARTITIONS
     assigned: dict[str, AssignedPartitions] = {}
     for member_id, member in group.members.items():  # given to several members: the first keeps it
         given = _assigned(group, member) or subscription[member_id][1]  # nothing assigned yet: what it joined with
@@ -142,8 +143,14 @@ def _unreadable(group: ClassicGroup, member: ClassicMember, error: ValueError) -
 
 def ids_of(partitions: Iterable[TopicPartition], find_topic: FindTopic) -> AssignedPartitions:
     """Return partitions with their topic ids. Those that do not exist any more are left out."""
-    found = ((find_topic(topic), number) for topic, number in partitions)
-    return frozenset(TopicIdPartition(topic[0], n) for topic, n in found if topic is not None and 0 <= n < topic[1])
+    numbers: dict[str, list[int]] = {}
+    for name, number in partitions:
+        numbers.setdefault(name, []).append(number)
+    return AssignedPartitions.of_topics(
+        (topic[0], sorted(number for number in some if 0 <= number < topic[1]))
+        for name, some in numbers.items()
+        if (topic := find_topic(name)) is not None
+    )
 
 
 # --- consumer to classic ---------------------------------------------------------------------------------------------
@@ -200,13 +207,15 @@ def downgrade_records(group: ConsumerGroupState, classic: ClassicGroup, now_ms: 
 
 def names_of(group: ConsumerGroupState, topics: TopicLookup) -> dict[TopicId, str]:
     """Return the names of all topics to which the group subscribes, by id."""
-    names = {name for member in group.members.values() for name in names_read(member, topics)}
+    names = group.subscribers.names(topics.matching)
     return {found[0]: name for name in names if (found := topics.find(name)) is not None}
 
 
 def assignment_bytes(partitions: AssignedPartitions, names: Mapping[TopicId, str]) -> bytes:
     """Encode an assignment for the classic protocol. Topics without a name are deleted or no longer read."""
-    named = (TopicPartition(names[each.topic_id], each.partition) for each in partitions if each.topic_id in names)
+    named = (
+        TopicPartition(names[each], n) for each, numbers in partitions.by_topic() if each in names for n in numbers
+    )
     return encode_assignment(named)
 
 
@@ -226,6 +235,7 @@ class MixedProtocol:
 
     def __init__(self, limits: GroupLimits, timers: Timers[GroupTimerKey], topics: TopicLookup) -> None:
         self._limits = limits
+        self.assign_later: AssignLater | None = None
         self._timers = timers
         self._topics = topics
         self.pending: dict[str, set[str]] = {}
@@ -258,7 +268,7 @@ class MixedProtocol:
             decision.write_member(MEMBER, member_id, updated)
         changed = before != subscription_of(updated)
         if changed or topics_changed or decision.group.target_epoch < decision.group.epoch:
-            retarget(decision, self._topics, changed=changed)
+            retarget(decision, self._topics, changed=changed, later=self.assign_later)
         current = decision.group.members[member_id].current
         stepped = reconcile(decision.group, member_id, ids_of(subscription.owned, self._topics.find))
         if stepped != current:
@@ -371,7 +381,7 @@ class MixedProtocol:
         self.touch(group, request.member_id, now_s)
         decision = ConsumerGroupDecision(group)
         if topics_changed:
-            retarget(decision, self._topics, changed=False)
+            retarget(decision, self._topics, changed=False, later=self.assign_later)
         if not _should_join(decision.group, request.member_id, member):
             return GroupResult(decision.records, [(waiter, HeartbeatResponse(ErrorCode.NONE))])
         key = (REVOKE, group.group_id, request.member_id)
@@ -456,8 +466,8 @@ def _should_join(group: ConsumerGroupState, member_id: str, member: ConsumerGrou
     current = member.current
     if current.epoch < group.epoch or current.state == UNREVOKED:
         return True
-    waits_for = group.target.get(member_id, frozenset()) - current.assigned
-    return current.state == UNRELEASED and all(group.owners.get(each, member_id) == member_id for each in waits_for)
+    waits_for = group.target.get(member_id, NO_PARTITIONS) - current.assigned
+    return current.state == UNRELEASED and not group.held_by_others(member_id, waits_for)
 
 
 def _supports(group: ConsumerGroupState, names: list[str], member_id: str) -> bool:

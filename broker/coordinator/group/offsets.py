@@ -236,11 +236,11 @@ def expired(
     An offset expires if no member reads its partition and its commit is older than the retention time. In an empty
     group, the time counts from when the last member left.
     """
+    committed = offsets.of(group_id)
     old = [
         where
-        for where, value in offsets.of(group_id).items()
-        if where in unread
-        and max(value.timestamp_ms, empty_since_ms) + retention_ms <= now_ms
+        for where in unread
+        if max(committed[where].timestamp_ms, empty_since_ms) + retention_ms <= now_ms
         and not records_retries(group_id, where[0])
     ]
     return list(tombstones(group_id, old))

@@ -11,7 +11,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId, TopicIdPartition
+from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId
 from ottla.protocol.primitives import INT16, INT32, NO_TAGS, Malformed, topic_id_bytes, topic_id_of
 
 from ..record_format import (
@@ -27,12 +27,11 @@ from ..record_format import (
     string,
     tags,
 )
+from .assigned_partitions import NO_PARTITIONS, AssignedPartitions
 from .share import records as share
 from .share.records import READERS as SHARE_READERS, ShareValue, encode_share_value
 from .streams import records as streams
 from .streams.records import READERS as STREAMS_READERS, StreamsValue, encode_streams_value
-
-AssignedPartitions = frozenset[TopicIdPartition]
 
 OFFSET_COMMIT, GROUP, CONSUMER_GROUP, MEMBER, TARGET, TARGET_MEMBER, CURRENT = 1, 2, 3, 5, 6, 7, 8
 """Versions of keys. 0 is an older OffsetCommit with the same fields. 4, an early record of KIP-848 for topics, is
@@ -165,7 +164,7 @@ class CurrentValue(_Struct, frozen=True):
     previous_epoch: int
     state: int
     assigned: AssignedPartitions
-    revoking: AssignedPartitions = frozenset()
+    revoking: AssignedPartitions = NO_PARTITIONS
 
 
 GroupRecordKey: TypeAlias = OffsetCommitKey | GroupKey | MemberKey
@@ -191,14 +190,6 @@ class GroupRecord(_Struct, frozen=True, gc=False):
     key: GroupRecordKey
     value: GroupRecordValue | None
     producer: tuple[ProducerId, ProducerEpoch] | None = None
-
-
-def by_topic(partitions: AssignedPartitions) -> dict[TopicId, list[int]]:
-    """Return sorted partition numbers by topic id."""
-    topics: dict[TopicId, list[int]] = {}
-    for topic_id, number in sorted(partitions):
-        topics.setdefault(topic_id, []).append(number)
-    return topics
 
 
 # --- encoding --------------------------------------------------------------------------------------------------------
@@ -296,8 +287,7 @@ def _classic_metadata(value: ClassicMetadata) -> bytes:
 
 
 def _partitions(partitions: AssignedPartitions) -> bytes:
-    topics = sorted(by_topic(partitions).items())
-    return compact_array(topics, lambda topic: topic_id_bytes(topic[0]) + compact_array(topic[1], i32) + NO_TAGS)
+    return AssignedPartitions.of(partitions).encode()
 
 
 # --- decoding --------------------------------------------------------------------------------------------------------
@@ -431,23 +421,13 @@ def _read_target(reader: RecordCursor) -> TargetValue:
 
 def _read_target_member(reader: RecordCursor) -> TargetMemberValue:
     reader.i16()
-    return TargetMemberValue(_read_partitions(reader))
+    return TargetMemberValue(AssignedPartitions.decode(reader))
 
 
 def _read_current(reader: RecordCursor) -> CurrentValue:
     reader.i16()
     epoch, previous, state = reader.i32(), reader.i32(), reader.i8()
-    return CurrentValue(epoch, previous, state, _read_partitions(reader), _read_partitions(reader))
-
-
-def _read_partitions(reader: RecordCursor) -> AssignedPartitions:
-    def topic() -> list[TopicIdPartition]:
-        topic_id = reader.uuid()
-        numbers = reader.compact_array(reader.i32)
-        reader.tagged_fields()
-        return [TopicIdPartition(topic_id, number) for number in numbers]
-
-    return frozenset(partition for topics in reader.compact_array(topic) for partition in topics)
+    return CurrentValue(epoch, previous, state, AssignedPartitions.decode(reader), AssignedPartitions.decode(reader))
 
 
 _OF_MEMBERS = {MEMBER, TARGET_MEMBER, CURRENT, *share.OF_MEMBERS, *streams.OF_MEMBERS}

@@ -52,9 +52,10 @@ from .group_table import AnyGroup, GroupTable
 from .migration import MixedProtocol
 from .records import CURRENT, TARGET, UNREVOKED, GroupKey, GroupRecord, MemberKey
 from .share.protocol import ShareProtocol
-from .share.state import ShareGroupState
+from .share.state import ShareGroupDecision, ShareGroupState
 from .streams.protocol import StreamsProtocol, check_commit, check_fetch
 from .streams.state import StreamsGroupState
+from .targets import AssignLater, ComputedTarget, TargetDecision, TargetInput, write_target
 
 DOWNGRADE = "downgrade"
 """Kind of a timeout: a consumer group whose members all use the classic protocol becomes a classic group."""
@@ -76,6 +77,11 @@ class GroupCoordinatorShard(GroupTable):
         )
         self.share = ShareProtocol(self, self.timers)
         self.rebalances = 0  # new target assignments of consumer groups
+        self._assign_later: AssignLater | None = None
+
+    def defer_large_targets(self, assign_later: AssignLater) -> None:
+        """Leave the targets of large groups to ``assign_later``, which uses ``target_input`` and ``set_target``."""
+        self._assign_later = self.mixed.assign_later = self.share.assign_later = assign_later
 
     def loaded(self, now_s: float, now_ms: int) -> None:
         """Start a full session for every member, after all records have been replayed."""
@@ -133,7 +139,7 @@ class GroupCoordinatorShard(GroupTable):
     ) -> GroupResult:
         """Decide on a request of a classic member in a consumer group. Raises ApiError."""
         version, group_id = self.topics_version, request.group_id
-        changed = self.seen_topics.get(group_id) != version
+        changed = self.have_topics_changed(group)
         if isinstance(request, SyncGroupRequest):
             return self._watched(self.mixed.sync(group, request, waiter, now_s), group_id, now_s)
         if isinstance(request, LeaveGroupRequest):
@@ -193,7 +199,8 @@ class GroupCoordinatorShard(GroupTable):
             member_id,
             self.topics,
             self.limits_of(request.group_id),
-            self.seen_topics.get(request.group_id) != version,
+            self.have_topics_changed(group),
+            self._assign_later,
         )
 
         def accept() -> list[GroupReply]:
@@ -236,6 +243,22 @@ class GroupCoordinatorShard(GroupTable):
             self.timers.cancel(key)
         elif restart or key not in self.timers:
             self.timers.set(key, now_s + member.subscription.rebalance_timeout_ms / 1000)
+
+    # --- targets of large groups -------------------------------------------------------------------------------------
+
+    def target_input(self, group: ConsumerGroupState | ShareGroupState) -> TargetInput:
+        """Return a copy of everything from which the group's target is computed."""
+        return TargetInput.of(_decision_about(group), self.topics)
+
+    def set_target(
+        self, group: ConsumerGroupState | ShareGroupState, computed: ComputedTarget, now_s: float
+    ) -> tuple[GroupResult, bool]:
+        """Decide on a target that was computed in the background. Also returns whether the group needs no other."""
+        decision = _decision_about(group)
+        is_newest = write_target(decision, computed)
+        if isinstance(group, ShareGroupState):
+            self.share.rebalances += bool(decision.records)
+        return self._watched(GroupResult(decision.records), group.group_id, now_s), is_newest
 
     # --- the streams protocol ----------------------------------------------------------------------------------------
 
@@ -404,3 +427,7 @@ class GroupCoordinatorShard(GroupTable):
         if not member.classic and (kind == SYNC or (kind == REVOKE and member.current.state != UNREVOKED)):
             return GroupResult()
         return self._watched(GroupResult(consumer.remove(group, [member_id])), group_id, now_s)
+
+
+def _decision_about(group: ConsumerGroupState | ShareGroupState) -> TargetDecision:
+    return ShareGroupDecision(group) if isinstance(group, ShareGroupState) else consumer.ConsumerGroupDecision(group)

@@ -24,11 +24,9 @@ Invariants:
   uncommitted ones, but would adopt the log start offset.
 """
 
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from functools import partial
 from typing import Any
-
-import structlog
 
 from ottla.common.clock import Clock
 from ottla.log.model import Offset
@@ -42,8 +40,6 @@ from ..runtime import BackupHold, CoordinatorContext, CoordinatorRuntime, read_r
 from ..state_machine import CoordinatorResult, EncodedRecord
 from .shard import RecordAtOffset, ShareCoordinatorShard, StateRecord, decode_record, encode_record
 
-log = structlog.get_logger(__name__)
-
 STATE_TOPIC = "__share_group_state"
 SHARE_TOPIC_CONFIGS = {
     "cleanup.policy": "delete",
@@ -53,6 +49,8 @@ SHARE_TOPIC_CONFIGS = {
     "unclean.leader.election.enable": "false",
 }
 """Most records are deltas, so compaction would lose some. The share coordinator deletes obsolete records itself."""
+SNAPSHOTS_AT_ONCE = 10
+"""States that one step of a sweep examines. Each may have thousands of jobs."""
 
 
 class ShareCoordinatorContext(
@@ -89,19 +87,26 @@ class ShareCoordinatorContext(
         for number, record in enumerate(records):
             self.state.note_offset(record, Offset(first + number))
 
-    def sweep(self) -> None:
-        """Delete what was obsolete at the last sweep, and write new snapshots in place of old ones."""
-        if not self.leads or not self.loaded or self._hold.keeps:
+    def _is_held(self) -> bool:
+        """Return whether a backup forbids it to replace records. That may begin between two steps."""
+        return self._hold.keeps
+
+    def sweep_steps(self) -> Iterator[None]:
+        """Delete what was obsolete at the last sweep, and write new snapshots in place of old ones. Raises ApiError."""
+        if self._is_held():
             return
-        try:
-            is_committed = self.replica.high_watermark >= self._replaced_below
-            if is_committed and self._obsolete_below > self.replica.log.log_start_offset:
-                self.replica.delete_below(self._obsolete_below)
-            self.apply_result(CoordinatorResult(self.state.old_snapshots(self._clock.now_ms())))
-            needed = self.state.needed_from
-            self._obsolete_below, self._replaced_below = self.end if needed is None else needed, self.end
-        except ApiError as refused:
-            log.warning("queues.not_swept", partition=str(self.replica.name), problem=str(refused))
+        is_committed = self.replica.high_watermark >= self._replaced_below
+        if is_committed and self._obsolete_below > self.replica.log.log_start_offset:
+            self.replica.delete_below(self._obsolete_below)
+        keys = list(self.state.states)
+        for first in range(0, len(keys), SNAPSHOTS_AT_ONCE):
+            for record in self.state.old_snapshots(self._clock.now_ms(), keys[first : first + SNAPSHOTS_AT_ONCE]):
+                self.apply_result(CoordinatorResult([record]))  # separately, so that no batch is too large
+            yield
+            if self._is_held():
+                return
+        needed = self.state.needed_from
+        self._obsolete_below, self._replaced_below = self.end if needed is None else needed, self.end
 
 
 class ShareCoordinator(CoordinatorRuntime[ShareCoordinatorContext]):

@@ -30,6 +30,8 @@ from .shard import ShareSnapshot, StateRecord, decode_record, encode_record
 
 CACHED_KEYS_MAX = 10_000
 """Size of the cache of ``state_partition_of``. Each write calls it here and at the share coordinator."""
+OPERATIONS_MAX = 200
+"""Operations in one request. The share coordinator decides on them in one step, and writes them in one batch."""
 PAUSES_S = (0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0)
 """Pauses between attempts, for example while the first use of a share group creates `__share_group_state`."""
 SendStateRequest = Callable[[BrokerId, ShareStateRequest], Awaitable[object]]
@@ -74,7 +76,7 @@ class RemotePersister:
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "the partition with the group's progress has no leader")
         result: asyncio.Future[StateResult] = asyncio.get_running_loop().create_future()
         waiting = self._next.get(leader)
-        if waiting is None or operation.key in waiting:
+        if waiting is None or operation.key in waiting or len(waiting) >= OPERATIONS_MAX:
             waiting = self._next[leader] = {}
             self._begin(leader, waiting)
         waiting[operation.key] = operation, result

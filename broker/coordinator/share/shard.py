@@ -347,12 +347,14 @@ class ShareCoordinatorShard:
         """The offset of the oldest snapshot that is needed; None if there is no state."""
         return min((state.snapshot_at for state in self.states.values()), default=None)
 
-    def old_snapshots(self, now_ms: int) -> list[StateRecord]:
-        """Return new snapshots of the states whose last one is old, and that have changed since."""
+    def old_snapshots(self, now_ms: int, among: Iterable[SharePartitionKey] | None = None) -> list[StateRecord]:
+        """Return new snapshots of the states whose last one is old and that have changed since, ``among`` some."""
         return [
             StateRecord(key, state.snapshot(now_ms))
-            for key, state in self.states.items()
-            if state.updates and now_ms - state.written_ms >= SNAPSHOT_MS
+            for key in (self.states if among is None else among)
+            if (state := self.states.get(key)) is not None
+            and state.updates
+            and now_ms - state.written_ms >= SNAPSHOT_MS
         ]
 
     # --- decisions ---------------------------------------------------------------------------------------------------

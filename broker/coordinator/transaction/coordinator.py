@@ -5,7 +5,7 @@ It coordinates the transactional ids in those partitions of `__transaction_state
 
 import asyncio
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from functools import partial
 from typing import Any
 
@@ -32,7 +32,7 @@ from ...peers.coordinator_messages import (
 )
 from ...replication.replica import Replica
 from ...replication.replica_manager import ReplicaManager
-from ..runtime import RETRY_S, BackupHold, CoordinatorContext, CoordinatorRuntime, read_records
+from ..runtime import RETRY_S, SWEEP_RECORDS, BackupHold, CoordinatorContext, CoordinatorRuntime, read_records
 from ..state_machine import EncodedRecord, ResponseHandle
 from .records import (
     EPOCH_MAX,
@@ -161,14 +161,14 @@ class TransactionCoordinatorContext(
             message = "the transaction before has not ended in all partitions yet"
             waiter.set_result(TransactionResponse(ErrorCode.CONCURRENT_TRANSACTIONS, message=message))
 
-    def sweep(self) -> None:
-        """Forget ids that had no transaction for a long time."""
-        records = self.state.expired_ids(self._clock.now_ms()) if self.leads and self.loaded else []
-        if records:
-            try:
-                self.apply_result(TransactionResult(records))
-            except ApiError as refused:
-                log.warning("transactions.not_swept", problem=str(refused))
+    def sweep_steps(self) -> Iterator[None]:
+        """Forget ids that had no transaction for a long time. Raises ApiError."""
+        names = list(self.state.transactions)
+        for first in range(0, len(names), SWEEP_RECORDS):
+            expired = self.state.expired_ids(self._clock.now_ms(), names[first : first + SWEEP_RECORDS])
+            for record in expired:  # separate decisions, so that no batch is too large for the topic
+                self.apply_result(TransactionResult([record]))
+            yield
 
     def close(self) -> None:
         super().close()
@@ -197,6 +197,7 @@ TRANSACTION_TOPIC_CONFIGS = {
     "cleanup.policy": "compact",
     "compression.type": "uncompressed",
     "segment.bytes": str(100 << 20),
+    "max.message.bytes": str(16 << 20),  # a record has all partitions of its transaction
     "unclean.leader.election.enable": "false",
 }
 HOLD_S = 0.5
@@ -297,9 +298,8 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
         started = [
             transaction.started_ms
             for state in shards
-            for transaction in state.transactions.values()
+            for transaction in (*state.ongoing.values(), *state.decided.values())
             if transaction.started_ms >= 0
-            and (transaction.state is TransactionState.ONGOING or transaction.state.is_decided)
         ]
         oldest_s = (self.clock.now_ms() - min(started)) / 1000 if started else 0.0
         yield "ottla_transactions_open", "Transactions coordinated here that have not ended", len(started)
@@ -333,6 +333,8 @@ async def find_transactions(
     results: list[KnownTransaction | None] = [None] * len(request.transactions)
     for shard in shards:
         for name, transaction in shard.transactions.items():
+            if transaction.producer_id not in wanted and transaction.previous_producer_id not in wanted:
+                continue  # the fast path of nearly all ids, since the result must be that of one moment
             for producer_id in {transaction.producer_id, transaction.previous_producer_id} & wanted.keys():
                 for number in wanted[producer_id]:
                     results[number] = _status_of(name, transaction, request.transactions[number]) or results[number]

@@ -343,6 +343,7 @@ class TransactionShard:
         self._limits = limits
         self.transactions: dict[str, TransactionMetadata] = {}
         self.decided: dict[str, TransactionMetadata] = {}  # decided, but not all markers are committed yet
+        self.ongoing: dict[str, TransactionMetadata] = {}  # open, and not decided yet
         self.timers: Timers[str] = Timers()  # of open transactions
         self.spare_id: ProducerId | None = None
 
@@ -350,20 +351,22 @@ class TransactionShard:
         """Apply a record that is in the log."""
         name, transaction = record
         self.decided.pop(name, None)
+        self.ongoing.pop(name, None)
         if transaction is None:
             self.transactions.pop(name, None)
         else:
             self.transactions[name] = transaction
             if transaction.state.is_decided:
                 self.decided[name] = transaction
+            elif transaction.state is TransactionState.ONGOING:
+                self.ongoing[name] = transaction
             if transaction.producer_id == self.spare_id or transaction.next_producer_id == self.spare_id:
                 self.spare_id = None
 
     def loaded(self, now_s: float, now_ms: int) -> None:
         """Begin the timeouts of all open transactions. They count from the transactions' start."""
-        for name, transaction in self.transactions.items():
-            if transaction.state is TransactionState.ONGOING:
-                self._watch(name, transaction, now_s, now_ms)
+        for name, transaction in self.ongoing.items():
+            self._watch(name, transaction, now_s, now_ms)
 
     def expire(self, key: str, now_s: float, now_ms: int) -> TransactionResult:
         """Abort a transaction that took too long. Raises ApiError if that is impossible now."""
@@ -404,12 +407,13 @@ class TransactionShard:
             replies.append((waiter, response))
         return self._outcome(name, current, replies, now_s, now_ms)
 
-    def expired_ids(self, now_ms: int) -> list[TransactionRecord]:
-        """Return the records that remove the ids without a transaction for a long time."""
+    def expired_ids(self, now_ms: int, among: Iterable[str] | None = None) -> list[TransactionRecord]:
+        """Return the records that remove the ids without a transaction for a long time, of all or ``among`` some."""
         return [
             TransactionRecord(name, None)
-            for name, transaction in self.transactions.items()
-            if transaction.state is not TransactionState.ONGOING
+            for name in (self.transactions if among is None else among)
+            if (transaction := self.transactions.get(name)) is not None
+            and transaction.state is not TransactionState.ONGOING
             and not transaction.state.is_decided
             and now_ms - transaction.updated_ms > self._limits.retention_ms
         ]

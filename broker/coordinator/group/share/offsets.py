@@ -5,6 +5,7 @@ decision records the completion. So a crash in between causes a repetition, neve
 """
 
 from collections.abc import Iterable, Mapping
+from math import inf
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -54,7 +55,7 @@ def begin(decision: ShareGroupDecision, names: Iterable[str], find_topic: FindTo
         topic_id, count = find_topic(name) or (None, 0)
         if topic_id is None:
             continue
-        topic = decision.group.progress.get(topic_id, TopicProgress(name))
+        topic = decision.group.progress.get(topic_id) or TopicProgress(name)
         new = range(len(topic.state_epochs), count)
         if new and not topic.deleting:
             making = dict.fromkeys(new, first if new.start == 0 else Offset(0))
@@ -120,16 +121,16 @@ class StateChanges(NamedTuple):
     make: tuple[StateInitialization, ...] = ()
     remove: tuple[StateDeletion, ...] = ()
 
-    def first(self, count: int) -> "StateChanges":
-        """Return a part of the work."""
-        return StateChanges(self.make[:count], self.remove[:count])
 
-
-def work_of(group: ShareGroupState) -> StateChanges:
-    """Return what is left to be done for a group."""
+def work_of(group: ShareGroupState, enough: float = inf) -> StateChanges:
+    """Return what is left to be done for a group, in whole topics until there are ``enough`` changes."""
     make: list[StateInitialization] = []
     remove: list[StateDeletion] = []
-    for topic_id, topic in sorted(group.progress.items()):
+    for topic_id in sorted(group.progress):
+        if len(make) + len(remove) >= enough:
+            break
+        if (topic := group.progress[topic_id]).is_stored:
+            continue
         for number, start in sorted(topic.making.items()):
             make.append(StateInitialization(TopicIdPartition(topic_id, number), topic.state_epochs[number], start))
         if topic.deleting:

@@ -1,10 +1,7 @@
 """Decides on the requests to the share groups of one partition of `__consumer_offsets`. No I/O."""
 
-import heapq
-from collections import Counter
-from collections.abc import Mapping
+from math import inf
 
-from ottla.log.model import TopicId, TopicIdPartition
 from ottla.protocol.committed_offsets import OffsetDeleteResponse
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.groups import GroupResponse
@@ -25,75 +22,18 @@ from ottla.protocol.share_groups import (
 
 from ....errors import ApiError
 from ...state_machine import ResponseHandle, Timers
-from ..assignors import Subscriptions, TargetAssignment, all_partitions, uniform
+from ..assigned_partitions import NO_PARTITIONS, AssignedPartitions
 from ..classic import SESSION, GroupTimerKey
-from ..consumer import as_topics, topic_metadata
-from ..decision import FindTopic, GroupLimits, GroupReply, GroupResult, refusal
+from ..consumer import as_topics
+from ..decision import GroupLimits, GroupReply, GroupResult, TopicLookup, refusal
 from ..group_table import GroupTable
-from ..records import AssignedPartitions, GroupKey, TargetMemberValue, TargetValue, by_topic
+from ..records import GroupKey
+from ..targets import AssignLater, retarget
 from . import offsets
+from .assignor import NAME
 from .offsets import StateChanges, begin, note_done, remove, work_of
-from .records import CURRENT, GROUP, TARGET, TARGET_MEMBER, ShareCurrentValue, ShareGroupValue
+from .records import CURRENT, GROUP, TARGET, ShareCurrentValue, ShareGroupValue
 from .state import ShareGroupDecision, ShareGroupState, admit, forget, note_member, remove_member, unknown_member
-
-# --- assignor (deterministic) -----------------------------------------------------------------------------------------
-
-NAME = "simple"
-"""The name that Kafka's tools show."""
-ALL_MAX = 2_000
-"""Up to this sum of all members' partitions, each member gets all partitions of its topics."""
-
-
-def assign(
-    subscriptions: Subscriptions, counts: Mapping[TopicId, int], current: Mapping[str, AssignedPartitions]
-) -> TargetAssignment:
-    """Return the partitions of each member.
-
-    In a small group all members work on all partitions, so that one member's long job does not block a partition. In a
-    large one, each partition has at least one member and each member at least one partition, and they are spread
-    evenly.
-    """
-    sizes = (sum(counts.get(topic_id, 0) for topic_id in topics) for topics in subscriptions.values())
-    if sum(sizes) <= ALL_MAX:
-        return {member: frozenset(all_partitions(topics, counts)) for member, topics in subscriptions.items()}
-    target = uniform(subscriptions, counts, current)
-    _share(target, subscriptions, counts, current)
-    return target
-
-
-def _share(
-    target: TargetAssignment,
-    subscriptions: Subscriptions,
-    counts: Mapping[TopicId, int],
-    current: Mapping[str, AssignedPartitions],
-) -> None:
-    """Give each member without a partition the one of its topics that has the fewest members.
-
-    It keeps its current one if that has not more members than others.
-    """
-    members = Counter(partition for owned in target.values() for partition in owned)
-    limit = -(-len(target) // max(1, len(members)))
-    idle = sorted(member for member, owned in target.items() if not owned)
-    for member in idle:
-        kept = min((each for each in current.get(member, ()) if 0 < members[each] < limit), default=None)
-        if kept is not None and kept.topic_id in subscriptions[member]:
-            target[member] = frozenset({kept})
-            members[kept] += 1
-    heaps: dict[frozenset[TopicId], list[tuple[int, TopicIdPartition]]] = {}
-    for member in idle:
-        topics = frozenset(subscriptions[member])
-        if topics not in heaps:
-            heaps[topics] = [(members[each], each) for each in all_partitions(topics, counts)]
-            heapq.heapify(heaps[topics])
-        heap = heaps[topics]
-        if target[member] or not heap:
-            continue
-        while heap[0][0] != members[heap[0][1]]:  # another set of topics has it too
-            heapq.heapreplace(heap, (members[heap[0][1]], heap[0][1]))
-        least = heap[0][1]
-        target[member] = frozenset({least})
-        members[least] += 1
-
 
 # --- heartbeats -------------------------------------------------------------------------------------------------------
 # Decisions return records, and only replaying these changes the group. Several members may have the same partition, so
@@ -120,11 +60,12 @@ def check_request(request: ShareGroupHeartbeatRequest) -> None:
 def heartbeat(
     decision: ShareGroupDecision,
     request: ShareGroupHeartbeatRequest,
-    find_topic: FindTopic,
+    topics: TopicLookup,
     limits: GroupLimits,
     now_ms: int,
     *,
     topics_changed: bool,
+    later: AssignLater | None = None,
 ) -> ShareGroupHeartbeatResponse:
     """Decide on the heartbeat of a new or existing member. Raises ApiError.
 
@@ -134,12 +75,14 @@ def heartbeat(
     admit(decision.group, request, limits)
     changed = note_member(decision, request)
     if changed or topics_changed or decision.group.target_epoch < decision.group.epoch:
-        begin(decision, _names_read(decision), find_topic, limits.share_start, now_ms)
-        _retarget(decision, find_topic, changed=changed)
+        begin(
+            decision, sorted(decision.group.subscribers.names(topics.matching)), topics.find, limits.share_start, now_ms
+        )
+        retarget(decision, topics, changed=changed, later=later)
     group = decision.group
     current = group.members[request.member_id].current
     if current.epoch != group.target_epoch:
-        assigned = group.target.get(request.member_id, frozenset())
+        assigned = group.target.get(request.member_id, NO_PARTITIONS)
         current = ShareCurrentValue(group.target_epoch, current.epoch, assigned)
         decision.write_member(CURRENT, request.member_id, current)
     full = (
@@ -157,32 +100,6 @@ def heartbeat(
     )
 
 
-def _names_read(decision: ShareGroupDecision) -> list[str]:
-    return sorted({name for member in decision.group.members.values() for name in member.subscription.topics})
-
-
-def _retarget(decision: ShareGroupDecision, find_topic: FindTopic, *, changed: bool) -> None:
-    """Start a new group epoch if members or topics have changed, and compute its target assignment."""
-    names = set(_names_read(decision))
-    counts, metadata_hash = topic_metadata(names, find_topic)
-    if changed or metadata_hash != decision.group.metadata_hash:
-        decision.write_group(GROUP, ShareGroupValue(decision.group.epoch + 1, metadata_hash))
-    group = decision.group
-    if group.target_epoch >= group.epoch:
-        return
-    usable = {each: group.progress[each].usable for each in counts if each in group.progress}
-    ids = {name: found[0] for name in names if (found := find_topic(name)) is not None}
-    subscriptions = {
-        member_id: {ids[name] for name in member.subscription.topics if name in ids}
-        for member_id, member in group.members.items()
-    }
-    target = assign(subscriptions, usable, group.target)
-    for member_id, partitions in sorted(target.items()):
-        if group.target.get(member_id) != partitions:
-            decision.write_member(TARGET_MEMBER, member_id, TargetMemberValue(partitions))
-    decision.write_group(TARGET, TargetValue(group.epoch))
-
-
 # --- protocol ---------------------------------------------------------------------------------------------------------
 
 STATE_PENDING = ErrorCode.REQUEST_TIMED_OUT
@@ -195,6 +112,7 @@ class ShareProtocol:
     def __init__(self, table: GroupTable, timers: Timers[GroupTimerKey]) -> None:
         self._table = table
         self._timers = timers
+        self.assign_later: AssignLater | None = None
         self.rebalances = 0  # new target assignments
 
     def find(self, group_id: str, of_another_type: ErrorCode = ErrorCode.GROUP_ID_NOT_FOUND) -> ShareGroupState | None:
@@ -238,10 +156,11 @@ class ShareProtocol:
         response = heartbeat(
             decision,
             request,
-            table.find_topic,
+            table.topics,
             table.limits_of(group_id),
             now_ms,
-            topics_changed=table.seen_topics.get(group_id) != version,
+            topics_changed=table.have_topics_changed(decision.group),
+            later=self.assign_later,
         )
 
         def accept() -> list[GroupReply]:
@@ -334,8 +253,10 @@ class ShareProtocol:
 
     # --- share state --------------------------------------------------------------------------------------------------
 
-    def done(self, group_id: str, done: StateChanges, waiter: ResponseHandle, left: list[StateChanges]) -> GroupResult:
-        """Note what share state was initialized and deleted. Appends what is left to ``left``."""
+    def done(
+        self, group_id: str, done: StateChanges, waiter: ResponseHandle, left: list[StateChanges], enough: float = inf
+    ) -> GroupResult:
+        """Note what share state was initialized and deleted. Appends the next changes to ``left``; see ``work_of``."""
         group = self._table.groups.get(group_id)
         if not isinstance(group, ShareGroupState):
             return GroupResult(replies=[(waiter, _opened(ready=True))])
@@ -343,7 +264,7 @@ class ShareProtocol:
         note_done(decision, done)
 
         def accept() -> list[GroupReply]:
-            left.append(work_of(decision.group))
+            left.append(work_of(decision.group, enough))
             return []
 
         return GroupResult(decision.records, [(waiter, _opened(ready=True))], accept)
@@ -390,9 +311,8 @@ def describe(group: ShareGroupState) -> DescribedShareGroup:
 
 def _named(group: ShareGroupState, partitions: AssignedPartitions) -> tuple[SharedPartitions, ...]:
     """Return partitions by topic. Those of deleted topics are left out, because they have no name any more."""
-    names: dict[TopicId, str] = {topic_id: topic.name for topic_id, topic in group.progress.items()}
     return tuple(
-        SharedPartitions(topic_id, names[topic_id], tuple(numbers))
-        for topic_id, numbers in by_topic(partitions).items()
-        if topic_id in names
+        SharedPartitions(topic_id, group.progress[topic_id].name, numbers)
+        for topic_id, numbers in partitions.by_topic()
+        if topic_id in group.progress
     )

@@ -1,12 +1,13 @@
 """The values of records about share groups in `__consumer_offsets`, in Kafka's format."""
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache
 from types import MappingProxyType
 from typing import TypeAlias, TypeVar
 
 import msgspec
 
-from ottla.log.model import Offset, TopicId, TopicIdPartition
+from ottla.log.model import Offset, TopicId
 from ottla.protocol.primitives import NO_TAGS, Malformed, topic_id_bytes
 
 from ...record_format import (
@@ -20,6 +21,7 @@ from ...record_format import (
     tags,
 )
 from ...share.interface import ShareStartPosition, SinceTimestamp
+from ..assigned_partitions import NO_PARTITIONS, SHARED_MAX, AssignedPartitions
 
 MEMBER, GROUP, TARGET, TARGET_MEMBER, CURRENT, PROGRESS = 10, 11, 12, 13, 14, 15
 """Versions of keys, which are the types of records. The values of TARGET and TARGET_MEMBER are those of a consumer
@@ -49,7 +51,7 @@ class ShareCurrentValue(msgspec.Struct, frozen=True):
 
     epoch: int
     previous_epoch: int
-    assigned: frozenset[TopicIdPartition] = frozenset()
+    assigned: AssignedPartitions = NO_PARTITIONS
 
 
 class TopicProgress(msgspec.Struct, frozen=True):
@@ -123,34 +125,36 @@ def encode_share_value(value: ShareValue) -> bytes:
             return i16(0) + i32(value.epoch) + i64(value.metadata_hash) + NO_TAGS
         case ShareCurrentValue():
             epochs = i32(value.epoch) + i32(value.previous_epoch) + i8(_STABLE)
-            return i16(0) + epochs + _partitions(value.assigned) + NO_TAGS
+            return i16(0) + epochs + AssignedPartitions.of(value.assigned).encode() + NO_TAGS
         case ProgressValue():
             return i16(0) + _progress(value.topics) + NO_TAGS
 
 
-def _partitions(partitions: frozenset[TopicIdPartition]) -> bytes:
-    topics: dict[TopicId, list[int]] = {}
-    for topic_id, number in sorted(partitions):
-        topics.setdefault(topic_id, []).append(number)
-    return compact_array(
-        list(topics.items()), lambda each: topic_id_bytes(each[0]) + compact_array(each[1], i32) + NO_TAGS
-    )
-
-
 def _progress(topics: Mapping[TopicId, TopicProgress]) -> bytes:
     making, initialized, deleting = [], [], []
-    for topic_id, topic in sorted(topics.items()):
+    for topic_id in sorted(topics):
+        topic = topics[topic_id]
         head = topic_id_bytes(topic_id) + compact(topic.name)
         if topic.deleting:
             deleting.append(head + tags({_EPOCHS: compact_array(topic.state_epochs, i32)}))
             continue
-        if topic.making:
-            numbers = sorted(topic.making)
-            starts = [_encode_start(topic.making[number]) for number in numbers]
-            making.append(head + _numbers(topic, numbers, {_STARTS: compact_array(starts, i64)}))
-        if topic.initialized:
-            initialized.append(head + _numbers(topic, sorted(topic.initialized), {}))
+        encode = _of_partitions if len(topic.state_epochs) <= SHARED_MAX else _of_partitions.__wrapped__
+        new, ready = encode(topic.state_epochs, tuple(topic.making.items()))
+        if new:
+            making.append(head + new)
+        if ready:
+            initialized.append(head + ready)
     return b"".join(compact_array(each, bytes) for each in (making, initialized, deleting))
+
+
+@lru_cache(256)
+def _of_partitions(epochs: tuple[int, ...], making: tuple[tuple[int, ShareStartPosition], ...]) -> tuple[bytes, bytes]:
+    """Encode a topic's initializing and initialized partitions, if it has any. Most topics of a group are alike."""
+    topic = TopicProgress("", epochs, dict(making))
+    numbers = sorted(topic.making)
+    starts = compact_array([_encode_start(topic.making[number]) for number in numbers], i64)
+    ready = sorted(topic.initialized)
+    return _numbers(topic, numbers, {_STARTS: starts}) if numbers else b"", _numbers(topic, ready, {}) if ready else b""
 
 
 def _numbers(topic: TopicProgress, numbers: Sequence[int], more: dict[int, bytes]) -> bytes:
@@ -181,14 +185,7 @@ def _read_group(reader: RecordCursor) -> ShareGroupValue:
 def _read_current(reader: RecordCursor) -> ShareCurrentValue:
     reader.i16()
     epoch, previous, _ = reader.i32(), reader.i32(), reader.i8()
-
-    def topic() -> list[TopicIdPartition]:
-        topic_id, numbers = reader.uuid(), reader.compact_array(reader.i32)
-        reader.tagged_fields()
-        return [TopicIdPartition(topic_id, number) for number in numbers]
-
-    assigned = frozenset(partition for topics in reader.compact_array(topic) for partition in topics)
-    return ShareCurrentValue(epoch, previous, assigned)
+    return ShareCurrentValue(epoch, previous, AssignedPartitions.decode(reader))
 
 
 def _read_progress(reader: RecordCursor) -> ProgressValue:

@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from ottla.common.scheduling import in_turns
 from ottla.log.model import TopicId, TopicPartitionKey
 from ottla.protocol.committed_offsets import OffsetDeleteRequest, OffsetDeleteResponse
 from ottla.protocol.error_codes import ErrorCode
@@ -29,7 +30,7 @@ from ottla.protocol.share_groups import (
 
 from ....errors import ApiError
 from ...share.interface import SharePartitionKey
-from ..coordinator import GroupCoordinator, GroupCoordinatorContext
+from ..coordinator import CONCURRENT_MAX, GroupCoordinator, GroupCoordinatorContext
 from ..decision import GroupResult, OneGroupRequest, ShareGroupRequest, refusal
 from .offsets import requested_partitions
 from .protocol import STATE_PENDING, check_request
@@ -88,6 +89,7 @@ class ShareService:
     async def _heartbeat(self, request: ShareGroupHeartbeatRequest) -> GroupResponse:
         """Handle a heartbeat. A new member gets its partitions at once if the group's share state is stored soon."""
         check_request(request)
+        await self._coordinator.admit(request.group_id, request.member_id, len(request.subscribed_topic_names or ()))
         shard, clock = self._coordinator.shard_of(request.group_id), self._coordinator.clock
 
         async def decide(beat: ShareGroupHeartbeatRequest) -> ShareGroupHeartbeatResponse:
@@ -97,13 +99,25 @@ class ShareService:
             assert isinstance(response, ShareGroupHeartbeatResponse)
             return response
 
+        async def decide_again(before: ShareGroupHeartbeatResponse) -> ShareGroupHeartbeatResponse:
+            later = await decide(replace(request, member_epoch=before.member_epoch))
+            return before if later.error is not ErrorCode.NONE else later
+
         response = await decide(request)
-        waits = request.subscribed_topic_names is not None and request.group_id in shard.state.pending_share_groups
-        if response.error is not ErrorCode.NONE or request.member_epoch == LEAVE_EPOCH or not waits:
+        if (
+            response.error is not ErrorCode.NONE
+            or request.member_epoch == LEAVE_EPOCH
+            or request.subscribed_topic_names is None
+        ):
             return response
-        await self._initializer.wait(shard, request.group_id, JOIN_S)
-        later = await decide(replace(request, member_epoch=response.member_epoch))
-        return response if later.error is not ErrorCode.NONE else later
+        if request.group_id in shard.state.pending_share_groups:
+            await self._initializer.wait(shard, request.group_id, JOIN_S)
+            response = await decide_again(response)
+        return (
+            await decide_again(response)
+            if await shard.first_target(request.group_id, response.member_epoch)
+            else response
+        )
 
     async def _open(self, request: OpenQueueRequest) -> GroupResponse:
         def decide(shard: GroupCoordinatorContext, waiter: Any) -> GroupResult:
@@ -143,11 +157,10 @@ class ShareService:
     async def _describe_offsets(self, request: DescribeShareOffsetsRequest) -> GroupResponse:
         group = self._coordinator.shard_of(request.group_id).state.share.existing(request.group_id)
         wanted = requested_partitions(group, request, self._coordinator.find_topic)
-        found = [
-            self._describe_offset(group.group_id, topic_partition, topic_id)
-            for topic_partition, topic_id in wanted.items()
-        ]
-        return DescribeShareOffsetsResponse(ErrorCode.NONE, tuple(await asyncio.gather(*found)))
+        found: list[ShareOffset] = []
+        async for some in in_turns(wanted.items(), CONCURRENT_MAX):
+            found += await asyncio.gather(*(self._describe_offset(group.group_id, *each) for each in some))
+        return DescribeShareOffsetsResponse(ErrorCode.NONE, tuple(found))
 
     async def _describe_offset(
         self, group_id: str, topic_partition: TopicPartitionKey, topic_id: TopicId | None

@@ -11,8 +11,13 @@ from ottla.protocol.message import JOIN_EPOCH
 from ottla.protocol.share_groups import ShareGroupHeartbeatRequest
 
 from ....errors import ApiError
-from ..decision import DecisionBuilder, GroupLimits, check_own_epoch
-from ..records import AssignedPartitions, GroupKey, GroupRecord, MemberKey, TargetMemberValue, TargetValue
+from ..assigned_partitions import AssignedPartitions
+from ..assignors import ServerAssignor
+from ..decision import GroupLimits, check_own_epoch
+from ..records import GroupKey, GroupRecord, MemberKey, TargetMemberValue, TargetValue
+from ..subscribers import Subscribers
+from ..targets import TargetDecision
+from .assignor import assign
 from .records import (
     CURRENT,
     GROUP,
@@ -52,6 +57,7 @@ class ShareGroupState:
         self.epoch = 0
         self.metadata_hash = 0
         self.members: dict[str, ShareMember] = {}
+        self.subscribers = Subscribers()
         self.target_epoch = 0
         self.target: dict[str, AssignedPartitions] = {}
         self.progress: dict[TopicId, TopicProgress] = {}
@@ -87,15 +93,23 @@ class ShareGroupState:
             self.target[member_id] = value.partitions
         elif kind == TARGET_MEMBER:
             self.target.pop(member_id, None)
-        elif kind == MEMBER and value is None:
-            self.members.pop(member_id, None)
-        elif kind == MEMBER and isinstance(value, ShareMemberValue):
-            before = self.members.get(member_id)
-            self.members[member_id] = ShareMember(value, NOTHING if before is None else before.current)
+        elif kind == MEMBER:
+            self._subscription(member_id, value if isinstance(value, ShareMemberValue) else None)
         elif kind == CURRENT and isinstance(value, ShareCurrentValue):
-            # After compaction, a member's description may follow its assignment.
-            before = self.members.get(member_id, ShareMember(EMPTY_SUBSCRIPTION))
-            self.members[member_id] = ShareMember(before.subscription, value)
+            if member_id not in self.members:  # after compaction, a member's description may follow its assignment
+                self._subscription(member_id, EMPTY_SUBSCRIPTION)
+            self.members[member_id] = ShareMember(self.members[member_id].subscription, value)
+
+    def _subscription(self, member_id: str, subscription: ShareMemberValue | None) -> None:
+        before = self.members.get(member_id)
+        old = None if before is None else (before.subscription.topics, None)
+        new = None if subscription is None else (subscription.topics, None)
+        self.subscribers = self.subscribers.changed(member_id, old, new)
+        if subscription is None or new is None:
+            self.members.pop(member_id, None)
+            return
+        subscription = replace(subscription, topics=self.subscribers.shared_names(new))
+        self.members[member_id] = ShareMember(subscription, NOTHING if before is None else before.current)
 
     @property
     def state(self) -> str:
@@ -113,11 +127,23 @@ class ShareGroupState:
         return all(topic.is_stored for topic in self.progress.values())
 
 
-class ShareGroupDecision(DecisionBuilder[ShareGroupState]):
+class ShareGroupDecision(TargetDecision):
     """The records of a decision about a share group."""
+
+    group: ShareGroupState
+    target_kind, target_member_kind = TARGET, TARGET_MEMBER
 
     def __init__(self, group: ShareGroupState) -> None:
         super().__init__(group, ShareGroupState.copy)
+
+    def write_epoch(self, epoch: int, metadata_hash: int) -> None:
+        self.write_group(GROUP, ShareGroupValue(epoch, metadata_hash))
+
+    def assignor(self) -> ServerAssignor:
+        progress = self.group.progress  # records replace it, and never change it
+        return lambda subscriptions, counts, current: assign(
+            subscriptions, {each: progress[each].usable for each in counts if each in progress}, current
+        )
 
 
 # --- membership -------------------------------------------------------------------------------------------------------
@@ -167,7 +193,7 @@ def remove_member(group: ShareGroupState, member_id: str) -> list[GroupRecord]:
     decision = ShareGroupDecision(group)
     for kind in (CURRENT, TARGET_MEMBER, MEMBER):
         decision.write_member(kind, member_id, None)
-    decision.write_group(GROUP, ShareGroupValue(group.epoch + 1, group.metadata_hash))
+    decision.write_epoch(group.epoch + 1, group.metadata_hash)
     return decision.records
 
 

@@ -4,6 +4,7 @@ Each process gets tasks in proportion to its members, because they share its mac
 process, the members get equally many. A standby task goes to a process that does not have the task in another role.
 """
 
+import heapq
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from .records import NO_TASKS, TaskId, TasksByRole
@@ -79,16 +80,22 @@ def _share(
     shared: dict[str, list[TaskId]] = {name: [] for name in weights}
     rest = []
     for task in tasks:
-        share_coordinator = next((name for name in before[task] if name in taken and taken[name] < shares[name]), None)
-        if share_coordinator is None:
+        owner = next((name for name in before[task] if name in taken and taken[name] < shares[name]), None)
+        if owner is None:
             rest.append(task)
         else:
-            shared[share_coordinator].append(task)
-            taken[share_coordinator] += 1
+            shared[owner].append(task)
+            taken[owner] += 1
+
+    def rank(name: str) -> tuple[bool, float, str]:
+        return taken[name] >= shares[name], taken[name] / weights[name], name
+
+    takers = sorted(map(rank, weights))
     for task in sorted(rest):
-        taker = min(weights, key=lambda name: (taken[name] >= shares[name], taken[name] / weights[name], name))
+        taker = takers[0][-1]
         shared[taker].append(task)
         taken[taker] += 1
+        heapq.heapreplace(takers, rank(taker))
     return shared
 
 
@@ -125,23 +132,27 @@ def _place_standbys(
     copies = min(copies, len(weights) - 1)
     limit = (sum(taken.values()) + copies * len(tasks)) / sum(weights.values())
 
-    def place(task: TaskId, candidates: Iterable[str], *, limited: bool) -> bool:
-        free = [process for process in candidates if process not in holders[task]]
-        if limited:
-            free = [process for process in free if taken[process] < limit * weights[process]]
-        if not free:
-            return False
-        process = min(free, key=lambda process: (taken[process] / weights[process], process))
+    def rank(process: str) -> tuple[float, str]:
+        return taken[process] / weights[process], process
+
+    def place(task: TaskId, process: str) -> None:
         placed[process].append(task)
         holders[task].add(process)
         taken[process] += 1
-        return True
 
-    missing = dict.fromkeys(tasks, copies)
     for task in tasks:
-        while missing[task] and place(task, before.processes(task), limited=True):
-            missing[task] -= 1
+        had = [
+            each for each in before.processes(task) if each not in holders[task] and taken[each] < limit * weights[each]
+        ]
+        for process in sorted(had, key=rank)[:copies]:
+            place(task, process)
+    least = sorted(map(rank, weights))
     for task in tasks:
-        for _ in range(missing[task]):
-            place(task, weights, limited=False)
+        passed = []
+        while len(holders[task]) <= copies:
+            passed.append(process := heapq.heappop(least)[1])
+            if process not in holders[task]:
+                place(task, process)
+        for process in passed:
+            heapq.heappush(least, rank(process))
     return placed

@@ -5,9 +5,10 @@ from hypothesis import settings, strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from ottla.broker.coordinator.group.decision import GroupLimits
-from ottla.broker.coordinator.group.share import protocol
+from ottla.broker.coordinator.group.share import assignor
+from ottla.broker.coordinator.group.share.assignor import assign
 from ottla.broker.coordinator.group.share.offsets import StateChanges, begin, note_done, seek, work_of
-from ottla.broker.coordinator.group.share.protocol import assign, check_request
+from ottla.broker.coordinator.group.share.protocol import check_request
 from ottla.broker.coordinator.group.share.state import ShareGroupDecision, ShareGroupState
 from ottla.broker.coordinator.share.interface import SinceTimestamp
 from ottla.broker.errors import ApiError
@@ -267,7 +268,7 @@ def test_progress_that_was_stored_does_not_settle_what_began_later() -> None:
 def test_a_large_group_is_spread_evenly_and_stays_so(
     members: int, partitions: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(protocol, "ALL_MAX", 0)
+    monkeypatch.setattr(assignor, "ALL_MAX", 0)
     t = topic_id("t")
     subscriptions = {f"m{n}": {t} for n in range(members)}
     target = assign(subscriptions, {t: partitions}, {})

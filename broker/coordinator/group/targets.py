@@ -1,0 +1,176 @@
+"""Computes the target assignments of consumer groups and share groups (Kafka's TargetAssignmentBuilder). No I/O.
+
+The target of a small group is computed within the heartbeat that finds it outdated. That of a large group would stop
+the event loop for too long, so it takes three steps:
+
+1. The heartbeat only raises the group epoch, and calls ``assign_later``. Members keep the target that they have.
+2. An executor runs ``TargetInput.compute``. The input is immutable, and the group goes on changing meanwhile.
+3. ``write_target`` records the result for the epoch of its input. If the group has a newer epoch, the steps repeat.
+
+So all members that join or leave during one computation share the next one.
+"""
+
+import hashlib
+from collections.abc import Callable, Mapping
+from itertools import chain
+from typing import Any, NamedTuple, Protocol
+
+import msgspec
+
+from ottla.log.model import TopicId
+
+from .assigned_partitions import AssignedPartitions, TargetAssignment
+from .assignors import ServerAssignor
+from .decision import DecisionBuilder, FindTopic, TopicLookup
+from .records import TargetMemberValue, TargetValue
+from .subscribers import Subscribers
+
+INLINE_SIZE_MAX = 2_500
+"""A group is large if its subscribed topics, their partitions and its weighted members are more than this."""
+MEMBER_SIZE = 20
+"""A member costs the assignor as much as so many partitions."""
+WAITING_EPOCH = 1
+"""The epoch of members that wait for a group's first target. Epoch 0 would mean that they join."""
+
+AssignLater = Callable[[str], None]
+"""Has the target of the group with this id computed in the background."""
+
+
+class AssignedGroup(Protocol):
+    """A group whose partitions the coordinator assigns."""
+
+    group_id: str
+    epoch: int
+    metadata_hash: int
+    target_epoch: int
+    target: dict[str, AssignedPartitions]
+    subscribers: Subscribers
+
+    @property
+    def members(self) -> Mapping[str, object]:
+        """The members by their ids."""
+
+
+class TargetDecision(DecisionBuilder[Any]):
+    """The records of a decision about an ``AssignedGroup``."""
+
+    group: AssignedGroup
+    target_kind: int
+    target_member_kind: int
+
+    def write_epoch(self, epoch: int, metadata_hash: int) -> None:
+        """Add the record of a new group epoch."""
+        raise NotImplementedError
+
+    def assignor(self) -> ServerAssignor:
+        """Return the group's assignor. It may run in another thread, so it reads no state that changes."""
+        raise NotImplementedError
+
+
+class TargetInput(NamedTuple):
+    """A copy of everything from which a target is computed. ``subscriptions`` has topic names and their members."""
+
+    epoch: int
+    metadata_hash: int
+    target_epoch: int
+    subscriptions: list[tuple[tuple[str, ...], tuple[str, ...], frozenset[str]]]  # named, matched, members
+    current: TargetAssignment
+    assignor: ServerAssignor
+
+    @classmethod
+    def of(cls, decision: TargetDecision, topics: TopicLookup) -> "TargetInput":
+        """Return the input for the group as the decision leaves it."""
+        group = decision.group
+        subscriptions = [
+            (names, topics.matching(regex) if regex else (), members) for (names, regex), members in group.subscribers
+        ]
+        return cls(
+            group.epoch, group.metadata_hash, group.target_epoch, subscriptions, dict(group.target), decision.assignor()
+        )
+
+    def compute(self, find_topic: FindTopic, *, changed: bool = False) -> "ComputedTarget | None":
+        """Return the new target, or None if the current one is right. ``changed`` demands a new group epoch."""
+        names: set[str] = set()
+        for named, matched, _ in self.subscriptions:
+            names.update(named, matched)
+        found = {name: topic for name in sorted(names) if (topic := find_topic(name)) is not None}
+        metadata_hash = _hash_of(found)
+        needs_epoch = changed or metadata_hash != self.metadata_hash
+        if not needs_epoch and self.target_epoch >= self.epoch:
+            return None
+        subscriptions: dict[str, set[TopicId]] = {}
+        for named, matched, members in self.subscriptions:
+            ids = {found[name][0] for name in chain(named, matched) if name in found}
+            subscriptions.update(dict.fromkeys(members, ids))
+        target = self.assignor(subscriptions, dict(found.values()), self.current)
+        changes = {member: target[member] for member in sorted(target) if self.current.get(member) != target[member]}
+        for partitions in changes.values():
+            partitions.encode()
+        return ComputedTarget(self, needs_epoch, metadata_hash, changes)
+
+
+class ComputedTarget(NamedTuple):
+    """The members' targets that differ from those of the input. ``needs_epoch``: it belongs to a new group epoch."""
+
+    input: TargetInput
+    needs_epoch: bool
+    metadata_hash: int
+    changes: TargetAssignment
+
+
+def _hash_of(topics: Mapping[str, tuple[TopicId, int]]) -> int:
+    # The hash is stored, so it must be the same in every process, which Python's ``hash`` is not.
+    existing = [(name, *topic) for name, topic in topics.items()]
+    return int.from_bytes(hashlib.blake2b(msgspec.msgpack.encode(existing), digest_size=8).digest(), "big", signed=True)
+
+
+def retarget(decision: TargetDecision, topics: TopicLookup, *, changed: bool, later: AssignLater | None = None) -> None:
+    """Start a new group epoch if members, subscriptions or topics have changed, and compute its target assignment.
+
+    A large group is left to ``later``, if there is one.
+    """
+    group = decision.group
+    if later is None or not _is_large(group, topics):
+        if (computed := TargetInput.of(decision, topics).compute(topics.find, changed=changed)) is not None:
+            write_target(decision, computed)
+        return
+    if group.target_epoch < WAITING_EPOCH:
+        decision.write_epoch(max(group.epoch, WAITING_EPOCH) + 1, group.metadata_hash)
+        decision.write_group(decision.target_kind, TargetValue(WAITING_EPOCH))
+    elif changed:
+        decision.write_epoch(group.epoch + 1, group.metadata_hash)
+    later(group.group_id)
+
+
+def _is_large(group: AssignedGroup, topics: TopicLookup) -> bool:
+    """Return whether the target takes long to compute. This takes at most INLINE_SIZE_MAX steps."""
+    size = MEMBER_SIZE * len(group.members)
+    for (names, regex), _ in group.subscribers:
+        for name in chain(names, topics.matching(regex) if regex else ()):
+            if size > INLINE_SIZE_MAX:
+                return True
+            size += 1 + (topics.find(name) or (None, 0))[1]
+    return size > INLINE_SIZE_MAX
+
+
+def write_target(decision: TargetDecision, computed: ComputedTarget) -> bool:
+    """Add the records of a computed target. Returns whether it is the target of the group's present epoch.
+
+    It is dropped if another target was written since its input was taken, or if a static member was replaced.
+    """
+    group, given = decision.group, computed.input
+    is_newest = group.epoch == given.epoch
+    # A replaced static member passes its target on without a new epoch.
+    has_same_ids = group.target.keys() <= given.current.keys() and computed.changes.keys() <= group.members.keys()
+    is_useful = has_same_ids if is_newest else given.epoch > given.target_epoch
+    if group.target_epoch != given.target_epoch or not is_useful:
+        return False
+    epoch = given.epoch
+    if is_newest and computed.needs_epoch:
+        epoch += 1
+        decision.write_epoch(epoch, computed.metadata_hash)
+    for member_id, partitions in computed.changes.items():
+        if member_id in group.members:
+            decision.write_member(decision.target_member_kind, member_id, TargetMemberValue(partitions))
+    decision.write_group(decision.target_kind, TargetValue(epoch))
+    return is_newest
