@@ -276,7 +276,7 @@ class Api:
                 kept = self.client_metrics
                 return ClientMetricsResponse(() if kept is None else kept.reports(request.instance))
         if isinstance(request, ListTransactionsRequest):
-            return self.transactions.list()
+            return await self.transactions.list()
         if isinstance(request, TransactionRequest):
             return await self.transactions.handle(request)
         if isinstance(request, HangingRequest):

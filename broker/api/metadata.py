@@ -1,5 +1,6 @@
 """The request Metadata: brokers, topics and leaders from one metadata image. Missing topics can be created."""
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -75,6 +76,8 @@ def describe_topic(topic: Topic) -> TopicMetadata:
 
 # --- request handler --------------------------------------------------------------------------------------------------
 
+PARTITIONS_AT_ONCE = 2_000
+"""Other tasks run after so many topics and partitions of a response, which take a few milliseconds."""
 INDEX_WAIT_S = 5.0
 """How long a request waits until this node has applied the metadata index that it names."""
 
@@ -124,7 +127,9 @@ class MetadataApi:
                     ErrorCode.REQUEST_TIMED_OUT, "this node does not have the requested metadata yet; try another one"
                 ) from None
         failures = await self._create_missing(request)
-        return self._response(request, self._manager.image, failures, self._packed.pack if packed else describe_topic)
+        return await self._response(
+            request, self._manager.image, failures, self._packed.pack if packed else describe_topic
+        )
 
     async def _create_missing(self, request: MetadataRequest) -> dict[str, ApiError]:
         failures: dict[str, ApiError] = {}
@@ -140,7 +145,7 @@ class MetadataApi:
                         break  # there is no controller, and each further topic would wait as long
         return failures
 
-    def _response(
+    async def _response(
         self,
         request: MetadataRequest,
         image: MetadataImage,
@@ -149,6 +154,14 @@ class MetadataApi:
     ) -> MetadataResponse:
         leader, term = self._quorum()
         names = sorted(image.topics) if request.topics is None else request.topics
+        topics, described = [], 0
+        for name in names:
+            if described >= PARTITIONS_AT_ONCE:
+                described = 0
+                await asyncio.sleep(0)
+            topic = image.topics.get(name)
+            topics.append(_missing(name, failures.get(name)) if topic is None else describe(topic))
+            described += 1 if topic is None else 1 + len(topic.partitions)
         return MetadataResponse(
             cluster_id=image.cluster_id or "",
             metadata_index=image.index,
@@ -156,10 +169,7 @@ class MetadataApi:
             quorum_leader=leader,  # type: ignore[arg-type]
             quorum_term=term,
             brokers=tuple(_endpoint(broker) for _, broker in sorted(image.brokers.items())),
-            topics=tuple(
-                describe(image.topics[name]) if name in image.topics else _missing(name, failures.get(name))
-                for name in names
-            ),
+            topics=tuple(topics),
         )
 
 

@@ -1,8 +1,9 @@
 """Requests about transactions, of clients and of other brokers."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 
+from ottla.common.scheduling import in_turns, map_in_turns
 from ottla.log.model import BrokerId, Offset, ProducerEpoch, ProducerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import TRANSACTIONS_LEVEL
@@ -74,22 +75,18 @@ class TransactionsApi:
             return TransactionResponse(refused.error, message=str(refused))
         return await self._coordinator.handle(request)
 
-    def list(self) -> ListTransactionsResponse:
+    async def list(self) -> ListTransactionsResponse:
         """Return the transactional ids that this broker coordinates."""
         shards = self._coordinator.shards()
-        loading = any(not shard.loaded for shard in shards)
-        found = [
-            _listed(name, transaction)
-            for shard in shards
-            if shard.loaded
-            for name, transaction in shard.state.transactions.items()
-        ]
-        error = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS if loading else ErrorCode.NONE
-        return ListTransactionsResponse(
-            error,
-            tuple(sorted(found, key=lambda listed: listed.transactional_id)),
-            leaderless(self._manager.image, "__transaction_state"),
-        )
+        states = [shard.state for shard in shards if shard.loaded]
+        known: dict[str, TransactionMetadata] = {}
+        names: Sequence[str] = []
+        async for (state,) in in_turns(states, 1):
+            known.update(state.transactions)
+            names = sorted([*names, *state.transactions])  # quick for the part that is sorted already
+        found = await map_in_turns(lambda name: _listed(name, known[name]), names)
+        error = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS if len(states) < len(shards) else ErrorCode.NONE
+        return ListTransactionsResponse(error, tuple(found), leaderless(self._manager.image, "__transaction_state"))
 
     async def handle_hanging(self, request: HangingRequest) -> HangingResponse:
         """List or abort hanging transactions. Raises ApiError."""

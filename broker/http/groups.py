@@ -9,6 +9,7 @@ from ottla.client.admin import Admin
 from ottla.client.administration.group_descriptions import group_document, listed_document
 from ottla.client.client import Client
 from ottla.client.errors import RequestFailed
+from ottla.common.scheduling import map_in_turns
 from ottla.protocol.error_codes import ErrorCode
 
 from .problem import problem
@@ -29,7 +30,7 @@ class GroupHandlers:
             return takes_no_parameters(request)
         found = await (await self._admin()).list_groups()
         unanswered = [{"node": node, "problem": problem} for node, problem in sorted(found.unanswered.items())]
-        return _json({"groups": [listed_document(group) for group in found.groups], "unanswered": unanswered})
+        return _json({"groups": await map_in_turns(listed_document, found.groups), "unanswered": unanswered})
 
     async def show(self, request: web.Request) -> web.Response:
         """Return one group: its members, committed offsets and lag."""

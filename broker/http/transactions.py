@@ -9,6 +9,7 @@ from ottla.client.admin import Admin
 from ottla.client.administration.transactions import hanging_document, transaction_document, transaction_row
 from ottla.client.client import Client
 from ottla.common.clock import Clock
+from ottla.common.scheduling import map_in_turns
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 
@@ -34,7 +35,7 @@ class TransactionHandlers:
             return takes_no_parameters(request)
         found = await (await self._admin()).list_transactions()
         now_ms = self._clock.now_ms()
-        rows = [transaction_row(each, now_ms) for each in found.transactions]
+        rows = await map_in_turns(lambda each: transaction_row(each, now_ms), found.transactions)
         return _json({"transactions": rows, "unanswered": _unanswered(found.unanswered)})
 
     async def show(self, request: web.Request) -> web.Response:

@@ -39,7 +39,7 @@ import structlog
 
 from ottla.common.clock import Clock
 from ottla.common.randomness import RandomSource
-from ottla.common.scheduling import next_tick
+from ottla.common.scheduling import TurnLimit, next_tick
 from ottla.log.errors import LogError
 from ottla.protocol.nodes import PlainClient
 from ottla.protocol.primitives import TooLarge
@@ -152,6 +152,7 @@ class KafkaServer:
         self._refused = self._throttled = self._sent_away = 0
         self._idle_since_s: dict[KafkaConnection, float] = {}  # while the node is isolated
         self._worker = ThreadPoolExecutor(1, "kafka")
+        self._members = TurnLimit(100)  # the members of a large group send their requests at the same time
         metrics.add_gauges(self)
 
     # --- life cycle ---------------------------------------------------------------------------------------------------
@@ -373,6 +374,7 @@ class KafkaServer:
             return await self._logins.handle(caller, header, frame)
         if header.key in OF_MEMBERS:
             caller.is_member = True
+            await self._members.admit()
         try:
             if len(frame) > self._small_bytes_max and header.key not in OF_WHOLE_GROUPS:
                 raise TooLarge(f"it has {len(frame)} bytes; kafka.request.bytes.max is {self._small_bytes_max}")

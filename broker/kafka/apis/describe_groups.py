@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from ottla.common.scheduling import AT_ONCE, in_turns, map_in_turns
 from ottla.protocol.consumer_groups import TopicPartitions
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_admin import (
@@ -132,10 +133,13 @@ async def consumer_group_describe(
         except ApiError as refused:
             groups += (DescribedConsumerGroup(group, refused.error, message=str(refused)) for group in some)
     operations = group_operations(request.include_authorized_operations)
-    return {"groups": [_consumer_group(view, group, operations) for group in groups]}
+    return {"groups": [await _consumer_group(view, group, operations) for group in groups]}
 
 
-def _consumer_group(view: BrokerView, group: DescribedConsumerGroup, operations: int) -> ResponseFields:
+async def _consumer_group(view: BrokerView, group: DescribedConsumerGroup, operations: int) -> ResponseFields:
+    topics = sum(len(member.assignment) + len(member.target_assignment) for member in group.members)
+    at_once = max(1, AT_ONCE * len(group.members) // max(1, topics))
+    members = [await _consumer(view, member) async for some in in_turns(group.members, at_once) for member in some]
     return {
         "error_code": group.error,
         "error_message": group.message or None,
@@ -144,12 +148,12 @@ def _consumer_group(view: BrokerView, group: DescribedConsumerGroup, operations:
         "group_epoch": group.group_epoch,
         "assignment_epoch": group.assignment_epoch,
         "assignor_name": group.assignor,
-        "members": [_consumer(view, member) for member in group.members],
+        "members": members,
         "authorized_operations": operations,
     }
 
 
-def _consumer(view: BrokerView, member: DescribedConsumer) -> ResponseFields:
+async def _consumer(view: BrokerView, member: DescribedConsumer) -> ResponseFields:
     return {
         "member_id": member.member_id,
         "instance_id": member.instance_id,
@@ -159,8 +163,8 @@ def _consumer(view: BrokerView, member: DescribedConsumer) -> ResponseFields:
         "client_host": java_host(member.client_host),
         "subscribed_topic_names": member.subscribed_topic_names,
         "subscribed_topic_regex": member.subscribed_topic_regex or None,
-        "assignment": {"topic_partitions": _assigned(view, member.assignment)},
-        "target_assignment": {"topic_partitions": _assigned(view, member.target_assignment)},
+        "assignment": {"topic_partitions": await _assigned(view, member.assignment)},
+        "target_assignment": {"topic_partitions": await _assigned(view, member.target_assignment)},
         "member_type": 0 if member.member_type == CLASSIC else 1,
     }
 
@@ -170,16 +174,14 @@ def java_host(host: str) -> str:
     return f"/{host}" if host else ""
 
 
-def _assigned(view: BrokerView, assignment: tuple[TopicPartitions, ...]) -> list[ResponseFields]:
+async def _assigned(view: BrokerView, assignment: tuple[TopicPartitions, ...]) -> list[ResponseFields]:
     names = view.image.topic_names
-    return [
-        {
-            "topic_id": uuid_of(each.topic_id),
-            "topic_name": names.get(each.topic_id, ""),
-            "partitions": each.partitions,
-        }
-        for each in assignment
-    ]
+
+    def named(each: TopicPartitions) -> ResponseFields:
+        name = names.get(each.topic_id, "")
+        return {"topic_id": uuid_of(each.topic_id), "topic_name": name, "partitions": each.partitions}
+
+    return await map_in_turns(named, assignment)
 
 
 HANDLERS: dict[ApiKey, KafkaHandler] = {

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, cast
 
+from ottla.common.scheduling import map_in_turns
+from ottla.log.model import TopicId
 from ottla.protocol.classic_groups import (
     HeartbeatRequest,
     HeartbeatResponse,
@@ -34,7 +36,7 @@ from ottla.raft.metadata.image import KAFKA
 
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
-from ..codec.messages import ResponseFields, duration, field, id_of, milliseconds, pieces, uuid_of
+from ..codec.messages import KafkaMessage, ResponseFields, duration, field, id_of, milliseconds, pieces, uuid_of
 from ..request_context import BrokerView, KafkaClient, KafkaHandler, failed
 from ..versions import ApiKey
 
@@ -214,9 +216,7 @@ async def consumer_group_heartbeat(
         subscribed_topic_names=request.subscribed_topic_names,
         subscribed_topic_regex=field(request, "subscribed_topic_regex"),
         server_assignor=request.server_assignor,
-        topic_partitions=None
-        if owned is None
-        else tuple(TopicPartitions(id_of(each.topic_id) or "", each.partitions) for each in owned),  # type: ignore[arg-type]
+        topic_partitions=None if owned is None else tuple(await map_in_turns(_owned, owned)),
         client_id=header.client_id,
         client_host=caller.host,
     )
@@ -226,18 +226,23 @@ async def consumer_group_heartbeat(
         response = await view.call(beat, ConsumerGroupHeartbeatResponse, checked=True)
     except ApiError as refused:
         response = ConsumerGroupHeartbeatResponse(refused.error, message=str(refused))
+    assigned = response.assignment
     return {
         "error_code": response.error,
         "error_message": response.message or None,
         "member_id": response.member_id or request.member_id or None,
         "member_epoch": response.member_epoch,
         "heartbeat_interval": duration(response.heartbeat_interval_ms),
-        "assignment": None if response.assignment is None else {"topic_partitions": _partitions(response.assignment)},
+        "assignment": None if assigned is None else {"topic_partitions": await map_in_turns(_assigned, assigned)},
     }
 
 
-def _partitions(assignment: tuple[TopicPartitions, ...]) -> list[ResponseFields]:
-    return [{"topic_id": uuid_of(each.topic_id), "partitions": each.partitions} for each in assignment]
+def _owned(topic: KafkaMessage) -> TopicPartitions:
+    return TopicPartitions(id_of(topic.topic_id) or TopicId(""), topic.partitions)
+
+
+def _assigned(topic: TopicPartitions) -> ResponseFields:
+    return {"topic_id": uuid_of(topic.topic_id), "partitions": topic.partitions}
 
 
 HANDLERS: dict[ApiKey, KafkaHandler] = {

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
+from ottla.common.scheduling import AT_ONCE, map_in_turns
 from ottla.log.model import LeaderEpoch, ProducerId
 from ottla.protocol.committed_offsets import (
     CommitPartition,
@@ -90,21 +91,26 @@ async def commit_all(
 
     ``known`` returns an error that the client's version knows.
     """
-    resolved_topics = [_resolve_topic(view, topic) for topic in topics]
-    named = [
-        (resolved.name, topic, partition)
-        for resolved, topic in zip(resolved_topics, topics, strict=True)
-        if resolved.name is not None
-        for partition in topic.partitions
-    ]
-    error_of = partial(_partition_error, view.image)
-    errors: CommitErrors = {
-        (name, partition.partition_index): error for name, _, partition in named if (error := error_of(name, partition))
-    }
-    commits = (_commit(name, topic, partition) for name, topic, partition in named if not error_of(name, partition))
+    partitions = sum(len(topic.partitions) for topic in topics)
+    at_once = max(1, AT_ONCE * len(topics) // max(1, partitions, len(topics)))
+    errors: CommitErrors = {}
+    commits: list[CommitPartition] = []
+
+    def check(topic: requests.OffsetCommitTopic) -> _ResolvedTopic:
+        resolved = _resolve_topic(view, topic)
+        if (name := resolved.name) is not None:
+            for partition in topic.partitions:
+                if error := _partition_error(view.image, name, partition):
+                    errors[name, partition.partition_index] = error
+                else:
+                    commits.append(_commit(name, topic, partition))
+        return resolved
+
+    resolved_topics = await map_in_turns(check, topics, at_once)
     for some in pieces(commits, MAX_REQUEST_PARTITIONS):
         errors.update(await _committed(view, replace(commit, partitions=some), known))
-    return {"topics": _outcomes(topics, resolved_topics, errors)}
+    named = zip(topics, resolved_topics, strict=True)
+    return {"topics": await map_in_turns(lambda each: _outcome(*each, errors), named, at_once)}
 
 
 def _partition_error(image: MetadataImage, topic: str, partition: requests.OffsetCommitPartition) -> ErrorCode:
@@ -159,29 +165,16 @@ def _errors(done: Iterable[CommittedPartition]) -> CommitErrors:
     return {(each.topic, each.partition): each.error for each in done}
 
 
-def _outcomes(
-    topics: Sequence[requests.OffsetCommitTopic | requests.OffsetDeleteTopic],
-    resolved_topics: Sequence[_ResolvedTopic],
-    errors: CommitErrors,
-) -> list[ResponseFields]:
-    def outcome(resolved: _ResolvedTopic, number: int) -> ErrorCode:
+def _outcome(
+    topic: requests.OffsetCommitTopic | requests.OffsetDeleteTopic, resolved: _ResolvedTopic, errors: CommitErrors
+) -> ResponseFields:
+    def error_of(number: int) -> ErrorCode:
         return (
             ErrorCode.UNKNOWN_TOPIC_ID if resolved.name is None else errors.get((resolved.name, number), ErrorCode.NONE)
         )
 
-    return [
-        {
-            **resolved.label,
-            "partitions": [
-                {
-                    "partition_index": partition.partition_index,
-                    "error_code": outcome(resolved, partition.partition_index),
-                }
-                for partition in topic.partitions
-            ],
-        }
-        for resolved, topic in zip(resolved_topics, topics, strict=True)
-    ]
+    numbers = (partition.partition_index for partition in topic.partitions)
+    return {**resolved.label, "partitions": [{"partition_index": n, "error_code": error_of(n)} for n in numbers]}
 
 
 async def offset_fetch(
@@ -222,7 +215,7 @@ async def _fetched(
     stable: bool,
 ) -> Callable[[], responses.OffsetFetch]:
     """Fetch a group's offsets. The returned function builds the response, which takes long for many partitions."""
-    resolved_topics = [_resolve_topic(view, topic) for topic in requested or ()]
+    resolved_topics = await map_in_turns(partial(_resolve_topic, view), requested or ())
     wanted = None if requested is None else _wanted(resolved_topics, requested)
     fetch = OffsetFetchRequest(
         group_id, wanted, member_id or "", None if epoch < 0 else epoch, stable, with_negative=True
@@ -315,7 +308,8 @@ async def offset_delete(
         )
     except ApiError as refused:
         response = OffsetDeleteResponse(refused.error)
-    topics = _outcomes(request.topics, resolved_topics, unknown | _errors(response.partitions))
+    errors = unknown | _errors(response.partitions)
+    topics = [_outcome(*each, errors) for each in zip(request.topics, resolved_topics, strict=True)]
     return {"error_code": response.error, "topics": [] if response.error else topics}
 
 

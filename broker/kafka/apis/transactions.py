@@ -10,11 +10,12 @@ import time
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
+from ottla.common.scheduling import in_turns
 from ottla.log.model import ProducerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.produce import InitProducerIdRequest, InitProducerIdResponse
 from ottla.protocol.replicas import DescribeProducersRequest, DescribeProducersResponse, PartitionProducers
-from ottla.protocol.topic_patterns import BadPattern, matching
+from ottla.protocol.topic_patterns import BadPattern, check_pattern, matching
 from ottla.protocol.transactions import (
     AbortHangingRequest,
     AbortHangingResponse,
@@ -131,7 +132,8 @@ async def describe_transactions(
 ) -> responses.DescribeTransactions:
     """Handle DescribeTransactions for the ids that this broker coordinates (KIP-664)."""
     listed = await view.call(ListTransactionsRequest(), ListTransactionsResponse)
-    known = {each.transactional_id: each for each in listed.transactions}
+    wanted = set(request.transactional_ids)
+    known = {each.transactional_id: each for each in listed.transactions if each.transactional_id in wanted}
     described = []
     for name in request.transactional_ids:
         if (found := known.get(name)) is not None:
@@ -172,31 +174,32 @@ async def list_transactions(
     states, producers = set(request.state_filters), set(map(ProducerId, request.producer_id_filters))
     older_ms = field(request, "duration_filter", -1)
     pattern = field(request, "transactional_id_pattern")
-    names = {each.transactional_id for each in listed.transactions}
+    now_ms = int(time.time() * 1000)
     try:
-        matched = set(matching(pattern, names)) if pattern else names
+        if pattern:
+            check_pattern(pattern)
     except BadPattern as bad:
         raise ApiError(ErrorCode.INVALID_REGULAR_EXPRESSION, str(bad)) from bad
-    now_ms = int(time.time() * 1000)
-    found = [
-        each
-        for each in listed.transactions
-        if (not states or each.state in states)
-        and (not producers or each.producer_id in producers)
-        and (older_ms < 0 or (each.started_ms is not None and now_ms - each.started_ms > older_ms))
-        and each.transactional_id in matched
-    ]
-    return {
-        "error_code": listed.error,
-        "unknown_state_filters": sorted(states.difference(STATE_NAMES.values())),
-        "transaction_states": [
+    found: list[ResponseFields] = []
+    async for some in in_turns(listed.transactions):
+        names = [each.transactional_id for each in some]
+        matched = set(matching(pattern, names) if pattern else names)
+        found += (
             {
                 "transactional_id": each.transactional_id,
                 "producer_id": each.producer_id,
                 "transaction_state": each.state,
             }
-            for each in found
-        ],
+            for each in some
+            if (not states or each.state in states)
+            and (not producers or each.producer_id in producers)
+            and (older_ms < 0 or (each.started_ms is not None and now_ms - each.started_ms > older_ms))
+            and each.transactional_id in matched
+        )
+    return {
+        "error_code": listed.error,
+        "unknown_state_filters": sorted(states.difference(STATE_NAMES.values())),
+        "transaction_states": found,
     }
 
 
