@@ -571,8 +571,8 @@ class InFlightRecords:
         delay_s = exponential_s(attempts - 1, limits.retry_s, max(limits.retry_s_max, limits.retry_s))
         return int(delay_s * 1000 * (1 - self._jitter() / 2))
 
-    def expire(self, now_s: float, now_ms: int) -> None:
-        """End the locks and delays that are over.
+    def expire(self, now_s: float, now_ms: int, delays_max: float = inf) -> None:
+        """End the locks, and up to ``delays_max`` of the delays, that are over.
 
         Only the end of a last attempt is written. Otherwise the next acquisition is, which implies the expiry.
         """
@@ -587,7 +587,8 @@ class InFlightRecords:
                 self.counts["timeout"] += 1
                 job.expiries += 1
                 self._fail(offset, job, now_ms, None, "its worker did not settle it in time")
-        while self._times and self._times[0][0] <= now_ms:
+        while self._times and self._times[0][0] <= now_ms and delays_max > 0:
+            delays_max -= 1
             time_ms, offset = heappop(self._times)
             job = self._jobs.get(offset)
             if job is not None and job.stage is RecordState.AVAILABLE and job.not_before_ms == time_ms:

@@ -6,6 +6,7 @@ from contextlib import suppress
 from functools import cached_property
 from typing import NamedTuple, TypeVar, TypeVarTuple
 
+from ottla.common.scheduling import TurnLimit
 from ottla.log.batch.batch_format import Record
 from ottla.log.batch.rebuilding import RecordSpan, rebuilt, record_spans
 from ottla.log.batch.record_decoder import DecodedColumns, decode_records
@@ -27,6 +28,8 @@ Arguments = TypeVarTuple("Arguments")
 SCAN_BYTES = 256 << 10
 SCANS_MAX = 8
 """Reads in one step, if there are not enough jobs in what they find."""
+DELAYS_AT_ONCE = 2_000
+"""Records with a delivery time that a broker scans in one turn. Unlike others, each takes several microseconds."""
 WINDOW_BYTES = 2 << 20
 """Size of the parsed batches that are kept, or one larger batch. Many workers acquire their jobs from the same few."""
 
@@ -85,10 +88,12 @@ class ShareLogReader:
     """Reads the records of one share partition from the leader's log.
 
     Call its methods as attempts of the replica's loader, except for ``end_of_batch`` and ``sample_timestamp_ms``.
+    ``delays`` counts the records with a delivery time that all readers of a broker scan.
     """
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: Replica, delays: TurnLimit) -> None:
         self._replica = replica
+        self._delays = delays
         self._window: dict[Offset, _Parsed] = {}  # by base offset, the one used last at the end
         self._window_bytes = 0
         self._bases: list[Offset] = []  # of the window, sorted
@@ -112,6 +117,8 @@ class ShareLogReader:
             is_enough = len(in_flight.new) >= wanted or (size >= max_bytes and in_flight.has_available)
             if is_enough or start >= limit or not in_flight.may_scan_further:
                 return False
+            if self._delays.is_reached:
+                break
             data = self._read(start, SCAN_BYTES, limit)
             if not data:
                 return False
@@ -151,9 +158,14 @@ class ShareLogReader:
             parsed = self._parse(batch)
             try:
                 columns = decode_records(batch, parsed.data, 0)  # no worker may get a batch that it cannot read
-                in_flight.add_scanned(batch.next_offset, parsed.offsets, _delayed(parsed, columns), now_ms)
+                delayed = _delayed(parsed, columns)
+                in_flight.add_scanned(batch.next_offset, parsed.offsets, delayed, now_ms)
             except (CorruptBatch, IndexError) as error:
                 raise self._corrupt(batch, error) from error
+            if delayed:
+                self._delays.count(len(delayed))
+                if self._delays.is_reached:
+                    return
 
     def _parse(self, batch: RecordBatch) -> _Parsed:
         try:

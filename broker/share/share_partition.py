@@ -34,6 +34,7 @@ import structlog
 from ottla.common.backoff import Backoff
 from ottla.common.clock import Clock
 from ottla.common.randomness import RandomSource
+from ottla.common.scheduling import TurnLimit
 from ottla.log.environment.page_cache import ReadPending
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
@@ -44,7 +45,7 @@ from ..replication.replica import Replica
 from ..resources.background_tasks import BackgroundTasks
 from .in_flight_state import InFlightRecords
 from .limits import ShareLimits
-from .log_reader import ShareLogReader
+from .log_reader import DELAYS_AT_ONCE, ShareLogReader
 from .record_states import AcknowledgeType, AcquiredRange
 
 log = structlog.get_logger(__name__)
@@ -78,7 +79,7 @@ class SharePartitionContext(NamedTuple):
     """The dependencies that all share partitions of a broker have in common.
 
     ``execute`` sends an operation to the share coordinator. ``dead_letter`` writes the dead letter of a job whose
-    archiving state is committed.
+    archiving state is committed. ``delays`` is explained at ``ShareLogReader``.
     """
 
     execute: Callable[[StateOperation], Awaitable[StateResult]]
@@ -86,6 +87,7 @@ class SharePartitionContext(NamedTuple):
     clock: Clock
     rng: RandomSource
     tasks: BackgroundTasks
+    delays: TurnLimit
 
 
 class SharePartition:
@@ -110,7 +112,7 @@ class SharePartition:
         self.made_ms = 0
         self.closed: ApiError | None = None
         self.used_s = context.clock.monotonic()
-        self.reader = ShareLogReader(replica)
+        self.reader = ShareLogReader(replica, context.delays)
         self.committed_start: Offset | None = None  # all jobs below it are finished permanently; None while loading
         self._context = context
         self._counts = counts
@@ -433,5 +435,5 @@ class SharePartition:
     def _tick(self) -> None:
         self._timer = None
         if self.in_flight is not None and self.leads:
-            self.in_flight.expire(self.clock.monotonic(), self.clock.now_ms())
+            self.in_flight.expire(self.clock.monotonic(), self.clock.now_ms(), DELAYS_AT_ONCE)
             self.state_changed()

@@ -12,6 +12,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 
 from ottla.common.clock import Clock
 from ottla.common.randomness import RandomSource
+from ottla.common.scheduling import TurnLimit
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import JOBS_MAX
@@ -21,6 +22,7 @@ from ..peers.coordinator_messages import SharePartitionKey, StateOperation, Stat
 from ..replication.replica_manager import ReplicaManager
 from ..resources.background_tasks import BackgroundTasks
 from .limits import ShareLimits
+from .log_reader import DELAYS_AT_ONCE
 from .record_states import AcknowledgeType
 from .share_partition import AcquiredRecords, SharePartition, SharePartitionContext
 
@@ -328,7 +330,9 @@ class SharePartitionManager:
         self._manager = manager
         self.limits = limits
         self._tasks = BackgroundTasks(lambda error: manager.on_bug(error))
-        self._context = SharePartitionContext(execute, dead_letter, manager.clock, rng, self._tasks)
+        self._context = SharePartitionContext(
+            execute, dead_letter, manager.clock, rng, self._tasks, TurnLimit(DELAYS_AT_ONCE)
+        )
         self._share_partitions: dict[SharePartitionKey, SharePartition] = {}
         self._waiting: dict[int, DelayedShareFetch] = {}
         self._anonymous = 0
