@@ -439,14 +439,8 @@ async def connections(cluster: MeasuredCluster, size: int) -> None:
     """Idle connections of Kafka clients."""
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     await cluster.start(1, f"connections.max={2 * size}")
-    held: list[KafkaConnection] = []
-
-    async def open_one() -> None:
-        held.append(connection := await cluster.connect())
-        await connection.send(frame(ApiKey.API_VERSIONS, 0))
-
     async with cluster.phase("connect"):
-        await pipelined((open_one() for _ in range(size)), 100)
+        held = await pipelined((cluster.connect() for _ in range(size)), 100)
     await cluster.idle()
     await cluster.pages("/metrics", "/v1/clients")
     async with cluster.phase("all close at once"):

@@ -21,7 +21,7 @@ from tests.ports import free_ports
 from tests.processes.harness import NodeProcess, rss_bytes_of
 from tests.processes.machine import Machine
 
-from .kafka import LONG, KafkaConnection
+from .kafka import LONG, KafkaConnection, frame
 
 PATIENT = (
     "broker.session.timeout.ms=60000",
@@ -30,6 +30,7 @@ PATIENT = (
     "raft.election.max.ms=9000",
     "replica.lag.time.max.ms=60000",
     "handshake.timeout.ms=60000",
+    "connections.max.idle.ms=7200000",
     "request.timeout.ms=300000",
     "offsets.commit.timeout.ms=60000",
     "group.consumer.session.timeout.ms=600000",
@@ -127,8 +128,9 @@ class MeasuredCluster:
         return [node.address for node in self.running[:VOTERS]]
 
     async def connect(self) -> KafkaConnection:
-        self._connections.append(await KafkaConnection.open(self.running[0].kafka_address))
-        return self._connections[-1]
+        self._connections.append(connection := await KafkaConnection.open(self.running[0].kafka_address))
+        await connection.send(frame(ApiKey.API_VERSIONS, 0))  # a node closes a connection without a first request
+        return connection
 
     async def get(self, path: str, address: str | None = None) -> bytes:
         async with self.http.get(f"http://{address or self.running[0].address}{path}") as response:
