@@ -10,7 +10,7 @@ import msgspec
 from ottla.log.model import BrokerId, Offset, TopicId
 
 from .error_codes import ErrorCode
-from .message import FetchOffset, GroupId, Int32, Many, Message, Name
+from .message import FetchOffset, GroupId, Int32, Many, Message, Name, OfTopic
 
 # --- topics ----------------------------------------------------------------------------------------------------------
 
@@ -34,7 +34,7 @@ class CreateTopicRequest(Message, tag="create_topic"):
     replication_factor: int | None = None
     configs: dict[str, str] = msgspec.field(default_factory=dict)
     change_id: ChangeId = ""
-    assignments: Annotated[tuple[ReplicaIds, ...], Many] | None = None
+    assignments: Annotated[tuple[ReplicaIds, ...], OfTopic] | None = None
     validate_only: bool = False
 
 
@@ -55,7 +55,7 @@ class CreatePartitionsRequest(Message, tag="create_partitions"):
     name: Name
     count: int
     change_id: ChangeId = ""
-    assignments: Annotated[tuple[ReplicaIds, ...], Many] | None = None
+    assignments: Annotated[tuple[ReplicaIds, ...], OfTopic] | None = None
     validate_only: bool = False
 
 

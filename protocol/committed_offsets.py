@@ -5,7 +5,7 @@ from typing import Annotated
 from ottla.log.model import LeaderEpoch, Offset, ProducerId, TopicId
 
 from .error_codes import ErrorCode
-from .message import FetchOffset, GroupId, InstanceId, Int32, Many, MemberId, Message, Name
+from .message import FetchOffset, GroupId, InstanceId, Int32, Many, MemberId, Message, Name, OfCluster
 
 
 class CommitPartition(Message):
@@ -130,7 +130,7 @@ class OffsetDeleteRequest(Message, tag="offset_delete"):
     """Delete committed offsets (KIP-496). ``validate_only`` returns the same response without deleting anything."""
 
     group_id: GroupId
-    partitions: Annotated[tuple[OffsetPartition, ...], Many]
+    partitions: Annotated[tuple[OffsetPartition, ...], OfCluster]
     validate_only: bool = False
 
 

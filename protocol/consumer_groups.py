@@ -7,14 +7,14 @@ import msgspec
 from ottla.log.model import TopicId
 
 from .error_codes import ErrorCode
-from .message import GroupId, InstanceId, Int32, Many, MemberId, Message, Name, Text
+from .message import GroupId, InstanceId, Int32, MemberId, Message, Name, OfCluster, OfTopic, Text
 
 
 class TopicPartitions(Message):
     """Some partitions of one topic."""
 
     topic_id: TopicId
-    partitions: Annotated[tuple[Int32, ...], Many]
+    partitions: Annotated[tuple[Int32, ...], OfTopic]
 
 
 class ConsumerGroupHeartbeatRequest(Message, tag="consumer_group_heartbeat"):
@@ -36,10 +36,10 @@ class ConsumerGroupHeartbeatRequest(Message, tag="consumer_group_heartbeat"):
     instance_id: InstanceId | None = None
     rack_id: Annotated[str, msgspec.Meta(max_length=255)] | None = None
     rebalance_timeout_ms: Int32 | None = None
-    subscribed_topic_names: Annotated[tuple[Name, ...], Many] | None = None
+    subscribed_topic_names: Annotated[tuple[Name, ...], OfCluster] | None = None
     subscribed_topic_regex: Text | None = None
     server_assignor: Annotated[str, msgspec.Meta(max_length=255)] | None = None
-    topic_partitions: Annotated[tuple[TopicPartitions, ...], Many] | None = None
+    topic_partitions: Annotated[tuple[TopicPartitions, ...], OfCluster] | None = None
     client_id: Text = ""
     client_host: Text = ""
 

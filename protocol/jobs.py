@@ -12,7 +12,7 @@ import msgspec
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId
 
 from .error_codes import ErrorCode
-from .message import FEW, FetchOffset, GroupId, Int32, Many, MemberId, Message, Name, Text
+from .message import FEW, FetchOffset, GroupId, Int32, MemberId, Message, Name, OfTopic, Text
 from .share_groups import START_MAX
 
 DELIVER_AT = "ottla-deliver-at"
@@ -58,7 +58,7 @@ class SettleJobsRequest(Message, tag="settle_jobs"):
     topic_id: TopicId
     settled: Annotated[tuple[SettledJobs, ...], msgspec.Meta(max_length=JOBS_MAX)]
     member_id: MemberId = ""
-    renewed_partitions: Annotated[tuple[Int32, ...], Many] = ()
+    renewed_partitions: Annotated[tuple[Int32, ...], OfTopic] = ()
 
 
 class SettleJobsResponse(Message, tag="settle_jobs"):
@@ -80,7 +80,7 @@ class TakeJobsRequest(Message, tag="take_jobs"):
 
     group_id: GroupId
     topic_id: TopicId
-    partitions: Annotated[tuple[Int32, ...], Many]
+    partitions: Annotated[tuple[Int32, ...], OfTopic]
     count: Annotated[int, msgspec.Meta(ge=0, le=JOBS_MAX)]
     max_bytes: Int32
     max_wait_ms: Int32
@@ -142,7 +142,7 @@ class DescribeJobsRequest(Message, tag="describe_jobs"):
 
     group_id: GroupId
     topic_id: TopicId
-    partitions: Annotated[tuple[Int32, ...], Many]
+    partitions: Annotated[tuple[Int32, ...], OfTopic]
 
 
 class HeldJob(Message):

@@ -1,20 +1,46 @@
 """The base class of all requests and responses, and the limits of their fields."""
 
-from typing import Annotated
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Annotated, TypeVar
 
 import msgspec
 
-Int32 = Annotated[int, msgspec.Meta(ge=0, le=2**31 - 1)]
+INT32_MAX = 2**31 - 1
+Int32 = Annotated[int, msgspec.Meta(ge=0, le=INT32_MAX)]
 """A count, size, wait or partition number. A frame with a negative one is refused."""
 FetchOffset = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 Name = Annotated[str, msgspec.Meta(max_length=1024)]
-MAX_REQUEST_PARTITIONS = 10_000
-"""The most partitions that a request may name."""
-Many = msgspec.Meta(max_length=MAX_REQUEST_PARTITIONS)
 
 
 class Message(msgspec.Struct, array_like=True):
     """Base class of every request and response, and of every struct inside them."""
+
+
+# --- lists ------------------------------------------------------------------------------------------------------------
+# A list in a request has one of these bounds. Either its sender splits it, or no legal cluster can fill it.
+
+MAX_REQUEST_PARTITIONS = 10_000
+"""The most partitions or topics in a request that its sender can split."""
+Many = msgspec.Meta(max_length=MAX_REQUEST_PARTITIONS)
+PIECE = min(1_000, MAX_REQUEST_PARTITIONS)
+"""The partitions or topics that the SDK puts into such a request, so that a node handles it in a short step."""
+TOPIC_PARTITIONS_MAX = 10_000
+"""The most partitions of a topic."""
+OfTopic = msgspec.Meta(max_length=TOPIC_PARTITIONS_MAX)
+CLUSTER_PARTITIONS_MAX = 250_000
+"""The most partitions of a cluster, and so the most topics."""
+OfCluster = msgspec.Meta(max_length=CLUSTER_PARTITIONS_MAX)
+"""For a list that has a meaning only as a whole, such as a subscription, or that comes from a Kafka client."""
+
+T = TypeVar("T")
+
+
+def pieces(elements: Iterable[T], size: int) -> Iterator[tuple[T, ...]]:
+    """Split a long list into those of several requests, each with at most ``size`` elements."""
+    rest = iter(elements)
+    while piece := tuple(islice(rest, size)):
+        yield piece
 
 
 # --- group fields -----------------------------------------------------------------------------------------------------
@@ -29,11 +55,13 @@ MemberId = Annotated[str, msgspec.Meta(max_length=300)]
 InstanceId = Annotated[str, msgspec.Meta(min_length=1, max_length=249)]
 """A static member's name (KIP-345). It outlives the process, so a restart needs no rebalance."""
 Text = Annotated[str, msgspec.Meta(max_length=4096)]
-MAX_MEMBERS = msgspec.Meta(max_length=10_000)
+GROUP_SIZE_MAX = 1_000_000
+"""The largest value of the settings that limit the members of a group."""
+MAX_MEMBERS = msgspec.Meta(max_length=GROUP_SIZE_MAX)
 FEW_MAX = 100
 FEW = msgspec.Meta(max_length=FEW_MAX)
-OpaqueBytes = Annotated[bytes, msgspec.Meta(max_length=16 << 20)]
-"""A member's subscription or assignment in the classic protocol. Only members read its content."""
+OpaqueBytes = bytes
+"""A member's subscription or assignment in the classic protocol. Only members read it, and only the frame limits it."""
 
 JOIN_EPOCH = 0
 """Member epoch of a first heartbeat, and of a fenced member that joins again (KIP-848)."""

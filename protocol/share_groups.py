@@ -10,7 +10,7 @@ from ottla.log.model import LeaderEpoch, Offset, TopicId
 from .committed_offsets import OffsetPartition
 from .consumer_groups import TopicPartitions
 from .error_codes import ErrorCode
-from .message import FEW, FetchOffset, GroupId, Int32, Many, MemberId, Message, Name, Text
+from .message import FEW, FetchOffset, GroupId, Int32, MemberId, Message, Name, OfCluster, Text
 from .offsets import EARLIEST, LATEST
 
 
@@ -24,7 +24,7 @@ class ShareGroupHeartbeatRequest(Message, tag="share_group_heartbeat"):
     member_id: MemberId
     member_epoch: Annotated[int, msgspec.Meta(ge=-(2**31), le=2**31 - 1)]
     rack_id: Text | None = None
-    subscribed_topic_names: Annotated[tuple[Name, ...], Many] | None = None
+    subscribed_topic_names: Annotated[tuple[Name, ...], OfCluster] | None = None
     client_id: Text = ""
     client_host: Text = ""
 
@@ -103,7 +103,7 @@ class DescribeShareOffsetsRequest(Message, tag="describe_share_offsets"):
     """Request a group's progress in some partitions, or in all with progress if ``partitions`` is None."""
 
     group_id: GroupId
-    partitions: Annotated[tuple[OffsetPartition, ...], Many] | None = None
+    partitions: Annotated[tuple[OffsetPartition, ...], OfCluster] | None = None
 
 
 class ShareOffset(Message):
@@ -147,7 +147,7 @@ class AlterShareOffsetsRequest(Message, tag="alter_share_offsets"):
     """
 
     group_id: GroupId
-    partitions: Annotated[tuple[ShareStart, ...], Many]
+    partitions: Annotated[tuple[ShareStart, ...], OfCluster]
     validate_only: bool = False
 
 
@@ -169,7 +169,7 @@ class DeleteShareOffsetsRequest(Message, tag="delete_share_offsets"):
     """
 
     group_id: GroupId
-    topics: Annotated[tuple[Name, ...], Many]
+    topics: Annotated[tuple[Name, ...], OfCluster]
     validate_only: bool = False
 
 

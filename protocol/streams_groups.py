@@ -9,9 +9,9 @@ from typing import Annotated
 import msgspec
 
 from .error_codes import ErrorCode
-from .message import FEW, GroupId, InstanceId, Int32, Many, MemberId, Message, Name, Text
+from .message import FEW, GroupId, InstanceId, Int32, MemberId, Message, Name, OfCluster, OfTopic, Text
 
-Pairs = Annotated[tuple[tuple[Text, Text], ...], Many]
+Pairs = Annotated[tuple[tuple[Text, Text], ...], OfCluster]
 """Keys with their values."""
 
 
@@ -19,7 +19,7 @@ class TaskIds(Message):
     """Some tasks of one subtopology. A task's number is that of the partitions that it reads."""
 
     subtopology_id: Text
-    partitions: Annotated[tuple[Int32, ...], Many]
+    partitions: Annotated[tuple[Int32, ...], OfTopic]
 
 
 class StreamsTopic(Message):
@@ -37,8 +37,8 @@ class StreamsTopic(Message):
 class CopartitionGroup(Message):
     """Topics that need the same number of partitions, as positions in the subtopology's two lists of sources."""
 
-    source_topics: Annotated[tuple[Int32, ...], Many] = ()
-    repartition_source_topics: Annotated[tuple[Int32, ...], Many] = ()
+    source_topics: Annotated[tuple[Int32, ...], OfCluster] = ()
+    repartition_source_topics: Annotated[tuple[Int32, ...], OfCluster] = ()
 
 
 class Subtopology(Message):
@@ -48,11 +48,11 @@ class Subtopology(Message):
     """
 
     subtopology_id: Text
-    source_topics: Annotated[tuple[Name, ...], Many] = ()
-    repartition_sink_topics: Annotated[tuple[Name, ...], Many] = ()
-    repartition_source_topics: Annotated[tuple[StreamsTopic, ...], Many] = ()
-    state_changelog_topics: Annotated[tuple[StreamsTopic, ...], Many] = ()
-    copartition_groups: Annotated[tuple[CopartitionGroup, ...], Many] = ()
+    source_topics: Annotated[tuple[Name, ...], OfCluster] = ()
+    repartition_sink_topics: Annotated[tuple[Name, ...], OfCluster] = ()
+    repartition_source_topics: Annotated[tuple[StreamsTopic, ...], OfCluster] = ()
+    state_changelog_topics: Annotated[tuple[StreamsTopic, ...], OfCluster] = ()
+    copartition_groups: Annotated[tuple[CopartitionGroup, ...], OfCluster] = ()
 
     @property
     def sources(self) -> tuple[str, ...]:
@@ -69,7 +69,7 @@ class Topology(Message):
     """An application's subtopologies. ``epoch`` is the version of the topology."""
 
     epoch: Int32
-    subtopologies: Annotated[tuple[Subtopology, ...], Many]
+    subtopologies: Annotated[tuple[Subtopology, ...], OfCluster]
 
 
 class Endpoint(Message):
@@ -97,9 +97,9 @@ class StreamsGroupHeartbeatRequest(Message, tag="streams_group_heartbeat"):
     rack_id: Text | None = None
     rebalance_timeout_ms: Int32 | None = None
     topology: Topology | None = None
-    active_tasks: Annotated[tuple[TaskIds, ...], Many] | None = None
-    standby_tasks: Annotated[tuple[TaskIds, ...], Many] | None = None
-    warmup_tasks: Annotated[tuple[TaskIds, ...], Many] | None = None
+    active_tasks: Annotated[tuple[TaskIds, ...], OfCluster] | None = None
+    standby_tasks: Annotated[tuple[TaskIds, ...], OfCluster] | None = None
+    warmup_tasks: Annotated[tuple[TaskIds, ...], OfCluster] | None = None
     process_id: Text | None = None
     user_endpoint: Endpoint | None = None
     client_tags: Pairs | None = None

@@ -7,7 +7,7 @@ import msgspec
 from ottla.log.model import BrokerId, Offset, ProducerId
 
 from .error_codes import ErrorCode
-from .message import Int32, Many, Message, Name
+from .message import Int32, Message, Name, OfCluster
 
 
 class InitTransactionsRequest(Message, tag="init_transactions"):
@@ -32,7 +32,7 @@ class AddToTransactionRequest(Message, tag="add_to_transaction"):
     transactional_id: Name
     producer_id: ProducerId
     producer_epoch: int
-    partitions: Annotated[tuple[tuple[str, int], ...], Many]
+    partitions: Annotated[tuple[tuple[str, int], ...], OfCluster]
     verifies: bool = False
     version: int = 0
 
