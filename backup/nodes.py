@@ -21,7 +21,7 @@ from ottla.protocol.backups import (
     ReadMetadataRequest,
 )
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.message import MAX_REQUEST_PARTITIONS
+from ottla.protocol.message import PIECE, pieces
 from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.requests import ErrorResponse
 from ottla.raft.metadata.image import MetadataImage
@@ -183,12 +183,10 @@ class Nodes:
         for topic_partition in topic_partitions:
             if (leader := self.leader(topic_partition)) is not None:
                 by_leader.setdefault(leader, []).append(topic_partition)
-        pieces = [
-            (leader, some[start : start + MAX_REQUEST_PARTITIONS])
-            for leader, some in by_leader.items()
-            for start in range(0, len(some), MAX_REQUEST_PARTITIONS)
-        ]
-        return [log for logs in await asyncio.gather(*(self._describe(*piece) for piece in pieces)) for log in logs]
+        requests = (
+            self._describe(leader, list(some)) for leader, led in by_leader.items() for some in pieces(led, PIECE)
+        )
+        return [log for logs in await asyncio.gather(*requests) for log in logs]
 
     async def _describe(self, leader: BrokerId, topic_partitions: list[TopicIdPartition]) -> tuple[DescribedLog, ...]:
         request = DescribeLogsRequest(

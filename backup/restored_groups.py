@@ -1,6 +1,6 @@
 """Restores the progress of groups: committed offsets, and the state of queues."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from ottla.broker.coordinator.group.coordinator import decode_batches
@@ -17,7 +17,7 @@ from ottla.protocol.backups import QueueRestored, RestoreQueueRequest
 from ottla.protocol.committed_offsets import CommitPartition, OffsetCommitRequest, OffsetCommitResponse
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
-from ottla.protocol.message import MAX_REQUEST_PARTITIONS
+from ottla.protocol.message import PIECE, pieces
 from ottla.protocol.offsets import EARLIEST
 from ottla.protocol.primitives import Malformed
 
@@ -80,15 +80,19 @@ async def restore_offsets(
     Raises OttlaError if a group has members.
     """
     groups = set()
+    new_names: dict[tuple[str, TopicId | None], str] = {}
+    for (topic, topic_id), new in names.items():
+        new_names[topic, topic_id] = new
+        new_names.setdefault((topic, None), new)  # an offset without an id counts for the topic that has its name
     for group, committed in sorted(progress.offsets.items()):
         partitions = [
             CommitPartition(name, partition, value.offset, metadata=value.metadata)
             for (topic, partition), value in sorted(committed.items())
             if value.offset >= 0  # a Kafka client has reset the others, which is the same as no offset
-            if (name := _new_name(names, topic, value.topic_id)) is not None
+            if (name := new_names.get((topic, value.topic_id))) is not None
         ]
-        for some in _pieces(partitions):
-            request = OffsetCommitRequest(prefix + group, None, "", tuple(some))
+        for some in pieces(partitions, PIECE):
+            request = OffsetCommitRequest(prefix + group, None, "", some)
             response = await send_to_coordinator(client.cluster, prefix + group, request, OffsetCommitResponse)
             if response.error is ErrorCode.UNKNOWN_MEMBER_ID:
                 raise OttlaError(
@@ -102,18 +106,6 @@ async def restore_offsets(
         if partitions:
             groups.add(group)
     return groups
-
-
-def _new_name(names: Mapping[tuple[str, TopicId], str], topic: str, topic_id: TopicId | None) -> str | None:
-    """Return the new name of a topic. An offset without an id counts for the topic that has its name."""
-    if topic_id is not None:
-        return names.get((topic, topic_id))
-    return next((new for (name, _), new in names.items() if name == topic), None)
-
-
-def _pieces(partitions: Sequence[CommitPartition]) -> Iterator[Sequence[CommitPartition]]:
-    for first in range(0, len(partitions), MAX_REQUEST_PARTITIONS):
-        yield partitions[first : first + MAX_REQUEST_PARTITIONS]
 
 
 async def restore_queues(

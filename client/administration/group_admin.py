@@ -4,9 +4,8 @@ import asyncio
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from typing import TypeVar
 
-from ottla.log.model import BrokerId, Offset, TopicId, TopicPartitionKey
+from ottla.log.model import BrokerId, Offset, TopicId, TopicIdPartition, TopicPartitionKey
 from ottla.protocol.committed_offsets import (
     CommitPartition,
     CommittedPartition,
@@ -31,7 +30,7 @@ from ottla.protocol.group_admin import (
     ListGroupsRequest,
     ListGroupsResponse,
 )
-from ottla.protocol.message import CONSUMER, MAX_REQUEST_PARTITIONS, SHARE, STREAMS
+from ottla.protocol.message import CONSUMER, PIECE, SHARE, STREAMS, pieces
 from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMetadata
 from ottla.protocol.offsets import EARLIEST, LATEST, OffsetResult
 from ottla.protocol.requests import ErrorResponse
@@ -40,7 +39,7 @@ from ottla.protocol.subscriptions import decode_assignment
 
 from ..cluster.backoff import backoff_s
 from ..cluster.metadata import Cluster
-from ..consume.offsets import list_offsets
+from ..consume.offsets import list_offsets_of
 from ..errors import ConfigError, OttlaError, RequestFailed, TopicNotFound, error_for
 from .group_descriptions import (
     GroupDescription,
@@ -88,9 +87,6 @@ def _assigned(assignment: bytes, sizes: Mapping[str, int]) -> tuple[TopicPartiti
 def no_group(group: str) -> RequestFailed:
     """Build the error for a group that does not exist."""
     return RequestFailed(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {group}.")
-
-
-T = TypeVar("T")
 
 
 class GroupAdmin:
@@ -282,19 +278,18 @@ class GroupAdmin:
         topics: dict[str, list[int]] = {}
         for topic, number in topic_partitions:
             topics.setdefault(topic, []).append(number)
-        found: dict[TopicPartitionKey, Offset | None] = {}
         with suppress(OttlaError):  # the cached metadata may suffice
             await self._cluster.refresh(topics)  # a cached topic may have been recreated
+        keys: dict[TopicIdPartition, TopicPartitionKey] = {}
         for topic, numbers in topics.items():
-            try:
-                topic_id = (await self._cluster.topic(topic)).topic_id
-            except TopicNotFound:
-                continue
-            if topic_id is not None:
-                responses = await list_offsets(self._cluster, topic_id, numbers, position, timeout_s=ENDS_TIMEOUT_S)
-                for number, response in responses.items():
-                    found[topic, number] = response.offset if isinstance(response, OffsetResult) else None
-        return found
+            with suppress(TopicNotFound):
+                if (topic_id := (await self._cluster.topic(topic)).topic_id) is not None:
+                    keys |= {TopicIdPartition(topic_id, number): (topic, number) for number in numbers}
+        responses = await list_offsets_of(self._cluster, keys, position, timeout_s=ENDS_TIMEOUT_S)
+        return {
+            keys[target]: response.offset if isinstance(response, OffsetResult) else None
+            for target, response in responses.items()
+        }
 
     # --- changing ----------------------------------------------------------------------------------------------------
 
@@ -346,7 +341,7 @@ class GroupAdmin:
         return dict.fromkeys(await partitions_of(self._cluster, _topics(topics)), target)
 
     async def _commit(self, group: str, planned: list[tuple[OffsetChange, TopicId]], *, validate_only: bool) -> None:
-        for some in _pieces(planned):
+        for some in pieces(planned, PIECE):
             partitions = tuple(
                 CommitPartition(change.topic, change.partition, change.after, topic_id=topic_id)
                 for change, topic_id in some
@@ -361,7 +356,7 @@ class GroupAdmin:
     async def _reset_share_group(
         self, group: str, planned: list[tuple[OffsetChange, TopicId]], *, validate_only: bool
     ) -> None:
-        for some in _pieces(planned):
+        for some in pieces(planned, PIECE):
             with _explain_active_members(group):
                 changed = [change for change, _ in some]
                 await reset_share_offsets(self._cluster, group, changed, validate_only=validate_only)
@@ -379,13 +374,9 @@ class GroupAdmin:
         requested = [partitions] if isinstance(partitions, str) else list(partitions)
         progress = await share_progress(self._cluster, group)
         committed = await self._committed(group) if progress is None else progress
-        topic_partitions: set[TopicPartitionKey] = set()
-        for one in requested:
-            topic_partitions |= (
-                {topic_partition for topic_partition in committed if topic_partition[0] == one}
-                if isinstance(one, str)
-                else {check_topic_partition(one)}
-            )
+        whole = {one for one in requested if isinstance(one, str)}
+        topic_partitions = {topic_partition for topic_partition in committed if topic_partition[0] in whole}
+        topic_partitions |= {check_topic_partition(one) for one in requested if not isinstance(one, str)}
         found = {
             topic_partition: committed[topic_partition]
             for topic_partition in sorted(topic_partitions)
@@ -401,7 +392,7 @@ class GroupAdmin:
         return dict(found)
 
     async def _forget(self, group: str, topic_partitions: Sequence[TopicPartitionKey], *, validate_only: bool) -> None:
-        for some in _pieces(topic_partitions) if topic_partitions else [()]:
+        for some in pieces(topic_partitions, PIECE) if topic_partitions else [()]:
             request = OffsetDeleteRequest(
                 group, tuple(OffsetPartition(*topic_partition) for topic_partition in some), validate_only
             )
@@ -433,12 +424,6 @@ def _topics(topics: str | Iterable[str]) -> list[str]:
         if not isinstance(name, str):
             raise ConfigError(f"{name!r:.100} is not a topic.", hint="Give topic names.")
     return names
-
-
-def _pieces(whole: Sequence[T]) -> Iterator[Sequence[T]]:
-    """Split a list into parts that fit into one request."""
-    for begin in range(0, len(whole), MAX_REQUEST_PARTITIONS):
-        yield whole[begin : begin + MAX_REQUEST_PARTITIONS]
 
 
 def _has_members(group: str) -> RequestFailed:

@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import (
+    JOBS_MAX,
     DeadJob,
     DescribedJobs,
     DescribeJobsRequest,
@@ -14,6 +15,7 @@ from ottla.protocol.jobs import (
     ReviveJobsRequest,
     ReviveJobsResponse,
 )
+from ottla.protocol.message import pieces
 from ottla.protocol.requests import ErrorResponse
 
 from ..cluster.connection import ConnectionLost
@@ -136,16 +138,19 @@ async def revive_jobs(
 
     async def send(broker: BrokerId, numbers: list[int]) -> dict[int, Sequence[ErrorCode] | OttlaError]:
         wanted = [job for number in numbers for job in by_partition[number]]
-        try:
-            connection = await cluster.connection(broker, "main")
-            request = ReviveJobsRequest(group, topic_id, tuple(wanted))
-            response = (await connection.request(request, timeout_s=TIMEOUT_S)).message
-        except ConnectionLost as lost:
-            return dict.fromkeys(numbers, lost)
-        if isinstance(response, ErrorResponse):
-            return dict.fromkeys(numbers, error_for(response.error, response.message))
-        assert isinstance(response, ReviveJobsResponse)
-        errors = iter(response.errors)
+        results: list[ErrorCode] = []
+        for some in pieces(wanted, JOBS_MAX):
+            try:
+                connection = await cluster.connection(broker, "main")
+                request = ReviveJobsRequest(group, topic_id, some)
+                response = (await connection.request(request, timeout_s=TIMEOUT_S)).message
+            except ConnectionLost as lost:
+                return dict.fromkeys(numbers, lost)
+            if isinstance(response, ErrorResponse):
+                return dict.fromkeys(numbers, error_for(response.error, response.message))
+            assert isinstance(response, ReviveJobsResponse)
+            results += response.errors
+        errors = iter(results)
         found = {number: [next(errors) for _ in by_partition[number]] for number in numbers}
         return {number: _retriable(each) or each for number, each in found.items()}
 

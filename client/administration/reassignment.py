@@ -3,6 +3,7 @@
 import asyncio
 import os
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Literal, TypeVar
 
@@ -29,7 +30,7 @@ from ottla.protocol.admin import (
 from ottla.protocol.dry_runs import ValidateDrainRequest, ValidateElectionsRequest, ValidateReassignmentsRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import DIRECTORY_MOVES_LEVEL
-from ottla.protocol.message import MAX_REQUEST_PARTITIONS
+from ottla.protocol.message import PIECE, pieces
 from ottla.protocol.metadata import MetadataResponse, TopicMetadata
 from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
 from ottla.protocol.replicas import (
@@ -98,10 +99,7 @@ async def move(
         for (topic, partition), to in moves.items()
     ]
     kind = ValidateReassignmentsRequest if validate_only else AlterPartitionReassignmentsRequest
-    parts = [
-        kind(tuple(requested[first : first + MAX_PARTITION_ENTRIES]), new_id(cluster.rng), placement)
-        for first in range(0, len(requested), MAX_PARTITION_ENTRIES)
-    ]
+    parts = [kind(some, new_id(cluster.rng), placement) for some in pieces(requested, MAX_PARTITION_ENTRIES)]
     return await _change(cluster, parts)
 
 
@@ -146,10 +144,7 @@ async def elect(
     """Elect the preferred leaders. With ``unclean``, a replica that is not in sync may lead if no other can."""
     names = [PartitionName(topic, partition) for topic, partition in partitions]
     kind = ValidateElectionsRequest if validate_only else ElectLeadersRequest
-    parts = [
-        kind(tuple(names[first : first + MAX_PARTITION_ENTRIES]), unclean, leader, new_id(cluster.rng))
-        for first in range(0, len(names), MAX_PARTITION_ENTRIES)
-    ]
+    parts = [kind(some, unclean, leader, new_id(cluster.rng)) for some in pieces(names, MAX_PARTITION_ENTRIES)]
     return await _change(cluster, parts)
 
 
@@ -189,13 +184,13 @@ async def replica_states(
 async def _describe_at_leader(
     cluster: Cluster, leader: BrokerId, partitions: list[tuple[TopicId, int]]
 ) -> tuple[ReplicasResult, ...]:
-    try:
+    found: list[ReplicasResult] = []
+    with suppress(OttlaError):
         connection = await cluster.connection(leader, "main")
-        request = DescribeReplicasRequest(tuple(partitions))
-        response = (await connection.request(request, timeout_s=DESCRIBE_TIMEOUT_S)).message
-    except OttlaError:
-        return ()
-    return response.partitions if isinstance(response, DescribeReplicasResponse) else ()
+        for some in pieces(partitions, PIECE):
+            response = (await connection.request(DescribeReplicasRequest(some), timeout_s=DESCRIBE_TIMEOUT_S)).message
+            found += response.partitions if isinstance(response, DescribeReplicasResponse) else ()
+    return tuple(found)
 
 
 def _state(broker: BrokerId, in_sync: bool, reported: ReplicasResult | None) -> ReplicaState:
@@ -252,8 +247,8 @@ async def move_to_directories(
             f"moves between log directories need a cluster of level {DIRECTORY_MOVES_LEVEL}: ottla upgrade finalize",
         )
     results: list[ReplicaDirectoryResult] = []
-    for first in range(0, len(requested), MAX_REQUEST_PARTITIONS):
-        request = AlterReplicaLogDirsRequest(tuple(requested[first : first + MAX_REQUEST_PARTITIONS]), validate_only)
+    for some in pieces(requested, PIECE):
+        request = AlterReplicaLogDirsRequest(some, validate_only)
         results += (await _send(cluster, node, request, AlterReplicaLogDirsResponse, TIMEOUT_S)).replicas
     return tuple(results)
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 from ottla.log.model import Offset, TopicPartitionKey
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_admin import ListGroupsRequest, ListGroupsResponse
-from ottla.protocol.message import SHARE
+from ottla.protocol.message import PIECE, SHARE, pieces
 from ottla.protocol.share_groups import (
     AlterShareOffsetsRequest,
     AlterShareOffsetsResponse,
@@ -97,6 +97,7 @@ async def remove_progress(
         raise ConfigError(
             "a share group forgets only whole topics.", hint=f"Name the topic alone: {', '.join(sorted(topics))}"
         )
-    request = DeleteShareOffsetsRequest(group, tuple(sorted(topics)), validate_only)
-    response = await send_to_coordinator(cluster, group, request, DeleteShareOffsetsResponse)
-    check_response(response.error, response.message)
+    for some in list(pieces(sorted(topics), PIECE)) or [()]:
+        request = DeleteShareOffsetsRequest(group, some, validate_only)
+        response = await send_to_coordinator(cluster, group, request, DeleteShareOffsetsResponse)
+        check_response(response.error, response.message)

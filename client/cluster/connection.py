@@ -322,8 +322,11 @@ class Connection:
             waiter.set_result(new_tuple(ReceivedResponse, (message, body)))
 
     def _ended(self) -> None:
-        closed = self._stream.close_code != CloseCode.ABNORMAL_CLOSURE
-        self._lose("the node closed the stream" if closed else self._stream.reason)
+        if self._stream.close_code == CloseCode.MESSAGE_TOO_BIG:
+            self._lose("the node closed the stream, because a request was larger than its setting frame.bytes.max")
+        else:
+            closed = self._stream.close_code != CloseCode.ABNORMAL_CLOSURE
+            self._lose("the node closed the stream" if closed else self._stream.reason)
 
     def _lose(self, reason: str) -> None:
         if self._lost is None:

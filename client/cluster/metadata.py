@@ -14,6 +14,7 @@ from ottla.common.randomness import RandomSource, SystemRandomSource
 from ottla.log.model import BrokerId, LeaderEpoch, TopicId, TopicIdPartition
 from ottla.protocol.addresses import Address
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.message import CLUSTER_PARTITIONS_MAX, PIECE, pieces
 from ottla.protocol.metadata import BrokerEndpoint, MetadataRequest, MetadataResponse, TopicMetadata
 from ottla.protocol.requests import ErrorResponse, Request, Response
 from ottla.protocol.topic_patterns import matching as matching
@@ -38,8 +39,14 @@ from .reachability import Reachability
 # --- topic cache ------------------------------------------------------------------------------------------------------
 # The topics and partition leaders that a client knows. They never regress, in whatever order responses arrive.
 
-TOPICS_MAX = 5_000
-"""The number of topics whose metadata is cached and refreshed. The least recently requested are dropped first."""
+TOPICS_MAX = 2 * CLUSTER_PARTITIONS_MAX
+"""The number of topics whose metadata is cached and refreshed. The least recently requested are dropped first.
+
+A consumer takes a topic that is not cached for a deleted one. So all topics of a cluster fit, and as many whose
+deletion this client has not noticed.
+"""
+GONE_MAX = 10_000
+"""The number of missing and of deleted topics that are remembered."""
 
 
 class Leader(NamedTuple):
@@ -54,6 +61,7 @@ class TopicCache:
 
     def __init__(self) -> None:
         self._topics: dict[str, TopicMetadata] = {}
+        self._names: dict[TopicId, str] = {}
         self._leaders: dict[TopicIdPartition, tuple[Leader | None, LeaderEpoch]] = {}
         # Metadata index of the newest response about each name, missing topics included. Names that were dropped from
         # here count as known at ``_dropped_index``.
@@ -79,8 +87,8 @@ class TopicCache:
         return self._topics.get(name)
 
     def name_of(self, topic_id: TopicId) -> str | None:
-        """Return the name of a cached topic, or None. This searches all topics."""
-        return next((name for name, topic in self._topics.items() if topic.topic_id == topic_id), None)
+        """Return the name of a cached topic, or None."""
+        return self._names.get(topic_id)
 
     def use(self, name: str) -> TopicMetadata | None:
         """Return the topic as ``find`` does, and keep it longer. An error is returned once, and then forgotten."""
@@ -112,12 +120,14 @@ class TopicCache:
         if topic.error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
             self._delete(name)
         elif topic.error is not ErrorCode.NONE or topic.topic_id is None:
+            if (before := self._topics.get(name)) is not None and before.topic_id is not None:
+                self._names.pop(before.topic_id, None)
             self._topics[name] = topic
         else:
             self._know(topic, topic.topic_id)
         while len(self._topics) > TOPICS_MAX:
             self._forget(next(iter(self._topics)))
-        while len(self._indexes) > 2 * TOPICS_MAX:
+        while len(self._indexes) > len(self._topics) + min(GONE_MAX, TOPICS_MAX):
             dropped = self._indexes.pop(next(iter(self._indexes)))
             self._dropped_index = max(self._dropped_index, dropped)
 
@@ -128,7 +138,7 @@ class TopicCache:
         if before is None or before.topic_id != topic_id:
             self.new_ids += 1
             self.deleted.pop(topic_id, None)  # a restore brings a topic back with its id
-        self._topics[topic.name] = topic
+        self._topics[topic.name], self._names[topic_id] = topic, topic.name
         for state in topic.partitions:
             leader = None if state.leader is None else Leader(state.leader, state.leader_epoch)
             self.learn_leader(TopicIdPartition(topic_id, state.partition), leader, state.leader_epoch)
@@ -137,13 +147,15 @@ class TopicCache:
         topic = self._topics.get(name)
         if topic is not None and topic.topic_id is not None:
             self.deleted[topic.topic_id] = name
-            if len(self.deleted) > TOPICS_MAX:
+            if len(self.deleted) > GONE_MAX:
                 del self.deleted[next(iter(self.deleted))]
         self._forget(name)
 
     def _forget(self, name: str) -> None:
         gone = self._topics.pop(name, None)
         if gone is not None and gone.topic_id is not None:
+            if self._names.get(gone.topic_id) == name:  # a restore may have given its id to another name
+                del self._names[gone.topic_id]
             for state in gone.partitions:
                 self._leaders.pop(TopicIdPartition(gone.topic_id, state.partition), None)
 
@@ -383,7 +395,11 @@ class Cluster:
         return names
 
     async def _refresh(self, names: frozenset[str], auto_create: bool) -> None:
-        request = MetadataRequest(tuple(sorted(names)), auto_create, self.metadata_index)
+        for some in list(pieces(sorted(names), PIECE)) or [()]:
+            await self._refresh_piece(some, auto_create)
+
+    async def _refresh_piece(self, names: tuple[str, ...], auto_create: bool) -> None:
+        request = MetadataRequest(names, auto_create, self.metadata_index)
         timeout_s = CREATE_TIMEOUT_S if auto_create else METADATA_TIMEOUT_S
         attempts: list[tuple[str, str]] = []
         foreign: set[Address] = set()
@@ -617,7 +633,7 @@ def check_topic_name(name: str) -> None:
     """
     if not isinstance(name, str):
         raise RequestFailed(ErrorCode.INVALID_TOPIC_EXCEPTION, f"a topic's name is text, not {name!r}")
-    if len(name) > TOPIC_NAME_MAX or any("\ud800" <= character <= "\udfff" for character in name):
+    if len(name) > TOPIC_NAME_MAX or (not name.isascii() and any("\ud800" <= each <= "\udfff" for each in name)):
         message = f"{name[:50]!a}... is no valid topic name; use at most 249 of the characters a-z A-Z 0-9 . _ -"
         raise RequestFailed(ErrorCode.INVALID_TOPIC_EXCEPTION, message)
 

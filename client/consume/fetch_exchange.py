@@ -75,8 +75,9 @@ class FetchBuffer:
     def discard(self, partitions: Collection[PartitionState]) -> None:
         """Drop all items of these partitions."""
         kept: deque[PrefetchItem] = deque()
+        dropped = set(partitions)
         for item in self._items:
-            if item.partition in partitions:
+            if item.partition in dropped:
                 self._count(item, -1)
             else:
                 kept.append(item)
@@ -113,10 +114,12 @@ class FetchTarget(NamedTuple):
     """The broker to fetch from.
 
     ``rack`` is the consumer's rack if a follower may serve the fetch or the leader may name one, otherwise "".
+    A consumer with more partitions than fit into a request divides them into shards, each with its own fetch session.
     """
 
     broker: BrokerId
     rack: str
+    shard: int = 0
 
 
 RequestedPartitions = Sequence[tuple[PartitionState, int]]

@@ -17,7 +17,7 @@ Every change schedules ``_step``, which starts the requests that are possible no
 Invariants: A seek, a pause, a failure or a removal raises the partition's ``generation``, and responses to requests of
 an older generation are ignored. A partition has at most one fetch of its current generation in flight, so its batches
 are buffered in offset order. A fetch requests no more than ``prefetch_bytes`` minus the buffered and the requested
-bytes, and at most an equal share for each broker, so that a long poll at one broker does not starve the others.
+bytes, and at most an equal share for each broker and shard, so that one long poll does not starve the others.
 
 A backlog starves no partition. Free buffer space goes to the broker whose last request is the oldest, and a request
 begins with the partitions whose last records are the oldest, because a broker fills its response in that order
@@ -35,6 +35,7 @@ from ottla.log.batch.records import RecordBatch
 from ottla.log.model import BrokerId, Offset, TopicId, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import BadFrame
+from ottla.protocol.message import MAX_REQUEST_PARTITIONS, PIECE
 from ottla.protocol.offsets import EARLIEST, OffsetResult
 
 from ..cluster.backoff import LONGEST_S, backoff_s
@@ -43,7 +44,7 @@ from ..cluster.metadata import Cluster, ClusterReplaced
 from ..cluster.tasks import TaskSupervisor
 from ..errors import AuthenticationFailed, NotAuthorized, OttlaError, TopicNotFound
 from .fetch_exchange import METADATA_AGE_S, FetchBuffer, FetchExchange, FetchTarget
-from .offsets import learn_ends, list_offsets
+from .offsets import learn_ends, list_offsets_of
 from .options import ConsumerOptions, FetchedBatch, FetchFailure, PartitionState, consumer_closed
 
 log = logging.getLogger("ottla.client")
@@ -51,6 +52,8 @@ log = logging.getLogger("ottla.client")
 LOOKUP_TIMEOUT_S = 5.0
 ENDS_AGE_S = 3.0
 """How often the ends of partitions are looked up that no fetch updates: paused, held back, or with a full buffer."""
+SHARD_PARTITIONS = min(2 * PIECE, MAX_REQUEST_PARTITIONS)
+"""The most partitions in one fetch session. A node reads all of them for its first request."""
 _FETCH_ORDER = attrgetter("fetch_order")
 _ACCESS_ERRORS = NotAuthorized, AuthenticationFailed
 
@@ -308,7 +311,7 @@ class Fetcher:
             now_s = self._cluster.clock.monotonic()
             by_source: dict[FetchTarget, list[PartitionState]] = {}
             wants_lookup = leaderless = False
-            for partition in self.partitions.values():
+            for index, partition in enumerate(self.partitions.values()):
                 if not self._is_fetchable(partition, now_s):
                     continue
                 if partition.lookup is not None:
@@ -318,7 +321,8 @@ class Fetcher:
                 if leader is None or leader.broker not in self._cluster.brokers:
                     leaderless = True
                 elif partition.buffered_bytes < self._options.partition_bytes:
-                    by_source.setdefault(self._source(partition, leader.broker, now_s), []).append(partition)
+                    source = self._source(partition, leader.broker, index // SHARD_PARTITIONS, now_s)
+                    by_source.setdefault(source, []).append(partition)
             if wants_lookup:
                 self._jobs.start_once("lookup", self._reset_positions)
             if leaderless or now_s - self._refreshed_s > METADATA_AGE_S:
@@ -333,14 +337,14 @@ class Fetcher:
             asyncio.get_running_loop().call_later(LONGEST_S, self._schedule)
             raise
 
-    def _source(self, partition: PartitionState, leader: BrokerId, now_s: float) -> FetchTarget:
+    def _source(self, partition: PartitionState, leader: BrokerId, shard: int, now_s: float) -> FetchTarget:
         """Choose the broker to fetch from: the follower that the leader named, or the leader, which may name one."""
         follower = partition.replica
         if follower is not None and (now_s >= partition.replica_until_s or follower == leader):
             partition.replica = follower = None
         if follower is not None and follower in self._cluster.brokers:
-            return FetchTarget(follower, self._options.rack)
-        return FetchTarget(leader, self._options.rack if now_s >= partition.replica_banned_until_s else "")
+            return FetchTarget(follower, self._options.rack, shard)
+        return FetchTarget(leader, self._options.rack if now_s >= partition.replica_banned_until_s else "", shard)
 
     @staticmethod
     def _is_fetchable(partition: PartitionState, now_s: float) -> bool:
@@ -372,18 +376,23 @@ class Fetcher:
             return
         finally:
             self._refreshed_s = self._cluster.clock.monotonic()
-        for topic in {partition.topic for partition in self.partitions.values()}:
-            self._notice_deletion(topic)
+        self._notice_deletions(self.partitions.values())
         self._grow()
 
-    def _notice_deletion(self, topic: str) -> None:
+    def _notice_deletions(self, partitions: Iterable[PartitionState]) -> None:
+        by_topic: dict[str, list[PartitionState]] = {}
+        for partition in partitions:
+            by_topic.setdefault(partition.topic, []).append(partition)
+        for topic, of_topic in by_topic.items():
+            self._notice_deletion(topic, of_topic)
+
+    def _notice_deletion(self, topic: str, partitions: Iterable[PartitionState]) -> None:
         metadata = self._cluster.known_topic(topic)
         topic_id = None if metadata is None else metadata.topic_id
         gone = [
             partition
-            for partition in self.partitions.values()
-            if partition.topic == topic
-            and partition.target.topic_id != topic_id
+            for partition in partitions
+            if partition.target.topic_id != topic_id
             and partition.failure is None
             and partition.muted_until_s != math.inf
         ]
@@ -410,25 +419,22 @@ class Fetcher:
         await learn_ends(self._cluster, self.partitions.values(), self._options.committed)
 
     async def _reset_positions(self) -> None:
-        wanted: dict[tuple[TopicId, str], list[PartitionState]] = {}
+        wanted: dict[str, list[tuple[PartitionState, int]]] = {}
         for partition in self.partitions.values():
             if partition.lookup is not None and partition.failure is None:
-                wanted.setdefault((partition.target.topic_id, partition.lookup), []).append(partition)
-        for (topic_id, position), partitions in wanted.items():
-            # A seek during the request raises the generation, and the response must not undo that seek.
-            generations = [partition.generation for partition in partitions]
-            numbers = [partition.number for partition in partitions]
-            responses = await list_offsets(
-                self._cluster,
-                topic_id,
-                numbers,
-                position,
-                timeout_s=LOOKUP_TIMEOUT_S,
-                committed=self._options.committed,
+                # A seek during the request raises the generation, and the response must not undo that seek.
+                wanted.setdefault(partition.lookup, []).append((partition, partition.generation))
+        for position, partitions in wanted.items():
+            targets = (partition.target for partition, _ in partitions)
+            responses = await list_offsets_of(
+                self._cluster, targets, position, timeout_s=LOOKUP_TIMEOUT_S, committed=self._options.committed
             )
-            for partition, generation in zip(partitions, generations, strict=True):
+            for partition, generation in partitions:
                 if partition.generation == generation:
-                    self._reset_position(partition, responses[partition.number])
+                    self._reset_position(partition, responses[partition.target])
+            deleted = {target.topic_id for target in responses if self._cluster.deleted_topic(target.topic_id)}
+            if deleted:
+                self._notice_deletions(each for each in self.partitions.values() if each.target.topic_id in deleted)
         self.read_ahead.changed.set()
 
     def _reset_position(self, partition: PartitionState, response: OffsetResult | OttlaError) -> None:
@@ -438,9 +444,7 @@ class Fetcher:
         self._exchange.last_problem = response
         if response.retriable:
             self._mute(partition, None)
-        elif self._cluster.deleted_topic(partition.target.topic_id) is not None:
-            self._notice_deletion(partition.topic)
-        else:
+        elif self._cluster.deleted_topic(partition.target.topic_id) is None:
             self.fail(partition, response)
 
     def _mute(self, partition: PartitionState, pause_s: float | None) -> None:
@@ -454,8 +458,9 @@ class Fetcher:
     def _begin_fetch(self, source: FetchTarget, partitions: list[PartitionState]) -> None:
         options = self._options
         free_bytes = options.prefetch_bytes - self.read_ahead.buffered_bytes - self._requested_bytes
-        # A long poll at one broker must leave buffer space for the others.
-        share = max(1, options.prefetch_bytes // max(1, len(self._cluster.brokers)))
+        # A long poll must leave buffer space for the other brokers and shards.
+        shards = math.ceil(len(self.partitions) / SHARD_PARTITIONS)
+        share = max(1, options.prefetch_bytes // max(1, shards * len(self._cluster.brokers)))
         max_bytes = min(options.fetch_bytes, len(partitions) * options.partition_bytes, share, free_bytes)
         if max_bytes <= 0:
             return

@@ -1,24 +1,28 @@
 """Offset lookups (ListOffsets) by partition leader, with retries."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import TypeVar
 
-from ottla.log.model import BrokerId, TopicId, TopicPartition
+from ottla.log.model import BrokerId, TopicId, TopicIdPartition, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.message import PIECE, pieces
 from ottla.protocol.offsets import AT_TIME, LATEST, ListOffsetsRequest, ListOffsetsResponse, OffsetQuery, OffsetResult
 from ottla.protocol.requests import ErrorResponse
 
 from ..cluster.backoff import backoff_s
 from ..cluster.connection import ConnectionLost
 from ..cluster.metadata import Cluster
-from ..errors import OttlaError, TopicNotFound, error_for
+from ..errors import NotAuthorized, OttlaError, TopicNotFound, error_for
 from .options import PartitionState
 
 REQUEST_TIMEOUT_S = 5.0
 
 Result = TypeVar("Result")
 OffsetResults = dict[int, OffsetResult | OttlaError]
+Results = dict[TopicIdPartition, Result | OttlaError]
+Send = Callable[[BrokerId, Sequence[TopicIdPartition]], Awaitable[Results[Result]]]
 
 
 async def list_offsets(
@@ -37,16 +41,42 @@ async def list_offsets(
     true, the log ends at the first record of an open transaction. If a leader is unreachable or refuses, the
     partition's result is the error. The function itself raises nothing.
     """
+    targets = (TopicIdPartition(topic_id, number) for number in partitions)
+    found = await list_offsets_of(
+        cluster, targets, position, timeout_s=timeout_s, timestamp_ms=timestamp_ms, committed=committed
+    )
+    return {target.partition: result for target, result in found.items()}
 
-    async def send(broker: BrokerId, numbers: list[int]) -> OffsetResults:
-        epochs = ((number, cluster.leader(topic_id, number)) for number in numbers)
+
+async def list_offsets_of(
+    cluster: Cluster,
+    targets: Iterable[TopicIdPartition],
+    position: str,
+    *,
+    timeout_s: float,
+    timestamp_ms: int | None = None,
+    committed: bool = False,
+) -> dict[TopicIdPartition, OffsetResult | OttlaError]:
+    """Do what ``list_offsets`` does, for partitions of any topics. These share the requests."""
+
+    async def send(broker: BrokerId, some: Sequence[TopicIdPartition]) -> Results[OffsetResult]:
+        epochs = ((target, cluster.leader(*target)) for target in some)
         queries = [
-            OffsetQuery(topic_id, number, position, None if leader is None else leader.epoch, timestamp_ms)
-            for number, leader in epochs
+            OffsetQuery(*target, position, None if leader is None else leader.epoch, timestamp_ms)
+            for target, leader in epochs
         ]
         return await _send(cluster, broker, queries, committed)
 
-    return await send_to_leaders(cluster, topic_id, partitions, send, timeout_s=timeout_s)
+    found = await _send_with_retries(cluster, targets, send, timeout_s)
+    # A node refuses a whole request for one topic that the client may not describe, which must not fail the others.
+    refused: dict[TopicId, list[TopicIdPartition]] = {}
+    for target, result in found.items():
+        if isinstance(result, NotAuthorized):
+            refused.setdefault(target.topic_id, []).append(target)
+    if len(refused) > 1:
+        for of_topic in refused.values():
+            found |= await _send_with_retries(cluster, of_topic, send, timeout_s)
+    return found
 
 
 async def offsets_for_time(
@@ -93,26 +123,37 @@ async def send_to_leaders(
     *,
     timeout_s: float,
 ) -> dict[int, Result | OttlaError]:
-    """Call ``send`` for each leader with its partitions, and return the results by partition.
+    """Call ``send`` for each leader with as many of its partitions as fit into a request, and return all results.
 
     Partitions with retriable errors are retried for ``timeout_s``.
     """
+
+    async def send_numbers(broker: BrokerId, some: Sequence[TopicIdPartition]) -> Results[Result]:
+        found = await send(broker, [target.partition for target in some])
+        return {TopicIdPartition(topic_id, number): result for number, result in found.items()}
+
+    targets = (TopicIdPartition(topic_id, number) for number in partitions)
+    responses = await _send_with_retries(cluster, targets, send_numbers, timeout_s)
+    return {target.partition: result for target, result in responses.items()}
+
+
+async def _send_with_retries(
+    cluster: Cluster, targets: Iterable[TopicIdPartition], send: Send[Result], timeout_s: float
+) -> Results[Result]:
     deadline_s = cluster.clock.monotonic() + timeout_s
-    responses: dict[int, Result | OttlaError] = {}
-    missing = set(partitions)
+    responses: Results[Result] = {}
+    missing = list(dict.fromkeys(targets))
     attempt = 0
     while missing:
-        responses.update(await _send_once(cluster, topic_id, missing, send))
-        missing = {number for number in missing if _may_pass(responses[number])}
+        responses.update(await _send_once(cluster, missing, send))
+        missing = [target for target in missing if _may_pass(responses[target])]
         pause_s = backoff_s(attempt, cluster.rng)
         if not missing or cluster.clock.monotonic() + pause_s > deadline_s:
             break
         await asyncio.sleep(pause_s)
         attempt += 1
-        try:
+        with suppress(OttlaError):
             await cluster.refresh()
-        except OttlaError:
-            continue
     return responses
 
 
@@ -120,40 +161,44 @@ def _may_pass(response: object) -> bool:
     return isinstance(response, OttlaError) and response.retriable
 
 
-async def _send_once(
-    cluster: Cluster,
-    topic_id: TopicId,
-    partitions: Iterable[int],
-    send: Callable[[BrokerId, list[int]], Awaitable[dict[int, Result | OttlaError]]],
-) -> dict[int, Result | OttlaError]:
-    if (name := cluster.deleted_topic(topic_id)) is not None:
-        deleted = TopicNotFound(f"the topic {name} was deleted.", code=ErrorCode.UNKNOWN_TOPIC_ID.stable_code)
-        return dict.fromkeys(partitions, deleted)
-    responses: dict[int, Result | OttlaError] = {}
-    by_leader: dict[BrokerId, list[int]] = {}
-    for number in partitions:
-        leader = cluster.leader(topic_id, number)
-        if leader is None:
-            problem = f"partition {number} of {cluster.topic_name(topic_id)} has no leader."
-            responses[number] = OttlaError(problem, code="OTTLA-LEADER-NOT-AVAILABLE", retriable=True)
+async def _send_once(cluster: Cluster, targets: Iterable[TopicIdPartition], send: Send[Result]) -> Results[Result]:
+    responses: Results[Result] = {}
+    by_leader: dict[BrokerId, list[TopicIdPartition]] = {}
+    for target in targets:
+        if (name := cluster.deleted_topic(target.topic_id)) is not None:
+            code = ErrorCode.UNKNOWN_TOPIC_ID.stable_code
+            responses[target] = TopicNotFound(f"the topic {name} was deleted.", code=code)
+        elif (leader := cluster.leader(*target)) is None:
+            problem = f"partition {target.partition} of {cluster.topic_name(target.topic_id)} has no leader."
+            responses[target] = OttlaError(problem, code="OTTLA-LEADER-NOT-AVAILABLE", retriable=True)
         else:
-            by_leader.setdefault(leader.broker, []).append(number)
-    for part in await asyncio.gather(*(send(*requested) for requested in by_leader.items())):
-        responses.update(part)
+            by_leader.setdefault(leader.broker, []).append(target)
+
+    async def send_all(broker: BrokerId, led: list[TopicIdPartition]) -> None:
+        lost: ConnectionLost | None = None
+        for some in pieces(led, PIECE):  # after a lost request, each further one would wait as long
+            responses.update(await send(broker, some) if lost is None else dict.fromkeys(some, lost))
+            first = responses[some[0]]
+            lost = first if isinstance(first, ConnectionLost) else None
+
+    await asyncio.gather(*(send_all(*requested) for requested in by_leader.items()))
     return responses
 
 
-async def _send(cluster: Cluster, broker: BrokerId, queries: list[OffsetQuery], committed: bool) -> OffsetResults:
+async def _send(
+    cluster: Cluster, broker: BrokerId, queries: list[OffsetQuery], committed: bool
+) -> Results[OffsetResult]:
+    targets = (TopicIdPartition(query.topic_id, query.partition) for query in queries)
     try:
         connection = await cluster.connection(broker, "main")
         request = ListOffsetsRequest(tuple(queries), committed)
         response = (await connection.request(request, timeout_s=REQUEST_TIMEOUT_S)).message
     except ConnectionLost as lost:
-        return {query.partition: lost for query in queries}
+        return dict.fromkeys(targets, lost)
     if isinstance(response, ListOffsetsResponse):
-        return {result.partition: _checked(result) for result in response.partitions}
+        return {TopicIdPartition(each.topic_id, each.partition): _checked(each) for each in response.partitions}
     assert isinstance(response, ErrorResponse)
-    return {query.partition: error_for(response.error, response.message) for query in queries}
+    return {target: error_for(response.error, response.message) for target in targets}
 
 
 def _checked(result: OffsetResult) -> OffsetResult | OttlaError:
@@ -181,34 +226,25 @@ async def look_up(
 
     Raises the OttlaError of the first partition that failed.
     """
+    by_target = {partition.target: partition.key for partition in partitions}
+    responses = await list_offsets_of(
+        cluster, by_target, position, timeout_s=timeout_s, timestamp_ms=timestamp_ms, committed=committed
+    )
     found: dict[TopicPartition, int | None] = {}
-    for topic_id, members in _by_topic(partitions).items():
-        numbers = [member.number for member in members]
-        responses = await list_offsets(
-            cluster, topic_id, numbers, position, timeout_s=timeout_s, timestamp_ms=timestamp_ms, committed=committed
-        )
-        for member in members:
-            response = responses[member.number]
-            if isinstance(response, OttlaError):
-                raise response
-            found[member.key] = response.offset
+    for target, key in by_target.items():
+        response = responses[target]
+        if isinstance(response, OttlaError):
+            raise response
+        found[key] = response.offset
     return found
 
 
 async def learn_ends(cluster: Cluster, partitions: Iterable[PartitionState], committed: bool) -> None:
     """Update the high watermark of partitions that are not being fetched. On an error it keeps its old value."""
     idle = [partition for partition in partitions if not partition.fetching and partition.failure is None]
-    for topic_id, members in _by_topic(idle).items():
-        numbers = [member.number for member in members]
-        responses = await list_offsets(cluster, topic_id, numbers, LATEST, timeout_s=0.0, committed=committed)
-        for member in members:
-            response = responses[member.number]
-            if isinstance(response, OffsetResult) and not member.fetching:
-                member.high_watermark = response.offset
-
-
-def _by_topic(partitions: Iterable[PartitionState]) -> dict[TopicId, list[PartitionState]]:
-    found: dict[TopicId, list[PartitionState]] = {}
-    for partition in partitions:
-        found.setdefault(partition.target.topic_id, []).append(partition)
-    return found
+    targets = (partition.target for partition in idle)
+    responses = await list_offsets_of(cluster, targets, LATEST, timeout_s=0.0, committed=committed)
+    for partition in idle:
+        response = responses[partition.target]
+        if isinstance(response, OffsetResult) and not partition.fetching:
+            partition.high_watermark = response.offset

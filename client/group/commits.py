@@ -17,6 +17,7 @@ from ottla.protocol.committed_offsets import (
     TransactionOf,
 )
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.message import PIECE, pieces
 
 from ..cluster.backoff import backoff_s
 from ..cluster.coordinator import GroupCoordinatorClient
@@ -45,6 +46,13 @@ class CommitFailed(OttlaError):
     """
 
     code = "OTTLA-COMMIT-FAILED"
+
+
+class _PartitionsRefused(Exception):
+    """The coordinator accepted a commit, but not for all of its partitions."""
+
+    def __init__(self, error: OttlaError) -> None:
+        self.error = error
 
 
 class OffsetAndMetadata(NamedTuple):
@@ -102,7 +110,7 @@ class Commits:
     def commit(
         self, offsets: Mapping[TopicPartition, OffsetAndMetadata], *, timeout_s: float
     ) -> Coroutine[Any, Any, None]:
-        """Commit positions, with retries for at most ``timeout_s``.
+        """Commit positions. Many take several requests, each with retries for at most ``timeout_s``.
 
         Partitions that the member has not owned without a break since this call are left out. Raises CommitFailed or
         another OttlaError.
@@ -115,26 +123,40 @@ class Commits:
         began_s = self._cluster.clock.monotonic()
         deadline_s = began_s + timeout_s
         async with self._turn:
-            attempt = 0
-            while True:
-                owned = self._owned()
-                offsets = {
-                    key: position
-                    for key, position in offsets.items()
-                    if key in owned and self._tenures.get(key, 0) == tenures[key]
-                }
-                if not offsets:
-                    return
+            count = self.count
+            failure: OttlaError | None = None
+            for some in pieces(offsets.items(), PIECE):
                 try:
-                    await self._commit_once(offsets)
-                    self.latencies_s.append(self._cluster.clock.monotonic() - began_s)
-                    return
-                except OttlaError as error:
-                    pause_s = backoff_s(attempt, self._cluster.rng)
-                    if not error.retriable or self._cluster.clock.monotonic() + pause_s > deadline_s:
-                        raise
-                await asyncio.sleep(pause_s)
-                attempt += 1
+                    await self._commit_piece(dict(some), tenures, deadline_s)
+                except _PartitionsRefused as refused:  # that must not keep the other partitions from being committed
+                    failure = failure or refused.error
+                deadline_s = self._cluster.clock.monotonic() + timeout_s
+            if failure is not None:
+                raise failure
+            if self.count > count:
+                self.latencies_s.append(self._cluster.clock.monotonic() - began_s)
+
+    async def _commit_piece(
+        self, offsets: Mapping[TopicPartition, OffsetAndMetadata], tenures: dict[TopicPartition, int], deadline_s: float
+    ) -> None:
+        """Commit the offsets of one request, with retries. Raises _PartitionsRefused, or OttlaError."""
+        for attempt in itertools.count():
+            owned = self._owned()
+            offsets = {
+                key: position
+                for key, position in offsets.items()
+                if key in owned and self._tenures.get(key, 0) == tenures[key]
+            }
+            if not offsets:
+                return
+            try:
+                return await self._commit_once(offsets)
+            except (OttlaError, _PartitionsRefused) as failed:
+                error = failed.error if isinstance(failed, _PartitionsRefused) else failed
+                pause_s = backoff_s(attempt, self._cluster.rng)
+                if not error.retriable or self._cluster.clock.monotonic() + pause_s > deadline_s:
+                    raise
+            await asyncio.sleep(pause_s)
 
     async def _commit_once(self, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
         who = self._identity()
@@ -174,7 +196,7 @@ class Commits:
             named = ", ".join(f"{result.topic}-{result.partition}" for result in failed)
             error = error_for(failed[0].error, f"no offsets were committed for {named}: {failed[0].error.name}")
             error.retriable = failed[0].error.retriable
-            raise error
+            raise _PartitionsRefused(error)
 
     def _check(self, error: ErrorCode, message: str) -> None:
         if error is ErrorCode.NONE:
@@ -194,11 +216,17 @@ class Commits:
         The request names the member if its protocol allows that, so that a fenced member notices. Raises OttlaError,
         which is retriable if the member's epoch is old or the coordinator is moving.
         """
+        found: dict[TopicPartition, FetchedOffset] = {}
+        for some in pieces(sorted(keys), PIECE):
+            found |= await self._fetch_piece(some)
+        return found
+
+    async def _fetch_piece(self, keys: Iterable[TopicPartition]) -> dict[TopicPartition, FetchedOffset]:
         who = self._identity()
         named = who.names_itself_in_fetch and who.epoch is not None
         request = OffsetFetchRequest(
             self._coordinator.group,
-            tuple(OffsetPartition(key.topic, key.partition) for key in sorted(keys)),
+            tuple(OffsetPartition(key.topic, key.partition) for key in keys),
             who.member_id if named else "",
             who.epoch if named else None,
             require_stable=True,
@@ -246,10 +274,21 @@ async def commit_in_transaction(
 
     Raises OttlaError if the group refuses them, or if its coordinator does not respond within ``timeout_s``.
     """
-    partitions = tuple(
+    partitions = (
         CommitPartition(key.topic, key.partition, position.offset, position.leader_epoch, "", position.topic_id)
         for key, position in offsets.items()
     )
+    for some in list(pieces(partitions, PIECE)) or [()]:
+        await _commit_piece_in_transaction(coordinator, transaction, some, member, timeout_s)
+
+
+async def _commit_piece_in_transaction(
+    coordinator: GroupCoordinatorClient,
+    transaction: TransactionOf,
+    partitions: tuple[CommitPartition, ...],
+    member: Callable[[], MemberIdentity],
+    timeout_s: float,
+) -> None:
     clock, rng = coordinator.cluster.clock, coordinator.cluster.rng
     deadline_s = clock.monotonic() + timeout_s
     for attempt in itertools.count():

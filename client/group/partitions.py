@@ -8,7 +8,8 @@ from contextlib import suppress
 from contextvars import ContextVar
 
 from ottla.log.model import Offset, TopicPartition
-from ottla.protocol.committed_offsets import TransactionOf
+from ottla.protocol.committed_offsets import FetchedOffset, TransactionOf
+from ottla.protocol.message import PIECE, pieces
 from ottla.protocol.offsets import EARLIEST
 
 from ..cluster.coordinator import GroupCoordinatorClient
@@ -328,14 +329,8 @@ class GroupPartitions:
         """Start these partitions at their committed offsets. Returns those that were started."""
         if not keys:
             return keys
-        requested_s = self._cluster.clock.monotonic()
-        try:
-            committed = await self.commits.fetch(keys)
-        except OttlaError as error:
-            if not error.retriable and error.code != "OTTLA-COMMIT-FAILED":
-                raise
-            return frozenset()
-        if self._cluster.clock.monotonic() - requested_s > LATE_S:
+        committed = await self._committed(keys)
+        if committed is None:
             return frozenset()
         begun: list[PartitionState] = []
         for key in sorted(keys):
@@ -360,6 +355,21 @@ class GroupPartitions:
         self._in_transit -= started
         self.fetcher.resume(begun, held_back=True)
         return started
+
+    async def _committed(self, keys: PartitionNames) -> dict[TopicPartition, FetchedOffset] | None:
+        """Return the committed offsets, or None if they must be fetched again."""
+        committed: dict[TopicPartition, FetchedOffset] = {}
+        for some in pieces(sorted(keys), PIECE):  # LATE_S is for each request, or a large assignment would never start
+            requested_s = self._cluster.clock.monotonic()
+            try:
+                committed |= await self.commits.fetch(some)
+            except OttlaError as error:
+                if not error.retriable and error.code != "OTTLA-COMMIT-FAILED":
+                    raise
+                return None
+            if self._cluster.clock.monotonic() - requested_s > LATE_S:
+                return None
+        return committed
 
     async def revoke(self, keys: PartitionNames) -> None:
         """Release these partitions, after the handler has finished their records."""

@@ -39,6 +39,7 @@ from typing import Any, TypeVar
 from ottla.log.batch.batch_format import HEADER_SIZE, SEQUENCE_COUNT, Header
 from ottla.log.batch.compression import Compression
 from ottla.log.model import ProducerIdAndEpoch, TopicIdPartition
+from ottla.protocol.message import PIECE
 
 from ..errors import BufferFull, DeliveryTimeout
 from .appender import (
@@ -333,6 +334,7 @@ class Accumulator:
     ) -> list[PendingBatch]:
         """Return the next ready batch of each of these partitions, up to ``max_bytes`` in total, or one larger batch.
 
+        They are at most PIECE, so that they fit into a request.
         ``is_idle`` says whether their connection is. The batches are in flight until ``succeeded``, ``retry``,
         ``refused_for_gap`` or ``give_up`` is called for them.
         """
@@ -343,7 +345,7 @@ class Accumulator:
             if queue is None or (batch := self._next(queue, now_s, is_idle)) is None:
                 continue
             # The first batch is always taken, or one above ``max_bytes`` would never be sent.
-            if taken and batch.size_bytes > free_bytes:
+            if taken and (batch.size_bytes > free_bytes or len(taken) == PIECE):
                 break
             self._send(queue, batch)
             free_bytes -= batch.size_bytes

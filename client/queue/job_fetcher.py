@@ -34,6 +34,7 @@ from ottla.log.model import BrokerId, Offset, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import BadFrame, split_batches
 from ottla.protocol.jobs import (
+    JOBS_MAX,
     SettledJobs,
     SettleJobsRequest,
     SettleJobsResponse,
@@ -42,6 +43,7 @@ from ottla.protocol.jobs import (
     TakeJobsResponse,
     TakeResult,
 )
+from ottla.protocol.message import pieces
 from ottla.protocol.requests import ErrorResponse
 
 from ..cluster.backoff import LONGEST_S, backoff_s
@@ -56,7 +58,7 @@ from .job import AcquiredJob, Lock, QueueTopic, jobs_in
 GIVE_UP_S = 120.0
 """An acknowledgement without a response fails after this time. The job's lock has expired long before."""
 REQUEST_TIMEOUT_S = 10.0
-MERGED_MAX = 1_000
+MERGED_MAX = min(1_000, JOBS_MAX)
 
 
 OnAcknowledged = Callable[[OttlaError | None], None]
@@ -227,7 +229,10 @@ class AcknowledgementSender:
             (
                 piggybacked if self._leader_of(acknowledgement.lock.partition) == broker else self._acknowledgements
             ).append(acknowledgement)
-        return ranges_of(piggybacked)
+        ack_ranges = ranges_of(piggybacked)
+        for some in pieces(ack_ranges[JOBS_MAX:], JOBS_MAX):  # they do not fit into the fetch
+            self._tasks.start("acknowledge-jobs", self._send(broker, some))
+        return ack_ranges[:JOBS_MAX]
 
     def flush(self) -> None:
         """Send all acknowledgements that were not piggybacked on a fetch."""
@@ -241,7 +246,8 @@ class AcknowledgementSender:
             if broker is None:
                 self._tasks.start("find-leaders", self._later(acknowledgements))
             else:
-                self._tasks.start("acknowledge-jobs", self._send(broker, ranges_of(acknowledgements)))
+                for some in pieces(ranges_of(acknowledgements), JOBS_MAX):
+                    self._tasks.start("acknowledge-jobs", self._send(broker, some))
 
     async def _send(self, broker: BrokerId, ack_ranges: Sequence[AcknowledgementRange]) -> None:
         request = SettleJobsRequest(
@@ -503,6 +509,7 @@ class JobFetcher:
     # --- requests -----------------------------------------------------------------------------------------------------
 
     def _begin_take(self, leader: _Leader, count: int, *, waits: bool) -> None:
+        count = min(count, JOBS_MAX)
         leader.is_fetching = True
         leader.wait_id = self._new_wait_id() if waits else 0
         self._requested += count

@@ -13,6 +13,7 @@ from typing import Any, Generic, Self, TypeVar
 
 from ottla.common.durations import Duration
 from ottla.protocol.jobs import ACK, GIVE_BACK, REJECT, RENEW, RETRY, OpenQueueRequest, OpenQueueResponse
+from ottla.protocol.message import FEW_MAX, pieces
 
 from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.metadata import Cluster
@@ -129,11 +130,12 @@ class Queue(Generic[K, V]):
 
     async def _open(self) -> None:
         """Have the group and its progress in all partitions created."""
-        request = OpenQueueRequest(self.group, self.topics, self._start)
-        async with asyncio.timeout(OPEN_TIMEOUT_S):
-            response = await self._coordinator.retry_forever(request, OpenQueueResponse, timeout_s=10.0)
-        if response.error:
-            raise error_for(response.error, response.message)
+        for some in pieces(self.topics, FEW_MAX):
+            request = OpenQueueRequest(self.group, some, self._start)
+            async with asyncio.timeout(OPEN_TIMEOUT_S):
+                response = await self._coordinator.retry_forever(request, OpenQueueResponse, timeout_s=10.0)
+            if response.error:
+                raise error_for(response.error, response.message)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None

@@ -8,6 +8,7 @@ from ottla.client.cluster import metadata
 from ottla.client.cluster.metadata import Cluster, TopicCache
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch, TopicId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.message import CLUSTER_PARTITIONS_MAX
 from ottla.protocol.metadata import BrokerEndpoint, MetadataResponse, PartitionMetadata, TopicMetadata
 
 
@@ -71,3 +72,13 @@ def test_a_name_that_was_dropped_does_not_go_back_either(monkeypatch: pytest.Mon
     assert len(known.names) == 2
     known.learn(topic("gone", 61), 61)
     assert known.find("gone") is not None
+
+
+def test_all_topics_of_a_large_subscription_stay_known() -> None:
+    """A consumer takes a topic that is not cached for a deleted one."""
+    known = TopicCache()
+    names = [f"t{number}" for number in range(metadata.GONE_MAX + 1)]
+    for name in names:
+        known.learn(topic(name, 1), 1)
+    assert known.names == set(names)
+    assert metadata.TOPICS_MAX >= CLUSTER_PARTITIONS_MAX
