@@ -297,6 +297,10 @@ class BrokerView:
         """The newest metadata image."""
         return self._image()
 
+    def partition_count(self) -> int:
+        """Return the number of the cluster's partitions. This visits all topics, so call it only for large requests."""
+        return sum(len(topic.partitions) for topic in self.image.topics.values())
+
     def close_share_sessions(self, caller: KafkaClient) -> None:
         """End the share sessions of a connection that has closed."""
         for (group, member), session in self.share_sessions.drop(caller):

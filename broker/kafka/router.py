@@ -30,11 +30,13 @@ from .versions import ApiKey
 log = structlog.get_logger(__name__)
 
 
-async def read_body(header: RequestHeader, frame: memoryview, run_in_executor: RunInExecutor) -> KafkaMessage:
+async def read_body(
+    header: RequestHeader, frame: memoryview, run_in_executor: RunInExecutor, elements_max: int | None = None
+) -> KafkaMessage:
     """Decode the request's body. Raises Malformed."""
     if not is_loaded(header.key, header.version):
         await run_in_executor(partial(_prepare, header.key, header.version))
-    read = partial(decode, header.key, header.version, frame[header.body_at :])
+    read = partial(decode, header.key, header.version, frame[header.body_at :], elements_max)
     return read() if len(frame) <= LARGE_REQUEST_BYTES else await run_in_executor(read)
 
 

@@ -42,7 +42,7 @@ from ottla.common.randomness import RandomSource
 from ottla.common.scheduling import TurnLimit, next_tick
 from ottla.log.errors import LogError
 from ottla.protocol.nodes import PlainClient
-from ottla.protocol.primitives import TooLarge
+from ottla.protocol.primitives import ELEMENTS_MAX, TooLarge
 from ottla.raft.metadata.image import KAFKA
 from ottla.wire.frames import SpareBuffer
 from ottla.wire.port import Port
@@ -62,6 +62,7 @@ from .apis.fetch import fetch
 from .apis.metadata import MetadataHandler
 from .authentication import SaslAuthenticator
 from .codec.frames import SHARED_BYTES, RequestHeader, response_header
+from .codec.messages import BYTES_PER_PARTITION, elements_max_of
 from .connection import KafkaConnection
 from .data_path import DataPath
 from .request_context import BrokerView, KafkaClient, ResponseBuffers, limits_of
@@ -376,20 +377,31 @@ class KafkaServer:
             caller.is_member = True
             await self._members.admit()
         try:
-            if len(frame) > self._small_bytes_max and header.key not in OF_WHOLE_GROUPS:
-                raise TooLarge(f"it has {len(frame)} bytes; kafka.request.bytes.max is {self._small_bytes_max}")
+            elements_max = self._elements_max(self._components.view, header, len(frame))
             if header.key is ApiKey.FETCH:
-                return await fetch(self._components.view, caller, header, frame, self._offload, self._polls)
+                return await fetch(
+                    self._components.view, caller, header, frame, self._offload, self._polls, elements_max
+                )
             acting.set(caller)
             if header.key is ApiKey.METADATA:
-                body = await self._metadata.handle(caller, header.version, frame, header.body_at, self._offload)
+                body = await self._metadata.handle(
+                    caller, header.version, frame, header.body_at, self._offload, elements_max
+                )
                 return (response_header(header.key, header.version, header.correlation_id), body)
             if header.key is ApiKey.API_VERSIONS:
                 return handle_api_versions(self._components.view, caller, header, frame)
-            request = caller.subject = await read_body(header, frame, self._offload)
+            request = caller.subject = await read_body(header, frame, self._offload, elements_max)
             return await handle_uncached(self._components.view, caller, header, request, self._offload)
         except TooLarge as reason:
             return await handle_too_large(caller, header, frame, reason, self._offload)
+
+    def _elements_max(self, view: BrokerView, header: RequestHeader, size: int) -> int:
+        """Return the limit of the elements of a request of ``size`` bytes. Raises TooLarge if these are too many."""
+        is_small = size <= min(ELEMENTS_MAX, self._small_bytes_max)  # each element has at least one byte
+        partitions = 0 if is_small else view.partition_count()
+        if size > self._small_bytes_max + BYTES_PER_PARTITION * partitions and header.key not in OF_WHOLE_GROUPS:
+            raise TooLarge(f"it has {size} bytes; kafka.request.bytes.max is {self._small_bytes_max}")
+        return elements_max_of(header.key, partitions)
 
     async def _offload(self, call: Callable[[], T]) -> T:
         """Run ``call`` in the listener's own thread.

@@ -84,9 +84,16 @@ OF_WHOLE_GROUPS = frozenset(
         ApiKey.OFFSET_COMMIT,
         ApiKey.OFFSET_FETCH,
         ApiKey.TXN_OFFSET_COMMIT,
+        ApiKey.FIND_COORDINATOR,
+        ApiKey.DESCRIBE_GROUPS,
+        ApiKey.CONSUMER_GROUP_DESCRIBE,
+        ApiKey.SHARE_GROUP_DESCRIBE,
+        ApiKey.STREAMS_GROUP_DESCRIBE,
+        ApiKey.DELETE_GROUPS,
+        ApiKey.DESCRIBE_TRANSACTIONS,
     }
 )
-"""Requests that grow with a group's members and partitions, and so may be as large as Produce."""
+"""Requests that grow with a group's members, or with the number of groups, and so may be as large as Produce."""
 
 
 OF_LOGINS = frozenset({ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE})

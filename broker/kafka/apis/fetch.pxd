@@ -10,7 +10,7 @@ from ottla.protocol.primitives cimport Cursor, count, size, string
 cdef i64 _FLEXIBLE_SINCE
 
 
-cpdef decode_fetch(frame, i64 position, i64 version)
+cpdef decode_fetch(frame, i64 position, i64 version, elements_max=*)
 # cached: _decode_topics
 cdef bytes _label(Cursor cursor, i64 version)
 

@@ -42,6 +42,7 @@ from ottla.protocol.fetch import (
     next_epoch,
 )
 from ottla.protocol.primitives import (
+    ELEMENTS_MAX,
     INT16,
     INT32,
     INT64,
@@ -99,7 +100,7 @@ class DecodedFetch(msgspec.Struct):
     forgotten: list[tuple[bytes, Sequence[int]]]
 
 
-def decode_fetch(frame: Buffer, position: int, version: int) -> DecodedFetch:
+def decode_fetch(frame: Buffer, position: int, version: int, elements_max: int = ELEMENTS_MAX) -> DecodedFetch:
     """Decode the request from ``position`` on. Raises Malformed.
 
     Limits below 1 count as 1, because the first batch is returned whatever they are (KIP-74).
@@ -115,7 +116,7 @@ def decode_fetch(frame: Buffer, position: int, version: int) -> DecodedFetch:
         session_id, epoch = 0, FINAL_EPOCH
     rest = frame[end:]
     is_small = type(rest) is bytes and len(rest) <= CACHED_BYTES_MAX
-    topics, forgotten, rack = (_cached_topics if is_small else _decode_topics)(rest, version)
+    topics, forgotten, rack = (_cached_topics if is_small else _decode_topics)(rest, version, elements_max)
     if wait_ms < 0 or min_bytes < 0 or max_bytes < 1:
         wait_ms, min_bytes, max_bytes = max(wait_ms, 0), max(min_bytes, 0), max(max_bytes, 1)
     committed, skips_empty = isolation == READ_COMMITTED, True
@@ -124,10 +125,10 @@ def decode_fetch(frame: Buffer, position: int, version: int) -> DecodedFetch:
 
 
 def _decode_topics(
-    data: Buffer, version: int
+    data: Buffer, version: int, elements_max: int
 ) -> tuple[list[tuple[bytes, Sequence[bytes]]], list[tuple[bytes, Sequence[int]]], str]:
     """Return the topics, the forgotten topics and the rack. Callers do not change them."""
-    flexible, cursor = version >= _FLEXIBLE_SINCE, Cursor(data)
+    flexible, cursor = version >= _FLEXIBLE_SINCE, Cursor(data, 0, elements_max)
     topics: list[tuple[bytes, Sequence[bytes]]] = []
     for _ in range(cursor.counted(flexible) or 0):
         topics.append((_label(cursor, version), _partitions(cursor, data, version)))
@@ -431,9 +432,10 @@ async def fetch(
     frame: Buffer,
     run_in_executor: RunInExecutor,
     polls: LongPolls,
+    elements_max: int = ELEMENTS_MAX,
 ) -> ResponseBuffers:
     """Handle a larger request, and let other tasks run after every TURN partitions. Raises Malformed."""
-    decoded = await run_in_executor(partial(decode_fetch, frame, header.body_at, header.version))
+    decoded = await run_in_executor(partial(decode_fetch, frame, header.body_at, header.version, elements_max))
     if error := _accept(view, caller, header, decoded.request, polls):
         return _refusal(header, error)
     session: KafkaFetchSession = caller.fetch_session

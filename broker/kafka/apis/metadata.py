@@ -21,6 +21,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.metadata import MetadataRequest, MetadataResponse, PartitionMetadata, TopicMetadata
 from ottla.protocol.primitives import (
+    ELEMENTS_MAX,
     INT16,
     INT32,
     NO_TAGS,
@@ -72,10 +73,12 @@ class DecodedMetadata(NamedTuple):
     cluster_operations: bool
 
 
-def decode_metadata(frame: memoryview, position: int, version: int) -> DecodedMetadata:
+def decode_metadata(
+    frame: memoryview, position: int, version: int, elements_max: int = ELEMENTS_MAX
+) -> DecodedMetadata:
     """Decode the request from ``position`` on. Raises Malformed."""
     flexible = is_flexible(ApiKey.METADATA, version)
-    cursor = Cursor(frame, position)
+    cursor = Cursor(frame, position, elements_max)
     count = cursor.counted(flexible)
     topics = None if count is None else [_read_topic(cursor, version, flexible) for _ in range(count)]
     if topics is None and version == 0:
@@ -188,7 +191,13 @@ class MetadataHandler:
         self._changes = 0
 
     async def handle(
-        self, caller: KafkaClient, version: int, frame: memoryview, body_at: int, run_in_executor: RunInExecutor
+        self,
+        caller: KafkaClient,
+        version: int,
+        frame: memoryview,
+        body_at: int,
+        run_in_executor: RunInExecutor,
+        elements_max: int = ELEMENTS_MAX,
     ) -> bytes:
         """Return the response's body. The request's bytes are the key in the cache. Raises Malformed."""
         client = (caller.principal, caller.host) if caller.is_checked else None
@@ -198,7 +207,7 @@ class MetadataHandler:
             if caller.is_in_trial:
                 permitted_topics(self._view.image, caller, cached[2])
             return cached[1]
-        read = partial(decode_metadata, frame, body_at, version)
+        read = partial(decode_metadata, frame, body_at, version, elements_max)
         decoded = read() if len(frame) <= LARGE_REQUEST_BYTES else await run_in_executor(read)
         body, state = await self._build(caller, version, decoded, run_in_executor)
         if state is not None:

@@ -9,7 +9,7 @@ cdef i64 _OLDEST, _FLEXIBLE_SINCE, _JOINS_SINCE
 
 
 @cython.locals(flexible=bint, _=i64)
-cpdef tuple decode_produce(frame, i64 position, i64 version)
+cpdef tuple decode_produce(frame, i64 position, i64 version, elements_max=*)
 
 @cython.locals(number=i64, at=i64, index=i64, start=i64, end=i64, _=i64)
 cdef list _decode_partitions(frame, Cursor cursor, bint flexible)

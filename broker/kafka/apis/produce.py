@@ -16,11 +16,13 @@ from typing import TypeAlias
 from ottla.log.model import Buffer, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.primitives import (
+    ELEMENTS_MAX,
     INT32,
     INT64,
     NO_TAGS,
     Cursor,
     Malformed,
+    TooLarge,
     count,
     nullable_string,
     string,
@@ -32,6 +34,7 @@ from ottla.raft.metadata.image import PRODUCE
 from ...api.produce import WAIT_S_MAX, DelayedProduce
 from ..codec.errors import current_leader, node_endpoints
 from ..codec.frames import RequestHeader
+from ..codec.messages import elements_max_of
 from ..codec.oversized_produce import omitted_size
 from ..request_context import BrokerView, CloseConnection, KafkaClient, Respond, ResponseBuffers
 from ..throttling import charge
@@ -65,10 +68,12 @@ _Refusal: TypeAlias = tuple[ErrorCode, str]
 # --- request ----------------------------------------------------------------------------------------------------------
 
 
-def decode_produce(frame: Buffer, position: int, version: int) -> tuple[str | None, int, int, ProducedTopics]:
+def decode_produce(
+    frame: Buffer, position: int, version: int, elements_max: int = ELEMENTS_MAX
+) -> tuple[str | None, int, int, ProducedTopics]:
     """Return the transactional id, acks, the timeout in ms and the topics of a request. Raises Malformed."""
     flexible = version >= _FLEXIBLE_SINCE
-    cursor = Cursor(frame, position)
+    cursor = Cursor(frame, position, elements_max)
     transactional_id = cursor.string(flexible) if version >= _OLDEST else None
     acks, timeout_ms = _ACKS_AND_TIMEOUT.unpack_from(frame, cursor.skip(_ACKS_AND_TIMEOUT.size))
     topics: ProducedTopics = []
@@ -153,7 +158,11 @@ class KafkaProduce:
     ) -> None:
         self._header = header
         version, api = self._header.version, view.api
-        transactional_id, acks, timeout_ms, topics = decode_produce(frame, self._header.body_at, version)
+        try:
+            transactional_id, acks, timeout_ms, topics = decode_produce(frame, header.body_at, version)
+        except TooLarge:  # counting the partitions would slow down all other requests
+            elements_max = elements_max_of(ApiKey.PRODUCE, view.partition_count())
+            transactional_id, acks, timeout_ms, topics = decode_produce(frame, header.body_at, version, elements_max)
         self._view = view
         self._caller = caller
         self._respond = respond

@@ -8,16 +8,16 @@ responses.py have the types. Schemas are loaded at first use, in a thread.
 import asyncio
 import struct
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import MISSING, fields
 from datetime import datetime, timedelta
 from functools import cache
-from itertools import islice
 from types import NoneType, UnionType
 from typing import Any, Protocol, TypeVar, get_args, get_origin
 from uuid import UUID
 
 from ottla.log.model import TopicId
+from ottla.protocol.message import pieces as pieces
 from ottla.protocol.primitives import (
     ELEMENTS_MAX,
     INT16,
@@ -41,11 +41,22 @@ from ..versions import OF_WHOLE_GROUPS, ApiKey
 # Reads requests and writes responses according to kio's schemas, with limits for the number of elements.
 #
 # kio's own reader is native and fast, but trusts the lengths in a request: a count of four billion elements in ten
-# bytes ends the process. Here a request has at most ``ELEMENTS_MAX`` elements. Reading these takes a tenth of a second,
-# in which the event loop is blocked. Requests of whole groups may have more.
+# bytes ends the process. Here a request has at most ``ELEMENTS_MAX`` elements. Reading these takes a tenth of a second.
+# Requests of whole groups may have more. Kafka clients do not split their requests, and any of these may name all
+# partitions of the cluster, each in its own topic. So the limits grow with the number of these partitions.
 
 GROUP_ELEMENTS_MAX = 300_000
-"""The limit for a request that can name all partitions of the cluster, each in its own topic."""
+"""The limit for a request that can name all members of a group, or all groups."""
+ELEMENTS_PER_PARTITION = 6
+"""A reassignment has the most: the topic, the partition and its replicas."""
+BYTES_PER_PARTITION = 320
+"""The longest name of a topic, and the fields of a partition."""
+
+
+def elements_max_of(key: ApiKey, partitions: int) -> int:
+    """Return the limit of a request's elements in a cluster with so many partitions."""
+    return (GROUP_ELEMENTS_MAX if key in OF_WHOLE_GROUPS else ELEMENTS_MAX) + ELEMENTS_PER_PARTITION * partitions
+
 
 FieldReader = Callable[[Cursor], Any]
 
@@ -390,7 +401,7 @@ def decode(key: ApiKey, version: int, body: memoryview, elements_max: int | None
     Extra bytes after it are ignored, as in Kafka, since some clients send them. Raises Malformed.
     """
     if elements_max is None:
-        elements_max = GROUP_ELEMENTS_MAX if key in OF_WHOLE_GROUPS else ELEMENTS_MAX
+        elements_max = elements_max_of(key, 0)
     try:
         return _reader(key, version)(Cursor(body, elements_max=elements_max))
     except TooLarge:
@@ -434,13 +445,6 @@ def id_of(uuid: UUID | None) -> TopicId | None:
 def repeated(names: Iterable[T]) -> set[T]:
     """Return what is named more than once. Kafka refuses requests that do this with INVALID_REQUEST."""
     return {name for name, times in Counter(names).items() if times > 1}
-
-
-def pieces(elements: Iterable[T], size: int) -> Iterator[tuple[T, ...]]:
-    """Split a long request into requests of at most ``size`` elements."""
-    rest = iter(elements)
-    while piece := tuple(islice(rest, size)):
-        yield piece
 
 
 async def in_turns(elements: Iterable[T]) -> AsyncIterator[T]:
