@@ -18,6 +18,7 @@ from ottla.common.errors import ConfigError
 from ottla.common.text_files import one_line_end, read_text
 from ottla.common.units import plain_setting
 from ottla.protocol.addresses import Address
+from ottla.protocol.message import INT32_MAX
 
 from .settings import HOST_MAX, WILDCARDS, Settings, is_loopback, parse_advertised, setting_name
 
@@ -41,8 +42,7 @@ def check(settings: Settings) -> None:
         raise ConfigError(f"produce.validation is {settings.produce_validation!r}, not one of sample, all.")
     if settings.log_level.lower() not in LOG_LEVELS:
         raise ConfigError(f"log.level is {settings.log_level!r}, not one of {', '.join(LOG_LEVELS)}.")
-    if len(settings.advertise or "") > HOST_MAX:
-        raise ConfigError(f"advertise has {len(settings.advertise or '')} characters.", hint=f"Use at most {HOST_MAX}.")
+    _check_message_fields(settings)
     if settings.machine is not None and not is_machine_name(settings.machine):
         raise ConfigError(
             f"machine is {settings.machine!r}, which cannot be the name of a machine.",
@@ -59,6 +59,17 @@ def check(settings: Settings) -> None:
     _check_issuer(settings)
     _check_remote(settings)
     _check_protection(settings)
+
+
+def _check_message_fields(settings: Settings) -> None:
+    """Check the settings that a node sends to others, since these would refuse the whole message."""
+    for field in ("advertise", "rack"):
+        if (length := len(getattr(settings, field) or "")) > HOST_MAX:
+            raise ConfigError(f"{field} has {length} characters.", hint=f"Use at most {HOST_MAX}.")
+    if settings.replica_fetch_max_bytes > INT32_MAX and len(settings.join_addresses) > 1:
+        raise ConfigError(
+            f"replica.fetch.max.bytes is {settings.replica_fetch_max_bytes}.", hint=f"Use at most {INT32_MAX}."
+        )
 
 
 def _check_listeners(settings: Settings, host: str) -> None:

@@ -9,6 +9,7 @@ import msgspec
 from ottla.common.errors import ConfigError
 from ottla.log.directory.directories import parse_paths
 from ottla.protocol.addresses import Address
+from ottla.protocol.message import INT32_MAX
 
 # --- Listener addresses -----------------------------------------------------------------------------------------------
 # Parses the addresses of a node's listeners, and those that it advertises.
@@ -193,6 +194,11 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     log_scrub_interval_ms: _LongMilliseconds = 7 * 86_400_000  # interval of reading every log to find damage
     log_cleaner_backoff_ms: _Milliseconds = 15_000  # interval of looking for compacted logs to clean
     log_cleaner_dedupe_buffer_size: _Bytes = 128 << 20  # memory for the keys of one compaction
+
+    @property
+    def replica_fetch_bytes(self) -> int:
+        """``replica.fetch.max.bytes`` for a request. A single node accepts more, and others may join it later."""
+        return min(self.replica_fetch_max_bytes, INT32_MAX)
 
     @property
     def log_directories(self) -> tuple[Path, ...]:

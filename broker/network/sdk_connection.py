@@ -36,7 +36,15 @@ from ottla.log.model import TopicIdPartition
 from ottla.protocol.admin import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest, TopicChanged
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchRequest
-from ottla.protocol.frames import BadFrame, RequestFrame, decode_request, encode_frame, frame_parts, split_batches
+from ottla.protocol.frames import (
+    RESPONSE_FRAME_BYTES_MAX,
+    BadFrame,
+    RequestFrame,
+    decode_request,
+    encode_frame,
+    frame_parts,
+    split_batches,
+)
 from ottla.protocol.groups import GroupRequest
 from ottla.protocol.jobs import TakeJobsRequest
 from ottla.protocol.produce import ACKS_NONE, ProduceRequest, ProduceResponse
@@ -518,10 +526,15 @@ class SdkConnection:
         except Exception as error:
             log.exception("request.failed")
             response, parts = ErrorResponse(ErrorCode.UNKNOWN_SERVER_ERROR, f"an internal error: {error!r}"), []
+        frame = frame_parts(correlation_id, response, parts)
+        if (size := sum(map(len, frame))) > RESPONSE_FRAME_BYTES_MAX:  # the client would hang up, and ask again
+            problem = f"the response has {size} bytes, and clients read at most {RESPONSE_FRAME_BYTES_MAX}"
+            response = ErrorResponse(ErrorCode.INVALID_REQUEST, problem)
+            frame = frame_parts(correlation_id, response)
         if errors := errors_in(response):
             timing.count_errors(errors)
         try:
-            await self._send(frame_parts(correlation_id, response, parts))
+            await self._send(frame)
         finally:
             timing.finish(self._now_s())
 

@@ -620,7 +620,7 @@ class Components(QuorumComponents):
             connect_replica,
             clock=self.manager.clock,
             wait_s_max=self._settings.replica_fetch_wait_max_ms / 1000,
-            partition_bytes_max=self._settings.replica_fetch_max_bytes,
+            partition_bytes_max=self._settings.replica_fetch_bytes,
             on_bug=self.manager.on_bug,
             follower_throttle=self.manager.follower_throttle,
             absent=self.manager.absent,

@@ -12,6 +12,7 @@ import structlog
 
 from ottla.log.model import BrokerId
 from ottla.protocol.addresses import Address
+from ottla.protocol.frames import MAX_FRAME_BYTES
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.raft.consensus.compaction import CompactionSettings
 from ottla.raft.consensus.proposals import AppliedIndex
@@ -140,7 +141,8 @@ class QuorumComponents(ABC):
             run_blocking=environment.run_for_raft,
         )
         self.controller = self._make_controller()
-        frame_max = settings.frame_bytes_max + FRAME_SLACK_BYTES
+        # The setting limits requests. A leader's response has the batches of many of them.
+        frame_max = max(settings.frame_bytes_max, MAX_FRAME_BYTES) + FRAME_SLACK_BYTES
         self._dialer = Dialer(environment.session, local, secret, environment.rng, frame_max, self.cluster_level)
         self.channel = self._make_channel()
 
