@@ -234,7 +234,7 @@ async def _ours(cluster: Cluster) -> dict[SubjectVersion, tuple[int, bool]]:
         query = {"deleted": "true", "offset": str(len(found)), "limit": str(PAGE)}
         page: list[dict[str, Any]] = await ask_registry(cluster, "GET", "schemas", query=query)
         found |= {(each["subject"], each["version"]): (each["id"], each.get("deleted", False)) for each in page}
-        if len(page) < PAGE:
+        if not page:  # the registry may return fewer than requested
             return found
 
 

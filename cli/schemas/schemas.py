@@ -1,19 +1,22 @@
 """`ottla schema`: shows and changes what the registry has, and compares schemas."""
 
+import asyncio
 import json
 from collections.abc import Sequence
 from contextlib import suppress
 from difflib import unified_diff
 from fnmatch import fnmatchcase
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import typer
 
-from ottla.client.administration.schemas import SchemaIncompatible, SchemaRefused, ask_registry
+from ottla.client.administration.schemas import SchemaIncompatible, SchemaNotFound, SchemaRefused, ask_registry
 from ottla.client.client import Client
 from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.messages import eprint
+from ottla.protocol.message import pieces
 from ottla.schemas.jobs import RegisteredSchema
 
 from ..options import confirm
@@ -23,6 +26,8 @@ from . import schema_files
 from .schema_files import as_python
 
 COLUMNS = ("subject", "type", "versions", "latest_id", "compatibility")
+AT_ONCE = 16
+"""The subjects that are looked up at the same time."""
 SETTINGS = ("compatibility", "compatibilityPolicy", "mode", "normalize")
 
 
@@ -39,18 +44,30 @@ def _request(servers: str, method: str, *path: str, **more: Any) -> Any:
 def list_all(servers: str, pattern: str, output: Output, *, deleted: bool) -> None:
     """Print a row for each subject whose name matches a pattern of the shell."""
 
+    async def describe(client: Client, subject: str) -> dict[str, Any] | None:
+        get = partial(ask_registry, client.cluster, "GET")
+        query = {"deleted": str(deleted)}
+        try:
+            versions = await get("subjects", subject, "versions", query=query)
+            latest = await get("subjects", subject, "versions", str(versions[-1]), query=query)
+        except SchemaNotFound:  # it was deleted meanwhile
+            return None
+        level = await get("config", subject, query={"defaultToGlobal": "true"})
+        return {
+            "subject": subject,
+            "versions": versions,
+            "type": latest.get("schemaType", "AVRO"),
+            "latest_id": latest["id"],
+            "compatibility": level["compatibilityLevel"],
+        }
+
     async def find(client: Client) -> list[dict[str, Any]]:
-        rows: dict[str, dict[str, Any]] = {}
-        for each in await ask_registry(client.cluster, "GET", "schemas", query={"deleted": str(deleted)}):
-            if not fnmatchcase(each["subject"], pattern):
-                continue
-            row = rows.setdefault(each["subject"], {"subject": each["subject"], "versions": []})
-            row["versions"].append(each["version"])
-            row |= {"type": each["schemaType"], "latest_id": each["id"]}
-        for subject, row in rows.items():
-            level = await ask_registry(client.cluster, "GET", "config", subject, query={"defaultToGlobal": "true"})
-            row["compatibility"] = level["compatibilityLevel"]
-        return list(rows.values())
+        # The list of subjects is complete. That of schemas has pages, which shift when a version is deleted.
+        subjects = await ask_registry(client.cluster, "GET", "subjects", query={"deleted": str(deleted)})
+        rows: list[dict[str, Any]] = []
+        for some in pieces((subject for subject in subjects if fnmatchcase(subject, pattern)), AT_ONCE):
+            rows += filter(None, await asyncio.gather(*(describe(client, subject) for subject in some)))
+        return rows
 
     show_rows(with_client(servers, find), COLUMNS, output)
 
