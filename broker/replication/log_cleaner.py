@@ -19,7 +19,8 @@ from ottla.common.randomness import RandomSource
 from ottla.common.scheduling import RunBlocking, in_turns
 from ottla.log.cleaning.cleaner import CleanableSegment, SegmentRewriter, note_dirty
 from ottla.log.cleaning.cleaning_plan import CleaningPlan, expired_count, groups_by_size, offloaded_count, plan_cleaning
-from ottla.log.cleaning.compaction import CleanedTransactions, CleaningStats, CompactionRules, KeyMap
+from ottla.log.cleaning.compaction import CleanedTransactions, CleaningStats, CompactionRules
+from ottla.log.cleaning.key_map import SALT_BYTES, KeyMap
 from ottla.log.directory.directories import Logs
 from ottla.log.environment.page_cache import PageLoader
 from ottla.log.environment.storage import Storage
@@ -377,11 +378,12 @@ class LogCleaner:
     async def _clean(self, partition_log: PartitionLog, plan: CleaningPlan) -> bool:
         cuts, last_batches = partition_log.cuts, partition_log.last_batches()
         segments = partition_log.segments[: plan.cleanable]
-        keys = KeyMap(self._settings.dedupe_buffer_bytes, plan.first_dirty)
+        salt, records_max = self._rng.token_bytes(SALT_BYTES), segments[-1].next_offset - plan.first_dirty
+        keys = KeyMap(self._settings.dedupe_buffer_bytes, plan.first_dirty, salt, records_max)
         marker_epochs = partition_log.epochs_of_markers()
         dirty = [CleanableSegment.of(segment) for segment in segments[plan.cleanable - plan.dirty :]]
-        aborted = await self._loader.read(partition_log.aborted_transactions, Offset(0), segments[-1].next_offset)
-        transactions = CleanedTransactions(aborted, marker_epochs)
+        aborted = await self._loader.read(partition_log.copy_of_aborted)
+        transactions = await self._run_blocking(lambda: CleanedTransactions(aborted, marker_epochs))
         await in_pieces(note_dirty(self._storage, dirty, keys, transactions), self._run_blocking, self._clock)
         rules = CompactionRules(
             keys,
@@ -487,7 +489,8 @@ class LogCleaner:
             partition=str(partition_log.topic_partition),
             first_dirty_offset=partition_log.first_dirty_offset,
             read_bytes=stats.read_bytes,
-            kept_bytes=stats.written_bytes,
+            kept_bytes=stats.kept_bytes,
+            written_bytes=stats.written_bytes,
             read_records=stats.read_records,
             kept_records=stats.kept_records,
         )

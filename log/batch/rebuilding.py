@@ -5,8 +5,9 @@ copied and not encoded again.
 """
 
 import struct
-from collections.abc import Sequence
-from typing import NamedTuple
+from array import array
+from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple, overload
 
 from ..errors import CorruptBatch, InvalidBatch
 from ..model import Buffer, LeaderEpoch
@@ -34,6 +35,9 @@ from .varints import decode_varint, encode_varint
 #
 # batch_format.py describes the layout.
 
+LISTED_SPANS_MAX = 20_000
+"""A span takes 200 bytes, and its record perhaps 7. So those of a larger batch are not all kept in memory."""
+
 
 class RecordSpan(NamedTuple):
     """The record ``data[start:end]``, with its length field.
@@ -50,13 +54,17 @@ class RecordSpan(NamedTuple):
 
 
 def record_spans(data: bytes, position: int, count: int) -> list[RecordSpan]:
-    """Return the spans of the ``count`` records from ``position`` to the end of ``data``.
+    """Return the spans that ``each_span`` yields."""
+    return list(each_span(data, position, count))
+
+
+def each_span(data: bytes, position: int, count: int) -> Iterator[RecordSpan]:
+    """Yield the spans of the ``count`` records from ``position`` to the end of ``data``.
 
     Raises CorruptBatch if the bytes are not that many records. The loop has short varints inlined, because calls cost
     most; it takes about 0.5 us a record, whatever the record's size.
     """
-    spans: list[RecordSpan] = []
-    add, new, cls = spans.append, tuple.__new__, RecordSpan
+    new, cls = tuple.__new__, RecordSpan
     limit, previous = len(data), -1
     try:
         for _ in range(count):
@@ -99,28 +107,64 @@ def record_spans(data: bytes, position: int, count: int) -> list[RecordSpan]:
             if not position + 2 <= end <= limit or length & 1 or offset <= previous or size < -1:
                 raise CorruptBatch(f"the record after offset delta {previous} is invalid")
             previous = offset
-            add(new(cls, (start, end, offset, timestamp, key, is_tombstone)))
+            yield new(cls, (start, end, offset, timestamp, key, is_tombstone))
             position = end
     except IndexError as error:
         raise CorruptBatch(f"the record after offset delta {previous} is cut short") from error
     if position != limit:
         raise CorruptBatch(f"{limit - position} bytes follow after the last record")
-    return spans
+
+
+class _UnlistedSpans(Sequence[RecordSpan]):
+    """The spans of a large batch, which are parsed at each use. An index needs four bytes for each record."""
+
+    def __init__(self, data: bytes, count: int) -> None:
+        self._data = data
+        self._count = count
+        self._starts = array("I")  # of the records up to the last one that was asked for
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __iter__(self) -> Iterator[RecordSpan]:
+        return each_span(self._data, 0, self._count)
+
+    @overload
+    def __getitem__(self, index: int) -> RecordSpan: ...
+
+    @overload
+    def __getitem__(self, index: slice) -> list[RecordSpan]: ...
+
+    def __getitem__(self, index: int | slice) -> RecordSpan | list[RecordSpan]:
+        if isinstance(index, slice):
+            return [self[each] for each in range(self._count)[index]]
+        number = range(self._count)[index]
+        while len(self._starts) <= number:
+            self._starts.append(self._span(len(self._starts) - 1).end if self._starts else 0)
+        return self._span(number)
+
+    def _span(self, number: int) -> RecordSpan:
+        return next(each_span(self._data, self._starts[number], 1))
+
+
+def spans_in(data: bytes, count: int) -> Sequence[RecordSpan]:
+    """Return the spans of the ``count`` records in ``data``. This function or their use raises CorruptBatch."""
+    return record_spans(data, 0, count) if count <= LISTED_SPANS_MAX else _UnlistedSpans(data, count)
 
 
 # --- rebuilding -------------------------------------------------------------------------------------------------------
 
 
-def spans_of(batch: RecordBatch) -> tuple[bytes, list[RecordSpan]]:
-    """Return the decompressed records of a batch, and the position of each."""
+def spans_of(batch: RecordBatch) -> tuple[bytes, Sequence[RecordSpan]]:
+    """Return the decompressed records of a batch, and the position of each; see ``spans_in``."""
     data = batch.decompressed()
-    return data, record_spans(data, 0, batch.record_count)
+    return data, spans_in(data, batch.record_count)
 
 
 def rebuilt(
     batch: RecordBatch,
     data: bytes,
-    kept: Sequence[RecordSpan],
+    kept: Iterable[RecordSpan],
     horizon_ms: int | None = None,
     *,
     compressed: bool = True,
@@ -130,33 +174,30 @@ def rebuilt(
     Without ``compressed``, the records of a compressed batch stay as they are in ``data``.
     """
     attributes, base_timestamp = batch.attributes, batch.base_timestamp
-    max_timestamp = batch.max_timestamp
-    if kept and not attributes & LOG_APPEND_TIME_BIT:
-        max_timestamp = base_timestamp + max(span.timestamp_delta for span in kept)
-    if horizon_ms is None:
-        parts = _runs(data, kept)
-    else:
-        parts = [_retimed(data, span, base_timestamp - horizon_ms) for span in kept]
-        attributes, base_timestamp = attributes | DELETE_HORIZON_BIT, horizon_ms
-    records = b"".join(parts)
-    if not kept or not compressed:
-        attributes &= ~CODEC_MASK
-    elif batch.compression is not Compression.NONE:
-        records = compress(batch.compression, records)
-    return _with_header(batch, attributes, base_timestamp, max_timestamp, len(kept), records)
-
-
-def _runs(data: bytes, kept: Sequence[RecordSpan]) -> list[bytes]:
-    """Return the bytes of ``kept``; neighbours are copied together."""
-    parts: list[bytes] = []
-    start = end = 0
+    records, view = bytearray(), memoryview(data)
+    count = start = end = 0
+    largest_delta = None
     for span in kept:
-        if span.start != end:
-            parts.append(data[start:end])
+        count += 1
+        if largest_delta is None or span.timestamp_delta > largest_delta:
+            largest_delta = span.timestamp_delta
+        if horizon_ms is not None:
+            records += _retimed(data, span, base_timestamp - horizon_ms)
+            continue
+        if span.start != end:  # neighbours are copied together
+            records += view[start:end]
             start = span.start
         end = span.end
-    parts.append(data[start:end])
-    return parts
+    records += view[start:end]
+    max_timestamp = batch.max_timestamp
+    if largest_delta is not None and not attributes & LOG_APPEND_TIME_BIT:
+        max_timestamp = base_timestamp + largest_delta
+    if horizon_ms is not None:
+        attributes, base_timestamp = attributes | DELETE_HORIZON_BIT, horizon_ms
+    if not count or not compressed:
+        attributes &= ~CODEC_MASK
+    content = compress(batch.compression, records) if attributes & CODEC_MASK else records
+    return _with_header(batch, attributes, base_timestamp, max_timestamp, count, content)
 
 
 def _retimed(data: bytes, span: RecordSpan, shift_ms: int) -> bytes:
@@ -168,7 +209,7 @@ def _retimed(data: bytes, span: RecordSpan, shift_ms: int) -> bytes:
 
 
 def _with_header(
-    batch: RecordBatch, attributes: int, base_timestamp: int, max_timestamp: int, count: int, records: bytes
+    batch: RecordBatch, attributes: int, base_timestamp: int, max_timestamp: int, count: int, records: Buffer
 ) -> bytes:
     content = bytearray(HEADER_SIZE)
     HEADER.pack_into(

@@ -7,7 +7,7 @@ and change nothing that the event loop owns. The event loop decides whether the 
 
 from collections.abc import Iterator, Sequence
 from contextlib import closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from ..batch.batch_format import HEADER_SIZE
@@ -17,7 +17,8 @@ from ..errors import CorruptBatch
 from ..model import Offset
 from ..segment.segment import Segment
 from ..segment.segment_names import CLEANED
-from .compaction import CleanedTransactions, CleaningStats, CompactionRules, KeyMap, cleaned, note_keys
+from .compaction import CleanedTransactions, CleaningStats, CompactionRules, cleaned, note_keys
+from .key_map import KeyMap
 
 PIECE_BYTES = 1 << 20
 
@@ -57,9 +58,9 @@ def note_dirty(
 
 @dataclass(slots=True)
 class SegmentRewriter:
-    """Rewrites neighbouring segments as one.
+    """Rewrites neighbouring segments as one. A single segment is only read, unless something in it changes.
 
-    ``segment`` is the new segment, synced, once ``run`` has ended. It is None if no record would be removed.
+    ``segment`` is the new segment, synced, once ``run`` has ended. It is None if nothing was written.
     """
 
     storage: Storage
@@ -68,30 +69,29 @@ class SegmentRewriter:
     index_interval_bytes: int
     stats: CleaningStats = field(default_factory=CleaningStats)
     segment: Segment | None = None
+    _target: Segment | None = None
+    _unwritten: list[Buffer] = field(default_factory=list)
 
     def run(self) -> Iterator[None]:
         """Write the new segment and yield after each piece.
 
         After an error (CorruptBatch, OSError) its files are deleted.
         """
-        target = self._make_target()
-        # Merging several segments into one is a change even if no record is removed.
-        changed = len(self.sources) > 1
         try:
+            if len(self.sources) > 1:
+                self._target = self._make_target()
             for source in self.sources:
-                for changed_here in self._rewrite(source, target):
-                    changed = changed or changed_here
-                    yield
-            if changed:
+                with closing(self.storage.open(source.path)) as file:
+                    yield from self._rewrite(file, source)
+            if (target := self._target) is not None:
                 # The segment must be durable before the swap, which deletes the old copy of its records.
                 target.seal()
                 target.sync()
                 target.sync_indexes()
                 self.segment = target
-            else:
-                target.delete()
         except Exception:
-            target.delete()
+            if self._target is not None:
+                self._target.delete()
             raise
 
     def _make_target(self) -> Segment:
@@ -105,34 +105,39 @@ class SegmentRewriter:
             state=CLEANED,
         )
 
-    def _rewrite(self, source: CleanableSegment, target: Segment) -> Iterator[bool]:
-        """Copy what stays of ``source``. After each piece, yield whether anything was removed or changed so far."""
-        is_last = source is self.sources[-1]
-        parts: list[Buffer] = []
-        stored: list[RecordBatch] = []
-        changed = False
-        with closing(self.storage.open(source.path)) as file:
-            for batch in batches_of(file, source):
-                if batch is None:
-                    _write(target, parts, stored)
-                    yield changed
+    def _rewrite(self, file: File, source: CleanableSegment) -> Iterator[None]:
+        is_last, unchanged_bytes = source is self.sources[-1], 0
+        for batch in batches_of(file, source):
+            if batch is None:
+                self._write()
+                yield
+                continue
+            # The last batch stays even if it is empty, because the next segment starts where this one ends.
+            keep_empty = is_last and batch.next_offset == source.next_offset
+            kept = cleaned(batch, self.rules, self.stats, keep_empty=keep_empty)
+            if self._target is None:
+                if kept is batch.buffer:
+                    unchanged_bytes += batch.size_bytes
                     continue
-                # The last batch stays even if it is empty, because the next segment starts where this one ends.
-                keep_empty = is_last and batch.next_offset == source.next_offset
-                kept = cleaned(batch, self.rules, self.stats, keep_empty=keep_empty)
-                changed = changed or kept is not batch.buffer
-                if kept:
-                    parts.append(kept)
-                    stored.append(RecordBatch.parse_header(kept))
-        _write(target, parts, stored)
-        yield changed
+                self._target = self._make_target()
+                yield from self._copy(file, replace(source, size_bytes=unchanged_bytes))
+            if kept:
+                self._unwritten.append(kept)
 
+    def _copy(self, file: File, source: CleanableSegment) -> Iterator[None]:
+        for batch in batches_of(file, source):
+            if batch is None:
+                self._write()
+                yield
+            else:
+                self._unwritten.append(batch.buffer)
 
-def _write(target: Segment, parts: list[Buffer], batches: list[RecordBatch]) -> None:
-    if parts:
-        target.append(parts, batches)
-        parts.clear()
-        batches.clear()
+    def _write(self) -> None:
+        parts, self._unwritten = self._unwritten, []
+        if parts:
+            assert self._target is not None
+            self._target.append(parts, [RecordBatch.parse_header(part) for part in parts])
+            self.stats.written_bytes += sum(map(len, parts))
 
 
 def batches_of(file: File, source: CleanableSegment) -> Iterator[RecordBatch | None]:

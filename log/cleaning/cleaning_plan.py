@@ -11,6 +11,11 @@ from ..model import Offset
 from ..segment.index import INT32_MAX
 from ..segment.segment import SegmentFacts
 
+SMALL_SEGMENT_BYTES = 16 << 20
+"""Only smaller segments are merged. Each segment takes an open file, which is not worth copying more."""
+TINY_SEGMENT_BYTES = 1 << 20
+"""To copy a segment of this size costs about as much as the syncs of a swap."""
+
 
 @dataclass(frozen=True, slots=True)
 class CleaningPlan:
@@ -70,20 +75,32 @@ def _cleanable(
 def groups_by_size(segments: Sequence[SegmentFacts], segment_bytes: int) -> list[int]:
     """Return how many neighbouring segments to merge into each new one, in order.
 
-    A new segment stays within ``segment_bytes``, and its offsets within the range of an index.
+    A new segment stays within ``segment_bytes``, and its offsets within the range of an index. Merging copies records
+    that compaction would leave alone. So a small segment waits until those after it have as many bytes together: then
+    each copy of a record at least doubles the size of its segment.
     """
     sizes: list[int] = []
-    total = 0
-    base = Offset(0)
+    for run in _fitting_runs(segments, segment_bytes):
+        left_bytes, alone = sum(run), 0
+        while alone < len(run) - 1 and run[alone] > max(TINY_SEGMENT_BYTES, left_bytes - run[alone]):
+            left_bytes, alone = left_bytes - run[alone], alone + 1
+        sizes += [1] * alone + [len(run) - alone]
+    return sizes
+
+
+def _fitting_runs(segments: Sequence[SegmentFacts], segment_bytes: int) -> list[list[int]]:
+    """Return the segments' sizes, with those of small neighbours that fit into one segment in the same list."""
+    runs: list[list[int]] = []
+    total, base = 0, Offset(0)
     for segment in segments:
         fits = total + segment.size_bytes <= segment_bytes and segment.next_offset - base <= INT32_MAX
-        if sizes and fits:
-            sizes[-1] += 1
+        if runs and fits and max(runs[-1][-1], segment.size_bytes) < SMALL_SEGMENT_BYTES:
+            runs[-1].append(segment.size_bytes)
             total += segment.size_bytes
         else:
-            sizes.append(1)
+            runs.append([segment.size_bytes])
             total, base = segment.size_bytes, segment.base_offset
-    return sizes
+    return runs
 
 
 # --- retention --------------------------------------------------------------------------------------------------------

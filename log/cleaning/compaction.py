@@ -13,66 +13,22 @@ that, and then until its own delete horizon has passed: a follower may have copi
 The caller may postpone the removal of both (``keeps_expired``), and learns of each one (``CleaningStats``).
 """
 
+from array import array
+from bisect import bisect_right
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from hashlib import blake2b
-from itertools import groupby
-from operator import attrgetter
+from itertools import compress
 
-from ..batch.rebuilding import rebuilt, spans_of
+from ..batch.rebuilding import each_span, rebuilt, spans_of
 from ..batch.records import RecordBatch
 from ..environment.storage import Buffer
 from ..model import Offset, ProducerEpoch, ProducerId
 from ..segment.txn_index import AbortedTransaction
+from .key_map import KeyMap
 
 MARKER_RETENTION_MS_MAX = 30 * 86_400_000
 """A topic that keeps tombstones for ever would otherwise grow with each transaction. A replica that has missed a
 removed marker copies the partition again."""
-# --- key map ----------------------------------------------------------------------------------------------------------
-# Map from key to the offset of its newest record, in bounded memory, for one compaction pass.
-#
-# A key of 16 bytes or more is stored as its 16-byte BLAKE2b digest: a mix-up needs two equal digests, which takes about
-# 2^64 keys. A shorter key is stored as it is, so it cannot equal a digest.
-
-DIGEST_BYTES = 16
-BYTES_PER_KEY = 192
-"""The most memory that an entry needs.
-
-These are a slot of a dict that has just grown (with its old table), a bytes object of 16 bytes and an int.
-tests/log/cleaning/test_key_map.py measures it.
-"""
-
-
-def digest_of(key: bytes) -> bytes:
-    """Return the bytes that represent ``key`` in the map."""
-    return key if len(key) < DIGEST_BYTES else blake2b(key, digest_size=DIGEST_BYTES).digest()
-
-
-class KeyMap:
-    """Offsets of at most ``keys_max`` keys. The map has every record from the start of the pass up to ``end``."""
-
-    __slots__ = ("_offsets", "end", "keys_max")
-
-    def __init__(self, memory_bytes: int, start: Offset) -> None:
-        self.keys_max = max(1, memory_bytes // BYTES_PER_KEY)
-        self.end = start
-        self._offsets: dict[bytes, int] = {}
-
-    def __len__(self) -> int:
-        return len(self._offsets)
-
-    def has_capacity_for(self, count: int) -> bool:
-        """Return whether ``count`` records with new keys fit. The first batch always does, so that a pass advances."""
-        return not self._offsets or len(self._offsets) + count <= self.keys_max
-
-    def put(self, key: bytes, offset: Offset) -> None:
-        """Note a record of ``key`` at ``offset``. Offsets must rise from call to call."""
-        self._offsets[digest_of(key)] = offset
-
-    def is_newest(self, key: bytes, offset: Offset) -> bool:
-        """Return whether the map has no record of ``key`` above ``offset``."""
-        return offset >= self._offsets.get(digest_of(key), -1)
-
 
 # --- transactions -----------------------------------------------------------------------------------------------------
 # The transactions in a log that is compacted: which batches were aborted, and which markers are still needed.
@@ -81,18 +37,17 @@ class KeyMap:
 class CleanedTransactions:
     """The transactions of one pass, which reads a log from its first segment on.
 
-    All of them have ended. ``epochs`` has the epoch of each producer of which only markers are known: its last marker
-    stays, because it keeps late batches out.
+    All of them have ended. ``aborted`` is in the order of the log. ``epochs`` has the epoch of each producer of which
+    only markers are known: its last marker stays, because it keeps late batches out.
     """
 
     def __init__(
         self, aborted: Iterable[AbortedTransaction] = (), epochs: Mapping[ProducerId, ProducerEpoch] | None = None
     ) -> None:
-        by_producer = attrgetter("producer_id")
-        self._aborted = {
-            producer: list(transactions)
-            for producer, transactions in groupby(sorted(aborted, key=by_producer), by_producer)
-        }
+        # For each producer, the offsets at which its aborted transactions begin and those after their ends, in turns.
+        self._aborted: dict[ProducerId, array[int]] = {}
+        for each in aborted:
+            self._aborted.setdefault(each.producer_id, array("q")).extend((each.first_offset, each.last_offset + 1))
         self._epochs = epochs or {}
         self._with_records: set[ProducerId] = set()  # producers whose current transaction has records that stay
 
@@ -100,8 +55,7 @@ class CleanedTransactions:
         """Return whether a batch belongs to an aborted transaction."""
         if not batch.is_transactional or batch.producer_id not in self._aborted:
             return False
-        transactions = self._aborted[batch.producer_id]
-        return any(each.first_offset <= batch.base_offset <= each.last_offset for each in transactions)
+        return bisect_right(self._aborted[batch.producer_id], batch.base_offset) % 2 == 1
 
     def note_kept(self, batch: RecordBatch) -> None:
         """Note that records of this batch stay."""
@@ -126,7 +80,8 @@ class CleaningStats:
     """Counters of one cleaning, for metrics and logs."""
 
     read_bytes: int = 0
-    written_bytes: int = 0
+    kept_bytes: int = 0
+    written_bytes: int = 0  # to new segments
     read_records: int = 0
     kept_records: int = 0
     removed_below: Offset | None = None  # end of the last batch that has lost a tombstone or marker
@@ -156,14 +111,13 @@ class CompactionRules:
 
 
 def note_keys(batch: RecordBatch, keys: KeyMap, transactions: CleanedTransactions) -> bool:
-    """Add a dirty batch's keys to the map. Returns False and adds none if the map has no space. Raises CorruptBatch."""
+    """Add a batch's keys from ``keys.end`` on to the map. Returns False once it is full. Raises CorruptBatch."""
     if not batch.is_control and not transactions.is_aborted(batch):
-        if not keys.has_capacity_for(batch.record_count):
-            return False
-        base, put = batch.base_offset, keys.put
-        for span in spans_of(batch)[1]:
-            if span.key is not None:
-                put(span.key, Offset(base + span.offset_delta))
+        base, start, put = batch.base_offset, keys.end, keys.put
+        for _, _, delta, _, key, _ in each_span(batch.decompressed(), 0, batch.record_count):
+            if key is not None and (offset := Offset(base + delta)) >= start and not put(key, offset):
+                keys.end = offset
+                return False
     keys.end = batch.next_offset
     return True
 
@@ -180,7 +134,7 @@ def cleaned(batch: RecordBatch, rules: CompactionRules, stats: CleaningStats, *,
         stats.kept_records += batch.record_count if kept else 0
     else:
         kept = _cleaned_data(batch, rules, stats, keep_empty)
-    stats.written_bytes += len(kept)
+    stats.kept_bytes += len(kept)
     return kept
 
 
@@ -204,7 +158,9 @@ def _cleaned_control(batch: RecordBatch, rules: CompactionRules, stats: Cleaning
         return rebuilt(batch, data, spans, rules.now_ms + min(rules.delete_retention_ms, MARKER_RETENTION_MS_MAX))
     if batch.record_count and not _is_removed(batch, rules, stats):
         return batch.buffer
-    return rebuilt(batch, b"", (), None) if keep_empty else b""
+    if not keep_empty:
+        return b""
+    return rebuilt(batch, b"", (), None) if batch.record_count else batch.buffer
 
 
 def _cleaned_data(batch: RecordBatch, rules: CompactionRules, stats: CleaningStats, keep_empty: bool) -> Buffer:
@@ -216,22 +172,22 @@ def _cleaned_data(batch: RecordBatch, rules: CompactionRules, stats: CleaningSta
     tombstones_go = has_expired and _is_removed(batch, rules, stats)
     base, keys = batch.base_offset, rules.keys
     end, is_newest = keys.end, keys.is_newest
-    kept = [
-        span
-        for span in spans
-        if (offset := base + span.offset_delta) >= end
-        or (span.key is not None and is_newest(span.key, Offset(offset)) and not (tombstones_go and span.is_tombstone))
-    ]
-    stats.kept_records += len(kept)
-    if kept:
-        rules.transactions.note_kept(batch)
-    else:
+    stays = bytes(
+        (offset := base + delta) >= end
+        or (key is not None and is_newest(key, Offset(offset)) and not (tombstones_go and is_tombstone))
+        for _, _, delta, _, key, is_tombstone in spans
+    )
+    count = stays.count(True)
+    stats.kept_records += count
+    if not count:
         is_last = batch.producer_id is not None and rules.last_batches.get(batch.producer_id) == batch.last_offset
-        return rebuilt(batch, data, (), None) if keep_empty or is_last else b""
-    starts_horizon = horizon_ms is None and any(span.is_tombstone for span in kept)
-    if starts_horizon:
-        return rebuilt(batch, data, kept, rules.now_ms + rules.delete_retention_ms)
-    return batch.buffer if len(kept) == len(spans) else rebuilt(batch, data, kept, None)
+        if not (keep_empty or is_last):
+            return b""
+        return rebuilt(batch, data, (), None) if batch.record_count else batch.buffer
+    rules.transactions.note_kept(batch)
+    if horizon_ms is None and any(span.is_tombstone for span in compress(spans, stays)):
+        return rebuilt(batch, data, compress(spans, stays), rules.now_ms + rules.delete_retention_ms)
+    return batch.buffer if count == len(spans) else rebuilt(batch, data, compress(spans, stays), None)
 
 
 __all__ = ["CleaningStats", "CompactionRules", "cleaned", "note_keys"]

@@ -21,8 +21,10 @@ from ..environment.storage import Storage
 from ..model import Offset, ProducerId
 from ..segment.txn_index import AbortedTransaction
 from .cleaner import CleanableSegment, batches_of
-from .compaction import BYTES_PER_KEY, DIGEST_BYTES
+from .key_map import DIGEST_BYTES
 
+BYTES_PER_KEY = 192
+"""The memory for a key of a ``KeyDigest``: a slot of a dict that has just grown, with its old table, and two ints."""
 RANGES_MAX = 64
 _POSITION = struct.Struct(">qq")  # a record's offset and timestamp
 
@@ -103,8 +105,8 @@ class KeyDigest:
             content = decode_varint(data, decode_varint(data, span.start)[1] + 1)[1]
             time_ms = (batch.base_timestamp + span.timestamp_delta + (1 << 63)) % (1 << 64) - (1 << 63)
             newest[key] = _hash(_POSITION.pack(offset, time_ms) + data[content : span.end])
-        while len(newest) > self._keys_max:
-            self._halve()
+            while len(newest) > self._keys_max:
+                self._halve()
 
     def _halve(self) -> None:
         bit = self._mask + 1

@@ -32,7 +32,7 @@ of the directory if it deletes segments. A roll soon after it waits for one sync
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from typing import Protocol
 
@@ -417,6 +417,10 @@ class PartitionLog:
                 if aborted.last_stable_offset >= end:  # all that began below ``end`` have ended here
                     return sorted(overlapping, key=_first_offset)
         return sorted(overlapping, key=_first_offset)
+
+    def copy_of_aborted(self) -> Iterator[AbortedTransaction]:
+        """Return the aborted transactions of all segments in their order, for an executor. Raises CorruptLog."""
+        return chain.from_iterable([segment.aborted.copied() for segment in self._segments])
 
     def aborted_in(self, start: Offset, data: Content) -> list[AbortedTransaction]:
         """Return the aborted transactions that matter to a reader of ``data``, which was read from ``start`` on.

@@ -135,6 +135,10 @@ class TxnIndex:
             for position in range(start * ENTRY.size, len(entries), ENTRY.size):
                 yield _named(ENTRY.unpack_from(entries, position))
 
+    def copied(self) -> Iterator[AbortedTransaction]:
+        """Return the transactions that it has now, for another thread, which decodes them. Raises CorruptLog."""
+        return map(_named, ENTRY.iter_unpack(bytes(self._encoded())))
+
     def truncate_to(self, offset: Offset) -> None:
         """Remove the transactions that ended at ``offset`` or later. The file is cut by the next ``flush``."""
         entries = self._encoded()

@@ -11,7 +11,8 @@ from ottla.common.clock import SystemClock
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
 from ottla.log.cleaning.cleaner import CleanableSegment, SegmentRewriter, note_dirty
-from ottla.log.cleaning.compaction import CleanedTransactions, CleaningStats, CompactionRules, KeyMap
+from ottla.log.cleaning.compaction import CleanedTransactions, CleaningStats, CompactionRules
+from ottla.log.cleaning.key_map import KeyMap
 from ottla.log.config import LogConfig
 from ottla.log.environment.storage import SystemStorage
 from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicPartition

@@ -41,7 +41,7 @@ class CompactWorkload:
     settings: ClassVar[dict[str, int]] = {
         "log_cleaner_backoff_ms": 300,
         "log_retention_check_interval_ms": 500,
-        "log_cleaner_dedupe_buffer_size": 192 * 10,  # of ten records: one pass does not see all
+        "log_cleaner_dedupe_buffer_size": 24 * 10,  # of ten keys: one pass does not see all
     }
 
     has_transactions = False

@@ -11,10 +11,10 @@ from ottla.log.cleaning.compaction import (
     CleanedTransactions,
     CleaningStats,
     CompactionRules,
-    KeyMap,
     cleaned,
     note_keys,
 )
+from ottla.log.cleaning.key_map import KeyMap
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from tests.log.builders import NOW_MS
 

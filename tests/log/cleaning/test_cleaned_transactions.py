@@ -15,10 +15,10 @@ from ottla.log.cleaning.compaction import (
     CleanedTransactions,
     CleaningStats,
     CompactionRules,
-    KeyMap,
     cleaned,
     note_keys,
 )
+from ottla.log.cleaning.key_map import KeyMap
 from ottla.log.config import LogConfig
 from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from ottla.log.partition.partition_log import PartitionLog

@@ -10,14 +10,13 @@ from ottla.log.batch.compression import Compression
 from ottla.log.batch.rebuilding import record_spans
 from ottla.log.batch.records import RecordBatch
 from ottla.log.cleaning.compaction import (
-    BYTES_PER_KEY,
     CleanedTransactions,
     CleaningStats,
     CompactionRules,
-    KeyMap,
     cleaned,
     note_keys,
 )
+from ottla.log.cleaning.key_map import BYTES_PER_KEY, KeyMap
 from ottla.log.errors import CorruptBatch
 from ottla.log.model import Offset
 from tests.log.builders import NOW_MS

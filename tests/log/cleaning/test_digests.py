@@ -5,8 +5,7 @@ from collections.abc import Sequence
 from hypothesis import given, settings, strategies as st
 
 from ottla.log.batch.records import RecordBatch
-from ottla.log.cleaning.compaction import BYTES_PER_KEY
-from ottla.log.cleaning.digests import KeyDigest
+from ottla.log.cleaning.digests import BYTES_PER_KEY, KeyDigest
 from ottla.log.model import Offset
 from tests.log.builders import NOW_MS
 

@@ -10,8 +10,8 @@ from ottla.broker.replication.removed_replicas import RemovedReplicas
 from ottla.broker.replication.scrub_steps import ScrubSteps
 from ottla.broker.replication.scrubber import Scrubber
 from ottla.log.batch.records import RecordBatch
-from ottla.log.cleaning.compaction import KeyMap, digest_of
 from ottla.log.cleaning.digests import KeyDigest
+from ottla.log.cleaning.key_map import KeyMap
 from ottla.log.model import Offset
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.segment import Segment
@@ -23,7 +23,7 @@ EVERYTHING = Offset(1 << 62)
 
 
 def _newest_goes_too(keys: KeyMap, key: bytes, offset: int) -> bool:
-    return offset > keys._offsets.get(digest_of(key), -1)
+    return not keys._offsets[keys._find(key)[0]]
 
 
 def _clean_anything(*arguments: Any, plan: Any = log_cleaner.plan_cleaning, **named: Any) -> Any:

@@ -1,0 +1,97 @@
+"""The offset of each key's newest record, for one pass of compaction (Kafka's SkimpyOffsetMap).
+
+A hash table with open addressing and double hashing. A slot has a key's digest of 16 bytes, and its offset as four
+bytes, relative to the first one. Five of six slots may be used, which makes 24 bytes for a key.
+
+Two keys with the same digest would count as one, and the older would be lost. The digest is BLAKE2b with a secret
+salt, so nobody can search for such keys, and chance needs about 2^64 of them (decision 6).
+
+The table is an anonymous mapping. Its pages exist only once they are written, it never grows, and it holds no objects.
+So neither creating nor freeing it holds the GIL for long.
+"""
+
+import mmap
+import struct
+from hashlib import blake2b
+from math import isqrt
+
+from ..model import Offset
+
+DIGEST_BYTES = 16
+SALT_BYTES = blake2b.SALT_SIZE
+SLOT_BYTES = DIGEST_BYTES + 4
+BYTES_PER_KEY = 24
+OFFSETS_MAX = 2**32 - 1
+"""A pass ends after so many offsets."""
+_HALVES = struct.Struct("=QQ")
+
+
+class KeyMap:
+    """Offsets of at most ``keys_max`` keys. The map has every record from ``start`` up to ``end``.
+
+    ``records_max`` is a bound of the number of these records, so that a small log needs only a small table.
+    """
+
+    def __init__(self, memory_bytes: int, start: Offset, salt: bytes = b"", records_max: int = OFFSETS_MAX) -> None:
+        self.keys_max = max(1, min(memory_bytes // BYTES_PER_KEY, records_max))
+        self.end = start
+        self._count = 0
+        self._base = -1  # the offset before the first one that was put; a slot with this offset is empty
+        self._newest_from = start  # no record from this offset on has been replaced
+        self._hash = blake2b(digest_size=DIGEST_BYTES, salt=salt)
+        # A prime, so that every step visits all slots. One slot always stays empty, so that every search ends.
+        self._slots = slots = _prime_from(self.keys_max * BYTES_PER_KEY // SLOT_BYTES + 1)
+        table = memoryview(mmap.mmap(-1, slots * SLOT_BYTES, mmap.MAP_PRIVATE))
+        self._firsts, self._seconds = table[: 8 * slots].cast("Q"), table[8 * slots : 16 * slots].cast("Q")
+        self._offsets = table[16 * slots :].cast("I")
+
+    def __len__(self) -> int:
+        return self._count
+
+    @property
+    def size_bytes(self) -> int:
+        """Size of the table."""
+        return self._slots * SLOT_BYTES
+
+    def put(self, key: bytes, offset: Offset) -> bool:
+        """Note a record of ``key``, or return False if it does not fit. Offsets must rise from call to call."""
+        if not self._count:
+            self._base = offset - 1
+        if offset - self._base > OFFSETS_MAX:
+            return False
+        slot, first, second = self._find(key)
+        if replaced := self._offsets[slot]:
+            self._newest_from = max(self._newest_from, Offset(self._base + replaced + 1))
+        elif self._count < self.keys_max:
+            self._count += 1
+            self._firsts[slot], self._seconds[slot] = first, second
+        else:
+            return False
+        self._offsets[slot] = offset - self._base
+        return True
+
+    def is_newest(self, key: bytes, offset: Offset) -> bool:
+        """Return whether the map has no record of ``key`` above the one that the log has at ``offset``."""
+        if offset >= self._newest_from:
+            return True
+        newest = self._offsets[self._find(key)[0]]
+        return not newest or offset >= self._base + newest
+
+    def _find(self, key: bytes) -> tuple[int, int, int]:
+        """Return the slot of a key, or the empty one for it, and the halves of its digest."""
+        digest = self._hash.copy()
+        digest.update(key)
+        first, second = _HALVES.unpack(digest.digest())
+        slots, offsets, firsts = self._slots, self._offsets, self._firsts
+        slot = first % slots
+        if offsets[slot]:
+            step = 1 + second % (slots - 1)
+            while offsets[slot] and (firsts[slot] != first or self._seconds[slot] != second):
+                slot = (slot + step) % slots
+        return slot, first, second
+
+
+def _prime_from(number: int) -> int:
+    while any(not number % divisor for divisor in range(2, isqrt(number) + 1)):
+        number += 1
+    return number
