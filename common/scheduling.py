@@ -129,13 +129,3 @@ async def _until_idle() -> float:
         now_s = time.perf_counter()
         quiet = quiet + 1 if now_s < before_s + QUIET_S else 0
     return now_s
-
-
-# --- threads ----------------------------------------------------------------------------------------------------------
-
-
-def allow_thread_switch() -> None:
-    """Hand the GIL to a thread that has asked for it. A compiled loop calls this every few thousand items.
-
-    The interpreter does that whenever it enters a function, and compiled code never. So this module is not compiled.
-    """

@@ -4,11 +4,13 @@ Only its leader handles it.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import NamedTuple
 
 from ottla.common.scheduling import RunBlocking
-from ottla.log.batch.batch_format import Record
+from ottla.log.batch.batch_format import LOG_APPEND_TIME_BIT
+from ottla.log.batch.rebuilding import each_span
 from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.errors import CorruptBatch, LogError
 from ottla.log.model import Offset, TopicIdPartition
@@ -34,7 +36,7 @@ from ..replication.replica_roles import PartitionLeader
 from .new_partitions import NewPartitionWaiter
 
 # --- time lookup ------------------------------------------------------------------------------------------------------
-# Finds the offset for a timestamp: the time index finds a batch, and only this batch is decoded.
+# Finds the offset for a timestamp: the time index finds a batch, and only this batch is read. No records are built.
 
 READ_BYTES = 64 << 10
 DECODE_INLINE_BYTES = 64 << 10
@@ -63,7 +65,7 @@ async def first_at_time(
         for batch in batches_in(data):
             if batch.max_timestamp >= timestamp_ms:
                 start = replica.log.log_start_offset
-                found = await _search(batch, start, lambda record: record.timestamp_ms >= timestamp_ms, run_blocking)
+                found = await _search(batch, start, lambda time_ms: time_ms >= timestamp_ms, run_blocking)
                 if found is not None:
                     return found
             # The batch's matching records are below the log start or were compacted away: continue with the next batch.
@@ -91,7 +93,7 @@ async def newest_time(replica: Replica, limit: Offset, run_blocking: RunBlocking
         newest_ms = await _largest_time_left(replica, limit, run_blocking)
         return None if newest_ms < 0 else await first_at_time(replica, limit, newest_ms, run_blocking)
     newest = batch.max_timestamp
-    return await _search(batch, log.log_start_offset, lambda record: record.timestamp_ms == newest, run_blocking)
+    return await _search(batch, log.log_start_offset, lambda time_ms: time_ms == newest, run_blocking)
 
 
 async def _largest_time_left(replica: Replica, limit: Offset, run_blocking: RunBlocking) -> int:
@@ -144,26 +146,32 @@ async def _largest_time_in(
             if batch.base_offset >= offset:
                 newest_ms = max(newest_ms, batch.max_timestamp if batch.record_count else -1)
             else:
-                records = await run_blocking(batch.records)
-                newest_ms = max([newest_ms, *(each.timestamp_ms for each in records if each.offset >= offset)])
+                times_ms = (time_ms for _, time_ms in _times(batch, offset))
+                newest_ms = max(newest_ms, await run_blocking(partial(max, times_ms, default=-1)))
             offset = batch.next_offset
         await asyncio.sleep(0)
         offset = max(offset, log.log_start_offset)
     return newest_ms
 
 
+def _times(batch: RecordBatch, start: Offset) -> Iterator[tuple[Offset, int]]:
+    """Yield the offset and the timestamp of each record from ``start`` on. Raises CorruptBatch."""
+    is_stamped = batch.attributes & LOG_APPEND_TIME_BIT
+    for span in each_span(batch.decompressed(), 0, batch.record_count):
+        if span.offset_delta > batch.last_offset_delta:
+            raise CorruptBatch(f"the batch at offset {batch.base_offset} has records after its last offset")
+        if (offset := Offset(batch.base_offset + span.offset_delta)) >= start:
+            yield offset, batch.max_timestamp if is_stamped else batch.base_timestamp + span.timestamp_delta
+
+
 async def _search(
-    batch: RecordBatch, start: Offset, wanted: Callable[[Record], bool], run_blocking: RunBlocking
+    batch: RecordBatch, start: Offset, wanted: Callable[[int], bool], run_blocking: RunBlocking
 ) -> TimestampAndOffset | None:
     def search() -> TimestampAndOffset | None:
         try:
-            records = batch.records()
+            return next((TimestampAndOffset(*each) for each in _times(batch, start) if wanted(each[1])), None)
         except CorruptBatch:  # a record may be in it, so a reader must begin here, and reports or skips it
             return TimestampAndOffset(max(batch.base_offset, start), batch.max_timestamp)
-        for record in records:
-            if record.offset >= start and wanted(record):
-                return TimestampAndOffset(Offset(record.offset), record.timestamp_ms)
-        return None
 
     if batch.size_bytes <= DECODE_INLINE_BYTES and not batch.compression:
         return search()

@@ -45,6 +45,12 @@ SEQUENCE_COUNT = 1 << 31
 
 MAX_DECOMPRESSED_BYTES = 128 << 20
 """Limit for a batch's decompressed records. max.message.bytes limits only the compressed batch."""
+BATCH_RECORDS_MAX = 1_000_000
+BATCH_HEADERS_MAX = 2_000_000
+RECORD_HEADERS_MAX = 100_000
+"""Limits for produced batches. A record or a header may have only a few bytes, but takes over 100 once decoded."""
+ITEMS_PER_SWITCH = 4096
+"""A compiled loop lets other threads run after so many records or headers."""
 
 Header = tuple[str, bytes | None]
 
@@ -57,3 +63,10 @@ class Record(NamedTuple):
     key: bytes | None
     value: bytes | None
     headers: tuple[Header, ...]
+
+
+def allow_thread_switch() -> None:
+    """Hand the GIL to a thread that has asked for it. Compiled loops call this; see ITEMS_PER_SWITCH.
+
+    The interpreter does that whenever it enters a function, and compiled code never. So this module is not compiled.
+    """

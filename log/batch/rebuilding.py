@@ -89,6 +89,9 @@ def each_span(data: bytes, position: int, count: int) -> Iterator[RecordSpan]:
             if offset < 0x80:
                 offset = (offset >> 1) ^ -(offset & 1)
                 position += 1
+            elif not offset & 1 and (more := data[position + 1]) < 0x80:
+                offset = (offset & 0x7F | more << 7) >> 1
+                position += 2
             else:
                 offset, position = decode_varint(data, position)
             size = data[position]

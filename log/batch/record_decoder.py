@@ -7,7 +7,7 @@ Timestamps stay Python numbers: a topic with LogAppendTime stores whatever the p
 from ottla.common.compiled import IS_COMPILED
 
 from ..errors import CorruptBatch
-from .batch_format import Header
+from .batch_format import ITEMS_PER_SWITCH, Header, allow_thread_switch
 from .columns import NO_HEADERS, RUN_MIN, BatchHeader, DecodedColumns as DecodedColumns, decode_run
 from .varints import decode_varint
 
@@ -28,7 +28,12 @@ def decode_records(batch: BatchHeader, data: bytes, position: int) -> DecodedCol
     columns, data = DecodedColumns(), bytes(data)
     try:
         if IS_COMPILED or batch.record_count < RUN_MIN:
-            position, _ = _one_by_one(batch, data, position, batch.record_count, -1, columns)
+            left, previous = batch.record_count, -1
+            while left > ITEMS_PER_SWITCH:
+                position, previous = _one_by_one(batch, data, position, ITEMS_PER_SWITCH, previous, columns)
+                left -= ITEMS_PER_SWITCH
+                allow_thread_switch()
+            position, _ = _one_by_one(batch, data, position, left, previous, columns)
         else:
             position = _with_runs(batch, data, position, columns)
     except IndexError:
@@ -176,6 +181,8 @@ def _read_headers(data: bytes, position: int, headers: list[Header], first: list
     if not 0 <= count <= len(data) - position:  # a header takes at least two bytes, so the loop stays within the data
         raise CorruptBatch(f"a header count of {count} is impossible")
     for index in range(count):
+        if index & 0xFF == 0xFF:  # more often than after records, since each of those may have as many
+            allow_thread_switch()
         begin, name = position, None
         if index < len(first):
             header, encoded, encoded_name = first[index]

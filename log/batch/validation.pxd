@@ -20,6 +20,7 @@ cpdef validate_records(RecordBatch batch, BatchRules rules, i64 now_ms, i64 max_
 @cython.locals(
     position=i64, end=i64, length=i64, length_max=i64, more=i64, time=i64, last_time=i64, offset=i64, key=i64, size=i64,
     index=i64, invalid=i64, needs_keys=bint, delta_ms=object, timestamp_ms=i64, largest_ms=i64,
+    headers=i64, count=i64, switch_at=i64,
 )
 cdef i64 _walk(bytes data, i64 start, RecordBatch batch, BatchRules rules, i64 now_ms)
 cdef i64 _timestamp(RecordBatch batch, delta_ms)  # a delta may have 70 bits
@@ -27,7 +28,9 @@ cdef i64 _timestamp(RecordBatch batch, delta_ms)  # a delta may have 70 bits
 @cython.locals(number=i64, byte=i64, index=i64)
 cdef (i64, i64) _zigzag(bytes data, i64 position)
 cdef i64 _skip_bytes(bytes data, i64 position)
-cdef i64 _skip_headers(bytes data, i64 position)
+
+@cython.locals(zigzag=i64, count=i64)
+cdef (i64, i64) _skip_headers(bytes data, i64 position, i64 before)
 
 cpdef RecordBatch validated(data, BatchRules rules, i64 now_ms, bint by_coordinator=*)
 

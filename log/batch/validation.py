@@ -6,13 +6,18 @@ from ..config import LogConfig
 from ..errors import BatchTooLarge, CorruptBatch, DecompressionLimitExceeded, InvalidBatch, UnexpectedOffset
 from ..model import Buffer, LeaderEpoch, Offset
 from .batch_format import (
+    BATCH_HEADERS_MAX,
+    BATCH_RECORDS_MAX,
     CODEC_MASK,
     CONTROL_BIT,
     HEADER_SIZE,
+    ITEMS_PER_SWITCH,
     LOG_APPEND_TIME_BIT,
     MAGIC,
     MAX_DECOMPRESSED_BYTES,
+    RECORD_HEADERS_MAX,
     TRANSACTIONAL_BIT,
+    allow_thread_switch,
 )
 from .compression import Compression, decompress_produced, decompressed_size_bound
 from .markers import read_marker
@@ -140,10 +145,13 @@ def _walk(data: bytes, start: int, batch: RecordBatch, rules: BatchRules, now_ms
     needs_keys = rules.needs_keys
     length_max = 2 * (rules.max_decompressed_message_bytes if batch.attributes & CODEC_MASK else len(data))
     errors: list[tuple[int, str]] = []
-    invalid, index, position = 0, 0, start
+    invalid, index, position, headers, switch_at = 0, 0, start, 0, ITEMS_PER_SWITCH
     code = "INVALID_RECORD"
     try:
         for index in range(batch.record_count):
+            if index >= switch_at:
+                allow_thread_switch()
+                switch_at = index + ITEMS_PER_SWITCH
             length = data[position]
             if length < 0x80:
                 position += 1
@@ -185,7 +193,12 @@ def _walk(data: bytes, start: int, batch: RecordBatch, rules: BatchRules, now_ms
                 position += 2 + ((size & 0x7F | more << 7) >> 1)
             else:
                 position = _skip_bytes(data, position)
-            position = _skip_headers(data, position) if data[position] else position + 1
+            if data[position]:
+                count, position = _skip_headers(data, position, headers)
+                headers += count
+                switch_at -= count
+            else:
+                position += 1
             if position != end or length & 1:
                 raise CorruptBatch("its length is not that of its fields")
             if length > length_max:
@@ -240,15 +253,21 @@ def _skip_bytes(data: bytes, position: int) -> int:
     return position + (size >> 1)
 
 
-def _skip_headers(data: bytes, position: int) -> int:
-    count, position = _zigzag(data, position)
-    if count & 1:
-        raise CorruptBatch(f"it has {~(count >> 1)} headers")
-    for _ in range(count >> 1):
+def _skip_headers(data: bytes, position: int, before: int) -> tuple[int, int]:
+    """Return the number of a record's headers, and the position after them. The batch has ``before`` earlier ones."""
+    zigzag, position = _zigzag(data, position)
+    count = zigzag >> 1
+    if zigzag & 1 or 2 * count > len(data) - position:
+        raise CorruptBatch(f"it has {~count if zigzag & 1 else count} headers")
+    if count > RECORD_HEADERS_MAX:
+        raise InvalidBatch("MESSAGE_TOO_LARGE", f"a record has {count} headers, and the limit is {RECORD_HEADERS_MAX}")
+    if before + count > BATCH_HEADERS_MAX:
+        raise InvalidBatch("MESSAGE_TOO_LARGE", f"the batch has over {BATCH_HEADERS_MAX} headers; send smaller batches")
+    for _ in range(count):
         if data[position] == 1:
             raise CorruptBatch("a header has no name")
         position = _skip_bytes(data, _skip_bytes(data, position))
-    return position
+    return count, position
 
 
 # --- header validation ------------------------------------------------------------------------------------------------
@@ -304,6 +323,9 @@ def validated_header(data: Buffer | RecordBatch, max_message_bytes: int, by_coor
     content_max = MAX_DECOMPRESSED_BYTES if batch.attributes & CODEC_MASK else batch.size_bytes - HEADER_SIZE
     if count * RECORD_BYTES_MIN > content_max:
         raise InvalidBatch("INVALID_RECORD", f"{count} records do not fit into {content_max} bytes")
+    if count > BATCH_RECORDS_MAX:
+        problem = f"the batch has {count} records, and the limit is {BATCH_RECORDS_MAX}; send smaller batches"
+        raise InvalidBatch("MESSAGE_TOO_LARGE", problem)
     if batch.producer_id is not None and (
         batch.producer_epoch is None or (batch.base_sequence is None and not by_coordinator)
     ):

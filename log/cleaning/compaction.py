@@ -115,8 +115,8 @@ def note_keys(batch: RecordBatch, keys: KeyMap, transactions: CleanedTransaction
     if not batch.is_control and not transactions.is_aborted(batch):
         base, start, put = batch.base_offset, keys.end, keys.put
         for _, _, delta, _, key, _ in each_span(batch.decompressed(), 0, batch.record_count):
-            if key is not None and (offset := Offset(base + delta)) >= start and not put(key, offset):
-                keys.end = offset
+            if key is not None and (offset := base + delta) >= start and not put(key, offset):
+                keys.end = Offset(offset)
                 return False
     keys.end = batch.next_offset
     return True
@@ -174,7 +174,7 @@ def _cleaned_data(batch: RecordBatch, rules: CompactionRules, stats: CleaningSta
     end, is_newest = keys.end, keys.is_newest
     stays = bytes(
         (offset := base + delta) >= end
-        or (key is not None and is_newest(key, Offset(offset)) and not (tombstones_go and is_tombstone))
+        or (key is not None and is_newest(key, offset) and not (tombstones_go and is_tombstone))
         for _, _, delta, _, key, is_tombstone in spans
     )
     count = stays.count(True)

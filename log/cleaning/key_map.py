@@ -37,7 +37,7 @@ class KeyMap:
         self.end = start
         self._count = 0
         self._base = -1  # the offset before the first one that was put; a slot with this offset is empty
-        self._newest_from = start  # no record from this offset on has been replaced
+        self._newest_from: int = start  # no record from this offset on has been replaced
         self._hash = blake2b(digest_size=DIGEST_BYTES, salt=salt)
         # A prime, so that every step visits all slots. One slot always stays empty, so that every search ends.
         self._slots = slots = _prime_from(self.keys_max * BYTES_PER_KEY // SLOT_BYTES + 1)
@@ -53,7 +53,7 @@ class KeyMap:
         """Size of the table."""
         return self._slots * SLOT_BYTES
 
-    def put(self, key: bytes, offset: Offset) -> bool:
+    def put(self, key: bytes, offset: int) -> bool:
         """Note a record of ``key``, or return False if it does not fit. Offsets must rise from call to call."""
         if not self._count:
             self._base = offset - 1
@@ -61,7 +61,8 @@ class KeyMap:
             return False
         slot, first, second = self._find(key)
         if replaced := self._offsets[slot]:
-            self._newest_from = max(self._newest_from, Offset(self._base + replaced + 1))
+            if self._base + replaced >= self._newest_from:
+                self._newest_from = self._base + replaced + 1
         elif self._count < self.keys_max:
             self._count += 1
             self._firsts[slot], self._seconds[slot] = first, second
@@ -70,7 +71,7 @@ class KeyMap:
         self._offsets[slot] = offset - self._base
         return True
 
-    def is_newest(self, key: bytes, offset: Offset) -> bool:
+    def is_newest(self, key: bytes, offset: int) -> bool:
         """Return whether the map has no record of ``key`` above the one that the log has at ``offset``."""
         if offset >= self._newest_from:
             return True

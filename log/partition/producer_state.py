@@ -34,9 +34,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import NamedTuple
 
-from ottla.common.scheduling import allow_thread_switch
-
-from ..batch.batch_format import CONTROL_BIT, SEQUENCE_COUNT, TRANSACTIONAL_BIT
+from ..batch.batch_format import CONTROL_BIT, SEQUENCE_COUNT, TRANSACTIONAL_BIT, allow_thread_switch
 from ..batch.markers import Marker, read_marker
 from ..batch.records import RecordBatch
 from ..errors import (
