@@ -10,6 +10,8 @@ from uuid import UUID
 
 import msgspec
 
+from ottla.log.batch.pieces import decoded_pieces
+from ottla.log.batch.record_decoder import DecodedColumns
 from ottla.log.batch.records import RecordBatch
 from ottla.log.config import LogConfig
 from ottla.protocol.error_codes import ErrorCode
@@ -39,7 +41,16 @@ class SchemaIdentifier(NamedTuple):
 
 def named_in(batch: memoryview, config: LogConfig) -> list[SchemaIdentifier]:
     """Return the different schemas in a batch. Missing keys and values need none. Raises CorruptBatch."""
-    columns = RecordBatch.parse(batch).columns()
+    found: dict[tuple[RecordPart, int | UUID | None], SchemaIdentifier] = {}
+    first = 0
+    for columns, _ in decoded_pieces(RecordBatch.parse(batch)):
+        for each in _named_in_piece(columns, config):
+            found.setdefault((each.what, each.schema), each._replace(offset=first + each.offset))
+        first += len(columns.offsets)
+    return list(found.values())
+
+
+def _named_in_piece(columns: DecodedColumns, config: LogConfig) -> list[SchemaIdentifier]:
     found: dict[tuple[RecordPart, int | UUID | None], SchemaIdentifier] = {}
     with_headers = any(columns.headers)
     for what, contents in (("key", columns.keys), ("value", columns.values)):

@@ -14,6 +14,7 @@ from aiohttp import hdrs, web
 from aiohttp.typedefs import Handler, Middleware
 
 from ottla.common.errors import OttlaError
+from ottla.log.batch.pieces import PIECE_RECORDS_MAX
 from ottla.log.batch.records import RecordBatch
 from ottla.wire.traffic import sent_bytes
 
@@ -258,7 +259,8 @@ class DecodedBatches:
 
     def reserve(self, batch: RecordBatch) -> bool:
         """Return whether the records of this batch may be decoded now."""
-        self._needed = 2 * batch.decompressed_bytes_max() + DECODED_RECORD_BYTES * batch.record_count
+        records = min(batch.record_count, PIECE_RECORDS_MAX)
+        self._needed = 2 * batch.decompressed_bytes_max() + DECODED_RECORD_BYTES * records
         if self._client is not None:  # otherwise the handler's reservation covers what is fetched
             self._needed += 2 * batch.size_bytes + STREAM_BYTES
         if self._turn_bytes <= 0 or self._needed > self._reservation.size:

@@ -82,6 +82,7 @@ SMALL_READ_BYTES = 1 << 20
 READ_AHEAD_BYTES = 1 << 20
 LARGE_READ_BYTES = READ_AHEAD_BYTES + READ_BYTES_MAX * 3 // 2
 RECORD_OBJECT_BYTES = 300
+HEADER_OBJECT_BYTES = 100
 SSE_STREAMS_MAX = 200
 LAST_FLUSH_S = 1.0
 """Time limit of a stopping node for records that no request waits for, such as lines of the audit log."""
@@ -202,7 +203,7 @@ async def _read_page(client: Client, topic: str, options: ReadOptions) -> web.Re
                 record = shorten(record, options.cut)
                 records.append(record)
                 size += len(record.value or b"") + len(record.key or b"")
-                size += sum(len(name) + len(value or b"") for name, value in record.headers)
+                size += sum(HEADER_OBJECT_BYTES + len(name) + len(value or b"") for name, value in record.headers)
                 if size + RECORD_OBJECT_BYTES * len(records) > SMALL_READ_BYTES:
                     memory.grow(max(LARGE_READ_BYTES, size))
                 if len(records) >= limit or size >= READ_BYTES_MAX:

@@ -1,16 +1,18 @@
 """Finds the jobs in a partition's log, and cuts its batches down to the jobs that a worker gets."""
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
 from typing import NamedTuple, TypeVar, TypeVarTuple
 
 from ottla.common.scheduling import TurnLimit
 from ottla.log.batch.batch_format import Record
-from ottla.log.batch.rebuilding import RecordSpan, rebuilt, record_spans
-from ottla.log.batch.record_decoder import DecodedColumns, decode_records
+from ottla.log.batch.pieces import Piece, decoded_pieces
+from ottla.log.batch.rebuilding import RecordSpan, rebuilt, spans_in
+from ottla.log.batch.record_decoder import DecodedColumns
 from ottla.log.batch.records import RecordBatch, whole_batches_in
+from ottla.log.cleaning.compaction import CleanedTransactions
 from ottla.log.environment.page_cache import ReadPending
 from ottla.log.errors import CorruptBatch, CorruptLog, LogError
 from ottla.log.model import Offset
@@ -30,6 +32,8 @@ SCANS_MAX = 8
 """Reads in one step, if there are not enough jobs in what they find."""
 DELAYS_AT_ONCE = 2_000
 """Records with a delivery time that a broker scans in one turn. Unlike others, each takes several microseconds."""
+SCAN_ITEMS_MAX = 30_000
+"""A step ends, also within a batch, once it has decoded so many records and headers. A kilobyte counts as one."""
 WINDOW_BYTES = 2 << 20
 """Size of the parsed batches that are kept, or one larger batch. Many workers acquire their jobs from the same few."""
 
@@ -42,20 +46,17 @@ class _Parsed:
         self.data = batch.decompressed()
 
     @cached_property
-    def spans(self) -> list[RecordSpan]:
-        return record_spans(self.data, 0, self.batch.record_count)
+    def spans(self) -> Sequence[RecordSpan]:
+        return spans_in(self.data, self.batch.record_count)
 
     @property
     def is_dense(self) -> bool:
         """Whether each offset of the batch has a record."""
         return self.batch.record_count == self.batch.last_offset_delta + 1
 
-    @property
-    def offsets(self) -> Sequence[Offset]:
-        base = self.batch.base_offset
-        if self.is_dense:
-            return range(base, self.batch.next_offset)  # type: ignore[return-value]
-        return [Offset(base + span.offset_delta) for span in self.spans]
+    @cached_property
+    def may_have_delays(self) -> bool:
+        return DELIVER_AT.encode() in self.data
 
     def find(self, offset: Offset) -> RecordSpan | None:
         delta = offset - self.batch.base_offset
@@ -98,6 +99,8 @@ class ShareLogReader:
         self._window_bytes = 0
         self._bases: list[Offset] = []  # of the window, sorted
         self._sampled_ms: int | None = None
+        self._items_left = 0  # of this step
+        self._unfinished: tuple[Offset, _Parsed, Iterator[Piece]] | None = None  # where a scan continues in a batch
 
     def scan(
         self, in_flight: InFlightRecords, now_ms: int, *, committed: bool, wanted: int = 1, max_bytes: int = 0
@@ -111,20 +114,28 @@ class ShareLogReader:
         log = self._replica.log
         high_watermark = self._replica.high_watermark
         limit = log.last_stable_offset(high_watermark) if committed else high_watermark
-        size = 0
+        size, self._items_left = 0, SCAN_ITEMS_MAX
         for _ in range(SCANS_MAX):
             start = in_flight.next_scan_offset
             is_enough = len(in_flight.new) >= wanted or (size >= max_bytes and in_flight.has_available)
             if is_enough or start >= limit or not in_flight.may_scan_further:
                 return False
-            if self._delays.is_reached:
+            if self._is_step_over:
                 break
+            unfinished, self._unfinished = self._unfinished, None
+            if unfinished is not None and unfinished[0] == start:
+                self._add_pieces(in_flight, *unfinished[1:], now_ms)
+                continue
             data = self._read(start, SCAN_BYTES, limit)
             if not data:
                 return False
             size += len(data)
             self._add(in_flight, start, data, now_ms, committed=committed)
         return not in_flight.has_available
+
+    @property
+    def _is_step_over(self) -> bool:
+        return self._items_left <= 0 or self._delays.is_reached
 
     def _read(self, offset: Offset, size: int, limit: Offset) -> bytes:
         own = self._replica.log
@@ -145,27 +156,40 @@ class ShareLogReader:
 
     def _add(self, in_flight: InFlightRecords, start: Offset, data: bytes, now_ms: int, *, committed: bool) -> None:
         aborted = self._from_log(self._replica.log.aborted_in, start, data) if committed else []
+        transactions = CleanedTransactions(aborted)
         for batch in whole_batches_in(data):
             if batch.next_offset <= start:
                 continue
-            if batch.is_control or any(
-                each.producer_id == batch.producer_id and each.first_offset <= batch.base_offset <= each.last_offset
-                for each in aborted
-                if batch.is_transactional
-            ):
+            if batch.is_control or transactions.is_aborted(batch):
                 in_flight.add_scanned(batch.next_offset, (), {}, now_ms)
                 continue
             parsed = self._parse(batch)
-            try:
-                columns = decode_records(batch, parsed.data, 0)  # no worker may get a batch that it cannot read
-                delayed = _delayed(parsed, columns)
-                in_flight.add_scanned(batch.next_offset, parsed.offsets, delayed, now_ms)
-            except (CorruptBatch, IndexError) as error:
-                raise self._corrupt(batch, error) from error
-            if delayed:
-                self._delays.count(len(delayed))
-                if self._delays.is_reached:
-                    return
+            # No worker may get a record that it cannot read, so all are decoded.
+            self._add_pieces(in_flight, parsed, decoded_pieces(batch, parsed.data), now_ms)
+            self._items_left -= len(parsed.data) >> 10
+            if self._is_step_over:
+                return
+
+    def _add_pieces(self, in_flight: InFlightRecords, parsed: _Parsed, pieces: Iterator[Piece], now_ms: int) -> None:
+        """Add the next records of a batch, and note if some are left for the next step."""
+        offsets: list[Offset] = []
+        delayed: dict[Offset, int] = {}
+        end = parsed.batch.next_offset
+        try:
+            for columns, end in pieces:  # noqa: B007
+                offsets += columns.offsets  # type: ignore[arg-type]
+                if times := _delayed(parsed, columns):
+                    delayed |= times
+                    self._delays.count(len(times))
+                self._items_left -= len(columns.offsets) + sum(map(len, columns.headers))
+                if self._is_step_over:
+                    break
+        except CorruptBatch as error:
+            raise self._corrupt(parsed.batch, error) from error
+        if end > in_flight.next_scan_offset:  # a scan may begin within the batch
+            in_flight.add_scanned(end, offsets, delayed, now_ms)
+        if end < parsed.batch.next_offset:
+            self._unfinished = in_flight.next_scan_offset, parsed, pieces
 
     def _parse(self, batch: RecordBatch) -> _Parsed:
         try:
@@ -209,7 +233,9 @@ class ShareLogReader:
     def record(self, offset: Offset) -> Record | None:
         """Return the record at an offset, or None if it was removed. Raises ApiError."""
         parsed = self._batch_with(offset)
-        return None if parsed is None else next((r for r in parsed.batch.records() if r.offset == offset), None)
+        if parsed is None or (span := parsed.find(offset)) is None:
+            return None
+        return next(RecordBatch.parse(rebuilt(parsed.batch, parsed.data, [span], compressed=False)).records())
 
     def timestamp_ms(self, offset: Offset) -> int | None:
         """Return the time of the batch that contains an offset, or None if there is none. Raises ApiError."""
@@ -318,7 +344,7 @@ def _close(result: SlicedBatches, parsed: _Parsed, spans: list[RecordSpan]) -> N
 
 def _delayed(parsed: _Parsed, columns: DecodedColumns) -> dict[Offset, int]:
     """Return the records that have a delivery time, and these times."""
-    if DELIVER_AT.encode() not in parsed.data:
+    if not parsed.may_have_delays:
         return {}
     times = {}
     for record in columns.rows(Record):

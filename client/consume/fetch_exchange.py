@@ -46,6 +46,11 @@ class FetchBuffer:
         self._count(item, 1)
         self.changed.set()
 
+    def put_back(self, item: FetchedBatch) -> None:
+        """Let a batch be the next item again."""
+        self._items.appendleft(item)
+        self._count(item, 1)
+
     def pop(self) -> PrefetchItem | None:
         """Remove and return the next item, or None. Items of an older generation are skipped."""
         while self._items:

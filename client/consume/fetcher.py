@@ -147,6 +147,8 @@ class Fetcher:
         self._cluster.check_loop()
         if self.memory is None and (fetched := self._pop()) is not None:  # a timer costs as much as decoding a batch
             return fetched
+        if self.memory is not None and self._continues_batch():
+            await asyncio.sleep(0)  # a batch may have thousands of pieces
         try:
             async with asyncio.timeout(timeout_s):
                 while True:
@@ -157,6 +159,10 @@ class Fetcher:
                     await self.read_ahead.wait()
         except TimeoutError:
             return None
+
+    def _continues_batch(self) -> bool:
+        item = self.read_ahead.peek()
+        return isinstance(item, FetchedBatch) and item.pieces is not None
 
     async def _reserve(self, memory: BatchMemory) -> None:
         """Reserve memory for the next batch. A consumer that must wait drops its batches, and fetches them again."""

@@ -1,8 +1,10 @@
 """The consumer options, and the state of each partition that a consumer reads."""
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
+from ottla.log.batch.pieces import Piece
 from ottla.log.batch.records import RecordBatch
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition, TopicPartition
 
@@ -346,6 +348,7 @@ class FetchedBatch(NamedTuple):
     generation: int
     batch: RecordBatch
     is_aborted: bool = False
+    pieces: Iterator[Piece] | None = None  # the rest of a batch that is decoded piece by piece
 
 
 class FetchFailure(NamedTuple):

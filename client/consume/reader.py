@@ -9,6 +9,7 @@ from operator import length_hint
 from typing import Any, Literal, NamedTuple
 
 from ottla.common.clock import Clock
+from ottla.log.batch.pieces import Piece, decoded_pieces
 from ottla.log.batch.record_decoder import DecodedColumns
 from ottla.log.batch.records import RecordBatch
 from ottla.log.errors import CorruptBatch
@@ -346,7 +347,10 @@ class RecordReader:
             partition.moved_to(batch.next_offset)
             return
         try:
-            columns = batch.columns()
+            if self._fetcher.memory is None:
+                columns, next_offset = batch.columns(), batch.next_offset
+            else:
+                columns, next_offset = self._next_piece(fetched)
         except ConfigError as missing_codec:  # the batch is intact, so no later read may pass it
             self._fetcher.fail(partition, missing_codec)
             raise
@@ -359,11 +363,21 @@ class RecordReader:
                 return
             self._fetcher.fail(partition, failure)
             raise failure from error
-        handout = BatchIterator(partition, columns, batch.next_offset)
+        handout = BatchIterator(partition, columns, next_offset)
         if handout.peek() is None:
-            partition.moved_to(batch.next_offset)
+            partition.moved_to(next_offset)
         else:
             self._opened, self._unlearnt = handout, self._learns
+
+    def _next_piece(self, fetched: FetchedBatch) -> Piece:
+        """Decode only the next records of a batch, and leave the rest to the fetcher. Raises as ``columns`` does."""
+        pieces = fetched.pieces or decoded_pieces(fetched.batch)
+        piece, position = next(pieces), fetched.partition.position
+        if piece.next_offset < fetched.batch.next_offset:
+            self._fetcher.read_ahead.put_back(fetched._replace(pieces=pieces))
+            if position is not None and position > piece.next_offset:
+                return Piece(DecodedColumns(), position)
+        return piece
 
 
 def decoded(decoding: Decoding, record: ConsumerRecord[Any, Any]) -> ConsumerRecord[Any, Any] | None:

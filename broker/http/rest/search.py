@@ -19,6 +19,7 @@ import msgspec
 
 from ottla.client.cluster.metadata import Cluster
 from ottla.client.consumer import Consumer, ConsumerRecord
+from ottla.log.batch.batch_format import RECORD_HEADERS_MAX
 
 from ..memory import DecodedBatches, request_memory
 from ..record_json import shorten, show_record
@@ -229,7 +230,7 @@ async def search(context: RestContext, query: SearchQuery, *, topic: str) -> Fou
             run.ends |= _read_more(query.more, run.ends)
         clock = asyncio.get_running_loop().time
         until_s = clock() + TIME_S
-        while run.is_open and len(run.total.found) < query.limit and clock() < until_s:
+        while run.is_open and len(run.total.found) < query.limit and not run.total.is_full and clock() < until_s:
             await run.scan_older()
         unreadable = consumer.metrics().unreadable_records
     total = run.total
@@ -260,6 +261,12 @@ class _Result:
     undecoded: int = 0
     undecoded_example: UndecodedRecord | None = None
     decoding_s: float = 0.0
+    headers: int = 0  # of the records in ``found``
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the records that were found have too many headers to keep more. ``cut`` does not limit these."""
+        return self.headers > RECORD_HEADERS_MAX
 
     def reach(self, timestamp_ms: int | None) -> None:
         """Note the time of a record that was read."""
@@ -269,6 +276,7 @@ class _Result:
     def add(self, window: "_Result") -> None:
         """Add the result of a complete window."""
         self.found += window.found
+        self.headers += window.headers
         self.searched += window.searched
         self.reach(window.back_to)
         self.undecoded += window.undecoded
@@ -305,8 +313,13 @@ class _Search:
         async with aclosing(self._consumer.stretches_to_end(self.ends)) as stretches:
             async for stretch in stretches:
                 while together := list(islice(stretch, self._at_once)):
+                    before = len(window.found)
                     if not await self._scan(together, window):
                         self._window = max(WINDOW_RECORDS, min(self._window, window.searched) // 4)
+                        return
+                    window.headers += sum(len(record.headers) for record in window.found[before:])
+                    if window.is_full and of_each > 1:
+                        self._window = max(1, min(self._window, window.searched) // 4)
                         return
                     await self._throttle()
         self.ends = starts
