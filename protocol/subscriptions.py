@@ -8,15 +8,19 @@ Subscription, version 2, and Assignment, version 0; strings are | length: i16 | 
 | version: i16 | [topic: string, partitions: [i32]] | user data: bytes, -1 |
 """
 
+import struct
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from ottla.log.model import TopicPartition
 
-from .primitives import INT16, INT32, Cursor, Malformed, string
+from .primitives import INT16, INT32, Cursor, Malformed, int32s, string
 
 VERSION = 2
 OWNED_SINCE, GENERATION_SINCE = 1, 2
+
+ByTopic = list[tuple[str, tuple[int, ...]]]
+"""Partition numbers with the names of their topics."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,43 +43,64 @@ def encode_subscription(member: MemberSubscription) -> bytes:
     generation = -1 if member.generation is None else member.generation
     topics = b"".join(string(topic, False) for topic in sorted(member.topics))
     data = INT32.pack(len(member.user_data) or -1) + member.user_data
-    parts = (INT16.pack(VERSION), INT32.pack(len(member.topics)), topics, data, _partitions(member.owned))
+    parts = (INT16.pack(VERSION), INT32.pack(len(member.topics)), topics, data, _encoded(_grouped(member.owned)))
     return b"".join((*parts, INT32.pack(generation)))
 
 
 def decode_subscription(data: bytes, instance_id: str | None = None) -> MemberSubscription:
     """Decode a subscription of any version; fields of unknown versions are ignored. Raises ValueError."""
+    member, owned = decode_subscription_by_topic(data)
+    return replace(member, owned=_flattened(owned), instance_id=instance_id)
+
+
+def decode_subscription_by_topic(data: bytes) -> tuple[MemberSubscription, ByTopic]:
+    """Decode a subscription without its owned partitions, and those by topic, which is faster. Raises ValueError."""
     reader = _ConsumerProtocolCursor(data)
     version = reader.int16()
     topics = tuple(reader.topic() for _ in range(reader.count()))
     user_data = bytes(reader.bytes_(flexible=False) or b"")
-    owned = reader.partitions() if version >= OWNED_SINCE else frozenset()
+    owned = reader.by_topic() if version >= OWNED_SINCE else []
     generation = reader.int32() if version >= GENERATION_SINCE else -1
-    return MemberSubscription(topics, owned, None if generation < 0 else generation, instance_id, user_data)
+    return MemberSubscription(topics, frozenset(), None if generation < 0 else generation, None, user_data), owned
 
 
 def encode_assignment(partitions: Iterable[TopicPartition]) -> bytes:
     """Return the encoded assignment of one member."""
-    return b"".join((INT16.pack(0), _partitions(partitions), INT32.pack(-1)))
+    return encode_assignment_by_topic(_grouped(partitions))
+
+
+def encode_assignment_by_topic(topics: ByTopic) -> bytes:
+    """Return the encoded assignment of one member, with its topics in the given order."""
+    return b"".join((INT16.pack(0), _encoded(topics), INT32.pack(-1)))
 
 
 def decode_assignment(data: bytes) -> frozenset[TopicPartition]:
     """Decode an assignment. No bytes mean no partitions: the leader did not know this member. Raises ValueError."""
+    return _flattened(decode_assignment_by_topic(data))
+
+
+def decode_assignment_by_topic(data: bytes) -> ByTopic:
+    """Return the same as ``decode_assignment`` by topic, which is faster. Raises ValueError."""
     if not data:
-        return frozenset()
+        return []
     reader = _ConsumerProtocolCursor(data)
     reader.int16()
-    return reader.partitions()
+    return reader.by_topic()
 
 
-def _partitions(keys: Iterable[TopicPartition]) -> bytes:
+def _grouped(keys: Iterable[TopicPartition]) -> ByTopic:
     topics: dict[str, list[int]] = {}
     for topic, number in sorted(keys):
         topics.setdefault(topic, []).append(number)
-    parts = [INT32.pack(len(topics))]
-    for topic, numbers in topics.items():
-        parts += [string(topic, False), INT32.pack(len(numbers)), *map(INT32.pack, numbers)]
-    return b"".join(parts)
+    return [(topic, tuple(numbers)) for topic, numbers in topics.items()]
+
+
+def _flattened(topics: ByTopic) -> frozenset[TopicPartition]:
+    return frozenset(TopicPartition(topic, number) for topic, numbers in topics for number in numbers)
+
+
+def _encoded(topics: ByTopic) -> bytes:
+    return INT32.pack(len(topics)) + b"".join([string(topic, False) + int32s(some, False) for topic, some in topics])
 
 
 class _ConsumerProtocolCursor(Cursor):
@@ -95,9 +120,8 @@ class _ConsumerProtocolCursor(Cursor):
             raise Malformed("a topic is null")
         return name
 
-    def partitions(self) -> frozenset[TopicPartition]:
-        found: set[TopicPartition] = set()
-        for _ in range(self.count()):
-            topic = self.topic()
-            found.update(TopicPartition(topic, self.int32()) for _ in range(self.count()))
-        return frozenset(found)
+    def by_topic(self) -> ByTopic:
+        return [(self.topic(), self._numbers(self.count())) for _ in range(self.count())]
+
+    def _numbers(self, count: int) -> tuple[int, ...]:
+        return struct.unpack_from(f">{count}i", self._data, self.skip(4 * count))

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from ottla.protocol.classic_groups import JoinProtocol
-from ottla.protocol.subscriptions import decode_subscription
+from ottla.protocol.subscriptions import decode_subscription_by_topic
 
 from ..state_machine import ResponseHandle
 from .records import GROUP, ClassicGroupValue, ClassicMemberValue, GroupKey, GroupRecord
@@ -142,7 +142,7 @@ class ClassicGroup:
             data = member.metadata(self.protocol)
             if known is None or not data.startswith(known):
                 try:
-                    names = decode_subscription(data).topics
+                    names = decode_subscription_by_topic(data)[0].topics
                 except ValueError:
                     return None
                 topics.update(names)

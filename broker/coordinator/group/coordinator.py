@@ -26,7 +26,7 @@ from ottla.protocol.groups import GroupResponse
 from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
 from ottla.protocol.message import GROUP_ID_BYTES_MAX
 from ottla.protocol.primitives import Malformed
-from ottla.protocol.subscriptions import decode_assignment
+from ottla.protocol.subscriptions import decode_assignment_by_topic
 from ottla.raft.metadata.image import Topic
 
 from ...errors import ApiError
@@ -606,7 +606,9 @@ def _assigned(table: GroupTable, group: object) -> frozenset[TopicPartitionKey]:
     if isinstance(group, ClassicGroup) and group.protocol_type == CONSUMERS:
         for member in group.members.values():
             with suppress(ValueError):  # the group's leader may send any bytes
-                found |= decode_assignment(member.assignment)
+                found.update(
+                    (name, n) for name, numbers in decode_assignment_by_topic(member.assignment) for n in numbers
+                )
     elif isinstance(group, StreamsGroupState) and group.topology is not None:
         tasks = [task for member in group.members.values() for task in member.current.assigned.active]
         for each in partitions_of(tasks, group.topology, table.find_topic):

@@ -5,7 +5,7 @@ A partition that a member may still be reading is never given to another member.
 
 from collections.abc import Iterable, Mapping
 
-from ottla.log.model import TopicId, TopicPartition
+from ottla.log.model import TopicId
 from ottla.protocol.classic_groups import (
     HeartbeatRequest,
     HeartbeatResponse,
@@ -21,7 +21,13 @@ from ottla.protocol.classic_groups import (
 )
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import CLASSIC
-from ottla.protocol.subscriptions import MemberSubscription, decode_assignment, decode_subscription, encode_assignment
+from ottla.protocol.subscriptions import (
+    ByTopic,
+    MemberSubscription,
+    decode_assignment_by_topic,
+    decode_subscription_by_topic,
+    encode_assignment_by_topic,
+)
 
 from ...errors import ApiError
 from ..state_machine import ResponseHandle, Timers
@@ -102,18 +108,18 @@ def upgrade(group: ClassicGroup, limits: GroupLimits, find_topic: FindTopic) -> 
     return records
 
 
-def _assigned(group: ClassicGroup, member: ClassicMember) -> frozenset[TopicPartition]:
+def _assigned(group: ClassicGroup, member: ClassicMember) -> ByTopic:
     try:
-        return decode_assignment(member.assignment)
+        return [topic for topic in decode_assignment_by_topic(member.assignment) if topic[1]]
     except ValueError as error:
         raise _unreadable(group, member, error) from error
 
 
-def _subscription(group: ClassicGroup, member: ClassicMember) -> tuple[MemberValue, frozenset[TopicPartition]]:
+def _subscription(group: ClassicGroup, member: ClassicMember) -> tuple[MemberValue, ByTopic]:
     """Return the member's description, and the partitions that it owned when it joined."""
     metadata = member.metadata(group.protocol) or next((bytes(p.metadata) for p in member.protocols), b"")
     try:
-        subscription = decode_subscription(metadata)
+        subscription, owned = decode_subscription_by_topic(metadata)
     except ValueError as error:
         raise _unreadable(group, member, error) from error
     updated = MemberValue(
@@ -126,7 +132,7 @@ def _subscription(group: ClassicGroup, member: ClassicMember) -> tuple[MemberVal
         assignor=None,
         classic=metadata_of(int(member.session_s * 1000), member.protocols),
     )
-    return updated, frozenset(subscription.owned)
+    return updated, owned
 
 
 def metadata_of(session_timeout_ms: int, protocols: Iterable[JoinProtocol]) -> ClassicMetadata:
@@ -141,14 +147,11 @@ def _unreadable(group: ClassicGroup, member: ClassicMember, error: ValueError) -
     )
 
 
-def ids_of(partitions: Iterable[TopicPartition], find_topic: FindTopic) -> AssignedPartitions:
+def ids_of(topics: ByTopic, find_topic: FindTopic) -> AssignedPartitions:
     """Return partitions with their topic ids. Those that do not exist any more are left out."""
-    numbers: dict[str, list[int]] = {}
-    for name, number in partitions:
-        numbers.setdefault(name, []).append(number)
     return AssignedPartitions.of_topics(
-        (topic[0], sorted(number for number in some if 0 <= number < topic[1]))
-        for name, some in numbers.items()
+        (topic[0], [number for number in numbers if 0 <= number < topic[1]])
+        for name, numbers in topics
         if (topic := find_topic(name)) is not None
     )
 
@@ -213,10 +216,9 @@ def names_of(group: ConsumerGroupState, topics: TopicLookup) -> dict[TopicId, st
 
 def assignment_bytes(partitions: AssignedPartitions, names: Mapping[TopicId, str]) -> bytes:
     """Encode an assignment for the classic protocol. Topics without a name are deleted or no longer read."""
-    named = (
-        TopicPartition(names[each], n) for each, numbers in partitions.by_topic() if each in names for n in numbers
+    return encode_assignment_by_topic(
+        sorted((names[each], some) for each, some in partitions.by_topic() if each in names)
     )
-    return encode_assignment(named)
 
 
 # --- mixed groups -----------------------------------------------------------------------------------------------------
@@ -252,7 +254,7 @@ class MixedProtocol:
         now_s: float,
     ) -> GroupResult:
         """Decide on a JoinGroup request. The response is sent at once, without waiting for others. Raises ApiError."""
-        subscription = self._check_join(group, request)
+        subscription, owned = self._check_join(group, request)
         instance_id = request.group_instance_id
         if not request.member_id and instance_id is None and request.needs_member_id:
             self._check_capacity(group, new_id)
@@ -270,7 +272,7 @@ class MixedProtocol:
         if changed or topics_changed or decision.group.target_epoch < decision.group.epoch:
             retarget(decision, self._topics, changed=changed, later=self.assign_later)
         current = decision.group.members[member_id].current
-        stepped = reconcile(decision.group, member_id, ids_of(subscription.owned, self._topics.find))
+        stepped = reconcile(decision.group, member_id, ids_of(owned, self._topics.find))
         if stepped != current:
             decision.write_member(CURRENT, member_id, stepped)
         response = JoinGroupResponse(
@@ -290,7 +292,7 @@ class MixedProtocol:
 
         return GroupResult(decision.records, [(waiter, response)], accept)
 
-    def _check_join(self, group: ConsumerGroupState, request: JoinGroupRequest) -> MemberSubscription:
+    def _check_join(self, group: ConsumerGroupState, request: JoinGroupRequest) -> tuple[MemberSubscription, ByTopic]:
         check_session(self._limits, request)
         names = [protocol.name for protocol in request.protocols]
         if request.protocol_type != CONSUMERS or not names or not _supports(group, names, request.member_id):
@@ -305,7 +307,7 @@ class MixedProtocol:
                 "group.consumer.migration.policy forbids members with the classic protocol",
             )
         try:
-            return decode_subscription(request.protocols[0].metadata)
+            return decode_subscription_by_topic(request.protocols[0].metadata)
         except ValueError as error:
             raise ApiError(
                 ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"the subscription is not a consumer's: {error}"
