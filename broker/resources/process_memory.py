@@ -21,6 +21,8 @@ GROWTH_BYTES = KEPT_BYTES + (16 << 20)
 """Free memory is returned when the process has grown by this much."""
 GARBAGE_BYTES = 48 << 20
 """Garbage is collected when the process is so much larger than expected."""
+GARBAGE_SHARE = 0.5
+"""A collection of all objects takes time in proportion to them, so a large node needs more garbage to justify one."""
 USED_BYTES_MIN = 8 << 20
 """A node whose clients use less has no load."""
 CHECK_S = 5.0
@@ -55,7 +57,7 @@ async def return_freed_memory(budget: MemoryBudget, collect_garbage: Callable[[]
             await asyncio.to_thread(trim, 0)
             trimmed = resident_bytes()
         expected = max(collected, at_rest + budget.limit) if is_loaded else at_rest
-        if was_loaded and trimmed > expected + GARBAGE_BYTES:
+        if was_loaded and trimmed > expected + max(GARBAGE_BYTES, at_rest * GARBAGE_SHARE):
             collect_garbage()
             await asyncio.to_thread(trim, 0)
             trimmed = collected = resident_bytes()
@@ -142,4 +144,5 @@ class GcFreezer:
         self._thawed = headroom < 0
         if self._thawed:
             gc.unfreeze()
-        self._uncounted = headroom // self._new_objects
+        # A count walks through all frozen objects, so it must not follow each collection of a node near the limit.
+        self._uncounted = max(headroom, self._growth_max // 2) // self._new_objects

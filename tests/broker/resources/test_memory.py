@@ -43,6 +43,7 @@ def test_large_messages_need_new_pages_only_once():
         ([(0, 70), (100, 300), (100, 400), (100, 400)], [2]),  # before the budget is exceeded
         ([(0, 70), (100, 100), (0, 100)], []),  # it is not worth the pause
         ([(0, 70), (0, 200), (20, 210), (0, 210)], []),  # the node has got many partitions
+        ([(0, 600), (100, 800), (0, 800)], []),  # the pause of a large node is long
     ],
 )
 async def test_garbage_is_collected_only_if_clients_have_left_much(steps, collections, monkeypatch) -> None:
