@@ -1,5 +1,8 @@
 """Topics are encoded once for all clients, which get the same content as if each had an answer of its own."""
 
+import asyncio
+from types import SimpleNamespace
+
 import msgspec
 import pytest
 
@@ -7,7 +10,7 @@ from ottla.broker.api import metadata
 from ottla.broker.api.metadata import EncodedTopicCache, describe_topic
 from ottla.log.model import BrokerId
 from ottla.protocol.frames import decode_response, encode_frame
-from ottla.protocol.metadata import MetadataResponse
+from ottla.protocol.metadata import MetadataRequest, MetadataResponse
 from tests.raft.metadata_cluster import Cluster
 
 
@@ -48,3 +51,16 @@ def test_what_is_kept_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
             held = sum(len(bytes(kept)) for _, kept in packed._kept.values())
             assert 0 < held == packed._bytes <= 500
         cluster.alter(1, 2, 3)
+
+
+async def test_all_topics_are_described_in_several_turns_from_one_image(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(metadata, "PARTITIONS_AT_ONCE", 4)
+    manager = SimpleNamespace(image=made(7).image, local=BrokerId(1))
+    unused = dict.fromkeys(("topics", "wait_applied", "barrier"))
+    api = metadata.MetadataApi(manager=manager, quorum=lambda: (1, 1), auto_create=False, **unused)
+    task = asyncio.create_task(api.metadata(MetadataRequest(None)))
+    for _ in range(3):
+        await asyncio.sleep(0)
+        manager.image = made(1).image
+    assert not task.done()
+    assert [topic.name for topic in (await task).topics] == [f"t{number}" for number in range(7)]

@@ -243,3 +243,13 @@ async def test_a_backup_learns_of_transactions_that_cannot_end(here: Coordinatin
     await asyncio.sleep(0)
     here.broker.clock.seconds += 2.5
     assert (await holding)[0] == HeldForBackup(False, False, True, (ProducerId(5),))
+
+
+async def test_more_ids_expire_than_one_batch_holds(here: Coordinating, monkeypatch) -> None:
+    monkeypatch.setattr("ottla.broker.coordinator.transaction.coordinator.SWEEP_RECORDS", 50)
+    await here.ask(InitTransactionsRequest("id", 60_000))
+    context, old = here.coordinator.context("id"), TransactionMetadata(ProducerId(1), 0, 1, updated_ms=-(10**12))
+    for number in range(120):
+        context.state.replay(TransactionRecord(f"{number}" + "x" * 30_000, old), 0)
+    left = [len(context.state.transactions) for _ in context.sweeping()]
+    assert left == [72, 22, 1]
