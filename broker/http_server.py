@@ -415,7 +415,7 @@ class HttpServer:
             await components.group_metrics.renew()
         if self._node.report is not None:
             await self._node.report.renew()
-        return web.Response(body=self._metrics.exposition(), headers={"Content-Type": CONTENT_TYPE})
+        return web.Response(body=await self._metrics.exposition_in_turns(), headers={"Content-Type": CONTENT_TYPE})
 
     async def _scrape_kafka(self, request: web.Request) -> web.Response:
         """Respond with the metrics that Kafka dashboards use. `?scope=cluster` queries all nodes."""

@@ -12,7 +12,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 
 from ottla.common import compiled
 from ottla.common.clock import Clock
-from ottla.common.scheduling import RunBlocking
+from ottla.common.scheduling import AT_ONCE, RunBlocking, in_slices
 from ottla.protocol.balance import OBSTACLES, PAUSES, REASONS, BalanceDescription
 from ottla.protocol.security.requests import token_id_of
 from ottla.raft.consensus.wal import WriteAheadLog
@@ -124,7 +124,31 @@ class Metrics:
 
     def exposition(self) -> bytes:
         """Return the page for ``/metrics``."""
-        return generate_latest(self.registry)
+        return b"".join(self._pieces())
+
+    async def exposition_in_turns(self) -> bytes:
+        """Return the same page, and let other tasks run meanwhile. The lag of groups may have 20,000 samples."""
+        return b"".join([piece async for pieces in in_slices(self._pieces()) for piece in pieces])
+
+    def _pieces(self) -> Iterator[bytes]:
+        for family in list(self.registry.collect()):
+            if family.type != "gauge":
+                yield generate_latest(_OneFamily(family))
+                continue
+            samples = family.samples
+            for first in range(0, max(1, len(samples)), AT_ONCE):
+                family.samples = samples[first : first + AT_ONCE]
+                text = generate_latest(_OneFamily(family))
+                yield text.split(b"\n", 2)[2] if first else text  # the lines HELP and TYPE come once
+
+
+class _OneFamily(NamedTuple):
+    """A collector of one family."""
+
+    family: Metric
+
+    def collect(self) -> Iterable[Metric]:
+        return (self.family,)
 
 
 # --- Cluster state ----------------------------------------------------------------------------------------------------

@@ -1,8 +1,11 @@
 """Figures that fast code counts in plain numbers appear as metrics in a scrape."""
 
+from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.parser import text_string_to_metric_families
 
 from ottla.broker.metrics.node_metrics import Metrics
+from ottla.common.scheduling import AT_ONCE
 
 
 def samples(metrics: Metrics) -> dict[tuple[str, tuple[tuple[str, str], ...]], float]:
@@ -35,3 +38,18 @@ def test_durations_are_exported_as_a_histogram_whose_counts_only_rise() -> None:
     assert found["ottla_request_seconds_count", (produce,)] == 5
     assert abs(found["ottla_request_seconds_sum", (produce,)] - 63.0026) < 1e-9
     assert found["ottla_request_seconds_count", (("api", "fetch"),)] == 1
+
+
+async def test_a_family_with_many_samples_is_written_in_pieces() -> None:
+    class Many:
+        def collect(self):
+            family = GaugeMetricFamily("many", "Two\nlines", labels=["number"])
+            for number in range(2 * AT_ONCE + 1):
+                family.add_metric([str(number)], number)
+            return [family]
+
+    metrics, alone = Metrics(), CollectorRegistry()
+    metrics.registry.register(Many())
+    alone.register(Many())
+    assert (await metrics.exposition_in_turns()).endswith(generate_latest(alone))
+    assert max(piece.count(b"\n") for piece in metrics._pieces()) == AT_ONCE + 2
