@@ -73,17 +73,20 @@ class TurnLimit:
     def __init__(self, work_max: int) -> None:
         self._work_max = work_max
         self._begun = 0  # in this turn; if it is not 0, ``_next_turn`` is scheduled
-        self._waiting: deque[tuple[asyncio.Future[None], int]] = deque()
+        self._waiting: deque[tuple[asyncio.Future[None], Callable[[], int]]] = deque()
 
     @property
     def is_reached(self) -> bool:
         """Whether further work must wait for the next turn."""
         return self._begun >= self._work_max
 
-    async def admit(self, work: int = 1) -> None:
-        """Return when so much work, at least 1, may begin. More than the limit begins as the last of its turn."""
+    async def admit(self, work: Callable[[], int] = lambda: 1) -> None:
+        """Return when the caller may begin. More work than the limit begins as the last of its turn.
+
+        ``work`` returns its amount, at least 1. It is called after the wait, during which the amount may grow.
+        """
         if not self.is_reached:
-            self.count(work)
+            self.count(work())
             return
         turn = asyncio.get_running_loop().create_future()
         self._waiting.append((turn, work))
@@ -101,7 +104,7 @@ class TurnLimit:
             turn, work = self._waiting.popleft()
             if not turn.done():
                 turn.set_result(None)
-                self.count(work)
+                self.count(work())
         if self._begun:
             self._begun = self._work_max  # no later task may pass those that were just woken
 

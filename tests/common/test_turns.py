@@ -29,7 +29,7 @@ async def test_tasks_that_arrive_together_begin_in_several_turns_and_in_their_or
     limit, begun = TurnLimit(4), []
 
     async def work(number: int) -> None:
-        await limit.admit(2)
+        await limit.admit(lambda: 2)
         begun.append(number)
 
     tasks, counts = [asyncio.create_task(work(number)) for number in range(7)], [0]

@@ -47,6 +47,7 @@ from .share.offsets import StateChanges, StateDeletion, StateInitialization
 from .share.state import ShareGroupState
 from .streams.describe import partitions_of
 from .streams.state import StreamsGroupState
+from .targets import MEMBER_SIZE
 
 log = structlog.get_logger(__name__)
 
@@ -408,7 +409,7 @@ def group_id_error(group_id: str, *, may_be_empty: bool = False) -> str | None:
 TURN_WORK_MAX = 16
 """Requests of members that are decided in one turn. One that computes a small group's target takes up to 3 ms."""
 REQUEST_TOPICS = 200
-"""So many topics in a request or in its member's target count as one more request."""
+"""So many topics or tasks count as one more request."""
 VERSIONS_MAX = 64
 NAMES_MAX = 500
 """The names of changed topics are kept for so many changes, of up to so many topics each."""
@@ -476,11 +477,19 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
 
     async def admit(self, group_id: str, member_id: str, topics: int = 0) -> None:
         """Wait for a turn of the event loop that has time for a member's request, which names so many topics."""
-        with suppress(ApiError):
+        await self._turns.admit(lambda: 1 + (topics + self._size_for(group_id, member_id)) // REQUEST_TOPICS)
+
+    def _size_for(self, group_id: str, member_id: str) -> int:
+        """Return how many topics or tasks a member's request may have to go through."""
+        try:
             group = self.context(group_id).state.groups.get(group_id)
-            if isinstance(group, ConsumerGroupState | ShareGroupState):
-                topics += len(group.target.get(member_id, NO_PARTITIONS).topics)
-        await self._turns.admit(1 + topics // REQUEST_TOPICS)
+        except ApiError:
+            return 0
+        if isinstance(group, StreamsGroupState):  # its target and its endpoints are computed within a heartbeat
+            return len(group.holders) + MEMBER_SIZE * len(group.members)
+        if isinstance(group, ShareGroupState):
+            return len(group.progress)
+        return len(group.target.get(member_id, NO_PARTITIONS).topics) if isinstance(group, ConsumerGroupState) else 0
 
     def coordinates(self, group_id: str) -> bool:
         """Return whether this broker coordinates the group now, and the group exists."""
