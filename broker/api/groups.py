@@ -76,6 +76,7 @@ from ..coordinator.group.coordinator import (
 )
 from ..coordinator.group.decision import INTERNAL_TOPIC, DirectRequest, GroupResult, leaderless, refusal
 from ..coordinator.group.group_table import GroupTable
+from ..coordinator.group.migration import Upgrade
 from ..coordinator.group.offsets import OffsetMetadataManager
 from ..coordinator.group.share.protocol import describe as describe_share_group
 from ..coordinator.group.share.service import ShareService
@@ -307,11 +308,14 @@ class GroupsApi:
     # --- requests to one group ---------------------------------------------------------------------------------------
 
     async def _of_one(self, request: DirectRequest) -> GroupResponse:
+        upgrade = None
         try:
             if isinstance(request, OffsetFetchRequest):
                 await self._still_coordinator()
             elif isinstance(request, _OF_MEMBERS):
                 await self._coordinator.admit(request.group_id, request.member_id, _topics_in(request))
+                if isinstance(request, ConsumerGroupHeartbeatRequest) and request.member_epoch == JOIN_EPOCH:
+                    upgrade = await self._coordinator.prepare_upgrade(request.group_id)
             if (
                 isinstance(request, StreamsGroupHeartbeatRequest)
                 and level_to_use(self._manager.image) < STREAMS_GROUPS_LEVEL
@@ -331,11 +335,13 @@ class GroupsApi:
             return refusal(request, refused.error, str(refused))
 
         async def handle(some: DirectRequest) -> GroupResponse:
-            return await shard.handle(some, lambda waiter: self._decide(shard, some, waiter))
+            return await shard.handle(some, lambda waiter: self._decide(shard, some, waiter, upgrade))
 
         if isinstance(request, OffsetFetchRequest):
             return await fetch_in_steps(request, shard.state.offsets, handle)
         response = await handle(request)
+        if isinstance(request, JoinGroupRequest | SyncGroupRequest):  # a rebalance answers all members at once
+            await self._coordinator.admit(request.group_id, request.member_id)
         if (
             isinstance(request, ConsumerGroupHeartbeatRequest)
             and isinstance(response, ConsumerGroupHeartbeatResponse)
@@ -359,7 +365,9 @@ class GroupsApi:
                 f"this broker cannot confirm that it is still the coordinator: {error}",
             ) from error
 
-    def _decide(self, shard: GroupCoordinatorContext, request: DirectRequest, waiter: object) -> GroupResult:
+    def _decide(
+        self, shard: GroupCoordinatorContext, request: DirectRequest, waiter: object, upgrade: Upgrade | None
+    ) -> GroupResult:
         clock, state = self._coordinator.clock, shard.state
         now_s, now_ms = clock.monotonic(), clock.now_ms()
         match request:
@@ -370,7 +378,7 @@ class GroupsApi:
             case OffsetDeleteRequest():
                 return state.delete_offsets(request, waiter)
             case ConsumerGroupHeartbeatRequest():
-                return state.handle_consumer(request, waiter, self._new_id(request), now_s)
+                return state.handle_consumer(request, waiter, self._new_id(request), now_s, upgrade)
             case StreamsGroupHeartbeatRequest():
                 return state.handle_streams(request, waiter, now_s)
             case JoinGroupRequest() | SyncGroupRequest() | HeartbeatRequest() | LeaveGroupRequest():

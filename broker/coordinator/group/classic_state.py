@@ -5,7 +5,7 @@ stable or empty. A rebalance in progress is lost, and the members start it again
 """
 
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from ottla.protocol.classic_groups import JoinProtocol
@@ -84,6 +84,13 @@ class ClassicGroup:
         self.initial_end_s: float | None = None  # latest end of the first rebalance, which waits for more members
         self.to_sync: set[str] = set()  # members of this generation that have not synced yet
         self.changed = False  # members have left, and the rebalance has not started yet
+
+    def snapshot(self) -> "ClassicGroup":
+        """Return a copy of the generation and its members, without their waiting requests."""
+        other = ClassicGroup(self.group_id)
+        other.generation, other.protocol_type, other.protocol = self.generation, self.protocol_type, self.protocol
+        other.members = {key: replace(member, joining=None, syncing=None) for key, member in self.members.items()}
+        return other
 
     def go(self, state: ClassicGroupState) -> None:
         """Change to another state."""

@@ -35,6 +35,7 @@ from ...replication.replica_manager import ReplicaManager, changed_topics, repla
 from ..runtime import SWEEP_RECORDS, CoordinatorContext, CoordinatorRuntime
 from ..share.interface import Persister, SharePartitionKey
 from ..state_machine import CoordinatorBatch, EncodedRecord, TransactionalProducer
+from . import migration
 from .assigned_partitions import NO_PARTITIONS
 from .classic_state import CONSUMERS, ClassicGroup
 from .consumer_state import ConsumerGroupState
@@ -409,7 +410,7 @@ def group_id_error(group_id: str, *, may_be_empty: bool = False) -> str | None:
 TURN_WORK_MAX = 16
 """Requests of members that are decided in one turn. One that computes a small group's target takes up to 3 ms."""
 REQUEST_TOPICS = 200
-"""So many topics or tasks count as one more request."""
+"""So many topics, tasks or members count as one more request."""
 VERSIONS_MAX = 64
 NAMES_MAX = 500
 """The names of changed topics are kept for so many changes, of up to so many topics each."""
@@ -480,7 +481,7 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         await self._turns.admit(lambda: 1 + (topics + self._size_for(group_id, member_id)) // REQUEST_TOPICS)
 
     def _size_for(self, group_id: str, member_id: str) -> int:
-        """Return how many topics or tasks a member's request may have to go through."""
+        """Return how many topics, tasks or members a member's request may have to go through."""
         try:
             group = self.context(group_id).state.groups.get(group_id)
         except ApiError:
@@ -489,7 +490,18 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
             return len(group.holders) + MEMBER_SIZE * len(group.members)
         if isinstance(group, ShareGroupState):
             return len(group.progress)
+        if isinstance(group, ClassicGroup):
+            return len(group.members)
         return len(group.target.get(member_id, NO_PARTITIONS).topics) if isinstance(group, ConsumerGroupState) else 0
+
+    async def prepare_upgrade(self, group_id: str) -> migration.Upgrade | None:
+        """Convert a snapshot of a large classic group in an executor. Returns None for any other group."""
+        with suppress(ApiError):  # the decision reports it, once it is based on committed records
+            group = self.context(group_id).state.groups.get(group_id)
+            if isinstance(group, ClassicGroup) and migration.is_large(group):
+                convert = partial(migration.Upgrade.of, group.snapshot(), self._limits, self.find_topic)
+                return await self._manager.run_blocking(convert)
+        return None
 
     def coordinates(self, group_id: str) -> bool:
         """Return whether this broker coordinates the group now, and the group exists."""

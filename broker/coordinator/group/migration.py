@@ -4,6 +4,7 @@ A partition that a member may still be reading is never given to another member.
 """
 
 from collections.abc import Iterable, Mapping
+from typing import NamedTuple
 
 from ottla.log.model import TopicId
 from ottla.protocol.classic_groups import (
@@ -31,6 +32,7 @@ from ottla.protocol.subscriptions import (
 
 from ...errors import ApiError
 from ..state_machine import ResponseHandle, Timers
+from . import targets
 from .assigned_partitions import NO_PARTITIONS, AssignedPartitions
 from .classic import PENDING, REVOKE, SESSION, SYNC, GroupTimerKey, check_session, rebalance_ms
 from .classic_state import CONSUMERS, ClassicGroup, ClassicMember
@@ -57,7 +59,7 @@ from .records import (
     TargetMemberValue,
     TargetValue,
 )
-from .targets import AssignLater, retarget
+from .targets import MEMBER_SIZE, AssignLater, retarget
 
 # --- classic to consumer ---------------------------------------------------------------------------------------------
 
@@ -106,6 +108,34 @@ def upgrade(group: ClassicGroup, limits: GroupLimits, find_topic: FindTopic) -> 
     records.append(GroupRecord(GroupKey(CONSUMER_GROUP, group_id), ConsumerGroupValue(epoch)))
     records.append(GroupRecord(GroupKey(TARGET, group_id), TargetValue(epoch)))
     return records
+
+
+class Upgrade(NamedTuple):
+    """The records of ``upgrade`` for a classic group, and the consumer group that they create."""
+
+    classic: ClassicGroup
+    records: list[GroupRecord]
+    group: ConsumerGroupState
+
+    @classmethod
+    def of(cls, classic: ClassicGroup, limits: GroupLimits, find_topic: FindTopic) -> "Upgrade":
+        """Convert a group. With a snapshot of it, this may run in another thread. Raises ApiError."""
+        records, group = upgrade(classic, limits, find_topic), ConsumerGroupState(classic.group_id)
+        for record in records[1:]:
+            group.replay(record)
+        for partitions in group.target.values():
+            partitions.encode()
+        return cls(classic, records, group)
+
+    def fits(self, classic: ClassicGroup) -> bool:
+        """Return whether this was made from a snapshot that still equals the group."""
+        return vars(self.classic) == vars(classic.snapshot())
+
+
+def is_large(group: ClassicGroup) -> bool:
+    """Return whether the upgrade of a group takes too long for the event loop."""
+    encoded = sum(len(each.assignment) + len(each.metadata(group.protocol)) for each in group.members.values())
+    return MEMBER_SIZE * len(group.members) + encoded // 4 > targets.INLINE_SIZE_MAX  # a partition has four bytes
 
 
 def _assigned(group: ClassicGroup, member: ClassicMember) -> ByTopic:

@@ -172,18 +172,20 @@ class GroupCoordinatorShard(GroupTable):
     # --- the consumer protocol ---------------------------------------------------------------------------------------
 
     def handle_consumer(
-        self, request: ConsumerGroupHeartbeatRequest, waiter: ResponseHandle, new_id: str, now_s: float
+        self,
+        request: ConsumerGroupHeartbeatRequest,
+        waiter: ResponseHandle,
+        new_id: str,
+        now_s: float,
+        prepared: migration.Upgrade | None = None,
     ) -> GroupResult:
-        """Decide on a heartbeat of the consumer protocol. Raises ApiError."""
+        """Decide on a heartbeat of the consumer protocol. ``prepared`` may be outdated. Raises ApiError."""
         if request.member_epoch == JOIN_EPOCH:
             self.check_capacity(joins=True, group_id=request.group_id)
         found = self.groups.get(request.group_id)
         before: list[GroupRecord] = []
         if isinstance(found, ClassicGroup):
-            before = self._upgrade(found, request)
-            group = ConsumerGroupState(request.group_id)
-            for record in before[1:]:
-                group.replay(record)
+            before, group = self._upgrade(found, request, prepared)
         elif isinstance(found, ShareGroupState | StreamsGroupState):
             before = self._replace(found, joins=request.member_epoch == JOIN_EPOCH, kind="consumer")
             group = ConsumerGroupState(request.group_id)
@@ -288,14 +290,18 @@ class GroupCoordinatorShard(GroupTable):
 
     # --- changes of the protocol -------------------------------------------------------------------------------------
 
-    def _upgrade(self, group: ClassicGroup, request: ConsumerGroupHeartbeatRequest) -> list[GroupRecord]:
-        """Return the records that end a classic group and, if it has members, convert it. Raises ApiError."""
+    def _upgrade(
+        self, group: ClassicGroup, request: ConsumerGroupHeartbeatRequest, prepared: migration.Upgrade | None
+    ) -> tuple[list[GroupRecord], ConsumerGroupState]:
+        """Return the records that end a classic group and convert its members, and the result. Raises ApiError."""
         if not group.members:
-            return self.forget_group(group)
+            return self.forget_group(group), ConsumerGroupState(group.group_id)
         if request.member_epoch != JOIN_EPOCH:
             migration.check_upgrade(group, self.limits)
             raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {request.member_id}: join at epoch 0")
-        return migration.upgrade(group, self.limits, self.find_topic)
+        if prepared is None or not prepared.fits(group):
+            prepared = migration.Upgrade.of(group, self.limits, self.find_topic)
+        return prepared.records, prepared.group
 
     def _upgraded(self, before: ClassicGroup, group: AnyGroup | None, now_s: float) -> list[GroupReply]:
         if before.pending:

@@ -13,16 +13,19 @@ from ottla.broker.coordinator.group.assigned_partitions import AssignedPartition
 from ottla.broker.coordinator.group.assignors import range_, uniform
 from ottla.broker.coordinator.group.consumer import state_of
 from ottla.broker.coordinator.group.decision import GroupResult
+from ottla.broker.coordinator.group.migration import Upgrade
 from ottla.broker.coordinator.group.records import CommittedOffset, GroupRecord, OffsetCommitKey
 from ottla.broker.coordinator.group.share.assignor import assign as assign_shared
 from ottla.broker.coordinator.group.streams.assignor import assign as assign_tasks
 from ottla.broker.coordinator.record_format import RecordCursor
 from ottla.broker.coordinator.state_machine import Timers
 from ottla.log.model import Offset, TopicId, TopicIdPartition
+from ottla.protocol.classic_groups import JoinGroupRequest, JoinProtocol
 from ottla.protocol.committed_offsets import CommitPartition, OffsetCommitRequest
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_admin import DeleteGroupsRequest, ListGroupsRequest
+from ottla.protocol.subscriptions import MemberSubscription, encode_subscription
 from tests.broker.small_quorum import A, B, C
 from tests.calls import counted_calls, counted_lines
 from tests.polling import until
@@ -208,6 +211,19 @@ def test_members_with_equal_subscriptions_share_the_names() -> None:
     world.failover(compact=True)
     first, second = (member.subscription.topics for member in world.shard.groups[GROUP].members.values())
     assert first is second
+
+
+@pytest.mark.parametrize("has_changed", [False, True])
+def test_a_prepared_upgrade_is_used_unless_the_group_has_changed(has_changed: bool) -> None:
+    world = World(topics={"t": (topic_id("t"), 2)})
+    protocols = (JoinProtocol("range", encode_subscription(MemberSubscription(("t",)))),)
+    world.ask(JoinGroupRequest(GROUP, 10_000, 10_000, "", "first", "consumer", protocols))
+    prepared = Upgrade.of(world.shard.groups[GROUP].snapshot(), world.limits, world.shard.find_topic)
+    if has_changed:
+        world.ask(JoinGroupRequest(GROUP, 10_000, 10_000, "", "second", "consumer", protocols))
+    with counted_calls() as calls:
+        world.carry_out(world.shard.handle_consumer(Reader(world, "new").request(), "waiter", "", 0.0, prepared))
+    assert (calls["upgrade"], len(world.shard.groups[GROUP].members)) == (has_changed, 2 + has_changed)
 
 
 # --- with a log -------------------------------------------------------------------------------------------------------
