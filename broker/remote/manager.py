@@ -60,6 +60,7 @@ from ottla.raft.metadata.commands import (
 )
 from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.results import CommandResult, PartitionsChanged
+from ottla.raft.metadata.versioned_map import changed_keys
 
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
@@ -213,10 +214,10 @@ class RemoteLogManager:
         """Give the logs their new pointers."""
         if before.remote.store_id != image.remote.store_id:
             self.store.recheck()
-        for topic_id, pointers in image.remote.pointers.items():
-            if (old := before.remote.pointers.get(topic_id, {})) is not pointers:
-                keys = (TopicIdPartition(topic_id, n) for n, pointer in pointers.items() if old.get(n) is not pointer)
-                for replica in filter(None, map(self._manager.find, keys)):
+        old, new = before.remote.pointers, image.remote.pointers
+        for topic_id in changed_keys(old, new):
+            for number in changed_keys(old.get(topic_id, {}), new.get(topic_id, {})):
+                if (replica := self._manager.find(TopicIdPartition(topic_id, number))) is not None:
                     self.attach(replica)
 
     def attach(self, replica: Replica) -> None:

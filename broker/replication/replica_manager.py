@@ -25,9 +25,8 @@ Invariants:
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from itertools import compress, filterfalse, islice
-from operator import is_not
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from itertools import islice
 from pathlib import Path
 from typing import NamedTuple, Protocol, TypeVar
 
@@ -58,6 +57,7 @@ from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.produce import NO_REPLICA
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage, Partition, Topic, empty_image
+from ottla.raft.metadata.image_changes import changed_partitions, changed_topics, replaced_topics
 
 from ..errors import ApiError
 from ..metrics.topic_traffic import TopicStats
@@ -82,7 +82,7 @@ log = structlog.get_logger(__name__)
 
 
 # --- image changes ----------------------------------------------------------------------------------------------------
-# Compares two metadata images, so that a broker applies only the differences to its replicas.
+# A broker applies only the differences between two metadata images to its replicas.
 
 
 class NamedPartition(NamedTuple):
@@ -92,41 +92,35 @@ class NamedPartition(NamedTuple):
     partition: int
 
 
-def changed_topics(before: Mapping[str, Topic], now: Mapping[str, Topic]) -> list[Topic]:
-    """Return the topics of ``now`` that are new or another object than before.
-
-    Each command of the quorum changes a topic or two of perhaps thousands, so this loop runs in C.
-    """
-    return list(compress(now.values(), map(is_not, now.values(), map(before.get, now))))
-
-
-def replaced_topics(before: Mapping[str, Topic], now: Mapping[str, Topic], changed: Iterable[Topic]) -> list[str]:
-    """Return the names of the topics that were deleted, also if another topic has the name now."""
-    known = [(topic, before[topic.name]) for topic in changed if topic.name in before]
-    replaced = [topic.name for topic, old in known if old.topic_id != topic.topic_id]
-    return [*filterfalse(now.__contains__, before), *replaced]
-
-
 class UnappliedPartitions:
     """The partitions whose newest state the broker has not applied yet, in the order in which they changed.
 
     Usually a command changes one partition. But when a broker dies, one command changes thousands.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, local: BrokerId) -> None:
+        self._local = local
         self._partitions: dict[NamedPartition, None] = {}
 
     def __len__(self) -> int:
         return len(self._partitions)
 
     def note(self, topic: Topic, known: Topic | None) -> None:
-        """Add the partitions of ``topic`` that have changed since ``known``, or all of them if that is None."""
-        as_before: tuple[Partition, ...] = ()
-        if known is not None and known.topic_id == topic.topic_id and known.configs == topic.configs:
-            as_before = known.partitions
-        for number, state in enumerate(topic.partitions):
-            if number >= len(as_before) or as_before[number] is not state:
+        """Add the partitions of ``topic`` that have changed since ``known``, if this broker has or had a replica."""
+        old: tuple[Partition, ...] = ()
+        numbers: Iterable[int] = range(len(topic.partitions))
+        if known is not None and known.topic_id == topic.topic_id:
+            old = known.partitions
+            if known.configs == topic.configs:
+                numbers = changed_partitions(known, topic)
+        local, new = self._local, topic.partitions
+        for number in numbers:
+            if local in new[number].replicas or (number < len(old) and local in old[number].replicas):
                 self._partitions[NamedPartition(topic.name, number)] = None
+
+    def add(self, partitions: Iterable[NamedPartition]) -> None:
+        """Add partitions, whether they have changed or not."""
+        self._partitions.update(dict.fromkeys(partitions))
 
     def take(self, count: int) -> list[NamedPartition]:
         """Remove up to ``count`` partitions, and return them."""
@@ -222,7 +216,7 @@ class ReplicaManager:
         self._directories: dict[TopicPartition, asyncio.Task[None]] = {}  # the last queued task for each directory
         self._broker_epoch: BrokerEpoch | None = None
         self._took_roles = False  # since this incarnation registered
-        self._unapplied = UnappliedPartitions()
+        self._unapplied = UnappliedPartitions(local)
         self._applying: asyncio.Task[None] | None = None  # applies those
         self._new_leaderships: list[tuple[TopicPartition, Partition]] = []  # not logged yet
         self.run_blocking = run_blocking
@@ -302,10 +296,9 @@ class ReplicaManager:
         }
         self.logs.rename_strays(wanted)
         self.logs.forget_removed(wanted)
-        for topic in image.topics.values():
-            for number, state in enumerate(topic.partitions):
-                if self.local in state.replicas:
-                    self._open(topic, number)
+        async for names in in_turns(wanted):  # the node already takes part in the quorum
+            for name in names:
+                self._open(image.topics[name.topic], name.partition)
         opening = list(self._opening.values())
         for done, task in enumerate(asyncio.as_completed(opening), 1):
             await task
@@ -365,21 +358,27 @@ class ReplicaManager:
             if self._took_roles and before.brokers is not image.brokers:
                 self._resign_replaced()
             return
-        everything, self._took_roles = not self._took_roles, True
-        if everything:
-            self._remove_forgotten()
+        is_first, self._took_roles = not self._took_roles, True
         # A default affects every topic, and so do a remote store and the feature level.
-        everything |= level_to_use(before) != level_to_use(image)
-        everything |= (
-            before.broker_configs is not image.broker_configs or before.remote.store_id != image.remote.store_id
+        affects_all = (
+            level_to_use(before) != level_to_use(image)
+            or before.broker_configs is not image.broker_configs
+            or before.remote.store_id != image.remote.store_id
         )
-        if not everything and before.topics is image.topics:
+        if not (is_first or affects_all) and before.topics is image.topics:
             return
-        changed = list(image.topics.values()) if everything else changed_topics(before.topics, image.topics)
-        for name in replaced_topics(before.topics, image.topics, changed):
+        for name in replaced_topics(before.topics, image.topics):
             self._remove_topic(before.topics[name])
-        for topic in changed:
-            self._unapplied.note(topic, None if everything else before.topics.get(topic.name))
+        if is_first:
+            self._remove_forgotten()
+            for topic in image.topics.values():
+                self._unapplied.note(topic, None)
+        else:
+            for topic in changed_topics(before.topics, image.topics):
+                self._unapplied.note(topic, before.topics.get(topic.name))
+        if is_first or affects_all:  # the first time, some may have moved away while images were not compared
+            names, held = image.topic_names, (*self.replicas, *self.offline)
+            self._unapplied.add(NamedPartition(names[topic_id], n) for topic_id, n in held if topic_id in names)
         self._apply_some()
         if self._unapplied and self._applying is None:
             self._applying = self._tasks.begin(self._apply_rest(), "apply-image")

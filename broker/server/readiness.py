@@ -29,9 +29,8 @@ from ottla.raft.controller.maintenance import awaiting_replicas
 from ottla.raft.controller.voter_manager import expected_step
 from ottla.raft.membership.quorum_role import QuorumRole
 from ottla.raft.metadata.image import ANY_REPLICA, Broker, MetadataImage, Partition, Topic
+from ottla.raft.metadata.image_changes import changed_partitions, changed_topics, replaced_topics
 from ottla.raft.metadata.state_machine import MetadataStateMachine
-
-from ..replication.replica_manager import changed_topics, replaced_topics
 
 ISOLATED_SESSIONS = 2
 FOUNDED_S = 3.0
@@ -65,11 +64,14 @@ class IsrCatchUp:
         """Remove the replicas that are in sync in the newer topics ``now``, or are not on this node any more."""
         if not self._waiting:
             return
-        changed = changed_topics(before, now)
-        for name in replaced_topics(before, now, changed):
+        for name in replaced_topics(before, now):
             self._waiting.pop(name, None)
-        for topic in changed:
-            self.add(topic, self._waiting.pop(topic.name, ()))
+        for topic in changed_topics(before, now):
+            if (numbers := self._waiting.get(topic.name)) is not None:
+                changed = numbers.intersection(changed_partitions(before[topic.name], topic))
+                numbers -= {number for number in changed if not self._is_behind(topic, number)}
+                if not numbers:
+                    del self._waiting[topic.name]
 
     def _is_behind(self, topic: Topic, number: int) -> bool:
         partition = topic.partitions[number]
@@ -89,10 +91,9 @@ class IsrCatchUp:
     def has_leaders(self, image: MetadataImage) -> bool:
         """Return whether any of these replicas has a leader with which it can catch up."""
         return any(
-            state.leader is not None
+            image.topics[name].partitions[number].leader is not None
             for name, numbers in self._waiting.items()
-            for number, state in enumerate(image.topics[name].partitions if name in image.topics else ())
-            if number in numbers
+            for number in numbers
         )
 
 
@@ -140,7 +141,7 @@ class Readiness:
     def begin(self, *, is_sole_founder: bool) -> None:
         """Note that the node has become ready."""
         image, self._ready_at_s = self._machine.image, self._clock.monotonic()
-        self._replicas.begin(image.topics.values())
+        self._replicas.begin(self._machine.replicas.topics_of(self._local))
         own = image.brokers[self._local]
         is_first_run = not own.disk_epochs
         if is_first_run and is_sole_founder:
@@ -155,7 +156,7 @@ class Readiness:
         self._replicas.follow(before.topics, image.topics)
         was, own = before.brokers.get(self._local), image.brokers.get(self._local)
         if was is not None and own is not None and was.fenced_index != own.fenced_index:
-            self._replicas.begin(image.topics.values())
+            self._replicas.begin(self._machine.replicas.topics_of(self._local))
         for topic_id, number in offline:
             if (topic := image.topic_by_id(topic_id)) is not None:
                 self._replicas.add(topic, [number])

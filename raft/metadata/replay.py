@@ -43,6 +43,7 @@ from .security.events import (
     replay_quotas,
     replay_security,
 )
+from .versioned_map import updated
 
 
 def replay(image: MetadataImage, event: Event) -> MetadataImage:
@@ -51,7 +52,7 @@ def replay(image: MetadataImage, event: Event) -> MetadataImage:
 
 
 def replay_all(image: MetadataImage, events: Iterable[Event]) -> MetadataImage:
-    """Return the image after these events. Each mapping and each topic's partitions are copied at most once."""
+    """Return the image after these events. Each topic's partitions are copied at most once."""
     delta = _Delta(image)
     changed: TopicId | None = None
     partitions: list[Partition] = []  # of the topic ``changed``
@@ -75,10 +76,10 @@ class _Delta:
     def __init__(self, image: MetadataImage) -> None:
         self._base = image
         self._brokers: dict[BrokerId, Broker] | None = None
-        self._topics: dict[str, Topic] | None = None
-        self._topic_names: dict[TopicId, str] | None = None
+        self._topics: dict[str, Topic | None] = {}  # only the changes, as the next; None: deleted
+        self._topic_names: dict[TopicId, str | None] = {}
         self._results: dict[BrokerId, ResultWindow] | None = None
-        self._partitions: dict[str, list[Partition]] = {}  # by topic name
+        self._partitions: dict[TopicId, list[Partition]] = {}
         self._node_ids: dict[DirectoryId, BrokerId] | None = None
         self._changes: dict[str, bytes] | None = None
         self._broker_configs: dict[str, dict[str, str]] | None = None
@@ -108,12 +109,11 @@ class _Delta:
             case NodeIdGiven(directory_id=directory_id, node_id=node_id):
                 self._node_ids = {**(self._node_ids or self._base.node_ids), directory_id: node_id}
             case TopicCreated(topic=topic):
-                self._writable_topics()[topic.name] = topic
-                self._writable_names()[topic.topic_id] = topic.name
+                self._topics[topic.name], self._topic_names[topic.topic_id] = topic, topic.name
             case TopicDeleted(topic_id=topic_id):
-                name = self._writable_names().pop(topic_id)
-                topic = self._writable_topics().pop(name)
-                partitions = self._partitions.pop(name, topic.partitions)
+                topic = self._topic(topic_id)
+                self._topics[topic.name] = self._topic_names[topic_id] = None
+                partitions = self._partitions.pop(topic_id, topic.partitions)
                 if self._remote.store_id:
                     self._delete_remote(replace(topic, partitions=tuple(partitions)))
             case RemoteStoreChanged() | RemotePointerChanged() | RemoteDeletionNoted():
@@ -121,8 +121,7 @@ class _Delta:
             case ConfigsChanged():
                 self._change_configs(event)
             case GroupConfigsChanged(group_id=group_id, configs=configs):
-                others = {name: texts for name, texts in self._group_configs.items() if name != group_id}
-                self._group_configs = {**others, group_id: configs} if configs else others
+                self._group_configs = updated(self._group_configs, {group_id: configs or None})
             case PartitionsAdded(topic_id=topic_id, partitions=partitions):
                 self.partitions_of(topic_id).extend(partitions)
             case ProducerIdsAllocated(next_producer_id=next_producer_id):
@@ -146,18 +145,17 @@ class _Delta:
 
     def freeze(self) -> MetadataImage:
         """Return the new image."""
-        if self._partitions:
-            topics = self._writable_topics()
-            for name, partitions in self._partitions.items():
-                topics[name] = replace(topics[name], partitions=tuple(partitions))
+        for topic_id, partitions in self._partitions.items():
+            topic = self._topic(topic_id)
+            self._topics[topic.name] = Topic(topic.name, topic_id, tuple(partitions), topic.configs)
         if self._pointers:
-            self._remote = replace(self._remote, pointers={**self._remote.pointers, **self._pointers})
+            self._remote = replace(self._remote, pointers=updated(self._remote.pointers, self._pointers))
         base = self._base
         return replace(
             base,
             brokers=base.brokers if self._brokers is None else self._brokers,
-            topics=base.topics if self._topics is None else self._topics,
-            topic_names=base.topic_names if self._topic_names is None else self._topic_names,
+            topics=updated(base.topics, self._topics),
+            topic_names=updated(base.topic_names, self._topic_names),
             results=base.results if self._results is None else self._results,
             node_ids=base.node_ids if self._node_ids is None else self._node_ids,
             changes=base.changes if self._changes is None else self._changes,
@@ -182,19 +180,20 @@ class _Delta:
                 self._pointers[event.topic_id] = dict(remote.pointers.get(event.topic_id, {}))
             self._pointers[event.topic_id][event.partition] = event.pointer
         else:
-            deleted = {each: at for each, at in remote.deleted_topics.items() if each != event.topic_id}
-            if event.emptied_ms is not None:
-                deleted[event.topic_id] = event.emptied_ms
-            pointers = {each: found for each, found in remote.pointers.items() if each != event.topic_id}
-            details = {each: found for each, found in remote.deleted_details.items() if each != event.topic_id}
-            self._remote = replace(remote, pointers=pointers, deleted_topics=deleted, deleted_details=details)
+            self._remote = replace(
+                remote,
+                pointers=updated(remote.pointers, {event.topic_id: None}),
+                deleted_topics=updated(remote.deleted_topics, {event.topic_id: event.emptied_ms}),
+                deleted_details=updated(remote.deleted_details, {event.topic_id: None}),
+            )
 
     def _delete_remote(self, topic: Topic) -> None:
         pointers = self._pointers.pop(topic.topic_id, None) or self._remote.pointers.get(topic.topic_id, {})
         self._replay_remote(RemoteDeletionNoted(topic.topic_id, 0))
         if self._open_level >= DELETED_TOPICS_LEVEL:
             kept = replace(topic, configs=dict(sorted(topic.configs.items()))), sorted(pointers.items())
-            self._remote = replace(self._remote, deleted_details={**self._remote.deleted_details, topic.topic_id: kept})
+            details = updated(self._remote.deleted_details, {topic.topic_id: kept})
+            self._remote = replace(self._remote, deleted_details=details)
 
     def _record(self, event: ResultRecorded) -> None:
         results = self._writable_results()
@@ -219,33 +218,23 @@ class _Delta:
             configs = {**(self._broker_configs or self._base.broker_configs), event.broker: event.configs}
             self._broker_configs = {broker: texts for broker, texts in configs.items() if texts}
             return
-        topics = self._writable_topics()
-        name = (self._base.topic_names if self._topic_names is None else self._topic_names)[event.topic_id]
-        topics[name] = replace(topics[name], configs=event.configs)
+        topic = self._topic(event.topic_id)
+        self._topics[topic.name] = replace(topic, configs=event.configs)
 
     def partitions_of(self, topic_id: TopicId) -> list[Partition]:
         """Return the topic's partitions, to be changed in place."""
-        names = self._base.topic_names if self._topic_names is None else self._topic_names
-        name = names[topic_id]
-        if name not in self._partitions:
-            topics = self._base.topics if self._topics is None else self._topics
-            self._partitions[name] = list(topics[name].partitions)
-        return self._partitions[name]
+        if topic_id not in self._partitions:
+            self._partitions[topic_id] = list(self._topic(topic_id).partitions)
+        return self._partitions[topic_id]
+
+    def _topic(self, topic_id: TopicId) -> Topic:
+        name = self._topic_names.get(topic_id) or self._base.topic_names[topic_id]
+        return self._topics.get(name) or self._base.topics[name]
 
     def _writable_brokers(self) -> dict[BrokerId, Broker]:
         if self._brokers is None:
             self._brokers = dict(self._base.brokers)
         return self._brokers
-
-    def _writable_topics(self) -> dict[str, Topic]:
-        if self._topics is None:
-            self._topics = dict(self._base.topics)
-        return self._topics
-
-    def _writable_names(self) -> dict[TopicId, str]:
-        if self._topic_names is None:
-            self._topic_names = dict(self._base.topic_names)
-        return self._topic_names
 
     def _writable_results(self) -> dict[BrokerId, ResultWindow]:
         if self._results is None:

@@ -4,6 +4,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ..image import AclEntry, Mode, QuotaEntity, Quotas, Security, Token, User
+from ..versioned_map import updated
 
 
 class UsersChanged(msgspec.Struct, frozen=True, tag="UsersChanged/1"):
@@ -42,19 +43,17 @@ SecurityEvent = UsersChanged | AclsChanged | TokensChanged | ModeChanged
 
 def replay_quotas(before: Quotas, event: QuotasChanged) -> Quotas:
     """Return the quotas after an event."""
-    return {entity: limits for entity, limits in {**before, **dict(event.quotas)}.items() if limits}
+    return updated(before, {entity: limits or None for entity, limits in event.quotas})
 
 
 def replay_security(before: Security, event: SecurityEvent) -> Security:
     """Return the state after an event."""
     match event:
         case UsersChanged(users=users):
-            merged = {**before.users, **users}
-            return replace(before, users={name: user for name, user in merged.items() if user is not None})
+            return replace(before, users=updated(before.users, users))
         case AclsChanged(added=added, removed=removed):
             return replace(before, acls=before.acls.difference(removed).union(added))
         case TokensChanged(tokens=tokens):
-            kept = {**before.tokens, **tokens}
-            return replace(before, tokens={digest: token for digest, token in kept.items() if token is not None})
+            return replace(before, tokens=updated(before.tokens, tokens))
         case ModeChanged(mode=mode):
             return replace(before, mode=mode)

@@ -1,0 +1,28 @@
+"""The differences between the topics of two metadata images (Kafka's TopicsDelta). They cost only what has changed."""
+
+from collections.abc import Iterator, Mapping
+from itertools import chain, compress, count
+from operator import is_not
+
+from .image import Topic
+from .versioned_map import changed_keys
+
+
+def changed_topics(before: Mapping[str, Topic], now: Mapping[str, Topic]) -> list[Topic]:
+    """Return the topics of ``now`` that are new or have changed."""
+    return [topic for topic in map(now.get, changed_keys(before, now)) if topic is not None]
+
+
+def replaced_topics(before: Mapping[str, Topic], now: Mapping[str, Topic]) -> list[str]:
+    """Return the names of the topics that were deleted, also if another topic has the name now."""
+    return [
+        name
+        for name in changed_keys(before, now)
+        if (old := before.get(name)) is not None and ((new := now.get(name)) is None or new.topic_id != old.topic_id)
+    ]
+
+
+def changed_partitions(before: Topic, now: Topic) -> Iterator[int]:
+    """Yield the numbers of a topic's partitions that are new or have changed."""
+    old, new = before.partitions, now.partitions
+    return chain(compress(count(), map(is_not, old, new)), range(len(old), len(new)))
