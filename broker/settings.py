@@ -133,7 +133,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     request_timeout_ms: _Milliseconds = 30_000  # of admin requests that need the quorum
     drain_timeout_ms: _Milliseconds = 10_000
 
-    offsets_topic_num_partitions: Annotated[int, msgspec.Meta(ge=1, le=1_000)] = 6  # of a new __consumer_offsets
+    offsets_topic_num_partitions: Annotated[int, msgspec.Meta(ge=1, le=1_000)] | None = None  # 6 for each node
     offsets_topic_replication_factor: Annotated[int, msgspec.Meta(ge=1, le=7)] | None = None  # None: min(3, brokers)
     offsets_retention_minutes: Annotated[int, msgspec.Meta(ge=1, le=2**31 - 1)] = 10_080  # since the group is empty
     offsets_retention_check_interval_ms: _Milliseconds = 600_000
@@ -194,6 +194,13 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     log_scrub_interval_ms: _LongMilliseconds = 7 * 86_400_000  # interval of reading every log to find damage
     log_cleaner_backoff_ms: _Milliseconds = 15_000  # interval of looking for compacted logs to clean
     log_cleaner_dedupe_buffer_size: _Bytes = 128 << 20  # memory for the keys of one compaction
+
+    def offsets_partitions(self, brokers: int) -> int:
+        """Return the partitions of a new ``__consumer_offsets``, whose number can never change.
+
+        With six for each broker, every node still coordinates groups when the cluster has grown to six times its size.
+        """
+        return self.offsets_topic_num_partitions or min(6 * brokers, 1_000)
 
     @property
     def replica_fetch_bytes(self) -> int:

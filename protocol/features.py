@@ -89,3 +89,7 @@ REPEATED_RESTORE_LEVEL = 4
 
 CONFIG_COMMANDS_LEVEL = 5
 """The commands that create topics and alter configs name the level by whose tables they are decided."""
+ISR_BATCHES_LEVEL = 5
+"""One command changes the ISRs of many partitions."""
+LARGE_CLUSTERS_LEVEL = 5
+"""A cluster has up to 250,000 partitions, and only the controller places those of large topics."""

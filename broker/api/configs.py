@@ -222,6 +222,8 @@ class ConfigsApi:
             source = "default" if value == defaults[field] else "node"
             if value is None and field in _REPLICATION_FACTORS:  # clients that create topics need the number
                 value = min(DEFAULT_REPLICATION_FACTOR, count_machines(self._manager.image.brokers))
+            elif field == "offsets_topic_num_partitions":
+                value = self._settings.offsets_partitions(len(self._manager.image.brokers))
             entries.append(ConfigEntry(setting_name(field), _text(value), source, _kind(value), "", read_only=True))
         return entries
 

@@ -2,16 +2,18 @@
 
 import asyncio
 import contextlib
+import re
 from collections.abc import Awaitable, Callable
 
 import msgspec
 
 from ottla.protocol.error_codes import ErrorCode
-from ottla.raft.metadata.commands import MAX_COMMAND_BYTES, Body, Command, decode_command, encode_command
+from ottla.raft.metadata.commands import MAX_COMMAND_BYTES, MAX_REPLICAS, Body, Command, decode_command, encode_command
 from ottla.raft.metadata.feature_levels import feature_level_error, level_to_use
 from ottla.raft.metadata.image import MetadataImage, Topic
+from ottla.raft.metadata.large_placements import with_placement
 from ottla.raft.metadata.results import CommandResult, Refused as QuorumRefused
-from ottla.raft.metadata.state_machine import UNKNOWN_COMMAND, decide
+from ottla.raft.metadata.state_machine import Decision, MetadataStateMachine, decide
 
 from ..errors import ApiError
 from ..peers.controller_channel import ControllerChannel, ControllerUnavailable
@@ -21,6 +23,8 @@ LAG_S = 3.0
 """How long a response waits for committed metadata. It is shorter than the SDK's timeout for one node."""
 _REQUESTER_BYTES = 300
 """The bytes that the broker and the client's change id add to a command."""
+_REPLICA_LIST = re.compile(r"\.(assignments\[\d+\]|replicas)(\[\d+\])?`$")
+"""The end of the decoder's message about a list of replicas."""
 
 
 class ControllerClient:
@@ -34,6 +38,7 @@ class ControllerClient:
         self,
         *,
         manager: ReplicaManager,
+        machine: MetadataStateMachine,
         channel: ControllerChannel,
         wait_applied: Callable[[int, float], Awaitable[None]],
         timeout_s: float,
@@ -41,6 +46,7 @@ class ControllerClient:
     ) -> None:
         self._changed = changed
         self._manager = manager
+        self._machine = machine
         self._channel = channel
         self._wait_applied = wait_applied
         self._timeout_s = timeout_s
@@ -78,11 +84,17 @@ class ControllerClient:
     async def _validate(self, body: Body) -> tuple[CommandResult, int]:
         """Run the state machine's decision on up-to-date metadata, and discard its events. Raises ApiError."""
         await self.catch_up()
-        image = self._manager.image
-        result = decide(image, image.index + 1, Command(self._manager.clock.now_ms(), None, body)).result
+        result = (await self.preview(body)).result
         if isinstance(result, QuorumRefused):
             raise ApiError(ErrorCode.named(result.code), result.message)
-        return result, image.index
+        return result, self._machine.image.index
+
+    async def preview(self, body: Body) -> Decision:
+        """Return what the quorum would decide on this node's metadata."""
+        machine = self._machine
+        body = await with_placement(body, machine, self._manager.run_blocking)
+        command = Command(self._manager.clock.now_ms(), None, body)
+        return decide(machine.image, machine.image.index + 1, command, machine.replicas)
 
     async def topic(self, name: str) -> Topic:
         """Return a topic from up-to-date metadata. Raises ApiError.
@@ -134,5 +146,9 @@ def _refuse_unreadable(body: Body) -> None:
         raise ApiError(ErrorCode.INVALID_REQUEST, "the change is too large for the metadata: divide it")
     try:
         decode_command(data)
-    except msgspec.MsgspecError:
-        raise ApiError(ErrorCode.INVALID_REQUEST, UNKNOWN_COMMAND) from None
+    except msgspec.MsgspecError as error:
+        if _REPLICA_LIST.search(str(error)):
+            reason = f"a partition has at most {MAX_REPLICAS} replicas, and the ids of brokers begin at 1"
+            raise ApiError(ErrorCode.INVALID_REPLICA_ASSIGNMENT, reason) from None
+        problem = str(error).replace("$.body.", "")
+        raise ApiError(ErrorCode.INVALID_REQUEST, f"a value is beyond the limits of the metadata: {problem}") from None

@@ -1,18 +1,20 @@
 """The requests CreateTopics, DeleteTopics and CreatePartitions. Every broker accepts them, and the quorum decides."""
 
-from collections.abc import Callable
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 
 from ottla.common.randomness import RandomSource, new_id
-from ottla.log.model import TopicId
+from ottla.log.model import BrokerId, TopicId
 from ottla.protocol.admin import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest, TopicChanged
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import AUTO_BALANCE_LEVEL
+from ottla.protocol.features import AUTO_BALANCE_LEVEL, LARGE_CLUSTERS_LEVEL
 from ottla.protocol.message import AUDIT_TOPIC, SCHEMA_TOPIC
 from ottla.raft.metadata.commands import (
     Body,
-    Command,
     CreatePartitions,
     CreatePartitions3,
+    CreatePartitions4,
     CreatePartitionsAssigned,
     CreateTopicWithConfigs,
     DeleteTopic,
@@ -21,13 +23,11 @@ from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from ottla.raft.metadata.events import PartitionsAdded, TopicCreated
 from ottla.raft.metadata.feature_levels import for_level
 from ottla.raft.metadata.image import Partition
-from ottla.raft.metadata.placement import ReplicaIndex
 from ottla.raft.metadata.results import TopicCreation
-from ottla.raft.metadata.state_machine import decide
+from ottla.raft.metadata.state_machine import MetadataStateMachine
 
 from ..coordinator.group.decision import is_internal
 from ..errors import ApiError
-from ..replication.replica_manager import ReplicaManager
 from ..resources.file_budget import HINT, FileBudget
 from .configs import hint_at_level, normalized_value
 from .controller_client import ControllerClient
@@ -52,9 +52,9 @@ class TopicsApi:
         rng: RandomSource,
         default_partitions: int,
         default_replication_factor: int | None,
-        check_limit: Callable[[Body, int], None] = lambda body, partitions: None,
+        admit: Callable[[Body, int], AbstractAsyncContextManager[None]] = lambda body, partitions: nullcontext(),
     ) -> None:
-        self._check_limit = check_limit
+        self._admit = admit
         self._controller = controller
         self._rng = rng
         self._default_partitions = default_partitions
@@ -78,10 +78,11 @@ class TopicsApi:
         level = self._controller.level
         creation = self._creation(request, auto_created, level)
         body = for_level(creation, level)
-        if not is_internal(request.name):
-            self._check_limit(body, creation.partition_count or len(creation.assignments or ()))
-        with hint_at_level(level, request.configs, "topic"):
-            result, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)
+        count = creation.partition_count or len(creation.assignments or ())
+        async with nullcontext() if is_internal(request.name) else self._admit(body, count):
+            with hint_at_level(level, request.configs, "topic"):
+                change_id, validate_only = request.change_id, request.validate_only
+                result, index = await self._controller.decide(body, change_id, validate_only=validate_only)
         assert isinstance(result, TopicCreation)
         return TopicChanged(result.name, result.topic_id, index, result.partition_count, result.replication_factor)
 
@@ -121,14 +122,16 @@ class TopicsApi:
         topic = await self._controller.topic(request.name)
         seed = self._rng.randbelow(1 << 31)
         body: CreatePartitions
-        if self._controller.level >= AUTO_BALANCE_LEVEL:
+        if self._controller.level >= LARGE_CLUSTERS_LEVEL:
+            body = CreatePartitions4(topic.topic_id, request.count, seed, request.assignments)
+        elif self._controller.level >= AUTO_BALANCE_LEVEL:
             body = CreatePartitions3(topic.topic_id, request.count, seed, request.assignments)
         elif request.assignments is None:
             body = CreatePartitions(topic.topic_id, request.count, seed)
         else:
             body = CreatePartitionsAssigned(topic.topic_id, request.count, seed, request.assignments)
-        self._check_limit(body, request.count - len(topic.partitions))
-        _, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)
+        async with self._admit(body, request.count - len(topic.partitions)):
+            _, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)
         return TopicChanged(topic.name, topic.topic_id, index, request.count, topic.replication_factor)
 
 
@@ -136,23 +139,49 @@ class TopicsApi:
 # Refuses new partitions for which this node has no file descriptors left.
 #
 # A node knows only its own limit. Replicas are spread evenly, so with equal limits this protects the others as well. A
-# node that gets too many replicas nevertheless leaves the last ones closed; see concurrency/file_budget.py.
+# node that gets too many replicas nevertheless leaves the last ones closed; see resources/file_budget.py.
 
 
-def check_replica_limit(manager: ReplicaManager, files: FileBudget, body: Body, partitions: int) -> None:
-    """Raise ApiError if a command that adds at most so many partitions would give this node too many replicas."""
-    if partitions <= files.free_replicas(manager.assigned_replicas):
-        return
-    image, local = manager.image, manager.local
-    index = ReplicaIndex(image.topics)
-    added: list[Partition] = []
-    for event in decide(image, image.index + 1, Command(manager.clock.now_ms(), None, body), index).events:
-        if isinstance(event, TopicCreated | PartitionsAdded):
-            added += event.topic.partitions if isinstance(event, TopicCreated) else event.partitions
-    count, free = sum(local in each.replicas for each in added), files.free_replicas(index.load.replicas[local])
-    if count > free:
-        files.note_refusal("topic")
-        reason = (
-            f"node {local} would get {count} more replicas, but its limit of {files.limit} open files allows {free}"
-        )
-        raise ApiError(ErrorCode.POLICY_VIOLATION, f"{reason}. {HINT}.")
+class ReplicaLimit:
+    """Admits the commands that add partitions, and counts those that are not decided yet."""
+
+    def __init__(
+        self, local: BrokerId, machine: MetadataStateMachine, controller: ControllerClient, files: FileBudget
+    ) -> None:
+        self._local = local
+        self._machine = machine
+        self._controller = controller
+        self._files = files
+        self._undecided = 0  # the partitions of admitted commands
+        self._decided = asyncio.Event()
+
+    @asynccontextmanager
+    async def admit(self, body: Body, partitions: int) -> AsyncIterator[None]:
+        """Enclose the execution of a command that adds so many partitions. Raises ApiError if it adds too many here."""
+        partitions = max(0, partitions)
+        while self._undecided and self._undecided + partitions > self._free:
+            self._decided.clear()
+            await self._decided.wait()
+        self._undecided += partitions
+        try:
+            if partitions > self._free:
+                await self._check(body)
+            yield
+        finally:
+            self._undecided -= partitions
+            self._decided.set()
+
+    @property
+    def _free(self) -> int:
+        return self._files.free_replicas(self._machine.replicas.load.replicas[self._local])
+
+    async def _check(self, body: Body) -> None:
+        added: list[Partition] = []
+        for event in (await self._controller.preview(body)).events:
+            if isinstance(event, TopicCreated | PartitionsAdded):
+                added += event.topic.partitions if isinstance(event, TopicCreated) else event.partitions
+        local, files, free = self._local, self._files, self._free
+        if (count := sum(local in each.replicas for each in added)) > free:
+            files.note_refusal("topic")
+            reason = f"would get {count} more replicas, but its limit of {files.limit} open files allows {free}"
+            raise ApiError(ErrorCode.POLICY_VIOLATION, f"node {local} {reason}. {HINT}.")

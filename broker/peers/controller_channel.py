@@ -29,6 +29,7 @@ from ottla.raft.metadata.commands import (
     AlterGroupConfigs,
     AlterPartition,
     AlterPartitionReassignments,
+    AlterPartitions,
     AssignNodeId,
     Body,
     Command,
@@ -500,6 +501,7 @@ _OF_BROKERS = (
     | AlterGroupConfigs
     | AlterPartition
     | AlterPartitionReassignments
+    | AlterPartitions
     | AssignNodeId
     | CreatePartitions
     | CreateTopic

@@ -1,7 +1,7 @@
 """Shrinks and expands the ISRs of the partitions that this broker leads (Kafka's AlterPartitionManager, KIP-497).
 
 A leader cannot change its ISR by itself, because the controller elects the next leader from it. A periodic check gets a
-proposal from each ``PartitionLeader`` and submits it to the quorum as an AlterPartition command. That is a
+proposal from each ``PartitionLeader`` and submits all of them to the quorum in one command. Each change is a
 compare-and-set on the leader epoch and the partition epoch. It names each member with the broker epoch in which it
 fetched, so that a broker that has restarted since then is not added (KIP-903).
 
@@ -22,15 +22,19 @@ Invariants:
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Iterable
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import NamedTuple
 
 import structlog
 
 from ottla.common.clock import Clock
 from ottla.common.failpoints import failpoint
 from ottla.log.model import BrokerEpoch, BrokerId, TopicIdPartition
-from ottla.raft.metadata.commands import MAX_DAMAGED, AlterPartition, ReplicasOffline
-from ottla.raft.metadata.results import PartitionAltered
+from ottla.protocol.features import ISR_BATCHES_LEVEL
+from ottla.raft.metadata.commands import MAX_DAMAGED, MAX_ISR_CHANGES, AlterPartition, AlterPartitions, ReplicasOffline
+from ottla.raft.metadata.feature_levels import level_to_use
+from ottla.raft.metadata.results import CommandResult, PartitionsAltered, Refused
 
 from ..peers.controller_channel import ControllerChannel, ControllerUnavailable
 from ..resources.background_tasks import BackgroundTasks
@@ -46,10 +50,19 @@ CHECKS_IN_LAG = 10
 """Number of checks per ``replica.lag.time.max.ms`` while all replicas are in sync, so that none can join."""
 CHECKED_AT_ONCE = 1_000
 """Number of partitions that are checked in each interval. Thousands at once would block the node."""
+CHANGES_LOGGED = 100
+"""A command with more changes gets one line in the log, since a line for each would block the node."""
 IDLE_S = 1.0
 """The longest pause between two checks, also on a broker that leads nothing. ``roles_changed`` ends it."""
 STALL_S = 0.25
 """A check that is later than this shows that the process was paused, or that its event loop was blocked."""
+
+
+class _Proposal(NamedTuple):
+    replica: Replica
+    leader: PartitionLeader
+    change: AlterPartition
+    shrinks: bool
 
 
 class AlterPartitionManager:
@@ -106,7 +119,7 @@ class AlterPartitionManager:
         return self._wake.is_set()
 
     def check(self) -> None:
-        """Send an AlterPartition for each led partition whose ISR should change. Does not wait for the outcomes."""
+        """Submit a change for each led partition whose ISR should change. Does not wait for the outcomes."""
         self._check(self._manager.led)
 
     def _check(self, replicas: Iterable[Replica]) -> bool:
@@ -114,6 +127,7 @@ class AlterPartitionManager:
         now_s, is_whole = self._clock.monotonic(), True
         # This comes first, or a leader that was paused would remove its healthy followers from the ISR.
         self._discount_stall(now_s)
+        proposals: list[_Proposal] = []
         for replica in replicas:
             leader = replica.leader
             if leader is None:
@@ -121,13 +135,18 @@ class AlterPartitionManager:
             members = leader.propose_isr(now_s, self._manager.may_join_isr)
             if members is not None:
                 # The command is created in this step, so its epochs are those in which the decision was made.
-                command = self._command(replica, leader, members)
+                change = self._command(replica, leader, members)
+                proposals.append(_Proposal(replica, leader, change, len(members) < len(leader.isr.committed)))
                 # Before the command is sent: the high watermark must wait for a new member as soon as the quorum could
                 # elect it.
                 leader.isr.propose(members)
-                self._requests.begin(self._submit(replica, leader, command), f"isr-{replica.name}")
             if leader.isr.pending is not None or len(leader.isr.committed) <= len(leader.followers):
                 is_whole = False
+        at_once = MAX_ISR_CHANGES if level_to_use(self._manager.image) >= ISR_BATCHES_LEVEL else 1
+        for first in range(0, len(proposals), at_once):
+            self._requests.begin(
+                self._submit(proposals[first : first + at_once]), f"isr-{proposals[first].replica.name}"
+            )
         return is_whole
 
     def _discount_stall(self, now_s: float) -> None:
@@ -148,22 +167,31 @@ class AlterPartitionManager:
         )
 
     @failpoint("leader.ask_isr")
-    async def _submit(self, replica: Replica, leader: PartitionLeader, command: AlterPartition) -> None:
-        shrunk = len(command.new_isr) < len(leader.isr.committed)
-        result, index = await self._channel.submit(command)
-        if isinstance(result, PartitionAltered):
-            self.shrinks, self.expands = self.shrinks + shrunk, self.expands + (not shrunk)
-        log.info(
-            "isr.asked",
-            partition=str(replica.name),
-            epoch=leader.leader_epoch,
-            isr=[member for member, _ in command.new_isr],
-            result=type(result).__name__,
-            reason=getattr(result, "code", None),
-        )
+    async def _submit(self, proposals: Sequence[_Proposal]) -> None:
+        changes = tuple(proposal.change for proposal in proposals)
+        result, index = await self._channel.submit(changes[0] if len(changes) == 1 else AlterPartitions(changes))
+        self._note_outcome(proposals, _refusals(result, len(changes)))
         # Until the image shows the outcome, the leader counts on the maximal ISR.
         await self._wait_applied(index)
-        self._manager.isr_resolved(replica, leader)
+        for proposal in proposals:
+            self._manager.isr_resolved(proposal.replica, proposal.leader)
+
+    def _note_outcome(self, proposals: Sequence[_Proposal], refusals: dict[int, str]) -> None:
+        made = [proposal.shrinks for position, proposal in enumerate(proposals) if position not in refusals]
+        shrinks, expands = made.count(True), made.count(False)
+        self.shrinks, self.expands = self.shrinks + shrinks, self.expands + expands
+        if len(proposals) > CHANGES_LOGGED:
+            log.info("isr.changed", shrinks=shrinks, expands=expands, refused=dict(Counter(refusals.values())))
+            return
+        for position, (replica, leader, change, _) in enumerate(proposals):
+            log.info(
+                "isr.asked",
+                partition=str(replica.name),
+                epoch=leader.leader_epoch,
+                isr=[member for member, _ in change.new_isr],
+                result="Refused" if position in refusals else "PartitionAltered",
+                reason=refusals.get(position),
+            )
 
     def _epoch_of(self, leader: PartitionLeader, member: BrokerId) -> BrokerEpoch:
         """Return the broker epoch of the incarnation that fetches from this leader: only its log is known (KIP-903)."""
@@ -172,6 +200,13 @@ class AlterPartitionManager:
             return follower.session.broker_epoch
         registration = self._manager.image.brokers.get(member)
         return registration.broker_epoch if registration is not None else BrokerEpoch(0)
+
+
+def _refusals(result: CommandResult, count: int) -> dict[int, str]:
+    """Return the error of each refused change of a command, by its position."""
+    if isinstance(result, PartitionsAltered):
+        return {position: code for code, positions in result.refused.items() for position in positions}
+    return dict.fromkeys(range(count), result.code) if isinstance(result, Refused) else {}
 
 
 # --- offline replicas -------------------------------------------------------------------------------------------------

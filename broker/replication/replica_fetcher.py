@@ -2,7 +2,8 @@
 
 One ``ReplicaFetcher`` for each leader broker fetches all partitions that follow it, over one stream. The stream is an
 incremental fetch session (KIP-227; the leader's side is replica_session.py): a request names only partitions that have
-changed, in a compact form if only their offsets have. A new stream names all partitions again.
+changed, in a compact form if only their offsets have. A new stream names all partitions again. Thousands
+are named in several requests, one after the other.
 
 | partition | meaning                                    | next state                                          |
 |-----------|--------------------------------------------|-----------------------------------------------------|
@@ -26,6 +27,8 @@ Invariants:
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
+from itertools import islice
+from typing import Any
 
 import structlog
 
@@ -49,6 +52,7 @@ from ottla.protocol.frames import (
     encode_frame,
     split_batches,
 )
+from ottla.protocol.message import MAX_REQUEST_PARTITIONS
 from ottla.wire.frames import Payload
 from ottla.wire.stream import StreamEnded, WebSocketStream
 
@@ -64,8 +68,12 @@ from .truncation_guard import TruncationGuard, committed_above
 
 log = structlog.get_logger(__name__)
 
+NAMED_AT_ONCE = min(1_000, MAX_REQUEST_PARTITIONS)
+"""Most partitions that a request in the full form adds, and most that it removes. More would block both nodes."""
 RETRY_S = 0.05
 """Pause before a partition that failed is fetched again."""
+RETRIES_PER_S, RETRY_S_MAX = 1_000, 2.0
+"""The pause is longer if many have failed, as when their leader is still opening its logs."""
 DAMAGED_RETRY_S = 1.0
 """The same if its data was damaged on two streams: the leader checks its log first."""
 RECONNECT_S = (0.02, 0.5)
@@ -331,7 +339,7 @@ class ReplicaFetcher:
     def _send_long(self, link: ReplicaLink) -> None:
         changed: list[FetchPartition] = []
         unsynced: list[TopicIdPartition] = []
-        for key in self._to_fetch:
+        for key in _taken(self._to_fetch):
             replica = self._replicas.get(key)
             if replica is not None and replica.is_durable:
                 assert replica.follower is not None, "unfollow comes before the role ends"
@@ -341,11 +349,11 @@ class ReplicaFetcher:
                 self._named[number] = _Named(key, number, replica, replica.follower, fetch.last_fetched_epoch)
             elif replica is not None:
                 unsynced.append(key)
-        forgotten = [(key.topic_id, key.partition) for key in self._forget]
-        for key in self._forget:
+        forgotten = _taken(self._forget)
+        for key in forgotten:
             self._numbers.forget(key)
-        self._to_fetch.clear()
-        self._forget.clear()
+        if self._to_fetch:
+            self._send_changes_soon()
         # A fetch would acknowledge their unsynced records, so they are named after their sync.
         for key in unsynced:
             self._acknowledge(key, self._replicas[key])
@@ -567,7 +575,10 @@ class ReplicaFetcher:
                 return
         self._acknowledge(key, replica)
 
-    def _later(self, key: TopicIdPartition, wait_s: float = RETRY_S) -> None:
+    def _later(self, key: TopicIdPartition, wait_s: float | None = None) -> None:
+        if wait_s is None:
+            wait_s = min(max(RETRY_S, len(self._retries) / RETRIES_PER_S), RETRY_S_MAX)
+
         def again() -> None:
             self._retries.discard(handle)
             try:
@@ -618,6 +629,14 @@ class _Named:
             and follower.reported_log_start == log.durable_log_start()
             and (not log.may_need_syncs or replica.is_durable)
         )
+
+
+def _taken(keys: dict[TopicIdPartition, Any]) -> list[TopicIdPartition]:
+    """Remove the first partitions, as many as one request names, and return them."""
+    taken = list(islice(keys, NAMED_AT_ONCE))
+    for key in taken:
+        del keys[key]
+    return taken
 
 
 def _is_below_segments(replica: Replica, batches: Buffer) -> bool:

@@ -261,11 +261,6 @@ class ReplicaManager:
         """The replicas that this broker leads."""
         return [replica for replica in self.replicas.values() if replica.leader is not None]
 
-    @property
-    def assigned_replicas(self) -> int:
-        """The number of this broker's replicas, including those whose logs are not open."""
-        return len(self.replicas) + len(self._opening) + len(self.offline)
-
     def high_watermark_of(self, partition_log: PartitionLog) -> Offset | None:
         """Return the high watermark of the replica that has this log. None: the log has no replica (any more)."""
         key = TopicIdPartition(partition_log.topic_id, partition_log.topic_partition.partition)
@@ -358,30 +353,31 @@ class ReplicaManager:
             if self._took_roles and before.brokers is not image.brokers:
                 self._resign_replaced()
             return
+        self._note_changes(before, image)
+        if self._applying is None or len(self._unapplied) <= ROLES_AT_ONCE:  # else several images share one step
+            self._apply_some()
+        if self._unapplied and self._applying is None:
+            self._applying = self._tasks.begin(self._apply_rest(), "apply-image")
+
+    def _note_changes(self, before: MetadataImage, image: MetadataImage) -> None:
+        """Remove the replicas of deleted topics, and note the partitions whose state must be applied."""
         is_first, self._took_roles = not self._took_roles, True
-        # A default affects every topic, and so do a remote store and the feature level.
-        affects_all = (
-            level_to_use(before) != level_to_use(image)
-            or before.broker_configs is not image.broker_configs
-            or before.remote.store_id != image.remote.store_id
-        )
-        if not (is_first or affects_all) and before.topics is image.topics:
-            return
         for name in replaced_topics(before.topics, image.topics):
             self._remove_topic(before.topics[name])
         if is_first:
             self._remove_forgotten()
-            for topic in image.topics.values():
-                self._unapplied.note(topic, None)
-        else:
-            for topic in changed_topics(before.topics, image.topics):
-                self._unapplied.note(topic, before.topics.get(topic.name))
-        if is_first or affects_all:  # the first time, some may have moved away while images were not compared
+        for topic in image.topics.values() if is_first else changed_topics(before.topics, image.topics):
+            self._unapplied.note(topic, None if is_first else before.topics.get(topic.name))
+        # A default affects every replica, and so do a remote store and the feature level. The first time, some may
+        # have moved away while images were not compared.
+        if (
+            is_first
+            or level_to_use(before) != level_to_use(image)
+            or before.broker_configs is not image.broker_configs
+            or before.remote.store_id != image.remote.store_id
+        ):
             names, held = image.topic_names, (*self.replicas, *self.offline)
             self._unapplied.add(NamedPartition(names[topic_id], n) for topic_id, n in held if topic_id in names)
-        self._apply_some()
-        if self._unapplied and self._applying is None:
-            self._applying = self._tasks.begin(self._apply_rest(), "apply-image")
 
     async def _apply_rest(self) -> None:
         try:

@@ -63,6 +63,8 @@ HELD_BACK_S_MAX = 1.0
 """Throttled partitions are checked again after this long: the follower may be in sync by then, and not throttled."""
 RESPONSE_BYTES_MAX = 4 << 20
 """Limit of one response; a single larger batch may exceed it."""
+RESPONSE_PARTITIONS_MAX = 1_000
+"""Limit of the partitions with batches in one response. The follower appends all of them in one step."""
 
 
 class CachedPartition:
@@ -241,7 +243,7 @@ class ReplicaSession:
         results: list[CompactResult] = []
         parts: list[Content] = []
         for entry in [*self.ready]:
-            if budget <= 0:
+            if budget <= 0 or len(parts) >= RESPONSE_PARTITIONS_MAX:
                 break
             del self.ready[entry]
             data = self._read(entry, budget, not parts)

@@ -40,7 +40,7 @@ from ..api.partitions import PartitionsApi
 from ..api.security.audited_changes import automatic_change, changes_of
 from ..api.security.handlers import SecurityApi
 from ..api.share import QueueDefaults
-from ..api.topics import TopicsApi, check_replica_limit
+from ..api.topics import ReplicaLimit, TopicsApi
 from ..api.transactions import ProducerIdManager
 from ..coordinator.group.coordinator import GroupCoordinator
 from ..coordinator.runtime import BackupHold
@@ -432,6 +432,7 @@ class Components(QuorumComponents):
         settings, quorum = self._settings, self.quorum
         controller = self._controller_client = ControllerClient(
             manager=self.manager,
+            machine=self.machine,
             channel=self.channel,
             wait_applied=quorum.wait_applied,
             timeout_s=settings.request_timeout_ms / 1000,
@@ -442,7 +443,7 @@ class Components(QuorumComponents):
             rng=self._environment.rng,
             default_partitions=settings.num_partitions,
             default_replication_factor=settings.default_replication_factor,
-            check_limit=partial(check_replica_limit, self.manager, self.budgets.files),
+            admit=ReplicaLimit(self.node_id, self.machine, controller, self.budgets.files).admit,
         )
         self.audit = self._make_audit(topics)
         metrics.add_gauges(self.audit)

@@ -82,7 +82,7 @@ def make_coordinator(
     async def create_topic() -> None:
         brokers = max(voters, count_machines(manager.image.brokers))
         factor = settings.offsets_topic_replication_factor or min(REPLICATION_FACTOR, brokers)
-        partitions = settings.offsets_topic_num_partitions
+        partitions = settings.offsets_partitions(max(voters, len(manager.image.brokers)))
         await topics.create_internal(CreateTopicRequest(INTERNAL_TOPIC, partitions, factor, OFFSETS_TOPIC_CONFIGS))
 
     return GroupCoordinator(

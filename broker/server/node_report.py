@@ -74,9 +74,9 @@ class NodeReporter:
             tally.under_replicated += sum(map(_under_replicated, replicas))
             tally.unstable_records = max([tally.unstable_records, *map(_unstable_records, replicas)])
             tally.log_bytes += sum(replica.log.size_bytes for replica in replicas)
-        async for topics in in_turns(manager.image.topics.values()):
-            tally.leaderless += sum(state.leader is None for topic in topics for state in topic.partitions)
-            tally.moving.update(state.move for topic in topics for state in topic.partitions if state.move)
+        index = self._components.machine.replicas
+        tally.leaderless = len(index.leaderless)
+        tally.moving.update(index.moving.values())
         self._tally = tally
 
     async def describe(self, state: str) -> DescribeNodeResponse:

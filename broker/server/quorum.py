@@ -35,6 +35,7 @@ from ottla.raft.metadata.events import Event, PartitionChanged
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import Broker, MetadataImage, empty_image
 from ottla.raft.metadata.image_codec import decode_image, image_pieces
+from ottla.raft.metadata.replica_index import ReplicaIndex
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ottla.raft.peers.handshake import PeerIdentity
 
@@ -310,7 +311,7 @@ class QuorumComponents(ABC):
             dial=self._dial_controller,
             clock=self._environment.clock,
             heartbeat_s=self._settings.broker_heartbeat_interval_ms / 1000,
-            digest=lambda: self.machine.digest,
+            digest=self.machine.digester.advance,
             guarded_level=lambda: self.downgrade_guard.level,
             level=lambda: level_to_use(self.machine.image),
             on_response=self._on_heartbeat_response,
@@ -369,14 +370,14 @@ class QuorumComponents(ABC):
 
     def _read_state(self, data: bytes) -> Callable[[], None]:
         image = decode_image(data)
-        return lambda: self._restore(image)
+        return partial(self._restore, image, ReplicaIndex(image.topics))
 
-    def _restore(self, image: MetadataImage) -> None:
+    def _restore(self, image: MetadataImage, replicas: ReplicaIndex) -> None:
         """Install a snapshot.
 
         It replaces many commands at once, so roles depend on the image alone, never on single events.
         """
-        self.machine.restore(image)
+        self.machine.restore(image, replicas)
         self.downgrade_guard.follow(image.feature_level)
         self._take(image)
 

@@ -30,9 +30,10 @@ from ..metadata.commands import (
     RetireNode,
 )
 from ..metadata.image import REPAIRS, MetadataImage
-from ..metadata.placement import ReplicaIndex
+from ..metadata.replica_index import ReplicaIndex
 from ..metadata.results import CommandResult, Done, PartitionsChanged
 from .balance_planner import (
+    PLAN_MOVES_MAX,
     BalancePlan,
     BalancePolicy,
     ClusterFacts,
@@ -55,11 +56,13 @@ STABLE_S = 10.0
 POLL_S = 1.0
 """The time between two checks while nothing moves."""
 PARTITIONS_PER_S = 5_000
-"""After a change of partitions, the next plan waits for POLL_S, and for a further second for so many partitions."""
+"""A plan reads all partitions, so the next one waits a second for so many of them, and for POLL_S if only they have
+changed."""
 REPLAN_S = 60.0
 """A plan that has met obstacles is made again after this time, since disks may have more space then."""
-MOVES_PER_S = 10
-"""The limit for moves that are no repairs. Small partitions would move as fast as the nodes' processors allow."""
+MOVES_PER_S, BROKER_MOVES_PER_S = 10, 3
+"""The limit for moves that are no repairs: for the cluster, or for each broker if that is more. Small partitions would
+move as fast as the nodes' processors allow."""
 SIZES_WAIT_S = 5.0
 PROPOSED_S = 60.0
 """A proposal with an unknown outcome may still take effect within this time."""
@@ -97,7 +100,8 @@ class BalanceManager:
         # start it early.
         self._away_since: dict[BrokerId, float] = {}
         self._present: frozenset[tuple[BrokerId, int, bool]] = frozenset()
-        self._changed_s = self._polled_s = self._planned_s = self._resume_s = 0.0
+        self._changed_s = self._polled_s = self._resume_s = 0.0
+        self._planned_s = -math.inf
         self._disks: dict[BrokerId, DiskUsage] = {}
         self._directories: dict[BrokerId, DirectoryStatus] = {}
         self._unmeasured: set[BrokerId] = set()  # their sizes are wanted, as of the index ``_sizes_index``
@@ -151,7 +155,7 @@ class BalanceManager:
         """Cancel, plan or start moves. ``paused`` is set if the controller sees a reason to do none of these."""
         if image is self._image and now - self._polled_s < POLL_S and not self._plan.moves:
             return
-        self._note_image(image, now)
+        self._note_image(image, index, now)
         policy = BalancePolicy.of(image)
         if is_network_fault_likely(image, index.load.replicas):
             self._away_since = dict.fromkeys(self._away_since, now)  # they all get their full time to return
@@ -164,7 +168,8 @@ class BalanceManager:
         if policy.mode != "off" and paused in ("", "upgrade") and self._is_plan_due(image, index, now):
             self._planned_s, self._planned_topics = now, image.topics
             scope = _only_replacements(facts, policy) if paused else (facts, policy)
-            self._planning = asyncio.create_task(self._make_plan(*scope), name="controller-plan")
+            limit = max(PLAN_MOVES_MAX, int(2 * _moves_per_s(image) * _plan_pause_s(index)))  # it lasts until the next
+            self._planning = asyncio.create_task(self._make_plan(*scope, limit), name="controller-plan")
         if paused != "quorum" and (self._proposing is None or self._proposing.done()):
             body = self._next_command(image, facts, policy, now) or (
                 _retirement(image, index, away_s, policy) if is_on else None
@@ -173,22 +178,15 @@ class BalanceManager:
                 self._proposing = asyncio.create_task(self._execute(body), name="controller-moves")
         self._set_status(policy, paused)
 
-    def _note_image(self, image: MetadataImage, now: float) -> None:
+    def _note_image(self, image: MetadataImage, index: ReplicaIndex, now: float) -> None:
         # A new controller takes over the running moves from the image, which does not have their sizes.
         if self._image is None:
-            self._running = {
-                TopicIdPartition(topic.topic_id, number): 0
-                for topic in image.topics.values()
-                for number, partition in enumerate(topic.partitions)
-                if partition.move
-            }
+            self._running = {TopicIdPartition(*key): 0 for key in index.moving}
         self._image, self._polled_s = image, now
         self._note_brokers(image, now)
         self._proposed_s = {key: at for key, at in self._proposed_s.items() if now - at < PROPOSED_S}
         self._running = {
-            key: size
-            for key, size in self._running.items()
-            if key in self._proposed_s or ((partition := image.partition(*key)) is not None and partition.move)
+            key: size for key, size in self._running.items() if key in index.moving or key in self._proposed_s
         }
 
     def _note_brokers(self, image: MetadataImage, now: float) -> None:
@@ -216,19 +214,21 @@ class BalanceManager:
     def _is_plan_due(self, image: MetadataImage, index: ReplicaIndex, now: float) -> bool:
         if self._plan.moves or self.tasks():
             return False
-        if self._planned_topics is None:
-            return True
-        has_changed = image.topics is not self._planned_topics
-        return now - self._planned_s >= (POLL_S + index.partition_count / PARTITIONS_PER_S if has_changed else REPLAN_S)
+        pause_s = _plan_pause_s(index)
+        if self._planned_topics is not None:
+            pause_s += REPLAN_S if image.topics is self._planned_topics else POLL_S
+        return now - self._planned_s >= pause_s
 
-    async def _make_plan(self, facts: ClusterFacts, policy: BalancePolicy) -> None:
+    async def _make_plan(self, facts: ClusterFacts, policy: BalancePolicy, limit: int) -> None:
         assert self._image is not None
         try:
             new_plan = await self._run_blocking(partial(plan, self._image, facts, policy, 1))
             if new_plan.moves or new_plan.obstacles["no_space"] or new_plan.obstacles["disk_full"]:
                 reports = await self._request_sizes(self._image)
                 facts = facts._replace(disks=dict(self._disks))
-                new_plan = await self._run_blocking(partial(_plan_with_sizes, self._image, facts, policy, reports))
+                new_plan = await self._run_blocking(
+                    partial(_plan_with_sizes, self._image, facts, policy, reports, limit)
+                )
         except Exception:
             log.exception("balance.plan_failed")
             return
@@ -255,7 +255,7 @@ class BalanceManager:
         if self._plan.moves and self._plan.moves[0].move.reason not in REPAIRS and now < self._resume_s:
             return None
         starting, waiting = next_moves(image, self._plan.moves, self._running, policy)
-        self._resume_s = now + sum(planned.move.reason not in REPAIRS for planned in starting) / MOVES_PER_S
+        self._resume_s = now + sum(planned.move.reason not in REPAIRS for planned in starting) / _moves_per_s(image)
         self._plan = self._plan._replace(moves=waiting)
         for planned in starting:
             key = TopicIdPartition(planned.move.topic_id, planned.move.partition)
@@ -298,6 +298,14 @@ class BalanceManager:
         self.status = status
 
 
+def _moves_per_s(image: MetadataImage) -> int:
+    return max(MOVES_PER_S, BROKER_MOVES_PER_S * sum(broker.willing for broker in image.brokers.values()))
+
+
+def _plan_pause_s(index: ReplicaIndex) -> float:
+    return index.partition_count / PARTITIONS_PER_S
+
+
 def _only_replacements(facts: ClusterFacts, policy: BalancePolicy) -> tuple[ClusterFacts, BalancePolicy]:
     """Return the input of a plan during an upgrade. An upgrade waits for each successor, so these must go on."""
     return facts._replace(grown_topics=()), policy._replace(mode="repair", away_s=math.inf)
@@ -308,7 +316,7 @@ def _by_reason(moves: Sequence[PlannedMove]) -> dict[str, int]:
 
 
 def _plan_with_sizes(
-    image: MetadataImage, facts: ClusterFacts, policy: BalancePolicy, reports: Sequence[ReplicaSizes]
+    image: MetadataImage, facts: ClusterFacts, policy: BalancePolicy, reports: Sequence[ReplicaSizes], limit: int
 ) -> BalancePlan:
     """Return the plan. A partition is as large as its largest replica, or as the average of those not listed."""
     sizes: dict[TopicIdPartition, int] = {}
@@ -320,7 +328,7 @@ def _plan_with_sizes(
         for topic in image.topics.values():
             for number in range(len(topic.partitions)):
                 sizes.setdefault(TopicIdPartition(topic.topic_id, number), average)
-    return plan(image, facts._replace(sizes=sizes), policy)
+    return plan(image, facts._replace(sizes=sizes), policy, limit)
 
 
 def _retirement(

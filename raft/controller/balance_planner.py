@@ -34,10 +34,9 @@ from typing import Literal, NamedTuple, TypeAlias
 
 from ottla.log.model import BrokerId, TopicIdPartition
 
-from ..metadata.commands import AutomaticMove
+from ..metadata.commands import MAX_PARTITIONS_AT_ONCE, AutomaticMove
 from ..metadata.config_tables import AUTO_BALANCE, AWAY_MS, DISK_PERCENT, MOVES_MAX, NEWEST_TABLES
-from ..metadata.decision import ordered_topics
-from ..metadata.image import ALL_BROKERS, REPAIRS, Broker, MetadataImage, MoveReason, Partition
+from ..metadata.image import ALL_BROKERS, REPAIRS, Broker, MetadataImage, MoveReason, Partition, ordered_topics
 from ..metadata.placement import count_machines
 from ..metadata.reassignment import move_error
 from .maintenance import REPLICAS
@@ -51,7 +50,7 @@ Obstacle: TypeAlias = Literal[
 leave. Brokers report the last one."""
 
 PLAN_MOVES_MAX = 500
-"""The most moves of one plan. The next plan has further ones."""
+"""The most moves of one plan in a small cluster. The next plan has further ones."""
 CANDIDATES = 32
 """A balancing move is the best of so many."""
 TOLERANCE = 0.05
@@ -203,7 +202,8 @@ def next_moves(
     starting: list[PlannedMove] = []
     waiting: list[PlannedMove] = []
     for number, each in enumerate(planned):
-        if waiting and (each.priority > waiting[0].priority or len(waiting) > 4 * CANDIDATES):
+        is_full = len(starting) == MAX_PARTITIONS_AT_ONCE or len(waiting) > 4 * CANDIDATES
+        if is_full or (waiting and each.priority > waiting[0].priority):
             return starting, [*waiting, *planned[number:]]
         move = each.move
         if (partition := image.partition(move.topic_id, move.partition)) is None:

@@ -50,6 +50,7 @@ from ..metadata.commands import (
 )
 from ..metadata.digests import DigestVotes
 from ..metadata.image import Broker, MetadataImage
+from ..metadata.large_placements import with_placement
 from ..metadata.results import CommandResult, Refused, decode_result, encode_result
 from ..metadata.state_machine import MetadataStateMachine
 from .balance_manager import BalanceManager
@@ -80,8 +81,8 @@ _CLUSTER, _TOPICS, _RECOVERED = BrokerId(0), BrokerId(-1), BrokerId(-2)
 class Controller:
     """The controller, which manages broker sessions and proposes metadata commands on the quorum's leader.
 
-    Without ``voter_manager`` the voters never change. Without ``run_blocking``, in which moves are planned, replicas
-    move only on request. ``on_balanced`` gets each automatic change that has taken effect.
+    Without ``voter_manager`` the voters never change. Without ``run_blocking``, in which moves are planned and large
+    topics placed, replicas move only on request. ``on_balanced`` gets each automatic change that has taken effect.
 
     On other nodes it only reports the leader's id.
     """
@@ -106,6 +107,7 @@ class Controller:
         self._settings = settings
         self._probe = probe
         self._sleep = sleep
+        self._run_blocking = run_blocking
         self._sessions = BrokerSessions(settings.session_s)
         self._voter_manager = voter_manager
         self._digests = DigestVotes(voters)
@@ -198,6 +200,8 @@ class Controller:
         body = command.body
         if isinstance(body, CreateTopic4 | CreatePartitions3) and self._moves is not None:
             body = replace(body, full=self._moves.avoided(self._machine.image, body))
+        if self._run_blocking is not None:
+            body = await with_placement(body, self._machine, self._run_blocking)
         data = encode_command(replace(command, proposed_at_ms=self._clock.now_ms(), body=body))
         if len(data) > MAX_COMMAND_BYTES:
             return Submitted(SubmitOutcome.FAILED, self._leader_id(), reason="COMMAND_TOO_LARGE")
@@ -297,9 +301,12 @@ class Controller:
         """Return leaderships to preferred replicas, a few at a time and with one proposal at a time."""
         if self._balancer is None or (self._balancing is not None and not self._balancing.done()):
             return
-        elections = self._balancer.round(image, now)
-        if elections is not None:
-            self._balancing = asyncio.create_task(self._elect(elections), name="controller-balance")
+        if commands := self._balancer.round(image, self._machine.replicas, now):
+            self._balancing = asyncio.create_task(self._elect_in_turn(commands), name="controller-balance")
+
+    async def _elect_in_turn(self, commands: list[ElectLeaders]) -> None:
+        for body in commands:
+            await self._elect(body)
 
     async def _elect(self, body: ElectLeaders) -> None:
         try:

@@ -7,36 +7,39 @@ gets no leadership, and short enough that the load is soon even again after a ro
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
+from itertools import islice
 
 from ottla.log.model import BrokerEpoch, BrokerId
 
-from ..metadata.commands import AlterPartitionReassignments, Election, ElectLeaders, Reassignment
-from ..metadata.decision import ordered_topics
-from ..metadata.election import prefers_another
+from ..metadata.commands import (
+    MAX_PARTITIONS_AT_ONCE,
+    AlterPartitionReassignments,
+    Election,
+    ElectLeaders,
+    Reassignment,
+)
 from ..metadata.image import MetadataImage
 from ..metadata.placement import count_machines
+from ..metadata.replica_index import ReplicaIndex
 
 STABLE_S = 10.0
 """Seconds after its return before a broker gets leaderships back."""
-ELECTIONS_AT_ONCE = 50
-"""Most leaderships that one round moves. The next round comes ``ROUND_S`` seconds later."""
+ELECTIONS_AT_ONCE, ROUNDS = 50, 10
+"""A round returns 50 leaderships to each broker, or a tenth of its own if that is more. The next round comes
+``ROUND_S`` seconds later."""
 ROUND_S = 1.0
 
 _Comers = dict[BrokerId, tuple[BrokerEpoch, float]]
 
 
-def imbalance(image: MetadataImage, candidates: frozenset[BrokerId], limit: int) -> tuple[Election, ...]:
-    """Return up to ``limit`` partitions whose preferred replica, one of ``candidates``, could lead but does not."""
-    able = {broker_id for broker_id, broker in image.brokers.items() if broker_id in candidates and broker.willing}
-    found: list[Election] = []
-    for topic in ordered_topics(image):
-        for number, partition in enumerate(topic.partitions):
-            if prefers_another(partition, able):
-                found.append(Election(topic.topic_id, number))
-                if len(found) == limit:
-                    return tuple(found)
-    return tuple(found)
+def imbalance(index: ReplicaIndex, candidates: Iterable[BrokerId]) -> list[Election]:
+    """Return the next partitions whose preferred replica, one of the willing ``candidates``, is in sync but follows."""
+    return [
+        Election(*key)
+        for broker in candidates
+        for key in islice(index.led_by_others[broker], max(ELECTIONS_AT_ONCE, index.load.leaders[broker] // ROUNDS))
+    ]
 
 
 class Balancer:
@@ -59,15 +62,16 @@ class Balancer:
         """Look for elections in the next round, because preferred leaders have changed."""
         self._next_s = min(self._next_s or now_s + ROUND_S, now_s + ROUND_S)
 
-    def round(self, image: MetadataImage, now_s: float) -> ElectLeaders | None:
-        """Return the elections to propose now, or None."""
+    def round(self, image: MetadataImage, index: ReplicaIndex, now_s: float) -> list[ElectLeaders]:
+        """Return the commands to propose now, one after the other."""
         self._note(image, now_s)
         if self._next_s is None or now_s < self._next_s:
-            return None
-        stayed = frozenset(broker for broker, (_, since_s) in self._came.items() if now_s - since_s >= STABLE_S)
-        elections = imbalance(image, stayed, ELECTIONS_AT_ONCE)
+            return []
+        stayed = [broker for broker, (_, since_s) in self._came.items() if now_s - since_s >= STABLE_S]
+        elections = imbalance(index, stayed)
         self._next_s = now_s + (ROUND_S if elections else self._pause_s(now_s))
-        return ElectLeaders(elections) if elections else None
+        starts = range(0, len(elections), MAX_PARTITIONS_AT_ONCE)
+        return [ElectLeaders(tuple(elections[first : first + MAX_PARTITIONS_AT_ONCE])) for first in starts]
 
     def _note(self, image: MetadataImage, now_s: float) -> None:
         came: _Comers = {}

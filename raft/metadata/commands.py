@@ -29,6 +29,8 @@ MAX_CONFIG_VALUE = 300_000
 """Limit for the characters of a config's value: a list with three replicas of each of 10,000 partitions."""
 MAX_PARTITIONS_AT_ONCE = 500
 """Limit for the partitions that one command moves, or elects leaders for."""
+MAX_ISR_CHANGES = 1_000
+"""Limit for the partitions whose ISRs one command changes."""
 
 _ID_MAX = 2**31 - 1
 _INDEX_MAX = 2**62
@@ -40,6 +42,7 @@ _TopicId = Annotated[TopicId, msgspec.Meta(pattern=r"\A[A-Za-z0-9_-]{22}\Z")]
 _ChangeId = Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
 _Short = Annotated[str, msgspec.Meta(min_length=1, max_length=255)]
 _Replicas = Annotated[tuple[_BrokerId, ...], msgspec.Meta(max_length=MAX_REPLICAS)]
+_Placement = Annotated[tuple[_Replicas, ...], msgspec.Meta(max_length=10_000)]
 _Brokers = Annotated[tuple[_BrokerId, ...], msgspec.Meta(max_length=1_000)]
 _Configs = Annotated[dict[str, str], msgspec.Meta(max_length=64)]
 _ConfigLevel = Annotated[int, msgspec.Meta(ge=CONFIG_COMMANDS_LEVEL, le=_ID_MAX)]
@@ -198,9 +201,13 @@ class CreateTopic4(CreateTopic3, frozen=True, forbid_unknown_fields=True, tag="C
 
 
 class CreateTopic5(CreateTopic4, frozen=True, forbid_unknown_fields=True, kw_only=True, tag="CreateTopic/5"):
-    """Create a topic. Version 5 supports the topic configs of ``level``, so a new config needs no new version."""
+    """Create a topic. Version 5 supports the topic configs of ``level``, so a new config needs no new version.
+
+    ``placed`` has replicas that the controller has chosen, so that not every node has to. They are not pinned.
+    """
 
     level: _ConfigLevel
+    placed: _Placement = ()
 
 
 class ConfigChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -299,6 +306,12 @@ class CreatePartitions3(CreatePartitionsAssigned, frozen=True, forbid_unknown_fi
     full: _Brokers = ()
 
 
+class CreatePartitions4(CreatePartitions3, frozen=True, forbid_unknown_fields=True, tag="CreatePartitions/4"):
+    """Add partitions to a topic. Version 4 has ``placed`` and the cluster's limit of CreateTopic/5."""
+
+    placed: _Placement = ()
+
+
 class AlterPartition(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="AlterPartition/1"):
     """A leader changes the ISR.
 
@@ -310,6 +323,12 @@ class AlterPartition(msgspec.Struct, frozen=True, forbid_unknown_fields=True, ta
     leader_epoch: LeaderEpoch
     partition_epoch: PartitionEpoch
     new_isr: Annotated[tuple[tuple[_BrokerId, _BrokerEpoch], ...], msgspec.Meta(max_length=MAX_REPLICAS)]
+
+
+class AlterPartitions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="AlterPartitions/1"):
+    """A leader changes several ISRs. Each change is decided by itself."""
+
+    changes: Annotated[tuple[AlterPartition, ...], msgspec.Meta(max_length=MAX_ISR_CHANGES)]
 
 
 class AllocateProducerIds(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="AllocateProducerIds/1"):
@@ -500,7 +519,9 @@ Body = (
     | CreatePartitions
     | CreatePartitionsAssigned
     | CreatePartitions3
+    | CreatePartitions4
     | AlterPartition
+    | AlterPartitions
     | AllocateProducerIds
     | AlterPartitionReassignments
     | AlterPartitionReassignments2

@@ -7,11 +7,11 @@ from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL, REMOTE_STORAGE_LEVE
 from .commands import AlterConfigs, AlterConfigs2, ConfigChange
 from .config_rules import ConfigRule, canonical, canonical_configs, elements, validation_error
 from .config_tables import tables_at
-from .decision import Decision, DecisionContext, ordered_topics, refuse
+from .decision import Decision, DecisionContext, refuse
 from .election import next_state
 from .events import ConfigsChanged, Event, PartitionChanged
 from .feature_levels import level_of
-from .image import ALL_BROKERS, MIN_INSYNC_REPLICAS, UNCLEAN_RECOVERY, MetadataImage, Topic, rules_of
+from .image import ALL_BROKERS, MIN_INSYNC_REPLICAS, UNCLEAN_RECOVERY, MetadataImage, Topic, ordered_topics, rules_of
 from .remote_decisions import default_policy_error, disabled_pointers, remote_configs_error
 from .results import Done
 

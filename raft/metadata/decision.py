@@ -1,6 +1,6 @@
 """The result of deciding a command: events to replay, and the result for the requester."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple, TypeVar
@@ -13,7 +13,7 @@ from .commands import Requester
 from .election import ElectedFrom, ElectionResult
 from .events import Event, PartitionChanged
 from .image import Broker, MetadataImage, Partition, Rules, Topic
-from .placement import ReplicaIndex
+from .replica_index import ReplicaIndex
 from .results import CommandResult, Refused
 
 TraitT = TypeVar("TraitT")
@@ -54,11 +54,6 @@ def current_broker(image: MetadataImage, broker_id: BrokerId, broker_epoch: Brok
     return broker
 
 
-def ordered_topics(image: MetadataImage) -> Iterable[Topic]:
-    """Return the topics sorted by name, so that the order does not depend on the image's history."""
-    return (image.topics[name] for name in sorted(image.topics))
-
-
 def moved(
     context: DecisionContext, broker_id: BrokerId, step: Callable[[Partition, Rules], ElectionResult]
 ) -> list[Event]:
@@ -89,10 +84,10 @@ def moved_each(
         kind, steps = default, taken.setdefault((default, configs), {})
         known: dict[int, _Change] = {}  # by identity, because equal partitions of a topic are usually the same object
         for number, partition in enumerate(topic.partitions):
+            if broker_id not in partition.replicas:
+                continue
             done = known.get(id(partition))
             if done is None:
-                if broker_id not in partition.replicas:
-                    continue
                 if trait is not None:
                     kind = trait(TopicIdPartition(topic.topic_id, number))
                     steps = taken.setdefault((kind, configs), {})

@@ -6,13 +6,18 @@ is the leader.
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
+from itertools import islice
 
 from ottla.log.model import BrokerId
 
+from .image import MetadataImage
+
 DIGEST_EVERY = 1_000
 """Number of commands between two digests."""
+STEPS_AT_ONCE = 6
+"""So many steps hash about 15,000 partitions, in 10 ms."""
 KEPT = 4
 """Number of remembered digest indexes. A slow node may be that many digests behind."""
 
@@ -28,6 +33,25 @@ class ImageDigest:
 def is_due(before: int, index: int) -> bool:
     """Return whether the command at ``index`` is the first of another thousand. This is the same on every node."""
     return index // DIGEST_EVERY != before // DIGEST_EVERY
+
+
+class Digester:
+    """Computes digests a few steps at a time, so that a large image does not stall all nodes at the same command."""
+
+    def __init__(self) -> None:
+        self._index = 0
+        self._steps: Iterator[bytes | None] = iter(())
+        self._newest: ImageDigest | None = None
+
+    def begin(self, image: MetadataImage) -> None:
+        """Begin the digest of an image. One that is not complete yet is given up."""
+        self._index, self._steps = image.index, image.digest_steps()
+
+    def advance(self) -> ImageDigest | None:
+        """Take the next steps, and return the newest complete digest."""
+        for digest in filter(None, islice(self._steps, STEPS_AT_ONCE)):
+            self._newest = ImageDigest(self._index, digest)
+        return self._newest
 
 
 class DigestVotes:

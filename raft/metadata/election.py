@@ -24,7 +24,7 @@ Invariants of the result of ``next_state``:
 - ``last_known_leader`` is set only while there is no leader.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from typing import Literal, NamedTuple
 
 from msgspec.structs import replace
@@ -121,22 +121,15 @@ def elected(partition: Partition, brokers: Brokers, rules: Rules) -> ElectionRes
     return next_state(partition, partition.isr, partition.elr, brokers, rules)
 
 
-def prefers_another(partition: Partition, willing: Collection[BrokerId]) -> bool:
-    """Return whether the preferred replica could lead but does not: it is in sync, and one of the ``willing``."""
-    first = partition.replicas[0]
-    return partition.leader not in (None, first) and first in willing and first in partition.isr
-
-
 def preferred(partition: Partition, brokers: Brokers, rules: Rules) -> ElectionResult | None:
     """Elect the preferred leader.
 
     Returns None if it already leads or may not: not in sync, not willing, or no leader yet.
     """
-    if not prefers_another(partition, {member for member in partition.replicas if brokers[member].willing}):
+    first = partition.replicas[0]
+    if partition.leader in (None, first) or first not in partition.isr or not brokers[first].willing:
         return None
-    return next_state(
-        replace(partition, leader=partition.replicas[0]), partition.isr, partition.elr, brokers, rules, before=partition
-    )
+    return next_state(replace(partition, leader=first), partition.isr, partition.elr, brokers, rules, before=partition)
 
 
 def unclean(partition: Partition, brokers: Brokers, rules: Rules, wanted: BrokerId | None) -> ElectionResult | None:
@@ -170,7 +163,7 @@ def next_state(
     ``before`` is the previous state, if ``old`` already has some of the changes.
     """
     before = old if before is None else before
-    if _is_reassigned(old, isr, rules):
+    if old.reassigning and _is_reassigned(old, isr, rules):
         old, rules = (
             replace(old, replicas=old.target, adding=(), removing=(), move="", original=()),
             rules._replace(minimum=rules.goal),
@@ -184,7 +177,7 @@ def next_state(
     eligible = elr - in_sync if len(in_sync) < rules.minimum else set()
     changed = choice.leader != before.leader
     # Removing a replica ends the leader epoch, so that its late messages do not count if it becomes a replica again.
-    ended = changed or not set(before.replicas) <= set(old.replicas)
+    ended = changed or (before.replicas is not old.replicas and not set(before.replicas) <= set(old.replicas))
     new = replace(
         old,
         isr=_ordered(old, in_sync),
@@ -196,7 +189,7 @@ def next_state(
     )
     source = choice.source if changed and choice.leader is not None else None
     # the election may have completed the reassignment, because a single leader may be all that is required
-    if _is_reassigned(new, new.isr, rules):
+    if new.reassigning and _is_reassigned(new, new.isr, rules):
         return ElectionResult(next_state(new, new.isr, new.elr, brokers, rules, before=before).state, source)
     # An unchanged partition keeps its epoch, so that the leader's pending AlterPartition stays valid.
     if new == before:
@@ -211,7 +204,7 @@ def _is_reassigned(partition: Partition, isr: Collection[BrokerId], rules: Rules
     All added replicas must be in sync, and enough of the target replicas for safe writes. An automatic repair also
     ends with fewer, if no replica in sync leaves: the target may have a further lost replica, whose repair is next.
     """
-    if not partition.reassigning or not all(member in isr for member in partition.adding):
+    if not all(member in isr for member in partition.adding):
         return False
     if partition.move in REPAIRS and not any(member in isr for member in partition.removing):
         return True
@@ -243,11 +236,13 @@ def _choose(
 
 def _best_in_sync(partition: Partition, isr: Collection[BrokerId], brokers: Brokers) -> list[BrokerId]:
     """Return the willing members of the ISR, else the active ones, else all, in assignment order."""
-    in_sync = [member for member in partition.replicas if member in isr]
+    in_sync = list(filter(isr.__contains__, partition.replicas))
     willing = [member for member in in_sync if brokers[member].willing]
     return willing or [member for member in in_sync if brokers[member].active] or in_sync
 
 
-def _ordered(partition: Partition, members: Iterable[BrokerId | None]) -> tuple[BrokerId, ...]:
-    chosen = set(members)
-    return tuple(member for member in partition.replicas if member in chosen)
+def _ordered(partition: Partition, members: Collection[BrokerId]) -> tuple[BrokerId, ...]:
+    if not members:
+        return ()
+    ordered = tuple(filter(members.__contains__, partition.replicas))
+    return partition.replicas if len(ordered) == len(partition.replicas) else ordered  # sharing it saves memory

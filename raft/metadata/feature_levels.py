@@ -23,8 +23,10 @@ from .commands import (
     AlterGroupConfigs2,
     AlterGroupConfigs3,
     AlterPartitionReassignments2,
+    AlterPartitions,
     Body,
     CreatePartitions3,
+    CreatePartitions4,
     CreateTopic3,
     CreateTopic4,
     CreateTopic5,
@@ -75,6 +77,7 @@ _COMMANDS: Mapping[type, int] = (
         3,
     )
     | dict.fromkeys((RestoreRemotePointers2,), 4)
+    | dict.fromkeys((AlterPartitions, CreatePartitions4), 5)
 )
 
 _CONFIG_COMMANDS: Mapping[type, Mapping[int, Callable[..., Body]]] = {

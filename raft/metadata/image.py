@@ -5,7 +5,7 @@ A request uses one image from start to end. ``replay`` creates the next image an
 
 import hashlib
 import math
-from collections.abc import Mapping, Set as AbstractSet
+from collections.abc import Iterable, Iterator, Mapping, Set as AbstractSet
 from types import MappingProxyType
 from typing import Annotated, Any, Literal, NamedTuple
 
@@ -13,6 +13,8 @@ import msgspec
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, PartitionEpoch, TopicId
 from ottla.log.remote_pointer import NO_POINTER, RemotePointer
+
+from .array_pieces import LongArray, pieces
 
 # --- users, ACLs and tokens -------------------------------------------------------------------------------------------
 # Users, ACL entries, tokens and quotas, as every node has them in its metadata image.
@@ -362,7 +364,7 @@ class Broker(msgspec.Struct, frozen=True, omit_defaults=True):
     @property
     def willing(self) -> bool:
         """Whether it may lead although others could, and may get new replicas."""
-        return self.active and not self.drained
+        return not (self.fenced or self.draining or self.drained)
 
 
 class Rules(NamedTuple):
@@ -401,7 +403,7 @@ class Partition(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache
     @property
     def target(self) -> tuple[BrokerId, ...]:
         """The replicas after the reassignment in progress, if any."""
-        return tuple(replica for replica in self.replicas if replica not in self.removing)
+        return tuple(each for each in self.replicas if each not in self.removing) if self.removing else self.replicas
 
     @property
     def original_replicas(self) -> tuple[BrokerId, ...]:
@@ -462,12 +464,15 @@ class RemoteStorage(msgspec.Struct, frozen=True):
         pointers = self.pointers.get(topic_id)
         return NO_POINTER if pointers is None else pointers.get(partition, NO_POINTER)
 
-    def stored(self) -> "StoredRemoteStorage | None":
-        """Return the state in a fixed order, for snapshots and digests, or None if there is nothing to store."""
+    def stored(self) -> LongArray | None:
+        """Return a StoredRemoteStorage, for snapshots and digests, or None if there is nothing to store."""
         if not self.store_id and not self.reports:
             return None
-        pointers = [(topic_id, sorted(each.items())) for topic_id, each in sorted(self.pointers.items())]
-        return self.store_id, sorted(self.reports.items()), pointers, sorted(self.deleted_topics.items())
+        by_topic = ((topic_id, sorted(self.pointers[topic_id].items())) for topic_id in sorted(self.pointers))
+        pointers = LongArray(len(self.pointers), by_topic)
+        return LongArray.of(
+            (self.store_id, sorted(self.reports.items()), pointers, sorted(self.deleted_topics.items()))
+        )
 
     def stored_details(self) -> list[DeletedTopic]:
         """Return ``deleted_details`` in a fixed order."""
@@ -542,7 +547,17 @@ class MetadataImage(msgspec.Struct, frozen=True):
 
     def digest(self) -> bytes:
         """Return 32 bytes that are equal only for equal images. The order of mappings does not matter."""
-        return hashlib.blake2b(msgspec.msgpack.encode(_canonical(self)), digest_size=32).digest()
+        *_, digest = self.digest_steps()
+        assert digest is not None
+        return digest
+
+    def digest_steps(self) -> Iterator[bytes | None]:
+        """Compute the digest in steps of a few milliseconds. The last one yields it, and the others None."""
+        hashed = hashlib.blake2b(digest_size=32)
+        for piece in pieces(_canonical(self)):
+            hashed.update(piece)
+            yield None
+        yield hashed.digest()
 
 
 def min_insync(configs: Mapping[str, str], replication_factor: int, defaults: Mapping[str, str]) -> int:
@@ -567,17 +582,22 @@ def rules_of(partition: Partition, configs: Mapping[str, str], defaults: Mapping
     return Rules(minimum, goal, configs.get(UNCLEAN_RECOVERY, defaults.get(UNCLEAN_RECOVERY)) != "manual")
 
 
+def ordered_topics(image: MetadataImage) -> Iterator[Topic]:
+    """Yield the topics sorted by name, so that the order does not depend on the image's history."""
+    yield from map(image.topics.__getitem__, sorted(image.topics))
+
+
 def empty_image(cluster_id: str | None = None, level: int = 1) -> MetadataImage:
     """Return the image before a cluster's first command. ``level`` is the one at which the cluster began."""
     return MetadataImage(cluster_id=cluster_id, feature_level=level, open_level=level)
 
 
-def _canonical(image: MetadataImage) -> list[object]:
+def _canonical(image: MetadataImage) -> LongArray:
     """Return every field as lists in a fixed order, because replaying and loading order mappings differently."""
-    topics = [
-        (topic.name, topic.topic_id, topic.partitions, sorted(topic.configs.items()))
-        for _, topic in sorted(image.topics.items())
-    ]
+    topics = (
+        (topic.name, topic.topic_id, topic.partitions, sorted(topic.configs.items())) for topic in ordered_topics(image)
+    )
+    names = ((topic_id, image.topic_names[topic_id]) for topic_id in _sorted_later(image.topic_names))
     results = [
         (broker, window.broker_epoch, window.highest, sorted(window.results.items()))
         for broker, window in sorted(image.results.items())
@@ -597,14 +617,20 @@ def _canonical(image: MetadataImage) -> list[object]:
     ]
     while later and not later[-1]:
         later.pop()
-    return [
+    fields = [
         image.index,
         image.cluster_id,
         image.feature_level,
         [broker for _, broker in sorted(image.brokers.items())],
-        topics,
-        sorted(image.topic_names.items()),
+        LongArray(len(image.topics), topics),
+        LongArray(len(image.topic_names), names),
         image.next_producer_id,
         results,
         *later,
     ]
+    return LongArray.of(fields)
+
+
+def _sorted_later(keys: Iterable[TopicId]) -> Iterator[TopicId]:
+    """Yield the keys in order. They are sorted in the step that needs them."""
+    yield from sorted(keys)

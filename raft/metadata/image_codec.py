@@ -28,6 +28,7 @@ import msgspec
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId
 from ottla.protocol.features import AUTO_BALANCE_LEVEL
 
+from .array_pieces import LongArray, pieces
 from .feature_levels import NEWEST
 from .image import (
     NO_SECURITY,
@@ -40,17 +41,14 @@ from .image import (
     StoredRemoteStorage,
     StoredSecurity,
     Topic,
+    ordered_topics,
     restored,
     restored_quotas,
     stored,
     stored_quotas,
 )
 
-TOPICS_PER_PIECE = 500
-
 _FORMAT = 14
-_FIELDS_MISSING = {1: 11, 2: 9, 3: 8, 4: 8, 5: 8, 6: 7, 7: 6, 8: 5, 9: 4, 10: 3, 11: 3, 12: 2, 13: 1}
-"""Number of fields at the end that each older format does not have."""
 
 
 class UnreadableImage(ValueError):
@@ -70,7 +68,7 @@ class _Image(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     cluster_id: str | None
     feature_level: int
     brokers: list[Broker]
-    topics: list[Topic]
+    topics: list[msgspec.Raw]  # decoded one by one, because a call of the decoder holds the GIL
     next_producer_id: int
     results: list[_Window]
     node_ids: list[tuple[DirectoryId, BrokerId]] = []
@@ -87,6 +85,7 @@ class _Image(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 
 
 _DECODER = msgspec.msgpack.Decoder(_Image)
+_TOPIC_DECODER = msgspec.msgpack.Decoder(Topic)
 
 
 def encode_image(image: MetadataImage) -> bytes:
@@ -104,14 +103,9 @@ def image_pieces(image: MetadataImage) -> Iterator[bytes]:
         _Window(broker, window.broker_epoch, window.highest, sorted(window.results.items()))
         for broker, window in sorted(image.results.items())
     ]
-    encode = msgspec.msgpack.encode
     written = _format_for(image)
     head = (written, image.index, image.cluster_id, image.feature_level, brokers)
-    length = len(_Image.__struct_fields__) - _FIELDS_MISSING.get(written, 0)
-    yield _array_header(length) + b"".join(map(encode, head)) + _array_header(len(image.topics))
-    names = sorted(image.topics)
-    for first in range(0, len(names), TOPICS_PER_PIECE):
-        yield b"".join(encode(_canonical(image.topics[name])) for name in names[first : first + TOPICS_PER_PIECE])
+    topics = LongArray(len(image.topics), map(_canonical, ordered_topics(image)))
     tail: list[object] = [image.next_producer_id, windows]
     if written > 1:
         tail += [sorted(image.node_ids.items()), list(image.changes.items())]
@@ -133,7 +127,7 @@ def image_pieces(image: MetadataImage) -> Iterator[bytes]:
         tail.append(image.remote.stored())
     if written > 13:
         tail.append(image.remote.stored_details())
-    yield b"".join(map(encode, tail))
+    yield from pieces(LongArray.of((*head, topics, *tail)))
 
 
 def _sorted(configs: Mapping[str, dict[str, str]]) -> list[tuple[str, dict[str, str]]]:
@@ -184,17 +178,11 @@ def _has_maintenance_state(image: MetadataImage) -> bool:
     )
 
 
-def _array_header(length: int) -> bytes:
-    """Return msgpack's header of an array with ``length`` elements, in the shortest of its three forms."""
-    if length < 1 << 4:
-        return bytes([0x90 | length])
-    return b"\xdc" + length.to_bytes(2, "big") if length < 1 << 16 else b"\xdd" + length.to_bytes(4, "big")
-
-
 def decode_image(data: bytes) -> MetadataImage:
     """Return the decoded image. Raises UnreadableImage."""
     try:
         found = _DECODER.decode(data)
+        topics = [_TOPIC_DECODER.decode(each) for each in found.topics]
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise UnreadableImage(str(error)) from error
     if not 1 <= found.format <= _FORMAT or found.feature_level > NEWEST:
@@ -207,8 +195,8 @@ def decode_image(data: bytes) -> MetadataImage:
         cluster_id=found.cluster_id,
         feature_level=found.feature_level,
         brokers={broker.broker_id: broker for broker in found.brokers},
-        topics={topic.name: topic for topic in found.topics},
-        topic_names={topic.topic_id: topic.name for topic in found.topics},
+        topics={topic.name: topic for topic in topics},
+        topic_names={topic.topic_id: topic.name for topic in topics},
         next_producer_id=found.next_producer_id,
         results={
             window.broker_id: ResultWindow(window.broker_epoch, window.highest, dict(window.results))

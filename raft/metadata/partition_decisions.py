@@ -2,25 +2,47 @@
 
 from msgspec.structs import replace
 
-from ottla.log.model import BrokerId, PartitionEpoch
+from ottla.log.model import BrokerId, PartitionEpoch, TopicId
 
-from .commands import AlterPartition
+from .commands import AlterPartition, AlterPartitions
 from .decision import Decision, DecisionContext, refuse
 from .election import with_isr
 from .events import PartitionChanged
 from .image import MetadataImage, Partition
-from .results import PartitionAltered
+from .results import PartitionAltered, PartitionsAltered, Refused
 
 
 def alter_partition(context: DecisionContext, body: AlterPartition) -> Decision:
     """Set the new ISR if the requester is still the leader, its epochs are current, and every member is eligible."""
+    change = _changed(context, body)
+    if isinstance(change, Decision):
+        return change
+    return Decision([change], PartitionAltered(body.topic_id, body.partition, change.state))
+
+
+def alter_partitions(context: DecisionContext, body: AlterPartitions) -> Decision:
+    """Decide each change as ``alter_partition`` does. A refusal of one does not affect the others."""
+    changes: dict[tuple[TopicId, int], PartitionChanged] = {}
+    refused: dict[str, list[int]] = {}
+    for position, each in enumerate(body.changes):
+        if (key := (each.topic_id, each.partition)) in changes:  # the first change has raised the partition epoch
+            refused.setdefault("INVALID_UPDATE_VERSION", []).append(position)
+        elif isinstance(change := _changed(context, each), PartitionChanged):
+            changes[key] = change
+        else:
+            assert isinstance(change.result, Refused)
+            refused.setdefault(change.result.code, []).append(position)
+    return Decision(list(changes.values()), PartitionsAltered(refused))
+
+
+def _changed(context: DecisionContext, body: AlterPartition) -> PartitionChanged | Decision:
     image = context.image
     topic = image.topic_by_id(body.topic_id)
     if topic is None:
         return refuse("UNKNOWN_TOPIC_ID", f"there is no topic with id {body.topic_id}")
-    partition = image.partition(body.topic_id, body.partition)
-    if partition is None:
+    if not 0 <= body.partition < len(topic.partitions):
         return refuse("UNKNOWN_TOPIC_OR_PARTITION", f"topic {topic.name!a} has no partition {body.partition}")
+    partition = topic.partitions[body.partition]
     refusal = _not_its_leader(context, partition, body) or _ineligible(image, partition, body)
     if refusal is not None:
         return refusal
@@ -29,8 +51,7 @@ def alter_partition(context: DecisionContext, body: AlterPartition) -> Decision:
     if state == partition:
         # The epoch rises anyway, so that older requests which this leader gave up are no longer accepted.
         state = replace(state, partition_epoch=PartitionEpoch(partition.partition_epoch + 1))
-    change = PartitionChanged(body.topic_id, body.partition, state, elected_from)
-    return Decision([change], PartitionAltered(body.topic_id, body.partition, state))
+    return PartitionChanged(body.topic_id, body.partition, state, elected_from)
 
 
 def _not_its_leader(context: DecisionContext, partition: Partition, body: AlterPartition) -> Decision | None:

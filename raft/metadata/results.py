@@ -49,6 +49,15 @@ class PartitionAltered(msgspec.Struct, frozen=True, tag="PartitionAltered"):
     state: Partition
 
 
+class PartitionsAltered(msgspec.Struct, frozen=True, tag="PartitionsAltered"):
+    """All changes of an AlterPartitions were made, except the ``refused``: their positions, by Kafka's error name.
+
+    It has no messages, because every node keeps the latest results of every broker.
+    """
+
+    refused: dict[str, list[int]]
+
+
 class ProducerIdBlock(msgspec.Struct, frozen=True, tag="ProducerIdBlock"):
     """Producer ids from start to start + count - 1, reserved for the requester."""
 
@@ -124,6 +133,7 @@ CommandResult = (
     | TopicCreation
     | PartitionCreation
     | PartitionAltered
+    | PartitionsAltered
     | ProducerIdBlock
     | PartitionsChanged
     | UsersAltered

@@ -28,6 +28,7 @@ from .commands import (
     AlterGroupConfigs,
     AlterPartition,
     AlterPartitionReassignments,
+    AlterPartitions,
     AssignNodeId,
     Command,
     CreatePartitions,
@@ -56,16 +57,16 @@ from .commands import (
 )
 from .config_decisions import alter_configs
 from .decision import Decision, DecisionContext, current_broker, refuse
-from .digests import ImageDigest, is_due
+from .digests import Digester, is_due
 from .events import ChangeRecorded, Event, ProducerIdsAllocated, ResultRecorded
 from .feature_levels import level_of
 from .group_configs import alter_group_configs
 from .image import RESULT_WINDOW, MetadataImage, empty_image
-from .partition_decisions import alter_partition
-from .placement import ReplicaIndex
+from .partition_decisions import alter_partition, alter_partitions
 from .reassignment import alter_reassignments, elect_leaders, move_replicas, set_drained
 from .remote_decisions import note_deletion, report_store, restore_pointers, update_pointers
 from .replay import replay, replay_all
+from .replica_index import ReplicaIndex
 from .results import ProducerIdBlock, Refused, decode_result, encode_result
 from .security.commands import SecurityCommand
 from .security.decisions import decide_security
@@ -121,7 +122,7 @@ class MetadataStateMachine:
 
     def __init__(self, image: MetadataImage | None = None, observer: Observer | None = None) -> None:
         self.image = empty_image() if image is None else image
-        self.digest: ImageDigest | None = None  # digest of the first image in the current thousand of commands
+        self.digester = Digester()  # of the first image in each thousand of commands
         self._observer = observer
         self._replicas = ReplicaIndex(self.image.topics)
 
@@ -145,14 +146,14 @@ class MetadataStateMachine:
         self.image = image
         replicas.replay(before, decision.events, image)
         if is_due(before.index, index):
-            self.digest = ImageDigest(index, image.digest())
+            self.digester.begin(image)
         if self._observer is not None:
             self._observer(image, decision.events)
         return encode_result(decision.result)
 
-    def restore(self, image: MetadataImage) -> None:
-        """Replace the current image by a snapshot's. The observer gets no events for it."""
-        self.image = image
+    def restore(self, image: MetadataImage, replicas: ReplicaIndex | None = None) -> None:
+        """Replace the current image by a snapshot's, whose index may be given. The observer gets no events for it."""
+        self.image, self._replicas = image, replicas or self._replicas
         if self._observer is not None:
             self._observer(image, ())
 
@@ -223,6 +224,8 @@ def _decide_body(context: DecisionContext, command: Command) -> Decision:
             return create_partitions(context, body)
         case AlterPartition() as body:
             return alter_partition(context, body)
+        case AlterPartitions() as body:
+            return alter_partitions(context, body)
         case AllocateProducerIds() as body:
             return _allocate(context, body)
         case AlterPartitionReassignments() as body:

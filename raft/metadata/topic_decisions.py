@@ -1,19 +1,23 @@
 """Decisions about topics: creation, more partitions, deletion."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from itertools import chain
 from typing import NamedTuple
 
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch
+from ottla.protocol.features import LARGE_CLUSTERS_LEVEL
 from ottla.protocol.topic_names import MAX_TOPIC_NAME as MAX_TOPIC_NAME, topic_name_error as topic_name_error
 
 from .commands import (
     MAX_REPLICAS,
     CreatePartitions,
     CreatePartitions3,
+    CreatePartitions4,
     CreatePartitionsAssigned,
     CreateTopic,
     CreateTopic4,
+    CreateTopic5,
     CreateTopicWithConfigs,
     DeleteTopic,
 )
@@ -22,10 +26,11 @@ from .config_tables import tables_at
 from .decision import Decision, DecisionContext, refuse
 from .events import PartitionsAdded, TopicCreated, TopicDeleted
 from .feature_levels import level_of
-from .image import MIN_INSYNC_REPLICAS, MetadataImage, Partition, Topic
-from .placement import ReplicaIndex, colocation_error, count_machines, load_of, place
+from .image import MIN_INSYNC_REPLICAS, Broker, MetadataImage, Partition, Topic
+from .placement import Load, colocation_error, count_machines, load_of, place
 from .recovered_image import first_epoch
 from .remote_decisions import remote_configs_error
+from .replica_index import ReplicaIndex
 from .results import Done, PartitionCreation, TopicCreation
 
 # --- limits -----------------------------------------------------------------------------------------------------------
@@ -37,8 +42,9 @@ from .results import Done, PartitionCreation, TopicCreation
 DEFAULT_PARTITIONS = 6
 DEFAULT_REPLICATION_FACTOR = 3
 MAX_PARTITIONS_PER_TOPIC = 10_000
-MAX_PARTITIONS = 100_000
-"""Limit for the whole cluster. Each partition takes memory in every node's image."""
+MAX_PARTITIONS = 250_000
+"""Limit for the whole cluster, with its internal topics. Each partition takes memory in every node's image."""
+MAX_PARTITIONS_BEFORE_LEVEL_5 = 100_000
 
 _INTEGER = re.compile(r"\A[0-9]{1,10}\Z")
 _INT_MAX = 2**31 - 1
@@ -72,6 +78,65 @@ def version_1_configs_error(configs: Mapping[str, str]) -> str | None:
 _Replicas = tuple[tuple[BrokerId, ...], ...]
 
 
+class Placement(NamedTuple):
+    """All that the replicas of new partitions depend on. None of it changes, so any thread may compute them."""
+
+    brokers: Mapping[BrokerId, Broker]
+    partition_count: int
+    replication_factor: int
+    seed: int
+    present: tuple[Partition, ...]  # of the topic
+    load: Load  # of the cluster
+    full: Collection[BrokerId]
+
+    def compute(self) -> _Replicas:
+        """Return the replicas of each new partition."""
+        placed = place(
+            self.brokers,
+            self.partition_count,
+            self.replication_factor,
+            self.seed,
+            topic=load_of(partition.replicas for partition in self.present),
+            cluster=self.load,
+            first_partition=len(self.present),
+            full=self.full,
+        )
+        return tuple(placed)
+
+    def allows(self, placed: _Replicas) -> bool:
+        """Return whether replicas that were computed from an older image are still valid."""
+        machines = {number: broker.failure_domain for number, broker in self.brokers.items()}
+        active = {number for number, broker in self.brokers.items() if broker.active}
+        return (
+            len(placed) == self.partition_count
+            and machines.keys() >= set(chain.from_iterable(placed))
+            and all(
+                len(replicas) == self.replication_factor == len(set(map(machines.get, replicas)))
+                and not active.isdisjoint(replicas)
+                for replicas in set(placed)
+            )
+        )
+
+
+def placement_of(image: MetadataImage, index: ReplicaIndex, body: CreateTopic5 | CreatePartitions4) -> Placement | None:
+    """Return the placement that a command would need now, or None if it has assignments or would add nothing."""
+    if isinstance(body, CreateTopic5):
+        is_needed = body.assignments is None and body.name not in image.topics
+        placement = _placement(image, index, body) if is_needed else None
+        return placement if isinstance(placement, Placement) else None
+    topic = image.topic_by_id(body.topic_id)
+    if topic is None or body.assignments is not None or _growth_error(image, index, topic, body) is not None:
+        return None
+    placement = _added_placement(image, index, topic, body)
+    return placement if placement.replication_factor <= count_machines(image.brokers) else None
+
+
+def _placed(placement: Placement, body: CreateTopic | CreatePartitions) -> _Replicas:
+    """Return the replicas that the controller has placed, if it has and they are valid. Otherwise compute them."""
+    placed = body.placed if isinstance(body, CreateTopic5 | CreatePartitions4) else ()
+    return placed if placed and placement.allows(placed) else placement.compute()
+
+
 def create_topic(context: DecisionContext, body: CreateTopic) -> Decision:
     """Create a topic.
 
@@ -90,9 +155,11 @@ def create_topic(context: DecisionContext, body: CreateTopic) -> Decision:
     configs = canonical_configs(body.configs, rules) if isinstance(body, CreateTopic4) else body.configs
     if (reason := _configs_error(body, configs) or remote_configs_error(image, None, configs)) is not None:
         return refuse("INVALID_CONFIG", reason)
-    replicas = _assigned(context, body) if body.assignments is not None else _placed(context, body)
+    replicas = _assigned(context, body) if body.assignments is not None else _placement(image, context.replicas, body)
     if isinstance(replicas, Decision):
         return replicas
+    if isinstance(replicas, Placement):
+        replicas = _placed(replicas, body)
     pinned = isinstance(body, CreateTopic4) and body.assignments is not None
     topic = Topic(body.name, body.topic_id, _new_partitions(image, replicas, pinned=pinned), dict(configs))
     return Decision([TopicCreated(topic)], _creation(topic, created=True))
@@ -111,13 +178,8 @@ def create_partitions(context: DecisionContext, body: CreatePartitions) -> Decis
     topic = image.topic_by_id(body.topic_id)
     if topic is None:
         return refuse("UNKNOWN_TOPIC_ID", f"there is no topic with id {body.topic_id}")
-    present = len(topic.partitions)
-    if body.new_count <= present:
-        return refuse("INVALID_PARTITIONS", f"topic {topic.name!a} has {present} partitions, it can only grow")
-    if (refusal := _too_many(context.replicas, body.new_count, body.new_count - present)) is not None:
+    if (refusal := _growth_error(image, context.replicas, topic, body)) is not None:
         return refusal
-    if not _anyone_active(image):
-        return _no_active_broker()
     pinned = False
     if isinstance(body, CreatePartitionsAssigned) and body.assignments is not None:
         pinned = isinstance(body, CreatePartitions3)
@@ -125,25 +187,24 @@ def create_partitions(context: DecisionContext, body: CreatePartitions) -> Decis
             return refusal
         replicas = body.assignments
     else:
-        replicas = _placed_more(context, topic, body)
+        replicas = _placed(_added_placement(image, context.replicas, topic, body), body)
     added = _new_partitions(image, replicas, first_epoch(image), pinned=pinned)
     return Decision([PartitionsAdded(topic.topic_id, added)], PartitionCreation(topic.topic_id, body.new_count))
 
 
-def _placed_more(context: DecisionContext, topic: Topic, body: CreatePartitions) -> _Replicas:
+def _growth_error(image: MetadataImage, index: ReplicaIndex, topic: Topic, body: CreatePartitions) -> Decision | None:
     present = len(topic.partitions)
-    return tuple(
-        place(
-            context.image.brokers,
-            body.new_count - present,
-            topic.replication_factor,
-            body.placement_seed,
-            topic=load_of(partition.replicas for partition in topic.partitions),
-            cluster=context.replicas.load,
-            first_partition=present,
-            full=body.full if isinstance(body, CreatePartitions3) else (),
-        )
-    )
+    if body.new_count <= present:
+        return refuse("INVALID_PARTITIONS", f"topic {topic.name!a} has {present} partitions, it can only grow")
+    if (refusal := _too_many(index, body, body.new_count, body.new_count - present)) is not None:
+        return refusal
+    return None if _anyone_active(image) else _no_active_broker()
+
+
+def _added_placement(image: MetadataImage, index: ReplicaIndex, topic: Topic, body: CreatePartitions) -> Placement:
+    count, factor = body.new_count - len(topic.partitions), topic.replication_factor
+    full = body.full if isinstance(body, CreatePartitions3) else ()
+    return Placement(image.brokers, count, factor, body.placement_seed, topic.partitions, index.load.copy(), full)
 
 
 def _added_assignment_error(image: MetadataImage, topic: Topic, body: CreatePartitionsAssigned) -> Decision | None:
@@ -171,8 +232,7 @@ def _again(image: MetadataImage, body: CreateTopic) -> Decision:
     return Decision((), _creation(topic, created=True))
 
 
-def _placed(context: DecisionContext, body: CreateTopic) -> _Replicas | Decision:
-    image = context.image
+def _placement(image: MetadataImage, index: ReplicaIndex, body: CreateTopic) -> Placement | Decision:
     registered, machines = len(image.brokers), count_machines(image.brokers)
     count = DEFAULT_PARTITIONS if body.partition_count is None else body.partition_count
     factor = body.replication_factor
@@ -180,7 +240,7 @@ def _placed(context: DecisionContext, body: CreateTopic) -> _Replicas | Decision
         factor = min(DEFAULT_REPLICATION_FACTOR, machines)
     if count < 1:
         return refuse("INVALID_PARTITIONS", f"a topic has at least one partition, not {count}")
-    if (refusal := _too_many(context.replicas, count, count)) is not None:
+    if (refusal := _too_many(index, body, count, count)) is not None:
         return refusal
     if not 1 <= factor <= min(machines, MAX_REPLICAS):
         where = "" if machines == registered else f" on {machines} machines" if machines > 1 else " on one machine"
@@ -188,8 +248,8 @@ def _placed(context: DecisionContext, body: CreateTopic) -> _Replicas | Decision
         return refuse("INVALID_REPLICATION_FACTOR", reason)
     if not _anyone_active(image):
         return _no_active_broker()
-    load, full = context.replicas.load, body.full if isinstance(body, CreateTopic4) else ()
-    return tuple(place(image.brokers, count, factor, body.placement_seed, topic=load_of(()), cluster=load, full=full))
+    full = body.full if isinstance(body, CreateTopic4) else ()
+    return Placement(image.brokers, count, factor, body.placement_seed, (), index.load.copy(), full)
 
 
 def _assigned(context: DecisionContext, body: CreateTopic) -> _Replicas | Decision:
@@ -198,7 +258,7 @@ def _assigned(context: DecisionContext, body: CreateTopic) -> _Replicas | Decisi
         return refuse("INVALID_REQUEST", "partition count and assignments disagree; give one of them")
     if not assignments:
         return refuse("INVALID_PARTITIONS", "a topic has at least one partition")
-    if (refusal := _too_many(context.replicas, len(assignments), len(assignments))) is not None:
+    if (refusal := _too_many(context.replicas, body, len(assignments), len(assignments))) is not None:
         return refusal
     factor = len(assignments[0])
     if body.replication_factor not in (None, factor):
@@ -224,11 +284,14 @@ def _assignment_error(image: MetadataImage, replicas: tuple[BrokerId, ...], fact
     return None
 
 
-def _too_many(replicas: ReplicaIndex, in_topic: int, added: int) -> Decision | None:
+def _too_many(
+    replicas: ReplicaIndex, body: CreateTopic | CreatePartitions, in_topic: int, added: int
+) -> Decision | None:
     if in_topic > MAX_PARTITIONS_PER_TOPIC:
         return refuse("INVALID_PARTITIONS", f"a topic has at most {MAX_PARTITIONS_PER_TOPIC} partitions")
-    if replicas.partition_count + added > MAX_PARTITIONS:
-        return refuse("POLICY_VIOLATION", f"a cluster has at most {MAX_PARTITIONS} partitions")
+    limit = MAX_PARTITIONS if level_of(body) >= LARGE_CLUSTERS_LEVEL else MAX_PARTITIONS_BEFORE_LEVEL_5
+    if replicas.partition_count + added > limit:
+        return refuse("POLICY_VIOLATION", f"a cluster has at most {limit} partitions")
     return None
 
 
@@ -246,16 +309,17 @@ def _new_partitions(
     image: MetadataImage, assignments: _Replicas, epoch: int = 0, *, pinned: bool
 ) -> tuple[Partition, ...]:
     created: dict[tuple[BrokerId, ...], Partition] = {}  # equal partitions share one object
-    for replicas in assignments:
-        if replicas in created:
-            continue
-        isr = tuple(replica for replica in replicas if image.brokers[replica].active)
+    active = {number for number, broker in image.brokers.items() if broker.active}
+    for replicas in dict.fromkeys(assignments):
+        isr = replicas if active.issuperset(replicas) else tuple(replica for replica in replicas if replica in active)
         assert isr
-        leader = next((member for member in isr if image.brokers[member].willing), isr[0])
+        leader = isr[0]
+        if not image.brokers[leader].willing:
+            leader = next((member for member in isr if image.brokers[member].willing), leader)
         created[replicas] = Partition(
             replicas, isr, (), None, leader, LeaderEpoch(epoch), PartitionEpoch(epoch), pinned=pinned
         )
-    return tuple(created[replicas] for replicas in assignments)
+    return tuple(map(created.__getitem__, assignments))
 
 
 def _creation(topic: Topic, *, created: bool) -> TopicCreation:

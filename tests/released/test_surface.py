@@ -14,6 +14,8 @@ from .node_surface import describe_node
 from .surface import FILE, SECTIONS
 
 RELEASES = {file.parent.name: file for file in sorted(Path(__file__).parent.glob(f"*/{FILE}"))}
+CHANGED_DEFAULTS = {"settings": {"offsets.topic.num.partitions": None}}
+"""Defaults that were changed on purpose. The changelog names each of them."""
 
 
 def read(release: str) -> dict[str, Surface]:
@@ -22,7 +24,10 @@ def read(release: str) -> dict[str, Surface]:
 
 
 def problems(release: str, section: str, now: Surface) -> list[str]:
-    return [f"{section}: {problem}" for problem in broken(read(release).get(section, {}), now, release)]
+    released = read(release).get(section, {})
+    for name, default in CHANGED_DEFAULTS.get(section, {}).items():
+        released[name]["default"] = default
+    return [f"{section}: {problem}" for problem in broken(released, now, release)]
 
 
 @pytest.mark.parametrize("section", SECTIONS)

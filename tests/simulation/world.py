@@ -179,7 +179,8 @@ class SimulatedCluster:
 
     async def _live_once(self, member: Member, process: str, seed: str) -> bool:
         """Run a node, and return whether the process starts another one, because the quorum was recovered."""
-        defaults = {"join": ",".join(self._voters), "disk_ballast_bytes": 0}  # a simulated disk is in memory
+        # A simulated disk is in memory, and each further log slows all runs.
+        defaults = {"join": ",".join(self._voters), "disk_ballast_bytes": 0, "offsets_topic_num_partitions": 6}
         settings = Settings(
             data=f"/{member.host}",
             http=member.address,

@@ -144,7 +144,9 @@ def api() -> ConfigsApi:
     async def wait_applied(index: int, timeout_s: float) -> None:
         broker.manager.image = quorum.image
 
-    controller = ControllerClient(manager=broker.manager, channel=Channel(), wait_applied=wait_applied, timeout_s=5.0)  # type: ignore[arg-type]
+    controller = ControllerClient(
+        manager=broker.manager, machine=quorum.machine, channel=Channel(), wait_applied=wait_applied, timeout_s=5.0
+    )  # type: ignore[arg-type]
     return ConfigsApi(manager=broker.manager, controller=controller, settings=Settings(rack="r1"))
 
 

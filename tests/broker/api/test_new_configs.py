@@ -37,7 +37,13 @@ class Node:
         self.quorum, self.sent = SmallQuorum(A), []
         self.manager = OneBroker(self.quorum).manager
         self.finalize(level)
-        controller = ControllerClient(manager=self.manager, channel=self, wait_applied=self.wait_applied, timeout_s=5.0)
+        controller = ControllerClient(
+            manager=self.manager,
+            machine=self.quorum.machine,
+            channel=self,
+            wait_applied=self.wait_applied,
+            timeout_s=5.0,
+        )
         self.configs = ConfigsApi(manager=self.manager, controller=controller, settings=Settings())
         self.topics = TopicsApi(
             controller=controller, rng=SeededRandomSource(1), default_partitions=1, default_replication_factor=None

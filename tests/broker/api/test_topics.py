@@ -51,7 +51,9 @@ def lagging():
         if index == quorum.image.index:
             broker.manager.apply_image(quorum.image)
 
-    controller = ControllerClient(manager=broker.manager, channel=channel, wait_applied=wait_applied, timeout_s=5.0)
+    controller = ControllerClient(
+        manager=broker.manager, machine=quorum.machine, channel=channel, wait_applied=wait_applied, timeout_s=5.0
+    )
     api = TopicsApi(
         controller=controller,
         rng=SeededRandomSource(1),
@@ -104,14 +106,18 @@ async def test_a_topic_gets_settings_of_level_2_once_the_cluster_is_there(laggin
 
 
 @pytest.mark.parametrize(
-    "request_",
-    [CreateTopicRequest("t", assignments=((BrokerId(0),),)), CreateTopicRequest("t" * 2000)],
+    ("request_", "error", "says"),
+    [
+        (CreateTopicRequest("t", assignments=((BrokerId(0),),)), ErrorCode.INVALID_REPLICA_ASSIGNMENT, "begin at 1"),
+        (CreateTopicRequest("t" * 2000), ErrorCode.INVALID_REQUEST, "length <= 1024 - at `name`"),
+    ],
     ids=["id", "name"],
 )
-async def test_what_no_controller_can_read_is_not_sent_to_one(lagging, request_):
+async def test_what_no_controller_can_read_is_not_sent_to_one(lagging, request_, error, says):
     """It would end the control stream, be sent again, and so cost the broker its session."""
     _, _, api, channel = lagging
     with pytest.raises(ApiError) as refused:
         await api.create(request_)
-    assert refused.value.error is ErrorCode.INVALID_REQUEST
+    assert refused.value.error is error
+    assert says in str(refused.value)
     assert channel.asked == []

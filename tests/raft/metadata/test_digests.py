@@ -5,7 +5,9 @@ from hypothesis import given, strategies as st
 from ottla.log.model import BrokerId
 from ottla.raft.metadata.commands import AllocateProducerIds, Command, encode_command
 from ottla.raft.metadata.digests import DIGEST_EVERY, KEPT, DigestVotes, ImageDigest
+from ottla.raft.metadata.image import MetadataImage, Partition, Topic
 from ottla.raft.metadata.state_machine import MetadataStateMachine
+from tests.calls import counted_calls
 
 A, B, C = BrokerId(1), BrokerId(2), BrokerId(3)
 
@@ -50,13 +52,27 @@ def test_equal_histories_make_equal_digests_at_the_same_index_and_a_flipped_bit_
         if index % 7:  # no-ops of the quorum are indexes without a command
             for machine in machines:
                 machine.apply(index, 1, command)
-    assert machines[0].digest == machines[1].digest
-    assert machines[0].digest is not None
-    assert machines[0].digest.index == DIGEST_EVERY
+    first, second, _ = (machine.digester.advance() for machine in machines)
+    assert first == second
+    assert first.index == DIGEST_EVERY
     other = MetadataStateMachine()
     for index in range(1, DIGEST_EVERY + 5):
         if index % 7:
             count = 2 if index == 500 else 1
             other.apply(index, 1, encode_command(Command(0, None, AllocateProducerIds(count))))
-    assert other.digest is not None
-    assert (other.digest.index, other.digest.digest != machines[0].digest.digest) == (DIGEST_EVERY, True)
+    differing = other.digester.advance()
+    assert (differing.index, differing.digest != first.digest) == (DIGEST_EVERY, True)
+
+
+def test_a_large_image_is_hashed_after_its_command_in_several_steps():
+    partitions = (Partition((A, B, C), (A, B, C), (), None, A, 0, 0),) * 1_000
+    topics = {f"t{n}": Topic(f"t{n}", f"{n:022}", partitions, {}) for n in range(50)}
+    machine = MetadataStateMachine(MetadataImage(index=DIGEST_EVERY - 1, topics=topics))
+    with counted_calls() as calls:
+        machine.apply(DIGEST_EVERY, 1, encode_command(Command(0, None, AllocateProducerIds(1))))
+    due = machine.image
+    machine.apply(DIGEST_EVERY + 1, 1, encode_command(Command(0, None, AllocateProducerIds(1))))
+    assert not calls["_canonical"]
+    found = [machine.digester.advance() for _ in range(10)]
+    assert found[:2] == [None, None]
+    assert found[-1] == ImageDigest(DIGEST_EVERY, due.digest())

@@ -9,6 +9,7 @@ from hypothesis import HealthCheck, given, settings, strategies as st
 from msgspec.structs import replace
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, TopicId
+from ottla.raft.metadata.array_pieces import PIECE_BYTES
 from ottla.raft.metadata.commands import (
     AlterConfigs,
     Command,
@@ -21,7 +22,7 @@ from ottla.raft.metadata.commands import (
 from ottla.raft.metadata.events import PartitionChanged
 from ottla.raft.metadata.feature_levels import NEWEST
 from ottla.raft.metadata.image import Topic, empty_image
-from ottla.raft.metadata.image_codec import TOPICS_PER_PIECE, UnreadableImage, decode_image, encode_image, image_pieces
+from ottla.raft.metadata.image_codec import UnreadableImage, decode_image, encode_image, image_pieces
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 
 from ...examples import examples
@@ -221,7 +222,7 @@ def test_an_image_is_the_same_bytes_in_pieces_and_as_one_array(topics: int) -> N
     named = {f"t{number}": Topic(f"t{number}", TopicId(f"{number:022}"), (), {}) for number in range(topics)}
     image = replace(empty_image("c"), topics=named, topic_names={t.topic_id: n for n, t in named.items()})
     pieces = list(image_pieces(image))
-    assert len(pieces) == 2 + -(-topics // TOPICS_PER_PIECE)
+    assert max(map(len, pieces)) < PIECE_BYTES + 100
     read = msgspec.msgpack.decode(b"".join(pieces))
     assert msgspec.msgpack.encode(read) == b"".join(pieces)  # each header in its shortest form
     assert decode_image(b"".join(pieces)) == image

@@ -13,10 +13,10 @@ import pytest
 from ottla.log.model import BrokerId, TopicIdPartition
 from ottla.raft.metadata import broker_decisions, decision, state_machine, topic_decisions
 from ottla.raft.metadata.commands import ReplicasOffline
-from ottla.raft.metadata.decision import Decision, DecisionContext, moved_each, ordered_topics
+from ottla.raft.metadata.decision import Decision, DecisionContext, moved_each
 from ottla.raft.metadata.election import ElectionResult, taken_offline
 from ottla.raft.metadata.events import Event, PartitionChanged
-from ottla.raft.metadata.image import MetadataImage, Partition, Rules
+from ottla.raft.metadata.image import MetadataImage, Partition, Rules, ordered_topics
 from ottla.raft.metadata.image_codec import decode_image, encode_image
 from ottla.raft.metadata.placement import Load, place
 
@@ -100,7 +100,15 @@ def test_decisions_are_those_of_looking_at_every_partition(seed: int) -> None:
             index, topics = history.machine.replicas, list(ordered_topics(history.image))
             assert index.load == load_of_all(history.image)
             assert index.partition_count == sum(len(topic.partitions) for topic in topics)
+            states = {(topic.topic_id, n): state for topic in topics for n, state in enumerate(topic.partitions)}
+            assert index.moving == {key: state.move for key, state in states.items() if state.move}
+            assert set(index.leaderless) == {key for key, state in states.items() if state.leader is None}
             for broker in history.image.brokers:
+                assert set(index.led_by_others[broker]) == {
+                    key
+                    for key, state in states.items()
+                    if state.replicas[0] == broker != state.leader and broker in state.isr
+                }
                 assert index.topics_of(broker) == [
                     topic for topic in topics if any(broker in partition.replicas for partition in topic.partitions)
                 ]

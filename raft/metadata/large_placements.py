@@ -1,0 +1,27 @@
+"""Places the replicas of a large topic in an executor, before its command is proposed.
+
+A placement takes time in proportion to partitions times brokers. If it were part of the decision, 10,000 partitions
+would stall each of 100 nodes for seconds at the same command. A small topic is still placed in the decision, which sees
+the load of all topics before it, even of those that are created at the same time.
+"""
+
+from msgspec.structs import replace
+
+from ottla.common.scheduling import RunBlocking
+
+from .commands import Body, CreatePartitions4, CreateTopic5
+from .state_machine import MetadataStateMachine
+from .topic_decisions import placement_of
+
+PAIRS_MAX = 5_000
+"""A decision places the replicas itself up to so many pairs of a partition and a broker, which take 15 ms."""
+
+
+async def with_placement(body: Body, machine: MetadataStateMachine, run_blocking: RunBlocking) -> Body:
+    """Return the command with ``placed`` if it adds many partitions. Any other command is returned as it is."""
+    if not isinstance(body, CreateTopic5 | CreatePartitions4):
+        return body
+    placement = placement_of(machine.image, machine.replicas, body)
+    if placement is None or placement.partition_count * len(placement.brokers) <= PAIRS_MAX:
+        return body
+    return replace(body, placed=await run_blocking(placement.compute))
