@@ -27,7 +27,9 @@ LOWERED = {
     "ottla.broker.kafka.apis.offset_commit": {"NAMED_MAX": 4},
     "ottla.broker.kafka.codec.messages": {"GROUP_ELEMENTS_MAX": 12},
     "ottla.broker.peers.coordinator_messages": {"OPERATIONS_MAX": 3, "MARKERS_MAX": 3, "FIND_MAX": 3},
+    "ottla.broker.replication.replica_session": {"RESPONSE_PARTITIONS_MAX": 3},
     "ottla.client.cluster.metadata": {"GONE_MAX": 3},
+    "ottla.raft.metadata.commands": {"MAX_ISR_CHANGES": 3},
 }
 """The lowered constants of each module."""
 

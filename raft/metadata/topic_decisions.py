@@ -78,7 +78,7 @@ def version_1_configs_error(configs: Mapping[str, str]) -> str | None:
 _Replicas = tuple[tuple[BrokerId, ...], ...]
 
 
-class Placement(NamedTuple):
+class PlacementTask(NamedTuple):
     """All that the replicas of new partitions depend on. None of it changes, so any thread may compute them."""
 
     brokers: Mapping[BrokerId, Broker]
@@ -118,12 +118,14 @@ class Placement(NamedTuple):
         )
 
 
-def placement_of(image: MetadataImage, index: ReplicaIndex, body: CreateTopic5 | CreatePartitions4) -> Placement | None:
+def placement_of(
+    image: MetadataImage, index: ReplicaIndex, body: CreateTopic5 | CreatePartitions4
+) -> PlacementTask | None:
     """Return the placement that a command would need now, or None if it has assignments or would add nothing."""
     if isinstance(body, CreateTopic5):
         is_needed = body.assignments is None and body.name not in image.topics
         placement = _placement(image, index, body) if is_needed else None
-        return placement if isinstance(placement, Placement) else None
+        return placement if isinstance(placement, PlacementTask) else None
     topic = image.topic_by_id(body.topic_id)
     if topic is None or body.assignments is not None or _growth_error(image, index, topic, body) is not None:
         return None
@@ -131,7 +133,7 @@ def placement_of(image: MetadataImage, index: ReplicaIndex, body: CreateTopic5 |
     return placement if placement.replication_factor <= count_machines(image.brokers) else None
 
 
-def _placed(placement: Placement, body: CreateTopic | CreatePartitions) -> _Replicas:
+def _placed(placement: PlacementTask, body: CreateTopic | CreatePartitions) -> _Replicas:
     """Return the replicas that the controller has placed, if it has and they are valid. Otherwise compute them."""
     placed = body.placed if isinstance(body, CreateTopic5 | CreatePartitions4) else ()
     return placed if placed and placement.allows(placed) else placement.compute()
@@ -158,7 +160,7 @@ def create_topic(context: DecisionContext, body: CreateTopic) -> Decision:
     replicas = _assigned(context, body) if body.assignments is not None else _placement(image, context.replicas, body)
     if isinstance(replicas, Decision):
         return replicas
-    if isinstance(replicas, Placement):
+    if isinstance(replicas, PlacementTask):
         replicas = _placed(replicas, body)
     pinned = isinstance(body, CreateTopic4) and body.assignments is not None
     topic = Topic(body.name, body.topic_id, _new_partitions(image, replicas, pinned=pinned), dict(configs))
@@ -201,10 +203,10 @@ def _growth_error(image: MetadataImage, index: ReplicaIndex, topic: Topic, body:
     return None if _anyone_active(image) else _no_active_broker()
 
 
-def _added_placement(image: MetadataImage, index: ReplicaIndex, topic: Topic, body: CreatePartitions) -> Placement:
+def _added_placement(image: MetadataImage, index: ReplicaIndex, topic: Topic, body: CreatePartitions) -> PlacementTask:
     count, factor = body.new_count - len(topic.partitions), topic.replication_factor
     full = body.full if isinstance(body, CreatePartitions3) else ()
-    return Placement(image.brokers, count, factor, body.placement_seed, topic.partitions, index.load.copy(), full)
+    return PlacementTask(image.brokers, count, factor, body.placement_seed, topic.partitions, index.load.copy(), full)
 
 
 def _added_assignment_error(image: MetadataImage, topic: Topic, body: CreatePartitionsAssigned) -> Decision | None:
@@ -232,7 +234,7 @@ def _again(image: MetadataImage, body: CreateTopic) -> Decision:
     return Decision((), _creation(topic, created=True))
 
 
-def _placement(image: MetadataImage, index: ReplicaIndex, body: CreateTopic) -> Placement | Decision:
+def _placement(image: MetadataImage, index: ReplicaIndex, body: CreateTopic) -> PlacementTask | Decision:
     registered, machines = len(image.brokers), count_machines(image.brokers)
     count = DEFAULT_PARTITIONS if body.partition_count is None else body.partition_count
     factor = body.replication_factor
@@ -249,7 +251,7 @@ def _placement(image: MetadataImage, index: ReplicaIndex, body: CreateTopic) -> 
     if not _anyone_active(image):
         return _no_active_broker()
     full = body.full if isinstance(body, CreateTopic4) else ()
-    return Placement(image.brokers, count, factor, body.placement_seed, (), index.load.copy(), full)
+    return PlacementTask(image.brokers, count, factor, body.placement_seed, (), index.load.copy(), full)
 
 
 def _assigned(context: DecisionContext, body: CreateTopic) -> _Replicas | Decision:

@@ -28,10 +28,11 @@ from ottla.protocol.message import GROUP_ID_BYTES_MAX
 from ottla.protocol.primitives import Malformed
 from ottla.protocol.subscriptions import decode_assignment_by_topic
 from ottla.raft.metadata.image import Topic
+from ottla.raft.metadata.image_changes import changed_topics, replaced_topics
 
 from ...errors import ApiError
 from ...replication.replica import Replica
-from ...replication.replica_manager import ReplicaManager, changed_topics, replaced_topics
+from ...replication.replica_manager import ReplicaManager
 from ..runtime import SWEEP_RECORDS, CoordinatorContext, CoordinatorRuntime
 from ..share.interface import Persister, SharePartitionKey
 from ..state_machine import CoordinatorBatch, EncodedRecord, TransactionalProducer
@@ -424,7 +425,7 @@ def _changed_names(before: Mapping[str, Topic], now: Mapping[str, Topic]) -> lis
         for each in changed
         if each.name not in before or len(before[each.name].partitions) != len(each.partitions)
     ]
-    return list(dict.fromkeys([*grown, *replaced_topics(before, now, changed)]))
+    return list(dict.fromkeys([*grown, *replaced_topics(before, now)]))
 
 
 class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
