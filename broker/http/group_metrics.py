@@ -9,9 +9,10 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 import structlog
-from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.core import GaugeMetricFamily, Metric, Sample
 
 from ottla.common.clock import Clock
+from ottla.common.scheduling import in_turns, map_in_turns
 from ottla.common.streams_topics import REPARTITION_SUFFIX
 from ottla.log.model import BrokerId, Offset, TopicPartitionKey
 from ottla.protocol.offsets import EARLIEST, LATEST, ListOffsetsRequest, OffsetQuery, OffsetResult
@@ -28,6 +29,8 @@ log = structlog.get_logger(__name__)
 
 BATCH = 1_000
 """Partitions in one request."""
+GROUPS_AT_ONCE = 10
+"""Groups whose lag is prepared in one turn of the event loop. A large one takes several."""
 
 SendListOffsets = Callable[[BrokerId, ListOffsetsRequest], Awaitable[Sequence[OffsetResult]]]
 """Sends a request to a broker and returns one result per query, or nothing if the broker does not respond."""
@@ -73,7 +76,9 @@ async def metrics_of(
     a commit, all records of an assigned partition count. Only for groups that are behind, the log start offset is also
     fetched.
     """
-    uncommitted = [_uncommitted(group, image) for group in groups]
+    uncommitted = [
+        await _uncommitted(group, image) async for some in in_turns(groups, GROUPS_AT_ONCE) for group in some
+    ]
     positions = [
         {**dict.fromkeys(topic_partitions, Offset(0)), **group.committed}
         for group, topic_partitions in zip(groups, uncommitted, strict=True)
@@ -103,10 +108,10 @@ async def metrics_of(
     }
 
 
-def _uncommitted(group: GroupProgress, image: MetadataImage) -> frozenset[TopicPartitionKey]:
+async def _uncommitted(group: GroupProgress, image: MetadataImage) -> frozenset[TopicPartitionKey]:
     """Return the assigned partitions that exist and have no commit."""
-    assigned = [(image.topics.get(name), number) for name, number in group.assigned]
-    assigned += [(image.topic_by_id(topic_id), number) for topic_id, number in group.assigned_by_id]
+    assigned = await map_in_turns(lambda each: (image.topics.get(each[0]), each[1]), group.assigned)
+    assigned += await map_in_turns(lambda each: (image.topic_by_id(each[0]), each[1]), group.assigned_by_id)
     existing = {(topic.name, number) for topic, number in assigned if topic and 0 <= number < len(topic.partitions)}
     return frozenset(existing - group.committed.keys())
 
@@ -175,6 +180,22 @@ WAIT_S = 0.5
 """How long a reader waits for new metrics."""
 
 
+def _lag_family() -> GaugeMetricFamily:
+    return GaugeMetricFamily(
+        "kafka_consumergroup_lag_sum",
+        "Lag of a consumer group in a topic, in records",
+        labels=["consumergroup", "topic"],
+    )
+
+
+async def _lag_samples(group_id: str, found: GroupLagSample) -> list[Sample]:
+    family = _lag_family()
+    async for some in in_turns(found.lags.items()):
+        for topic, records in some:
+            family.add_metric([group_id, topic], records)
+    return family.samples
+
+
 class GroupMetrics:
     """A collector for Prometheus.
 
@@ -192,6 +213,7 @@ class GroupMetrics:
         self._coordinates = coordinates
         self._clock = clock
         self._metrics: Mapping[str, GroupLagSample] = {}
+        self._lag_samples: Mapping[str, list[Sample]] = {}  # by group; building them at a scrape would take too long
         self._until_s = 0.0
         self._lag = 0
         self._due_s = clock.monotonic()
@@ -209,6 +231,11 @@ class GroupMetrics:
         try:
             metrics = await self._measure()
             if metrics is not None:
+                self._lag_samples = {
+                    group_id: await _lag_samples(group_id, found)
+                    async for some in in_turns(metrics.items(), GROUPS_AT_ONCE)
+                    for group_id, found in some
+                }
                 self._metrics, self._until_s = metrics, self._clock.monotonic() + KEPT_S
                 self._lag = sum(sum(found.lag_of.values()) for found in metrics.values())
         except Exception:  # a bug, which must not break the other metrics
@@ -237,14 +264,9 @@ class GroupMetrics:
         members = GaugeMetricFamily(
             "kafka_consumergroup_members", "Members of a consumer group", labels=["consumergroup"]
         )
-        lag = GaugeMetricFamily(
-            "kafka_consumergroup_lag_sum",
-            "Lag of a consumer group in a topic, in records",
-            labels=["consumergroup", "topic"],
-        )
+        lag = _lag_family()
         for group_id, metrics in self.offsets().items():
             members.add_metric([group_id], metrics.members)
-            for topic, records in metrics.lags.items():
-                lag.add_metric([group_id, topic], records)
+            lag.samples += self._lag_samples[group_id]
         yield members
         yield lag

@@ -124,6 +124,14 @@ def test_any_change_of_subscriptions_ends_balanced_and_stable(before, after, cou
     assert uniform(after, counts, target) == target
 
 
+def test_partitions_are_passed_along_a_chain_of_subscriptions() -> None:
+    first, second = ids(2)
+    before = uniform({"a": {first}, "b": {second}}, {first: 12, second: 6}, {})
+    target = uniform({"a": {first}, "b": {first, second}, "c": {second}}, {first: 12, second: 6}, before)
+    assert len(target["a"]) - len(target["b"]) < 2
+    assert len(target["b"]) - len(target["c"]) < 2
+
+
 # --- targets in the background ----------------------------------------------------------------------------------------
 
 
