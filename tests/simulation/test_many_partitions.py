@@ -12,6 +12,7 @@ from ottla.client.errors import OttlaError
 from ottla.raft.metadata.commands import Command, CreateTopic5, DeleteTopic, encode_command
 from tests.calls import counted_calls
 
+from . import large_cluster
 from .signals import as_client, check, image_of, until_settled
 
 
@@ -139,3 +140,9 @@ def test_every_node_coordinates_groups(observers: int, coordinators: int) -> Non
         assert (len(partitions), len({each.leader for each in partitions})) == (6 * coordinators, coordinators)
 
     check(story, observers=observers, settings={"offsets_topic_num_partitions": None})
+
+
+def test_a_machine_with_several_nodes_is_lost_and_returns_in_few_commands() -> None:
+    report = large_cluster.run(nodes=8, lost=2, topics=4, partitions=700, is_metered=False)
+    assert not report.fenced_by_mistake
+    assert report.commands < 60
