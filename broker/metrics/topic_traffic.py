@@ -15,7 +15,6 @@ import structlog
 
 from ottla.common.streams_topics import application_of
 from ottla.protocol.message import INTERNAL_TOPICS
-from ottla.raft.metadata.image import MetadataImage
 
 from .node_metrics import BUCKETS_S, Metrics
 
@@ -67,23 +66,6 @@ class TopicStats:
         self.reads = 0
         self.refused_reads = 0
         self.before: Growth = (0, 0, 0)
-
-
-class UnderReplicatedCount:
-    """A count of under-replicated partitions, which is recomputed only if the topics have changed."""
-
-    def __init__(self, image: Callable[[], MetadataImage]) -> None:
-        self._image = image
-        self._topics: object = None
-        self._count = 0
-
-    def __call__(self) -> int:
-        """Return the current number."""
-        topics = self._image().topics
-        if topics is not self._topics:
-            states = (state for topic in topics.values() for state in topic.partitions)
-            self._topics, self._count = topics, sum(state.under_replicated for state in states)
-        return self._count
 
 
 class RingBuffers:

@@ -52,7 +52,7 @@ from ..http.sdk_handlers import Dial, LocalNode, Principal, SdkHandlers
 from ..metrics.kafka_names import QuorumGauges
 from ..metrics.logs import LogLevel
 from ..metrics.node_metrics import Metrics
-from ..metrics.topic_traffic import MetricsHistory, UnderReplicatedCount, is_user_topic
+from ..metrics.topic_traffic import MetricsHistory, is_user_topic
 from ..network.node_connections import InternalStreams
 from ..peers.controller_channel import LinkLost
 from ..peers.coordinator_messages import (
@@ -246,7 +246,7 @@ class Components(QuorumComponents):
         self.history = self.api.history = MetricsHistory(
             self.manager.traffic,
             metrics,
-            UnderReplicatedCount(lambda: self.manager.image),
+            lambda: self.machine.replicas.under_replicated,
             self.group_metrics.lag,
             lambda topic: is_user_topic(topic, self.manager.image.topics),
         )

@@ -32,12 +32,12 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Literal, NamedTuple, TypeAlias
 
-from ottla.log.model import BrokerId, TopicIdPartition
+from ottla.log.model import BrokerId, TopicId, TopicIdPartition, new_tuple
 
 from ..metadata.commands import MAX_PARTITIONS_AT_ONCE, AutomaticMove
 from ..metadata.config_tables import AUTO_BALANCE, AWAY_MS, DISK_PERCENT, MOVES_MAX, NEWEST_TABLES
-from ..metadata.image import ALL_BROKERS, REPAIRS, Broker, MetadataImage, MoveReason, Partition, ordered_topics
-from ..metadata.placement import count_machines
+from ..metadata.image import ALL_BROKERS, REPAIRS, Broker, MetadataImage, MoveReason, Partition, Topic, ordered_topics
+from ..metadata.placement import count_machines, load_of
 from ..metadata.reassignment import move_error
 from .maintenance import REPLICAS
 from .sessions import DiskUsage
@@ -268,33 +268,41 @@ class _ClusterLayout:
         self.obstacles: Counter[Obstacle] = Counter()
         self.held: Counter[BrokerId] = Counter()
         self._leading: Counter[BrokerId] = Counter()
-        self._by_topic: Counter[tuple[str, BrokerId]] = Counter()
+        self._by_topic: dict[TopicId, Counter[BrokerId]] = {}
         self._bytes: Counter[BrokerId] = Counter()
         self._arriving: Counter[BrokerId] = Counter()  # bytes
         self._leaving: Counter[BrokerId] = Counter()
         self._idle: dict[TopicIdPartition, Partition] = {}  # those that do not move
         self.is_repairing = self._is_moving = False
         for topic in ordered_topics(image):
-            for number, partition in enumerate(topic.partitions):
-                self._add(TopicIdPartition(topic.topic_id, number), partition)
+            self._add(topic)
 
-    def _add(self, key: TopicIdPartition, partition: Partition) -> None:
-        size, target = self._facts.sizes.get(key, 0), partition.replicas
-        if partition.adding or partition.removing:
-            target, self._is_moving = partition.target, True
-            self.is_repairing |= partition.move in REPAIRS and partition.leader is not None
-            self._arriving.update(dict.fromkeys(partition.adding, size))
-            self._leaving.update(dict.fromkeys(partition.removing, size))
-        else:
-            self._idle[key] = partition
-        self._count(key, target, 1)
+    def _add(self, topic: Topic) -> None:
+        targets, sizes = [], self._facts.sizes
+        for number, partition in enumerate(topic.partitions):
+            key, target = new_tuple(TopicIdPartition, (topic.topic_id, number)), partition.replicas
+            size = sizes.get(key, 0)
+            if partition.adding or partition.removing:
+                target, self._is_moving = partition.target, True
+                self.is_repairing |= partition.move in REPAIRS and partition.leader is not None
+                self._arriving.update(dict.fromkeys(partition.adding, size))
+                self._leaving.update(dict.fromkeys(partition.removing, size))
+            else:
+                self._idle[key] = partition
+            for broker in target if size else ():
+                self._bytes[broker] += size
+            targets.append(target)
+        load = load_of(targets)
+        self._leading.update(load.leaders)
+        self.held.update(load.replicas)
+        self._by_topic[topic.topic_id] = load.replicas
 
     def _count(self, key: TopicIdPartition, replicas: Replicas, sign: int) -> None:
         size = sign * self._facts.sizes.get(key, 0)
         self._leading[replicas[0]] += sign
         for broker in replicas:
             self.held[broker] += sign
-            self._by_topic[key.topic_id, broker] += sign
+            self._by_topic[key.topic_id][broker] += sign
             self._bytes[broker] += size
 
     def _move(self, key: TopicIdPartition, after: Replicas, reason: MoveReason, priority: int) -> PlannedMove:
@@ -500,7 +508,7 @@ class _ClusterLayout:
         leads_more = self._leading[source] > self._leading[target] + 1
 
         def cost(key: TopicIdPartition) -> tuple[int, int, bool]:
-            surplus = self._by_topic[key.topic_id, source] - self._by_topic[key.topic_id, target]
+            surplus = self._by_topic[key.topic_id][source] - self._by_topic[key.topic_id][target]
             distance = int(abs(sizes.get(key, 0) - ideal)) // SMALL_BYTES
             return -min(surplus, 2), distance, (self._idle[key].replicas[0] == source) != leads_more
 

@@ -27,6 +27,7 @@ Invariants of the result of ``next_state``:
 from collections.abc import Collection, Mapping
 from typing import Literal, NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch
@@ -44,7 +45,7 @@ class ElectionResult(NamedTuple):
     elected_from: ElectedFrom | None
 
 
-class _Choice(NamedTuple):
+class _Choice(msgspec.Struct, frozen=True, gc=False):
     leader: BrokerId | None
     source: ElectedFrom
 
@@ -220,6 +221,8 @@ def _choose(
     no others. Then come unfenced members of the ELR. If both are empty, it is the last known leader, unless the topic
     forbids that.
     """
+    if old.leader in isr and old.leader is not None and brokers[old.leader].willing:
+        return _Choice(old.leader, "isr")  # the usual case of the next rule
     if candidates := _best_in_sync(old, isr, brokers):
         return _Choice(old.leader if old.leader in candidates else candidates[0], "isr")
     for member in sorted(old.replicas, key=lambda member: brokers[member].drained):

@@ -21,7 +21,7 @@ class ReplicaIndex:
     def __init__(self, topics: Mapping[str, Topic]) -> None:
         self.topics = topics  # what is counted here: the topics of one image
         self.load = Load(Counter(), Counter())
-        self.partition_count = 0
+        self.partition_count = self.under_replicated = 0
         self.leaderless: dict[_Key, None] = {}
         self.moving: dict[_Key, MoveReason] = {}  # automatic moves
         # for each broker, the partitions that another one leads although it is their preferred replica and in sync
@@ -74,6 +74,7 @@ class ReplicaIndex:
         self._list(topic.topic_id, number, state)
 
     def _list(self, topic_id: TopicId, number: int, state: Partition) -> None:
+        self.under_replicated += state.under_replicated
         if state.move:
             self.moving[topic_id, number] = state.move
         if state.leader is None:
@@ -82,6 +83,7 @@ class ReplicaIndex:
             self.led_by_others[first][topic_id, number] = None
 
     def _unlist(self, topic_id: TopicId, number: int, state: Partition) -> None:
+        self.under_replicated -= state.under_replicated
         if state.move:
             del self.moving[topic_id, number]
         if state.leader is None:

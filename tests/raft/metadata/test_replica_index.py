@@ -101,6 +101,7 @@ def test_decisions_are_those_of_looking_at_every_partition(seed: int) -> None:
             assert index.load == load_of_all(history.image)
             assert index.partition_count == sum(len(topic.partitions) for topic in topics)
             states = {(topic.topic_id, n): state for topic in topics for n, state in enumerate(topic.partitions)}
+            assert index.under_replicated == sum(state.under_replicated for state in states.values())
             assert index.moving == {key: state.move for key, state in states.items() if state.move}
             assert set(index.leaderless) == {key for key, state in states.items() if state.leader is None}
             for broker in history.image.brokers:
