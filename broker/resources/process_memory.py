@@ -80,16 +80,12 @@ GROWTH_MAX = 1_000_000
 """Number of new frozen objects, besides a doubling, after which all are scanned again. They need about 100 MB."""
 FULL = 2
 """The generation of a full collection."""
-LARGE = 200_000
-"""After this many new frozen objects, which 3,000 partitions have, full collections come more often."""
-OFTEN = (700, 10, 2)
-"""The thresholds for that: a full collection follows about 23,000 new objects, and takes some 20 ms.
+NEW_OBJECTS = 20_000
+"""A full collection follows as soon as so many objects wait for one, and takes some 20 ms.
 
-By default it follows 85,000 and may take 100 ms. But each one also empties Python's lists of free objects, which costs
-throughput. So nodes with few partitions keep the default.
+By default it follows 85,000 allocations, and may take 100 ms if most of these survive. But each one also empties
+Python's lists of free objects, which costs throughput. So the default stays while few objects survive.
 """
-NEW_OBJECTS = 23_000
-"""The most objects that a full collection can freeze."""
 
 
 class GcFreezer:
@@ -98,17 +94,15 @@ class GcFreezer:
     def __init__(self, growth_max: int = GROWTH_MAX, new_objects: int = NEW_OBJECTS) -> None:
         self._growth_max = growth_max
         self._new_objects = new_objects
-        self._uncounted = 0  # full collections before the frozen objects are counted again, which takes a while
+        self._uncounted = 0  # objects that may be frozen before all are counted again, which walks through them
         self._alive = 0  # number of objects after the last collection that scanned all of them
         self._thawed = False  # whether the next full collection scans all objects
         self._thresholds = gc.get_threshold()
-        self._at_first = 0
-        self._is_large = False
 
     def start(self) -> None:
         """Freeze all present objects, which are mostly loaded modules, and from now on the survivors."""
         gc.freeze()
-        self._alive = self._at_first = gc.get_freeze_count()  # this takes 10 ms, since it walks through all of them
+        self._alive = gc.get_freeze_count()
         self._plan(self._alive)
         gc.callbacks.append(self._collected)
 
@@ -125,17 +119,21 @@ class GcFreezer:
         gc.collect()
 
     def _collected(self, phase: str, info: Mapping[str, int]) -> None:
-        if phase != "stop" or info["generation"] != FULL:
+        if phase != "stop" or not info["generation"]:
             return
-        gc.freeze()
-        if not self._is_large and gc.get_freeze_count() > self._at_first + LARGE:
-            self._is_large = True
-            gc.set_threshold(*OFTEN)
-        self._uncounted -= 1
+        if info["generation"] != FULL:
+            if self._thawed or len(gc.get_objects(FULL)) > self._new_objects:
+                gc.set_threshold(self._thresholds[0], self._thresholds[1], 0)
+            return
+        gc.set_threshold(*self._thresholds)
         if self._thawed:
-            self._thawed, self._alive = False, gc.get_freeze_count()
+            gc.freeze()
+            self._alive = gc.get_freeze_count()
             self._plan(self._alive)
-        elif self._uncounted <= 0:
+            return
+        self._uncounted -= len(gc.get_objects(FULL))
+        gc.freeze()
+        if self._uncounted < 0:
             self._plan(gc.get_freeze_count())
 
     def _plan(self, frozen: int) -> None:
@@ -144,5 +142,4 @@ class GcFreezer:
         self._thawed = headroom < 0
         if self._thawed:
             gc.unfreeze()
-        # A count walks through all frozen objects, so it must not follow each collection of a node near the limit.
-        self._uncounted = max(headroom, self._growth_max // 2) // self._new_objects
+        self._uncounted = max(headroom, self._growth_max // 2)  # or a node near the limit would count each time

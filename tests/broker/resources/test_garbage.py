@@ -51,3 +51,23 @@ def test_frozen_garbage_is_freed_once_there_is_much(collecting) -> None:
         gc.collect()
     assert gone() is None
     assert len(many) > 2_000
+
+
+def test_survivors_are_frozen_before_there_are_many_and_are_not_counted_each_time(monkeypatch) -> None:
+    collections, scanned, many = GcFreezer(new_objects=5_000), [], []
+
+    def note(phase: str, info: dict[str, int]) -> None:
+        if (phase, info["generation"]) == ("start", 2):
+            scanned.append(len(gc.get_objects()))
+
+    collections.start()
+    gc.collect()  # the collector compares the new objects with those that it scanned last
+    gc.callbacks.append(note)
+    monkeypatch.setattr(gc, "get_freeze_count", lambda: pytest.fail("the frozen objects were counted"))
+    try:
+        many += (Node() for _ in range(100_000))
+    finally:
+        gc.callbacks.remove(note)
+        collections.stop()
+    assert len(scanned) > 3
+    assert max(scanned) < 30_000
