@@ -46,6 +46,7 @@ SHARE_TOPIC_CONFIGS = {
     "retention.ms": "-1",
     "compression.type": "uncompressed",
     "segment.bytes": str(16 << 20),
+    "max.message.bytes": str(16 << 20),  # a batch has the writes of a request, each for thousands of jobs
     "unclean.leader.election.enable": "false",
 }
 """Most records are deltas, so compaction would lose some. The share coordinator deletes obsolete records itself."""
