@@ -47,7 +47,7 @@ MAX_DECOMPRESSED_BYTES = 128 << 20
 """Limit for a batch's decompressed records. max.message.bytes limits only the compressed batch."""
 BATCH_RECORDS_MAX = 1_000_000
 BATCH_HEADERS_MAX = 2_000_000
-RECORD_HEADERS_MAX = 100_000
+RECORD_HEADERS_MAX = 32_768
 """Limits for produced batches. A record or a header may have only a few bytes, but takes over 100 once decoded."""
 ITEMS_PER_SWITCH = 4096
 """A compiled loop lets other threads run after so many records or headers."""
