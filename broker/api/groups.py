@@ -72,7 +72,7 @@ from ..coordinator.group.coordinator import (
     GroupCoordinatorContext,
     GroupProgress,
     group_id_error,
-    progress_of,
+    progress_in_pieces,
 )
 from ..coordinator.group.decision import INTERNAL_TOPIC, DirectRequest, GroupResult, leaderless, refusal
 from ..coordinator.group.group_table import GroupTable
@@ -256,13 +256,16 @@ class GroupsApi:
             case _:
                 return await self._of_one(request)
 
-    async def progress(self, groups_max: int, offsets_max: int) -> list[GroupProgress]:
-        """Return the groups that this broker is confirmed to coordinate, up to these limits. Raises ApiError."""
+    async def progress(self, groups_max: int, offsets_max: int, of_group_max: int) -> Iterable[list[GroupProgress]]:
+        """Return the groups that this broker is confirmed to coordinate, up to these limits. Raises ApiError.
+
+        Each piece is read when the caller takes it.
+        """
         if not any(shard.state.groups or len(shard.state.offsets) for shard in self._coordinator.shards()):
             return []
         await self._still_coordinator()
         loaded = [shard.state for shard in self._coordinator.shards() if shard.loaded]
-        return progress_of(loaded, groups_max, offsets_max)
+        return progress_in_pieces(loaded, groups_max, offsets_max, of_group_max)
 
     def begin_commit(
         self, request: OffsetCommitRequest, on_response: Callable[[OffsetCommitResponse], None]

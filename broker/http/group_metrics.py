@@ -5,7 +5,8 @@ gets the previous values.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import NamedTuple
 
 import structlog
@@ -62,6 +63,29 @@ class GroupLagSample(NamedTuple):
             if topic not in unknown:
                 sums[topic] = sums.get(topic, 0) + lag
         return sums
+
+
+async def metrics_of_pieces(
+    pieces: Iterable[Sequence[GroupProgress]],
+    image: MetadataImage,
+    send: SendListOffsets,
+    repartition_lags: RepartitionLags | None = None,
+) -> dict[str, GroupLagSample]:
+    """Return the metrics of all groups, and let other tasks run between the pieces."""
+    silent: set[BrokerId] = set()
+
+    async def send_unless_silent(leader: BrokerId, request: ListOffsetsRequest) -> Sequence[OffsetResult]:
+        await asyncio.sleep(0)
+        results = () if leader in silent else await send(leader, request)
+        if not results:
+            silent.add(leader)  # each further piece would wait as long
+        return results
+
+    found: dict[str, GroupLagSample] = {}
+    for groups in pieces:
+        await asyncio.sleep(0)
+        found |= await metrics_of(groups, image, send_unless_silent, repartition_lags)
+    return found
 
 
 async def metrics_of(
@@ -167,11 +191,17 @@ def _by_leader(
 
 # --- The collector ----------------------------------------------------------------------------------------------------
 
-GROUPS_MAX = 1_000
-OFFSETS_MAX = 20_000
+GROUPS_MAX = 100_000
+OFFSETS_MAX = 500_000
 """Limits of one node. Groups beyond them, in the order of their names, have no metrics."""
+GROUP_OFFSETS_MAX = 20_000
+"""A group with more partitions has no metrics."""
+COLLECTED_GROUPS_MAX = 1_000
+COLLECTED_OFFSETS_MAX = 20_000
+"""Limits of `/metrics`, which keep it small. `/metrics/kafka` and the console have the other groups, too."""
 FRESH_S = 5.0
-"""Metrics are not computed again before this age."""
+"""Metrics are not computed again before this age. It grows with the offsets, up to FRESH_S_MAX."""
+FRESH_S_PER_OFFSET, FRESH_S_MAX = 0.000_25, 40.0
 KEPT_S = 60.0
 """Older metrics are not shown."""
 CURRENT_S = 3 * FRESH_S
@@ -194,6 +224,15 @@ async def _lag_samples(group_id: str, found: GroupLagSample) -> list[Sample]:
         for topic, records in some:
             family.add_metric([group_id, topic], records)
     return family.samples
+
+
+def _collected(metrics: Mapping[str, GroupLagSample]) -> Iterator[tuple[str, GroupLagSample]]:
+    """Yield the first groups, as many as `/metrics` shows."""
+    left = COLLECTED_OFFSETS_MAX
+    for group_id, found in islice(metrics.items(), COLLECTED_GROUPS_MAX):
+        if (left := left - len(found.committed)) < 0:
+            return
+        yield group_id, found
 
 
 class GroupMetrics:
@@ -233,11 +272,13 @@ class GroupMetrics:
             if metrics is not None:
                 self._lag_samples = {
                     group_id: await _lag_samples(group_id, found)
-                    async for some in in_turns(metrics.items(), GROUPS_AT_ONCE)
+                    async for some in in_turns(_collected(metrics), GROUPS_AT_ONCE)
                     for group_id, found in some
                 }
                 self._metrics, self._until_s = metrics, self._clock.monotonic() + KEPT_S
                 self._lag = sum(sum(found.lag_of.values()) for found in metrics.values())
+                offsets = sum(len(found.lag_of) + 1 for found in metrics.values())
+                self._due_s += min(max(offsets * FRESH_S_PER_OFFSET, FRESH_S), FRESH_S_MAX) - FRESH_S
         except Exception:  # a bug, which must not break the other metrics
             log.exception("metrics.groups.failed")
         finally:
@@ -253,11 +294,10 @@ class GroupMetrics:
         """Return the lag of all groups that this node coordinates, or None if it was not computed recently."""
         return self._lag if self._clock.monotonic() < self._until_s - KEPT_S + CURRENT_S else None
 
-    def offsets(self) -> dict[str, GroupLagSample]:
-        """Return the last metrics of the groups that this node still coordinates."""
-        if self._clock.monotonic() >= self._until_s:
-            return {}
-        return {group_id: metrics for group_id, metrics in self._metrics.items() if self._coordinates(group_id)}
+    def offsets(self) -> Iterator[tuple[str, GroupLagSample]]:
+        """Yield the last metrics of the groups that this node still coordinates."""
+        if self._clock.monotonic() < self._until_s:
+            yield from (each for each in self._metrics.items() if self._coordinates(each[0]))
 
     def collect(self) -> Iterable[Metric]:
         """Yield the metrics. The registry calls this at every scrape."""
@@ -265,7 +305,9 @@ class GroupMetrics:
             "kafka_consumergroup_members", "Members of a consumer group", labels=["consumergroup"]
         )
         lag = _lag_family()
-        for group_id, metrics in self.offsets().items():
+        for group_id, metrics in self.offsets():
+            if group_id not in self._lag_samples:  # it and all later ones exceed the limits of this page
+                break
             members.add_metric([group_id], metrics.members)
             lag.samples += self._lag_samples[group_id]
         yield members

@@ -111,7 +111,7 @@ class KafkaMetrics:
                 sums[1] += replica.high_watermark
                 sums[2] += log.log_start_offset
         yield from add_sums(page, node, logs, dict(self._manager.traffic))
-        for group, found in self._groups.offsets().items():
+        for group, found in self._groups.offsets():
             for topic, lag in found.lags.items():
                 yield
                 page.add("kafka_consumergroup_lag_sum", lag, consumergroup=group, topic=topic)
@@ -133,7 +133,8 @@ class KafkaMetrics:
         if quorum.is_leader:
             yield from add_cluster(page, image, unclean_elections)
         partitions = yield from add_partitions(page, image, manager.local, log_of, leads_quorum=quorum.is_leader)
-        yield from add_groups(page, self._groups.offsets())
+        for group, found in self._groups.offsets():
+            yield from add_groups(page, {group: found})
         yield from add_node(page, image, manager.local, quorum, partitions, dict(manager.traffic), sizes())
         yield from self._requests.add(page, manager.local)
         with suppress(OSError):  # only Linux has these counters

@@ -46,7 +46,14 @@ from ..coordinator.group.coordinator import GroupCoordinator
 from ..coordinator.runtime import BackupHold
 from ..errors import ApiError
 from ..http.audit_writer import AuditWriter
-from ..http.group_metrics import GROUPS_MAX, OFFSETS_MAX, GroupLagSample, GroupMetrics, metrics_of
+from ..http.group_metrics import (
+    GROUP_OFFSETS_MAX,
+    GROUPS_MAX,
+    OFFSETS_MAX,
+    GroupLagSample,
+    GroupMetrics,
+    metrics_of_pieces,
+)
 from ..http.kafka_metrics import KafkaMetrics
 from ..http.sdk_handlers import Dial, LocalNode, Principal, SdkHandlers
 from ..metrics.kafka_names import QuorumGauges
@@ -107,10 +114,10 @@ def make_group_metrics(
 
     async def measure() -> Mapping[str, GroupLagSample] | None:
         try:
-            found = await groups.progress(GROUPS_MAX, OFFSETS_MAX)
+            found = await groups.progress(GROUPS_MAX, OFFSETS_MAX, GROUP_OFFSETS_MAX)
         except ApiError:  # another node may be the coordinator
             return None
-        return await metrics_of(found, manager.image, request_offsets, sdk.repartition_lags)
+        return await metrics_of_pieces(found, manager.image, request_offsets, sdk.repartition_lags)
 
     return GroupMetrics(measure, coordinator.coordinates, manager.clock)
 

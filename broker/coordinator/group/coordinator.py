@@ -605,21 +605,42 @@ class GroupProgress(NamedTuple):
     assigned_by_id: Set[TopicIdPartition] = frozenset()
 
 
+PIECE_OFFSETS = 4_000
+GROUP_AS_OFFSETS = 8
+"""The offsets whose lag is computed at once. A group itself costs as much as some of them."""
+
+
 def progress_of(tables: Sequence[GroupTable], groups_max: int, offsets_max: int) -> list[GroupProgress]:
     """Return the first groups by name: at most ``groups_max``, with at most ``offsets_max`` partitions in total."""
+    return [group for some in progress_in_pieces(tables, groups_max, offsets_max, offsets_max) for group in some]
+
+
+def progress_in_pieces(
+    tables: Sequence[GroupTable], groups_max: int, offsets_max: int, of_group_max: int
+) -> Iterator[list[GroupProgress]]:
+    """Yield the groups of ``progress_of`` in pieces, between which the tables may change.
+
+    A group with more than ``of_group_max`` partitions is left out, since it would be one long step.
+    """
     found: list[GroupProgress] = []
-    left = offsets_max
-    for group_id in nsmallest(groups_max, chain.from_iterable(table.ids() for table in tables)):
-        table = next(table for table in tables if group_id in table)
+    left, in_piece = offsets_max, 0
+    for group_id in nsmallest(groups_max, list(chain.from_iterable(table.ids() for table in tables))):
+        if (table := next((table for table in tables if group_id in table), None)) is None:
+            continue
         group = table.groups.get(group_id)
         assigned = _assigned(table, group)
         by_id = group.taken if isinstance(group, ConsumerGroupState) else NO_PARTITIONS
-        left -= max(len(table.offsets.of(group_id)), len(assigned), len(by_id))
-        if left < 0:
+        size = max(len(table.offsets.of(group_id)), len(assigned), len(by_id))
+        if size > of_group_max:
+            continue
+        if (left := left - size) < 0:
             break
         members = 0 if group is None else len(group.members)
         found.append(GroupProgress(group_id, members, _committed(table, group_id), assigned, by_id))
-    return found
+        if (in_piece := in_piece + size + GROUP_AS_OFFSETS) >= PIECE_OFFSETS:
+            yield found
+            found, in_piece = [], 0
+    yield found
 
 
 def _assigned(table: GroupTable, group: object) -> frozenset[TopicPartitionKey]:
