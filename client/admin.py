@@ -499,7 +499,7 @@ class Admin(GroupAdmin, SecurityAdmin):
     async def describe_cluster(self) -> ClusterDescription:
         """Describe the quorum and all nodes, with details from each reachable node."""
         metadata = await self._metadata(())
-        await self._cluster.refresh()
+        await self._cluster.refresh_brokers()
         nodes = await asyncio.gather(
             *(self._describe_node(endpoint, metadata.cluster_id) for endpoint in metadata.brokers)
         )

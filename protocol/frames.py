@@ -6,10 +6,11 @@ The length counts everything after itself. The header has the sizes of the batch
 again.
 """
 
+import re
 import struct
 from collections.abc import Sequence, Sized
 from struct import Struct
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar, get_args
 
 import msgspec
 
@@ -88,6 +89,20 @@ def _correlation_id(header: Buffer) -> int | None:
     return number if type(number) is int and number > 0 else None
 
 
+def _invalid_field(header: Buffer, message_type: object, problem: str) -> str:
+    """Return the name of the message's field that ``problem`` gives only by its position, in parentheses, or ""."""
+    if (position := re.search(r" - at `\$\[1\]\[(\d+)\]", problem)) is None:
+        return ""
+    try:
+        _, (tag, *_) = msgspec.msgpack.decode(header, type=tuple[int, list[msgspec.Raw]])
+        name = msgspec.msgpack.decode(tag, type=str)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, ValueError):
+        return ""
+    fields = next((each.__struct_fields__ for each in get_args(message_type) if each.__struct_config__.tag == name), ())
+    index = int(position[1]) - 1  # the tag comes first
+    return f" (the field {fields[index]} of {name})" if 0 <= index < len(fields) else ""
+
+
 class _FrameDecoder(Generic[FrameT]):
     """Decodes frames of one kind. ``decode`` raises BadFrame unless its argument is exactly one frame."""
 
@@ -113,7 +128,8 @@ class _FrameDecoder(Generic[FrameT]):
             correlation_id, message = self._decoder.decode(view[_PREFIX_BYTES:end])
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             number = _correlation_id(view[_PREFIX_BYTES:end])
-            raise BadFrame(f"the frame's header is not a valid message: {error}", number) from error
+            field = _invalid_field(view[_PREFIX_BYTES:end], self._message_type, str(error))
+            raise BadFrame(f"the frame's header is not a valid message: {error}{field}", number) from error
         return new_tuple(self._frame, (correlation_id, message, view[end:]))
 
 

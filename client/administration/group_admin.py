@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 
+from ottla.common.scheduling import in_turns, map_in_turns
 from ottla.log.model import BrokerId, Offset, TopicId, TopicIdPartition, TopicPartitionKey
 from ottla.protocol.committed_offsets import (
     CommitPartition,
@@ -102,7 +103,7 @@ class GroupAdmin:
 
         If a broker does not respond, it is in ``unanswered`` and its groups are missing. Raises ConnectFailed.
         """
-        await self._cluster.refresh()
+        await self._cluster.refresh_brokers()
         brokers = [broker.broker_id for broker in self._cluster.brokers.values() if not broker.fenced]
         responses = await asyncio.gather(*(self._list(broker) for broker in brokers))
         groups = sorted((group for found, _ in responses for group in found), key=lambda group: group.group_id)
@@ -154,15 +155,15 @@ class GroupAdmin:
             (topic_partition for topic_partition in topic_partitions if _is_behind(committed, ends, topic_partition)),
             EARLIEST,
         )
-        partitions = []
-        for topic_partition in topic_partitions:
+
+        def describe(topic_partition: TopicPartitionKey) -> GroupPartition:
             found, end = committed.get(topic_partition), ends.get(topic_partition)
             offset = None if found is None else found.offset
             lag = _lag(offset, starts.get(topic_partition), end)
             text, pending = ("", None) if found is None else (found.metadata, found.pending)
-            partitions.append(
-                GroupPartition(*topic_partition, offset, end, lag, owners.get(topic_partition), text, pending)
-            )
+            return GroupPartition(*topic_partition, offset, end, lag, owners.get(topic_partition), text, pending)
+
+        partitions = await map_in_turns(describe, topic_partitions, PIECE)  # a node runs this for its REST API
         return replace(described, partitions=await self._without_watermarks(partitions))
 
     async def _without_watermarks(self, partitions: Sequence[GroupPartition]) -> tuple[GroupPartition, ...]:
@@ -172,7 +173,10 @@ class GroupAdmin:
             if each.lag and each.end is not None
         }
         lags = await repartition_lags(self._cluster, unread)
-        return tuple(replace(each, lag=lags.get((each.topic, each.partition), each.lag)) for each in partitions)
+        return tuple(
+            replace(each, lag=lags[key]) if (key := (each.topic, each.partition)) in lags else each
+            for each in partitions
+        )
 
     async def _describe_consumer(self, group: str) -> GroupDescription | None:
         request = ConsumerGroupDescribeRequest((group,))
@@ -180,7 +184,7 @@ class GroupAdmin:
         if found.error is ErrorCode.GROUP_ID_NOT_FOUND:
             return None
         check_response(found.error, found.message)
-        await self._cluster.refresh()
+        await self._cluster.refresh_brokers()
         topics = await self._visible_topics() if any(member.assignment for member in found.members) else ()
         names = {topic.topic_id: topic.name for topic in topics}
         members = tuple(
@@ -281,10 +285,11 @@ class GroupAdmin:
         with suppress(OttlaError):  # the cached metadata may suffice
             await self._cluster.refresh(topics)  # a cached topic may have been recreated
         keys: dict[TopicIdPartition, TopicPartitionKey] = {}
-        for topic, numbers in topics.items():
-            with suppress(TopicNotFound):
-                if (topic_id := (await self._cluster.topic(topic)).topic_id) is not None:
-                    keys |= {TopicIdPartition(topic_id, number): (topic, number) for number in numbers}
+        async for some in in_turns(topics.items(), PIECE):
+            for topic, numbers in some:
+                with suppress(TopicNotFound):
+                    if (topic_id := (await self._cluster.topic(topic)).topic_id) is not None:
+                        keys |= {TopicIdPartition(topic_id, number): (topic, number) for number in numbers}
         responses = await list_offsets_of(self._cluster, keys, position, timeout_s=ENDS_TIMEOUT_S)
         return {
             keys[target]: response.offset if isinstance(response, OffsetResult) else None

@@ -27,7 +27,7 @@ class RefusalList(NamedTuple):
 
 async def list_refusals(cluster: Cluster, *, forget: bool) -> RefusalList:
     """Collect the refusals of all live nodes. Raises ConnectFailed."""
-    await cluster.refresh()
+    await cluster.refresh_brokers()
     brokers = [broker.broker_id for broker in cluster.brokers.values() if not broker.fenced]
     responses = await asyncio.gather(*(_list(cluster, broker, forget) for broker in brokers))
     found: dict[tuple[str, ...], Refusal] = {}

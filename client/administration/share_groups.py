@@ -1,5 +1,6 @@
 """Describes share groups, whose members work on the same partitions, and changes their progress."""
 
+import asyncio
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 
@@ -20,9 +21,11 @@ from ottla.protocol.share_groups import (
 )
 
 from ..cluster.metadata import Cluster
-from ..errors import ConfigError
+from ..errors import ConfigError, RequestFailed
 from .group_descriptions import GroupDescription, GroupMember, GroupPartition, OffsetChange
 from .group_requests import check_response, send_to_coordinator
+
+AT_ONCE = 16
 
 
 async def describe_share_group(cluster: Cluster, group: str) -> GroupDescription:
@@ -45,6 +48,26 @@ async def describe_share_group(cluster: Cluster, group: str) -> GroupDescription
     )
     described = GroupDescription(group, SHARE, found.state, found.group_epoch, found.assignor, members, ())
     return replace(described, partitions=await _progress(cluster, group))
+
+
+async def describe_share_groups(cluster: Cluster, groups: Iterable[str]) -> list[GroupDescription]:
+    """Describe share groups, a few at a time so that no request times out behind the others.
+
+    A group that was deleted meanwhile is left out. Raises OttlaError.
+    """
+
+    async def describe(group: str) -> GroupDescription | None:
+        try:
+            return await describe_share_group(cluster, group)
+        except RequestFailed as error:
+            if error.error is not ErrorCode.GROUP_ID_NOT_FOUND:
+                raise
+            return None
+
+    found: list[GroupDescription] = []
+    for some in pieces(groups, AT_ONCE):
+        found += filter(None, await asyncio.gather(*map(describe, some)))
+    return found
 
 
 async def _progress(cluster: Cluster, group: str) -> tuple[GroupPartition, ...]:

@@ -35,7 +35,7 @@ class TransactionList(NamedTuple):
 
 async def list_transactions(cluster: Cluster) -> TransactionList:
     """Collect the transactions of all live brokers. Raises ConnectFailed."""
-    await cluster.refresh()
+    await cluster.refresh_brokers()
     brokers = [broker.broker_id for broker in cluster.brokers.values() if not broker.fenced]
     responses = await asyncio.gather(*(_list(cluster, broker) for broker in brokers))
     found = sorted((each for some, _ in responses for each in some), key=lambda each: each.transactional_id)
@@ -78,7 +78,7 @@ class HangingTransactionList(NamedTuple):
 
 async def list_hanging(cluster: Cluster) -> HangingTransactionList:
     """Collect the hanging transactions of all live brokers. Raises ConnectFailed."""
-    await cluster.refresh()
+    await cluster.refresh_brokers()
     brokers = [broker.broker_id for broker in cluster.brokers.values() if not broker.fenced]
     responses = await asyncio.gather(*(_list_hanging(cluster, broker) for broker in brokers))
     found = sorted(

@@ -33,7 +33,7 @@ from ottla.wire.frames import CloseCode, Payload
 from ottla.wire.stream import StreamEnded, WebSocketStream
 from ottla.wire.upgrade import UpgradeRefused, open_stream
 
-from ..errors import AuthenticationFailed, ConnectFailed, OttlaError
+from ..errors import AuthenticationFailed, ConfigError, ConnectFailed, OttlaError
 from ..version import VERSION
 from .login import Login, LoginTimeout, cause_of
 from .reachability import NO_SUCH_HOST
@@ -298,6 +298,10 @@ class Connection:
                 self._stream.send(*frame_parts(number, message, batches))
         except StreamEnded as error:
             self._lose(str(error))
+        except OverflowError:
+            raise ConfigError(
+                f"a number has more than 64 bits: {message!r:.300}.", hint="Give a smaller one."
+            ) from None
 
     def _forget(self, number: int, future: "asyncio.Future[ReceivedResponse]") -> None:
         self._release_capacity(number)

@@ -19,7 +19,14 @@ from ottla.protocol.metadata import BrokerEndpoint, MetadataRequest, MetadataRes
 from ottla.protocol.requests import ErrorResponse, Request, Response
 from ottla.protocol.topic_patterns import matching as matching
 
-from ..errors import AuthenticationFailed, ConnectFailed, OttlaError, RequestFailed, TopicNotFound, error_for
+from ..errors import (
+    AuthenticationFailed,
+    ConnectFailed,
+    OttlaError,
+    RequestFailed,
+    TopicNotFound,
+    error_for,
+)
 from .backoff import backoff_s
 from .connection import (
     AddressUnreachable,
@@ -373,6 +380,11 @@ class Cluster:
             running = self._refreshing = _Refresh(wanted, auto_create, self.metadata_index, task)
         await asyncio.shield(running.task)
 
+    async def refresh_brokers(self) -> None:
+        """Fetch only the list of brokers, however many topics are cached. Raises what ``refresh`` raises."""
+        self.check_loop()
+        await self._refresh(frozenset(), False)
+
     async def matching(self, pattern: str) -> tuple[str, ...]:
         """Return the names of all topics that match a regular expression, and cache their metadata.
 
@@ -480,7 +492,7 @@ class Cluster:
                     )
                 except LoginRefused as refused:
                     raise _login_failed(refused) from refused
-                except OttlaError as error:
+                except ConnectionLost as error:
                     problems.append((str(address), str(error)))
                     unsure = unsure or not isinstance(error, _NotConnected)
                     continue

@@ -57,3 +57,11 @@ async def test_a_request_or_response_above_the_size_of_a_frame_is_explained(monk
         connection = await client.cluster.connection(next(iter(client.cluster.brokers)), "main")
         with pytest.raises(ConnectionLost, match=r"larger than its setting frame\.bytes\.max"):
             await connection.request(MetadataRequest(("t" * 200,) * 20), timeout_s=60)
+
+
+async def test_an_argument_that_a_request_cannot_carry_is_named() -> None:
+    async with cluster() as servers, ottla.connect(servers) as client:
+        with pytest.raises(ottla.ConfigError, match=r"more than 64 bits: CreateTopicRequest\(name='t', partitions="):
+            await client.admin.create_topic("t", 2**70)
+        with pytest.raises(RequestFailed, match=r"length <= 64 .*\(the field changes of alter_configs\)"):
+            await client.admin.alter_topic_config("t", {f"key{number}": 1 for number in range(65)})
