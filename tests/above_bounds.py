@@ -257,15 +257,23 @@ async def test_the_listing_commands_show_everything(
         assert "array" not in json.dumps(await listed(line)), "no finding is about the bound of a list"
 
 
-def test_the_rest_api_has_the_lag_of_all_topics(servers: LocalCluster) -> None:
-    def lags() -> dict[str, int]:
-        with urllib.request.urlopen(f"http://{servers.servers[0]}/v1/topics?match=topic-") as response:
-            rows = json.load(response)["topics"]
-        return {row["topic"]: each["lag"] for row in rows for each in row["groups"] if each["group"] == "behind"}
+def test_the_rest_api_has_the_lag_of_all_topics_and_groups(servers: LocalCluster) -> None:
+    def get(path: str) -> Any:
+        with urllib.request.urlopen(f"http://{servers.servers[0]}/v1/{path}") as response:
+            return json.load(response)
 
+    def lags() -> dict[str, int]:
+        return {row["group"]: row["lag"] for row in get("group-lags")["groups"] if row["group"].startswith("behind")}
+
+    groups = [f"behind-{number}" for number in range(3)]
     with sync.connect(servers) as client:
-        client.admin.set_offsets("behind", "earliest", topics=ALL)
-    wait_until(lags, accept=lambda found: found == {**dict.fromkeys(TOPICS, 1), WIDE: WIDTH})
+        for group in groups:
+            client.admin.set_offsets(group, "earliest", topics=ALL)
+    wait_until(lags, accept=lambda found: found == dict.fromkeys(groups, len(PARTITIONS)))
+    rows = get("topics?match=topic-&sort=-lag")["topics"]
+    assert rows[0]["topic"] == WIDE
+    of_last = {row["topic"]: each["lag"] for row in rows for each in row["groups"] if each["group"] == groups[-1]}
+    assert of_last == {**dict.fromkeys(TOPICS, 1), WIDE: WIDTH}
 
 
 async def test_a_streams_application_has_many_tasks(

@@ -92,6 +92,7 @@ ROUTES: Mapping[tuple[str, str], RouteProtection | ClusterPermission] = {
     ("PATCH", "/v1/topics/{topic}/configs"): RouteProtection.IN_CALLERS_NAME,
     ("POST", "/v1/topics/{topic}/partitions"): RouteProtection.IN_CALLERS_NAME,
     ("GET", "/v1/topics/{topic}/search"): RouteProtection.IN_CALLERS_NAME,
+    ("GET", "/v1/group-lags"): RouteProtection.IN_CALLERS_NAME,
     ("DELETE", "/v1/groups/{group}"): RouteProtection.IN_CALLERS_NAME,
     ("POST", "/v1/groups/{group}/offsets"): RouteProtection.IN_CALLERS_NAME,
     ("GET", "/v1/connectors"): RouteProtection.IN_CALLERS_NAME,

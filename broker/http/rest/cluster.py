@@ -1,12 +1,15 @@
 """The cluster: its state and problems, draining of nodes, and the history of its metrics."""
 
-from collections.abc import Callable, Iterable, Iterator
+import asyncio
+from collections import Counter
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Annotated
 
 import msgspec
 
 from ottla.client.admin import ClusterDescription, NodeDescription
+from ottla.common.scheduling import in_turns
 from ottla.log.model import BrokerId
 from ottla.protocol.balance import REASONS, BalanceDescription
 from ottla.protocol.nodes import HistoryRequest, HistoryResponse
@@ -16,7 +19,7 @@ from ottla.raft.metadata.image import REPAIRS, MetadataImage, Partition
 from ...metrics.topic_traffic import is_user_topic
 from ..authentication import current_caller
 from ..external import external_endpoint, is_external
-from .cluster_metrics import ClusterSample, TopicSample
+from .cluster_metrics import ClusterSample
 from .context import RestContext, query_all_nodes
 from .documents import (
     AutomaticMoves,
@@ -31,6 +34,8 @@ from .documents import (
 )
 
 PROBLEMS_MAX = 50
+AT_ONCE = 2_000
+"""Topics or partitions in one turn of the event loop."""
 
 
 class Nothing(msgspec.Struct, forbid_unknown_fields=True):
@@ -40,20 +45,15 @@ class Nothing(msgspec.Struct, forbid_unknown_fields=True):
 async def show_cluster(context: RestContext, query: Nothing) -> ClusterState:
     """Return the state of the cluster as this node sees it."""
     around = context.around
-    described, now = await (await context.admin()).describe_cluster(), await around.metrics.now()
-    image = around.image()
-
-    def total_rate(counter: Callable[[TopicSample], int]) -> float | None:
-        def total(sample: ClusterSample) -> int:
-            return sum(counter(topic) for name, topic in sample.topics.items() if is_user_topic(name, image.topics))
-
-        return around.metrics.rate(now, total)
-
-    states = [state for topic in image.topics.values() for state in topic.partitions]
+    described, samples = await (await context.admin()).describe_cluster(), await around.metrics.last_two()
+    image, now = around.image(), samples.now
+    old, new = await _totals(samples.before, image), await _totals(now, image)
+    counts, behind, of_partitions = await _examine_partitions(image)
     if is_external():
         translated = (replace(node, endpoint=external_endpoint(node.endpoint, image)) for node in described.nodes)
         described = replace(described, nodes=tuple(translated))
     nodes = [_row(described, node, around.voters()) for node in described.nodes]
+    of_nodes = [*_node_problems(described), *_balance_problems(described.balance), *_problems(nodes)]
     return ClusterState(
         cluster_id=around.cluster_id,
         version=next((node.version for node in nodes if node.node == described.answered_by), None),
@@ -61,21 +61,51 @@ async def show_cluster(context: RestContext, query: Nothing) -> ClusterState:
         answered_by=described.answered_by,
         quorum=QuorumState(described.quorum_leader, described.quorum_term),
         nodes=nodes,
-        partitions=PartitionCounts(
-            len(states),
-            sum(state.under_replicated for state in states),
-            sum(state.leader is None for state in states),
-        ),
-        bytes_in_per_s=total_rate(lambda topic: topic.bytes_in),
-        bytes_out_per_s=total_rate(lambda topic: topic.bytes_out),
-        records_per_s=total_rate(lambda topic: topic.records_in),
-        lag=sum(lag for topic in now.topics.values() for lag in topic.groups.values()),
-        problems=[*_node_problems(described), *_balance_problems(described.balance), *_problems(nodes, image)][
-            :PROBLEMS_MAX
-        ],
+        partitions=counts,
+        bytes_in_per_s=samples.rate(old["bytes_in"], new["bytes_in"]),
+        bytes_out_per_s=samples.rate(old["bytes_out"], new["bytes_out"]),
+        records_per_s=samples.rate(old["records_in"], new["records_in"]),
+        lag=new["lag"],
+        problems=[*of_nodes, *of_partitions][:PROBLEMS_MAX],
+        problem_count=len(of_nodes) + counts.leaderless + behind,
         unanswered=[Unanswered(node, problem) for node, problem in now.unanswered.items()],
         balance=None if described.balance is None else _balance(described.balance),
     )
+
+
+async def _totals(sample: ClusterSample | None, image: MetadataImage) -> Counter[str]:
+    """Return the traffic of the users' topics, and the lag in all topics."""
+    totals: Counter[str] = Counter()
+    topics = {} if sample is None else sample.topics
+    async for names in in_turns(topics, AT_ONCE):
+        for name in names:
+            topic = topics[name]
+            totals["lag"] += sum(topic.groups.values())
+            if (topic.bytes_in or topic.bytes_out) and is_user_topic(name, image.topics):
+                totals["bytes_in"] += topic.bytes_in
+                totals["bytes_out"] += topic.bytes_out
+                totals["records_in"] += topic.records_in
+    return totals
+
+
+async def _examine_partitions(image: MetadataImage) -> tuple[PartitionCounts, int, list[Finding]]:
+    """Return the counts, the number of partitions with a leader and a replica behind it, and the first findings."""
+    counts, behind = PartitionCounts(0, 0, 0), 0
+    findings: list[Finding] = []
+    turns = 0
+    for topic in image.topics.values():
+        for number, state in enumerate(topic.partitions):
+            counts.total += 1
+            counts.under_replicated += state.under_replicated
+            if state.leader is None or _behind(state):
+                counts.leaderless += state.leader is None
+                behind += state.leader is not None
+                if len(findings) < PROBLEMS_MAX:
+                    findings.append(_partition_problem(f"{topic.name}-{number}", state))
+        if counts.total // AT_ONCE > turns:
+            turns = counts.total // AT_ONCE
+            await asyncio.sleep(0)
+    return counts, behind, findings
 
 
 def _balance(balance: BalanceDescription) -> BalanceState:
@@ -157,7 +187,7 @@ def _node_problems(cluster: ClusterDescription) -> Iterator[Finding]:
         yield Finding("OTTLA-REMOTE-STORE", problem.text, problem.remedy, problem.about)
 
 
-def _problems(nodes: list[NodeRow], image: MetadataImage) -> Iterator[Finding]:
+def _problems(nodes: list[NodeRow]) -> Iterator[Finding]:
     for node in nodes:
         if node.state == "silent" and node.replaced_by is None:
             text = f"n{node.node} does not answer at {node.address}."
@@ -165,22 +195,15 @@ def _problems(nodes: list[NodeRow], image: MetadataImage) -> Iterator[Finding]:
     if not any(node.leads_quorum for node in nodes):
         hint = "Start voters until a majority runs: ottla quorum ls"
         yield Finding("OTTLA-NO-QUORUM-LEADER", "The metadata quorum has no leader.", hint, "quorum")
-    for topic in image.topics.values():
-        for number, state in enumerate(topic.partitions):
-            partition_name = f"{topic.name}-{number}"
-            if state.leader is None:
-                hint = f"Start one of its nodes: {', '.join(f'n{replica}' for replica in state.replicas)}"
-                yield Finding(
-                    "OTTLA-NO-LEADER", f"{partition_name} has no leader, so it is offline.", hint, partition_name
-                )
-            elif missing := _behind(state):
-                behind = ", ".join(f"n{replica}" for replica in missing)
-                yield Finding(
-                    "OTTLA-BEHIND",
-                    f"{partition_name}: {behind} is not in sync.",
-                    "Wait: it is being repaired." if state.move in REPAIRS else "Wait, or start the node.",
-                    partition_name,
-                )
+
+
+def _partition_problem(name: str, state: Partition) -> Finding:
+    if state.leader is None:
+        hint = f"Start one of its nodes: {', '.join(f'n{replica}' for replica in state.replicas)}"
+        return Finding("OTTLA-NO-LEADER", f"{name} has no leader, so it is offline.", hint, name)
+    behind = ", ".join(f"n{replica}" for replica in _behind(state))
+    hint = "Wait: it is being repaired." if state.move in REPAIRS else "Wait, or start the node."
+    return Finding("OTTLA-BEHIND", f"{name}: {behind} is not in sync.", hint, name)
 
 
 # --- Draining nodes ---------------------------------------------------------------------------------------------------

@@ -4,12 +4,17 @@ Those of topics and groups are fetched at most once in two seconds, for all read
 """
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from typing import NamedTuple
 
 from ottla.common.clock import Clock
+from ottla.common.scheduling import in_turns
 
 FRESH_S = 1.8
+FRESH_S_PER_TOPIC, FRESH_S_MAX = 0.000_5, 60.0
+"""A sample takes about 30 microseconds of CPU for each topic. So with many topics, it is kept longer."""
+LABELS_AT_ONCE = 2_000
 Families = Mapping[str, Mapping[str, int]]
 """Values by the name of the metric, and by its encoded labels."""
 
@@ -47,32 +52,33 @@ def _split(text: str) -> list[str]:
     return [part.replace("\1", '\\"').replace("\0", "\\\\") for part in parts]
 
 
-def build_sample(families: Families, at_s: float, unanswered: Mapping[int, str]) -> ClusterSample:
+_SUMS = (
+    ("kafka_topic_partition_current_offset", "records", 1),
+    ("kafka_topic_partition_oldest_offset", "records", -1),
+    ("kafka_log_log_size", "bytes", 1),
+    ("kafka_server_brokertopicmetrics_messagesin_total", "records_in", 1),
+    ("kafka_server_brokertopicmetrics_bytesin_total", "bytes_in", 1),
+    ("kafka_server_brokertopicmetrics_bytesout_total", "bytes_out", 1),
+)
+"""Each metric with the field of TopicSample that it counts for, and its sign."""
+
+
+async def build_sample(families: Families, at_s: float, unanswered: Mapping[int, str]) -> ClusterSample:
     """Sum the metrics by topic."""
-    topics: dict[str, TopicSample] = {}
-
-    def sums(family: str) -> "list[tuple[TopicSample, int]]":
-        return [
-            (topics.setdefault(labels.split('"', 2)[1], TopicSample()), value)
-            for labels, value in families.get(family, {}).items()
-        ]
-
-    for metrics, value in sums("kafka_topic_partition_current_offset"):
-        metrics.records += value
-    for metrics, value in sums("kafka_topic_partition_oldest_offset"):
-        metrics.records -= value
-    for metrics, value in sums("kafka_log_log_size"):
-        metrics.bytes += value
-    for metrics, value in sums("kafka_server_brokertopicmetrics_messagesin_total"):
-        metrics.records_in += value
-    for metrics, value in sums("kafka_server_brokertopicmetrics_bytesin_total"):
-        metrics.bytes_in += value
-    for metrics, value in sums("kafka_server_brokertopicmetrics_bytesout_total"):
-        metrics.bytes_out += value
-    for labels, value in families.get("kafka_consumergroup_lag_sum", {}).items():
-        group, topic = _labels(labels)
-        topics.setdefault(topic, TopicSample()).groups[group] = value
-    return ClusterSample(at_s, topics, unanswered)
+    topics: defaultdict[str, TopicSample] = defaultdict(TopicSample)
+    for family, field, sign in _SUMS:
+        values = families.get(family, {})
+        async for some in in_turns(values, LABELS_AT_ONCE):
+            for labels in some:
+                sample = topics[labels.split('"', 2)[1]]
+                setattr(sample, field, getattr(sample, field) + sign * values[labels])
+        await asyncio.sleep(0)
+    lags = families.get("kafka_consumergroup_lag_sum", {})
+    async for some in in_turns(lags, LABELS_AT_ONCE):
+        for labels in some:
+            group, topic = _labels(labels)
+            topics[topic].groups[group] = lags[labels]
+    return ClusterSample(at_s, dict(topics), unanswered)
 
 
 class ClusterMetrics:
@@ -87,8 +93,10 @@ class ClusterMetrics:
 
     async def now(self) -> ClusterSample:
         """Return the newest sample."""
-        if self._last is not None and self._clock.monotonic() - self._last.at_s < FRESH_S:
-            return self._last
+        if (last := self._last) is not None:
+            fresh_s = min(max(FRESH_S_PER_TOPIC * len(last.topics), FRESH_S), FRESH_S_MAX)
+            if self._clock.monotonic() - last.at_s < fresh_s:
+                return last
         if self._looking is None:
             self._looking = asyncio.create_task(self._take_sample(), name="cluster-figures")
         return await asyncio.shield(self._looking)
@@ -96,17 +104,34 @@ class ClusterMetrics:
     async def _take_sample(self) -> ClusterSample:
         try:
             families, unanswered = await self._fetch()
-            self.before, self._last = self._last, build_sample(families, self._clock.monotonic(), unanswered)
-            return self._last
+            sample = await build_sample(families, self._clock.monotonic(), unanswered)
+            self.before, self._last = self._last, sample
+            return sample
         finally:
             self._looking = None
 
-    def rate(self, now: ClusterSample, value: Callable[[ClusterSample], int | None]) -> float | None:
-        """Return the growth of ``value`` per second since the previous sample. None: it is unknown, or was reset."""
-        if self.before is None or now.at_s <= self.before.at_s:
+    async def last_two(self) -> "SamplePair":
+        """Return the newest sample with the one before it. A later sample does not change the pair."""
+        now = await self.now()
+        return SamplePair(self.before, now)
+
+
+class SamplePair(NamedTuple):
+    """A sample, and the previous one if there is any."""
+
+    before: ClusterSample | None
+    now: ClusterSample
+
+    def rate(self, old: int | None, new: int | None) -> float | None:
+        """Return the growth per second of a counter with these values. None: it is unknown, or was reset."""
+        if self.before is None or self.now.at_s <= self.before.at_s or old is None or new is None or new < old:
             return None
-        old, new = value(self.before), value(now)
-        return None if old is None or new is None or new < old else (new - old) / (now.at_s - self.before.at_s)
+        return (new - old) / (self.now.at_s - self.before.at_s)
+
+    def topic_rate(self, topic: str, counter: str) -> float | None:
+        """Return the growth per second of a field of TopicSample."""
+        old = None if self.before is None else self.before.topics.get(topic)
+        return self.rate(getattr(old, counter, None), getattr(self.now.topics.get(topic), counter, None))
 
 
 # --- Traffic of connections -------------------------------------------------------------------------------------------

@@ -1,8 +1,12 @@
 """What the REST API's handlers share: the caller's client, the node's state, queries to all nodes, and pagination."""
 
 import asyncio
+from bisect import bisect_right
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from itertools import repeat
+from operator import itemgetter
 from typing import Any, Generic, NamedTuple, TypeVar
 
 import msgspec
@@ -164,7 +168,7 @@ async def query_all_nodes(
         reason = f"querying other nodes needs feature level {NODE_REQUESTS_LEVEL}: ottla upgrade finalize"
         raise RequestFailed(ErrorCode.UNSUPPORTED_VERSION, reason)
     cluster = (await context.client()).cluster
-    await cluster.refresh()
+    await cluster.refresh_brokers()
     brokers = [
         each.broker_id for each in cluster.brokers.values() if not each.fenced and only in (None, each.broker_id)
     ]
@@ -224,30 +228,39 @@ class ListQuery(PartQuery, kw_only=True, forbid_unknown_fields=True):
 
 
 def part_of(
-    rows: Sequence[RowT], query: PartQuery, name: Callable[[RowT], str], fields: Sequence[str]
+    rows: Sequence[RowT],
+    query: PartQuery,
+    name: Callable[[RowT], str],
+    fields: Sequence[str],
+    value: Callable[[RowT, str], Any] = getattr,
 ) -> tuple[list[RowT], int, str | None]:
     """Return the requested rows, the number of all that match, and where the next page begins.
 
-    Rows whose field is not known are last. Raises ValueError.
+    ``value`` returns a row's field. Rows whose field is not known are last. Raises ValueError.
     """
     field = query.sort.removeprefix("-")
     if field and field not in fields:
         raise ValueError(f"sort={query.sort}: use one of {', '.join(fields)}, with a minus for the highest first")
     if not 1 <= query.limit <= LIMIT_MAX:
         raise ValueError(f"limit={query.limit}: use 1 to {LIMIT_MAX}")
-    found = [row for row in rows if query.match.casefold() in name(row).casefold()]
-    found.sort(key=name)
+    match = query.match.casefold()
+    found = sorted((row for row in rows if match in name(row).casefold()) if match else rows, key=name)
     if field:
-        known = [row for row in found if getattr(row, field) is not None]
-        known.sort(key=lambda row: _comparable(getattr(row, field)), reverse=query.sort.startswith("-"))
-        found = known + [row for row in found if getattr(row, field) is None]
-    begin = 0
-    if query.after:
-        begin = next((at + 1 for at, row in enumerate(found) if name(row) == query.after), 0)
+        rows_with = list(zip(found, map(value, found, repeat(field)), strict=True))
+        known = [(row, len(each) if isinstance(each, list) else each) for row, each in rows_with if each is not None]
+        known.sort(key=itemgetter(1), reverse=query.sort.startswith("-"))
+        found = [*map(itemgetter(0), known), *(row for row, each in rows_with if each is None)]
+    begin = _after(list(map(name, found)), query.after) if query.after else 0
     part = found[begin : begin + query.limit]
     is_last = begin + query.limit >= len(found)
     return part, len(found), None if is_last or not part else name(part[-1])
 
 
-def _comparable(value: Any) -> Any:
-    return len(value) if isinstance(value, list) else value
+def _after(names: list[str], last: str) -> int:
+    """Return where the page after the row ``last`` begins.
+
+    That row may have been deleted. A list in the order of its names then continues, and any other one begins again.
+    """
+    with suppress(ValueError):
+        return names.index(last) + 1
+    return bisect_right(names, last) if names == sorted(names) else 0

@@ -97,7 +97,8 @@ class BalanceState(msgspec.Struct, kw_only=True):
 class ClusterState(msgspec.Struct, kw_only=True):
     """The state of the cluster. Rates are per second, and null until there are two measurements.
 
-    They leave out the internal topics of the cluster and of Streams applications.
+    They leave out the internal topics of the cluster and of Streams applications. ``problems`` has the first 50 of
+    ``problem_count``.
     """
 
     cluster_id: str
@@ -114,6 +115,7 @@ class ClusterState(msgspec.Struct, kw_only=True):
     problems: list[Finding]
     unanswered: list[Unanswered]
     balance: BalanceState | None = None
+    problem_count: int = 0
 
 
 # --- Topics -----------------------------------------------------------------------------------------------------------
@@ -124,6 +126,13 @@ class GroupLag(msgspec.Struct):
 
     group: str
     lag: int
+
+
+class GroupLags(msgspec.Struct):
+    """The lag of each group in all topics that the caller may see. A group whose lag is not measured is missing."""
+
+    groups: list[GroupLag]
+    unanswered: list[Unanswered]
 
 
 class TopicRow(msgspec.Struct, kw_only=True):

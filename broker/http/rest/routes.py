@@ -19,6 +19,7 @@ from .dead_letters import QueueDeadLetters, count_dead_jobs
 from .documents import (
     ClusterState,
     Done,
+    GroupLags,
     MorePartitions,
     NewTopic,
     OffsetMoves,
@@ -78,6 +79,7 @@ TABLE: tuple[Route, ...] = (
     Route("PATCH", f"{TOPIC}/configs", topics.change_settings, DryRun, SettingChanges, Done),
     Route("POST", f"{TOPIC}/partitions", topics.add_partitions, Nothing, MorePartitions, TopicState),
     Route("GET", f"{TOPIC}/search", search.search, SearchQuery, None, Found),
+    Route("GET", "/v1/group-lags", topics.list_group_lags, Nothing, None, GroupLags),
     Route("DELETE", GROUP, topics.delete_group, DryRun, None, Done),
     Route("POST", f"{GROUP}/offsets", topics.seek, DryRun, SeekTo, OffsetMoves),
     Route("GET", f"{QUEUE}/dead-letters", count_dead_jobs, Nothing, None, QueueDeadLetters),

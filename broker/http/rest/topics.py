@@ -1,19 +1,25 @@
 """Topics: the list with rates and lag, one with its partitions, and changes. Also resets and deletes groups."""
 
+from collections import Counter
+from collections.abc import Callable
+from typing import Any
+
 import msgspec
 
 from ottla.client.admin import PartitionDescription
 from ottla.client.administration.offset_targets import SetTo
+from ottla.common.scheduling import in_turns, map_in_turns
 from ottla.common.streams_topics import application_of
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.raft.metadata.image import Topic
 
 from .cluster import Nothing
-from .cluster_metrics import ClusterSample, TopicSample
+from .cluster_metrics import ClusterSample, SamplePair, TopicSample
 from .context import ListQuery, RestContext, part_of
 from .documents import (
     Done,
     GroupLag,
+    GroupLags,
     MorePartitions,
     NewTopic,
     OffsetMove,
@@ -29,10 +35,22 @@ from .documents import (
     Unanswered,
 )
 
-SORTS = (
-    *("topic", "partitions", "replicas", "records", "bytes", "records_per_s", "bytes_per_s", "under_replicated"),
-    *("leaderless", "lag"),
-)
+ROWS_AT_ONCE = 100
+_FIELDS: dict[str, Callable[[RestContext, SamplePair, Topic], Any]] = {
+    "topic": lambda context, samples, topic: topic.name,
+    "partitions": lambda context, samples, topic: len(topic.partitions),
+    "replicas": lambda context, samples, topic: topic.replication_factor,
+    "records": lambda context, samples, topic: getattr(samples.now.topics.get(topic.name), "records", None),
+    "bytes": lambda context, samples, topic: getattr(samples.now.topics.get(topic.name), "bytes", None),
+    "records_per_s": lambda context, samples, topic: samples.topic_rate(topic.name, "records_in"),
+    "bytes_per_s": lambda context, samples, topic: samples.topic_rate(topic.name, "bytes_in"),
+    "under_replicated": lambda context, samples, topic: sum(state.under_replicated for state in topic.partitions),
+    "leaderless": lambda context, samples, topic: sum(state.leader is None for state in topic.partitions),
+    "lag": lambda context, samples, topic: sum(
+        each.lag for each in _groups(context, samples.now.topics.get(topic.name))
+    ),
+}
+"""What the list of topics can be sorted by. All but the lag of all groups are also the fields of a row."""
 
 
 class DryRun(msgspec.Struct, forbid_unknown_fields=True):
@@ -41,48 +59,45 @@ class DryRun(msgspec.Struct, forbid_unknown_fields=True):
     dry_run: bool = False
 
 
-class _Row(TopicRow, kw_only=True):
-    """A row that can be sorted by the lag of all groups."""
-
-    @property
-    def lag(self) -> int:
-        return sum(each.lag for each in self.groups)
-
-
 async def list_topics(context: RestContext, query: ListQuery) -> TopicList:
     """List topics with their metrics. One request to each node is enough for all of them."""
     await context.around.try_catch_up()  # the caller may just have created or deleted one through another node
+    samples, topics = await context.around.metrics.last_two(), context.around.image().topics
+    match, field = query.match.casefold(), _FIELDS.get(query.sort.removeprefix("-"))
+    values: dict[str, Any] = {}  # only what is sorted by; whole rows are built for the page
+    async for names in in_turns(topics):
+        for name in names:
+            is_wanted = match in name.casefold() and (query.internal or name not in INTERNAL_TOPICS)
+            if is_wanted and context.may_see("topic", name):
+                values[name] = None if field is None else field(context, samples, topics[name])
+    page, total, following = part_of(list(values), query, str, tuple(_FIELDS), lambda name, _: values[name])
+    rows = await map_in_turns(lambda name: _row(context, samples, topics[name]), page, ROWS_AT_ONCE)
+    return TopicList(list(rows), total, following, _silent(samples.now))
+
+
+async def list_group_lags(context: RestContext, query: Nothing) -> GroupLags:
+    """List the lag of each group, summed over its topics."""
     now = await context.around.metrics.now()
-    topics = [
-        topic
-        for topic in context.around.image().topics.values()
-        if (query.internal or topic.name not in INTERNAL_TOPICS) and context.may_see("topic", topic.name)
-    ]
-    rows, total, following = part_of(
-        [_row(context, now, topic) for topic in topics], query, lambda row: row.topic, SORTS
-    )
-    silent = [Unanswered(node, problem) for node, problem in now.unanswered.items()]
-    return TopicList(list(rows), total, following, silent)
+    lags: Counter[str] = Counter()
+    async for names in in_turns(now.topics):
+        for name in names:
+            if now.topics[name].groups and name not in INTERNAL_TOPICS and context.may_see("topic", name):
+                lags.update(now.topics[name].groups)
+    visible: list[GroupLag] = []
+    async for groups in in_turns(sorted(lags)):
+        visible += (GroupLag(group, lags[group]) for group in groups if context.may_see("group", group))
+    return GroupLags(visible, _silent(now))
 
 
-def _row(context: RestContext, now: ClusterSample, topic: Topic) -> _Row:
-    found, rate, name = now.topics.get(topic.name), context.around.metrics.rate, topic.name
+def _silent(now: ClusterSample) -> list[Unanswered]:
+    return [Unanswered(node, problem) for node, problem in now.unanswered.items()]
 
-    def of(sample: ClusterSample) -> TopicSample | None:
-        return sample.topics.get(name)
 
-    return _Row(
-        topic=name,
-        partitions=len(topic.partitions),
-        replicas=topic.replication_factor,
-        records=None if found is None else found.records,
-        bytes=None if found is None else found.bytes,
-        records_per_s=rate(now, lambda sample: None if (seen := of(sample)) is None else seen.records_in),
-        bytes_per_s=rate(now, lambda sample: None if (seen := of(sample)) is None else seen.bytes_in),
-        under_replicated=sum(state.under_replicated for state in topic.partitions),
-        leaderless=sum(state.leader is None for state in topic.partitions),
-        groups=_groups(context, found),
-        application=application_of(name, context.around.image().topics),
+def _row(context: RestContext, samples: SamplePair, topic: Topic) -> TopicRow:
+    return TopicRow(
+        **{name: field(context, samples, topic) for name, field in _FIELDS.items() if name != "lag"},
+        groups=_groups(context, samples.now.topics.get(topic.name)),
+        application=application_of(topic.name, context.around.image().topics),
     )
 
 
@@ -101,7 +116,7 @@ async def show_topic(context: RestContext, query: Nothing, *, topic: str) -> Top
     return TopicState(
         topic=described.name,
         topic_id=described.topic_id,
-        partitions=[_partition(each) for each in described.partitions],
+        partitions=list(await map_in_turns(_partition, described.partitions)),
         settings=[
             Setting(name=entry.name, value=entry.value, source=entry.source, doc=entry.says) for entry in configs
         ],
