@@ -1,5 +1,5 @@
 // The users with their logins and permissions, and the clients that mode on would refuse.
-import { Action, Confirm, Loaded, html, link, usePoll, useRefusal, useState } from './parts.js';
+import { Action, Confirm, Loaded, html, link, usePages, usePoll, useRefusal, useState } from './parts.js';
 import { hasLogin, send } from './api.js';
 import { Check, Choice, Field, Form, SLOW_POLL_MS, shell } from './access_forms.js';
 import { Permissions } from './permissions.js';
@@ -48,7 +48,7 @@ function NewPassword({ user, close, done }) {
 
 function Users({ query, setQuery, refusal }) {
   const match = query.match || '';
-  const poll = usePoll(`v1/users?limit=1000&match=${encodeURIComponent(match)}`, SLOW_POLL_MS);
+  const poll = usePages(`v1/users?limit=200&match=${encodeURIComponent(match)}`, SLOW_POLL_MS);
   const [dialog, setDialog] = useState(null);
   const close = () => setDialog(null);
   return html`<div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => setQuery({ match: event.target.value })} /></label>
@@ -60,7 +60,7 @@ function Users({ query, setQuery, refusal }) {
           <td>${row.super ? 'everything' : html`<a href=${`${link('access', 'permissions')}?match=${encodeURIComponent(`User:${row.user} `)}`}>see permissions</a>`}</td>
           <td class="soft small">${row.mechanisms.join(', ')}</td>
           <td class="number"><${Action} refusal=${refusal} onClick=${() => setDialog({ change: row.user })} aria-label=${`Change the password of ${row.user}`}>Password<//> <${Action} refusal=${refusal} class="danger" onClick=${() => setDialog({ remove: row.user })} aria-label=${`Remove ${row.user}`}>Remove<//></td></tr>`)}</tbody></table>
-        ${total > users.length && html`<p class="soft">${whole(users.length)} of ${whole(total)} users. Filter to see the others.</p>`}`}<//>
+        ${poll.footer('users')}`}<//>
     ${dialog?.make && html`<${NewUser} close=${close} done=${poll.refresh} />`}
     ${dialog?.change && html`<${NewPassword} user=${dialog.change} close=${close} done=${poll.refresh} />`}
     ${dialog?.remove && html`<${Confirm} title=${`Remove ${dialog.remove}?`} name=${dialog.remove} action="Remove the user" close=${close} command=${`ottla user rm ${shell(dialog.remove)}`}
@@ -98,7 +98,7 @@ export function Access({ tab = 'users', query, setQuery }) {
   return html`<div class="head"><h1>Access</h1>${state.data && html`<${Action} refusal=${refusal} onClick=${changeMode}>Mode: ${state.data.mode}<//>`}</div>
     ${state.error?.status === 403 && html`<p>To see users and permissions, you need this: <code>ottla acl grant NAME describe cluster</code></p>`}
     <${Loaded} of=${state}>${({ mode, without_tls: plain }) => html`<p class="soft">${MODES[mode]}</p>
-      ${mode !== 'on' && plain.length > 0 && html`<p class="note">Mode on would disconnect these clients, since they use no TLS: ${plain.slice(0, 10).join(', ')}</p>`}
+      ${mode !== 'on' && plain.length > 0 && html`<p class="note">Mode on would disconnect these clients, since they use no TLS: ${plain.slice(0, 10).join(', ')}${plain.length > 10 && ` and ${whole(plain.length - 10)} more`}</p>`}
       <nav class="tabs" aria-label="Access sections">${Object.entries(TABS).map(([key, title]) => html`<a key=${key} href=${link('access', key)} aria-current=${key === tab ? 'page' : null}>${title}</a>`)}</nav>
       <${parts[tab] || Users} key=${tab} query=${query} setQuery=${setQuery} mode=${mode} refusal=${refusal} changeMode=${changeMode} />`}<//>
     ${changing && html`<${ChangeMode} now=${state.data.mode} close=${() => setChanging(false)} done=${state.refresh} />`}`;

@@ -1,5 +1,5 @@
 // The clients that are connected to any node, their traffic, and the metrics that Kafka clients report about themselves.
-import { Loaded, Sort, html, link, usePoll } from './parts.js';
+import { Loaded, Sort, html, link, usePages, usePoll } from './parts.js';
 import { bytes, duration, rate, whole } from './text.js';
 
 const Tabs = ({ tab }) => html`<h1>Clients</h1><nav class="tabs" aria-label="Client sections"><a href=${link('clients')} aria-current=${tab ? null : 'page'}>Connected</a>
@@ -23,14 +23,14 @@ function Metrics({ instance, query, setQuery }) {
 }
 
 function Reporting({ query, setQuery }) {
-  const poll = usePoll(`v1/client-metrics?limit=200&match=${encodeURIComponent(query.match || '')}&sort=client`, 10000);
+  const poll = usePages(`v1/client-metrics?limit=200&match=${encodeURIComponent(query.match || '')}&sort=client`, 10000);
   return html`<${Loaded} of=${poll}>${({ clients, total }) => total === 0 && !query.match
     ? html`<div class="empty"><p>Kafka clients can report their own metrics, such as how long records wait in them. To enable this:</p><pre>ottla config set telemetry.clients=on</pre>
         <p>Clients with librdkafka 2.5 or Java 3.7 and later report every 30 seconds, from their next connection on.</p></div>`
     : html`<${Filter} query=${query} setQuery=${setQuery} />${total === 0 ? html`<p class="empty">No client matches.</p>` : html`<table class="words">
         <thead><tr><th>Client</th><th>User</th><th class="number">Metrics</th><th class="number">Reported</th></tr></thead>
         <tbody>${clients.map((row) => html`<tr class="row" key=${row.instance}><td><a href=${link('clients', 'metrics', row.instance)}>${row.client || row.instance}</a><div class="soft">${row.software}</div></td>
-          <td class=${row.user === 'ANONYMOUS' ? 'soft' : ''}>${row.user === 'ANONYMOUS' ? 'none' : row.user}</td><td class="number">${whole(row.count)}</td><td class="number">${duration(row.age_s)} ago</td></tr>`)}</tbody></table>`}`}<//>`;
+          <td class=${row.user === 'ANONYMOUS' ? 'soft' : ''}>${row.user === 'ANONYMOUS' ? 'none' : row.user}</td><td class="number">${whole(row.count)}</td><td class="number">${duration(row.age_s)} ago</td></tr>`)}</tbody></table>${poll.footer('clients')}`}`}<//>`;
 }
 
 export function Clients({ tab, instance, query, setQuery }) {
@@ -40,7 +40,7 @@ export function Clients({ tab, instance, query, setQuery }) {
 
 function Connected({ query, setQuery }) {
   const { match = '', sort = '-bytes_in_per_s' } = query;
-  const poll = usePoll(`v1/clients?limit=200&match=${encodeURIComponent(match)}&sort=${encodeURIComponent(sort)}`);
+  const poll = usePages(`v1/clients?limit=200&match=${encodeURIComponent(match)}&sort=${encodeURIComponent(sort)}`);
   const by = [sort, (name) => setQuery({ ...query, sort: name })];
   return html`<${Filter} query=${query} setQuery=${setQuery} />
     <${Loaded} of=${poll}>${({ clients, total, unanswered }) => html`
@@ -53,5 +53,5 @@ function Connected({ query, setQuery }) {
               ${row.throttled_ms > 0 && html` <span class="warn">throttled for ${whole(row.throttled_ms)} ms</span>`}</td>
             <td class=${row.user === 'ANONYMOUS' ? 'soft' : ''}>${row.user === 'ANONYMOUS' ? 'none' : row.user}</td><td class="small">n${row.node}</td><td class="number small">${duration(row.open_s)}</td>
             <td class="number small">${rate(row.requests_per_s)}</td><td class="number">${rate(row.bytes_in_per_s, bytes)}</td><td class="number">${rate(row.bytes_out_per_s, bytes)}</td></tr>`)}</tbody></table>
-          <p class="soft">${total === 1 ? '1 connection' : `${whole(total)} connections`}. Those of HTTP clients are listed while a request is in flight.</p>`}`}<//>`;
+          <p class="soft">${total === 1 ? '1 connection' : `${whole(total)} connections`}. Those of HTTP clients are listed while a request is in flight. ${poll.buttons}</p>`}`}<//>`;
 }

@@ -1,5 +1,5 @@
 // The connectors of the workers: what they copy, and whether they do.
-import { Action, Command, Confirm, Dialog, Loaded, Problem, Sort, go, html, link, usePoll, useRefusal, useState } from './parts.js';
+import { Action, Command, Confirm, Dialog, Loaded, Problem, Sort, go, html, link, usePages, usePoll, useRefusal, useState } from './parts.js';
 import { send } from './api.js';
 import { Dead, Topics } from './programs.js';
 import { whole } from './text.js';
@@ -20,7 +20,7 @@ function Begin() {
 
 export function Connectors({ query, setQuery }) {
   const { match = '', sort = 'connector', group = '' } = query;
-  const poll = usePoll(`v1/connectors?limit=200&match=${encodeURIComponent(match)}&sort=${encodeURIComponent(sort)}&${of(group)}`);
+  const poll = usePages(`v1/connectors?limit=200&match=${encodeURIComponent(match)}&sort=${encodeURIComponent(sort)}&${of(group)}`);
   const by = [sort, (name) => setQuery({ ...query, sort: name })];
   return html`<h1>Connectors</h1><${Loaded} of=${poll}>${({ connectors, total, workers, groups }) => total === 0 && !match && groups.length < 2 ? html`<${Begin} />` : html`
     <div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => setQuery({ ...query, match: event.target.value })} /></label>
@@ -33,7 +33,7 @@ export function Connectors({ query, setQuery }) {
         <td><${State} state=${row.state} /></td><td class="number small">${row.tasks}</td>
         <td class="number">${row.type === 'source' ? html`<span class="soft">source</span>` : whole(row.lag)}</td>
         <td class=${`number small ${row.dead_letters ? 'warn' : ''}`}>${whole(row.dead_letters)}</td></tr>`)}</tbody></table>
-      <p class="soft">${total === 1 ? '1 connector' : `${whole(total)} connectors`}, ${workers === 1 ? '1 worker' : `${whole(workers)} workers`}</p>`}`}<//>`;
+      <p class="soft">${total === 1 ? '1 connector' : `${whole(total)} connectors`}, ${workers === 1 ? '1 worker' : `${whole(workers)} workers`} ${poll.buttons}</p>`}`}<//>`;
 }
 
 const CHANGES = {
@@ -56,10 +56,10 @@ function Change({ name, verb, group, close, done }) {
 }
 
 function Positions({ name, group }) {
-  const poll = usePoll(`v1/connectors/${encodeURIComponent(name)}/offsets?limit=100&${of(group)}`, 10000);
+  const poll = usePages(`v1/connectors/${encodeURIComponent(name)}/offsets?limit=100&${of(group)}`, 10000);
   return html`<h2>Source offsets</h2><${Loaded} of=${poll}>${({ offsets, total }) => total === 0 ? html`<p class="soft">Nothing yet.</p>` : html`<table class="words"><thead><tr><th>Source partition</th><th>Offset</th></tr></thead>
     <tbody>${offsets.map((row) => html`<tr class="row" key=${row.unit}><td class="mono">${row.unit || 'all'}</td><td class="mono">${row.position}</td></tr>`)}</tbody></table>
-    ${total > offsets.length && html`<p class="soft">The first ${offsets.length} of ${whole(total)}</p>`}`}<//>`;
+    ${poll.footer('source partitions')}`}<//>`;
 }
 
 function Tasks({ tasks }) {

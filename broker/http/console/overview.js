@@ -1,6 +1,8 @@
 import { Stat, Loaded, html, link, useMetrics, usePoll } from './parts.js';
 import { byteRate, bytes, countRate, counted, fraction, rate, whole } from './text.js';
 
+const PROBLEMS_SHOWN = 5;
+
 function Busiest() {
   const busy = usePoll('v1/topics?sort=-records_per_s&limit=100');
   const behind = usePoll('v1/topics?sort=-lag&limit=5');
@@ -37,7 +39,8 @@ export function Overview() {
     const running = nodes.filter((node) => node.state !== 'silent').length;
     const { leader, term } = cluster.quorum;
     const slow = last(before.produce_p99_ms);
-    return html`${cluster.problems.slice(0, 5).map((each) => html`<p class="note" key=${each.about + each.code}>${each.text} <span class="soft">${each.hint}</span></p>`)}
+    return html`${cluster.problems.slice(0, PROBLEMS_SHOWN).map((each) => html`<p class="note" key=${each.about + each.code}>${each.text} <span class="soft">${each.hint}</span></p>`)}
+      ${cluster.problem_count > PROBLEMS_SHOWN && html`<p class="note">${counted(cluster.problem_count - PROBLEMS_SHOWN, 'more problem')}. <span class="soft">To examine all: <code>ottla doctor</code></span></p>`}
       ${moving.map((each) => html`<p class="soft" key=${each.reason}><a href=${link('nodes')}>Moving ${whole(each.moving)} ${each.moving === 1 ? 'partition' : 'partitions'}</a>: ${each.text}.</p>`)}
       <dl class="facts">
         <${Stat} name="Bytes in" value=${rate(cluster.bytes_in_per_s ?? last(before.bytes_in), bytes)} series=${before.bytes_in || []} show=${byteRate} />

@@ -11,7 +11,11 @@ const useEffect = useLayoutEffect;
 export { html, useCallback, useEffect, useRef, useState };
 export const POLL_MS = 2000;
 
+const PAUSE_PER_RESPONSE_TIME = 4;
+const PAUSE_MS_MAX = 10000;
+
 // The response to a GET, polled every two seconds while the page is visible. The last response stays if one fails.
+// A slow request is repeated less often, so that an open console does not keep the node of a large cluster busy.
 export function usePoll(path, every = POLL_MS) {
   const [state, setState] = useState({ data: null, error: null, at: 0 });
   const refresh = useRef(() => {});
@@ -20,6 +24,7 @@ export function usePoll(path, every = POLL_MS) {
     let cancelled = false;
     const poll = async () => {
       clearTimeout(timer);
+      const began = Date.now();
       if (!document.hidden) {
         try {
           const data = await get(path);
@@ -29,7 +34,7 @@ export function usePoll(path, every = POLL_MS) {
           if (error.status === 401) { dispatchEvent(new Event('login')); return; }
         }
       }
-      if (!cancelled && every) timer = setTimeout(poll, every);
+      if (!cancelled && every) timer = setTimeout(poll, Math.max(every, Math.min(PAUSE_MS_MAX, PAUSE_PER_RESPONSE_TIME * (Date.now() - began))));
     };
     setState((last) => (last.path === path ? last : { data: null, error: null, at: 0, path }));
     refresh.current = poll;
@@ -38,6 +43,32 @@ export function usePoll(path, every = POLL_MS) {
     return () => { cancelled = true; clearTimeout(timer); document.removeEventListener('visibilitychange', poll); };
   }, [path, every]);
   return { ...state, refresh: () => refresh.current() };
+}
+
+const Turn = ({ previous, next }) => html`${previous && html`<button type="button" onClick=${previous}>Previous</button>`} ${next && html`<button type="button" onClick=${next}>Next</button>`}`;
+
+// As usePoll, for a list that the node returns in pages. The path has a query, and another one begins at the first page.
+// The result's buttons turn the pages, and footer(noun) has them after the total if there are several.
+export function usePages(path, every = POLL_MS) {
+  const [turned, setTurned] = useState({ path, after: [] });
+  const after = turned.path === path ? turned.after : [];
+  const poll = usePoll(after.length ? `${path}&after=${encodeURIComponent(after.at(-1))}` : path, every);
+  const to = (cursors) => () => setTurned({ path, after: cursors });
+  const next = poll.data?.next ?? null;
+  const buttons = html`<${Turn} previous=${after.length > 0 && to(after.slice(0, -1))} next=${next !== null && to([...after, next])} />`;
+  const footer = (noun) => (after.length > 0 || next !== null) && html`<p class="soft">${whole(poll.data.total)} ${noun} ${buttons}</p>`;
+  return { ...poll, buttons, footer };
+}
+
+export const PAGE_ROWS = 100;
+
+// Shows a list that came as a whole in pages, since a browser needs seconds for thousands of rows.
+export function Paged({ rows, noun, size = PAGE_ROWS, children }) {
+  const [wanted, setFirst] = useState(0);
+  const first = wanted < rows.length ? wanted : 0;
+  const end = Math.min(first + size, rows.length);
+  return html`${children(rows.slice(first, end))}${rows.length > size && html`<p class="soft">${whole(first + 1)} to ${whole(end)} of ${whole(rows.length)} ${noun}${' '}
+    <${Turn} previous=${first > 0 && (() => setFirst(first - size))} next=${end < rows.length && (() => setFirst(end))} /></p>`}`;
 }
 
 const PERMISSION_POLL_MS = 10000;

@@ -1,8 +1,7 @@
 // The permissions of each user, and a form that tests a permission.
-import { Action, Loaded, Problem, html, usePoll, useState } from './parts.js';
+import { Action, Loaded, Problem, html, usePages, useState } from './parts.js';
 import { get, send } from './api.js';
 import { Choice, Field, Form, SLOW_POLL_MS, shell } from './access_forms.js';
-import { whole } from './text.js';
 
 const SINGLE = ['read', 'write', 'create', 'delete', 'alter', 'describe', 'alter-configs', 'describe-configs'];
 const BUNDLES = { produce: 'produce to topics', consume: 'consume topics, in groups', manage: 'manage topics and groups' };
@@ -76,7 +75,7 @@ function PermissionTest({ grant, refusal }) {
 
 export function Permissions({ query, setQuery, refusal }) {
   const match = query.match || '';
-  const poll = usePoll(`v1/acls?limit=1000&match=${encodeURIComponent(match)}`, SLOW_POLL_MS);
+  const poll = usePages(`v1/acls?limit=1000&match=${encodeURIComponent(match)}`, SLOW_POLL_MS);
   const [dialog, setDialog] = useState(null);
   const close = () => setDialog(null);
   return html`<${PermissionTest} refusal=${refusal} grant=${(first) => setDialog({ first })} />
@@ -88,7 +87,7 @@ export function Permissions({ query, setQuery, refusal }) {
           <td>${person(row.principal)}</td><td>${row.permission === 'deny' && html`<span class="bad">not </span>`}${row.operations.join(', ')}</td><td>${row.resource}</td>
           <td class="soft small">${row.host === '*' ? 'any address' : row.host}</td>
           <td class="number"><${Action} refusal=${refusal} class="danger" onClick=${() => setDialog({ row })} aria-label=${`Remove ${person(row.principal)}: ${row.operations.join(', ')} ${row.resource}`}>Remove<//></td></tr>`)}</tbody></table>
-        ${total > acls.length && html`<p class="soft">${whole(acls.length)} of ${whole(total)} entries. Filter to see the others.</p>`}`}<//>
+        ${poll.footer('entries')}`}<//>
     ${dialog?.first && html`<${Grant} first=${dialog.first} close=${close} done=${poll.refresh} />`}
     ${dialog?.row && html`<${Remove} row=${dialog.row} close=${close} done=${poll.refresh} />`}`;
 }

@@ -1,4 +1,4 @@
-import { Loaded, html, link, usePoll } from './parts.js';
+import { Loaded, Paged, html, link, usePoll } from './parts.js';
 import { duration, whole } from './text.js';
 
 function DeadLetters({ queue }) {
@@ -18,9 +18,9 @@ export function Jobs({ topic, group }) {
       <div><dt>Waiting</dt><dd>${whole(queue.waiting)}</dd></div><div><dt>In progress</dt><dd>${whole(queue.held)}</dd></div>
       <div><dt>Delayed</dt><dd>${whole(queue.delayed)}</dd></div><${DeadLetters} queue=${path} />
       <div><dt>Oldest job</dt><dd>${queue.oldest_s === null ? '–' : duration(queue.oldest_s)}</dd></div></dl>
-    ${queue.jobs.length > 0 && html`<table><thead><tr><th>Job</th><th class="number">Attempt</th><th class="number">Lock expires in</th><th>Worker</th></tr></thead>
-      <tbody>${queue.jobs.slice(0, 100).map((job) => html`<tr class="row" key=${`${job.partition}-${job.offset}`}><td class="mono">${job.partition}-${job.offset}</td>
-        <td class="number">${job.attempt}</td><td class="number">${duration(job.lock_s)}</td><td class="mono wrap">${job.worker ?? html`<span class="soft">by HTTP</span>`}</td></tr>`)}</tbody></table>`}
+    ${queue.jobs.length > 0 && html`<${Paged} rows=${queue.jobs} noun="jobs in progress">${(page) => html`<table><thead><tr><th>Job</th><th class="number">Attempt</th><th class="number">Lock expires in</th><th>Worker</th></tr></thead>
+      <tbody>${page.map((job) => html`<tr class="row" key=${`${job.partition}-${job.offset}`}><td class="mono">${job.partition}-${job.offset}</td>
+        <td class="number">${job.attempt}</td><td class="number">${duration(job.lock_s)}</td><td class="mono wrap">${job.worker ?? html`<span class="soft">by HTTP</span>`}</td></tr>`)}</tbody></table>`}<//>`}
     <p class="soft">To pause and resume delivery: <code>ottla queue pause ${topic} -g ${group}</code>, <code>ottla queue resume</code></p>
     <p class="soft">To list dead letters: <code>ottla queue dead ${topic} -g ${group}</code>. Add <code>--retry</code> to retry them.</p>`}<//>`;
 }

@@ -1,5 +1,5 @@
 // The shares of each node that users, client ids and addresses may use.
-import { Action, Loaded, html, usePoll, useRefusal, useState } from './parts.js';
+import { Action, Loaded, html, usePages, useRefusal, useState } from './parts.js';
 import { send } from './api.js';
 import { Choice, Field, Form, SLOW_POLL_MS, shell } from './access_forms.js';
 import { bytes, whole } from './text.js';
@@ -32,14 +32,14 @@ function NewQuota({ close, done }) {
 
 export function Quotas() {
   const refusal = useRefusal('alter-configs', 'cluster');
-  const poll = usePoll('v1/quotas?limit=1000', SLOW_POLL_MS);
+  const poll = usePages('v1/quotas?limit=200', SLOW_POLL_MS);
   const [dialog, setDialog] = useState(null);
   const close = () => setDialog(null);
   return html`<div class="tools"><p class="wide soft">These limits apply per node.</p><${Action} refusal=${refusal} class="main" onClick=${() => setDialog({ make: true })}>New quota<//></div>
     <${Loaded} of=${poll}>${({ quotas }) => quotas.length === 0 ? html`<p class="empty">No quotas yet: clients are not throttled.</p>`
       : html`<table class="words"><thead><tr><th>Entity</th><th>Limits</th><td></td></tr></thead><tbody>${quotas.map((row) => html`<tr class="row" key=${options(row)}>
           <td>${entity(row)}</td><td>${Object.keys(LIMITS).filter((each) => row[each] !== null).map((each) => LIMITS[each].show(row[each])).join(', ')}</td>
-          <td class="number"><${Action} refusal=${refusal} class="danger" onClick=${() => setDialog({ row })} aria-label=${`Remove the quota of ${entity(row)}`}>Remove<//></td></tr>`)}</tbody></table>`}<//>
+          <td class="number"><${Action} refusal=${refusal} class="danger" onClick=${() => setDialog({ row })} aria-label=${`Remove the quota of ${entity(row)}`}>Remove<//></td></tr>`)}</tbody></table>${poll.footer('quotas')}`}<//>
     ${dialog?.make && html`<${NewQuota} close=${close} done=${poll.refresh} />`}
     ${dialog?.row && html`<${Form} title="Remove this quota?" action="Remove" danger close=${close} done=${poll.refresh} command=${`ottla quota unset ${options(dialog.row)}`}
         run=${() => send('DELETE', `v1/quotas?${new URLSearchParams(Object.keys(KINDS).filter((kind) => dialog.row[kind] !== null).map((kind) => [kind, dialog.row[kind]]))}`)}>

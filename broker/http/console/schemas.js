@@ -1,11 +1,10 @@
 // The schema registry: subjects, their versions and differences, the compatibility level, and a check of a new schema.
-import { Action, Command, Loaded, Problem, Stat, go, html, link, usePoll, useRef, useRefusal, useState } from './parts.js';
+import { Action, Command, Loaded, Paged, Problem, Stat, go, html, link, usePoll, useRef, useRefusal, useState } from './parts.js';
 import { Failed, send } from './api.js';
 import { Choice, Field, Form, SLOW_POLL_MS, shell } from './access_forms.js';
 import { Diff } from './diff.js';
 import { pretty, whole } from './text.js';
 
-const LISTED = 200;
 const TABS = { versions: 'Versions', check: 'Check a schema' };
 const TYPES = { AVRO: 'Avro', JSON: 'JSON Schema', PROTOBUF: 'Protobuf' };
 const FILES = { AVRO: 'FILE.avsc', JSON: 'FILE.json', PROTOBUF: 'FILE.proto' };
@@ -46,9 +45,8 @@ export function Subjects({ query, setQuery }) {
     if (subjects.length === 0) return html`<p class="empty">No schemas yet. Register one: <code>ottla schema add orders-value order.avsc</code></p>`;
     const found = subjects.filter((subject) => subject.toLowerCase().includes(match.toLowerCase()));
     return html`<div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => setQuery({ match: event.target.value })} /></label></div>
-      ${found.length === 0 ? html`<p class="empty">No subject matches.</p>` : html`<table class="words"><thead><tr><th>Subject</th></tr></thead>
-        <tbody>${found.slice(0, LISTED).map((subject) => html`<tr class="row" key=${subject}><td><a href=${link('schemas', subject)}>${subject}</a></td></tr>`)}</tbody></table>`}
-      ${found.length > LISTED && html`<p class="soft">${LISTED} of ${whole(found.length)} subjects. Filter to see the others.</p>`}`;
+      ${found.length === 0 ? html`<p class="empty">No subject matches.</p>` : html`<${Paged} key=${match} rows=${found} noun="subjects">${(page) => html`<table class="words"><thead><tr><th>Subject</th></tr></thead>
+        <tbody>${page.map((subject) => html`<tr class="row" key=${subject}><td><a href=${link('schemas', subject)}>${subject}</a></td></tr>`)}</tbody></table>`}<//>`}`;
   }}<//>${poll.error?.status === 403 && html`<${OpenSubject} />`}`;
 }
 

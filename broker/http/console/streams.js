@@ -1,5 +1,5 @@
 // Streams applications: their workers and tasks, and what they read, keep and write.
-import { Loaded, Sort, html, link, usePoll } from './parts.js';
+import { Loaded, Sort, html, link, usePages, usePoll } from './parts.js';
 import { Dead, Topics } from './programs.js';
 import { whole } from './text.js';
 
@@ -17,7 +17,7 @@ function Begin() {
 
 export function Applications({ query, setQuery }) {
   const { match = '', sort = 'application' } = query;
-  const poll = usePoll(`v1/streams?limit=200&match=${encodeURIComponent(match)}&sort=${encodeURIComponent(sort)}`);
+  const poll = usePages(`v1/streams?limit=200&match=${encodeURIComponent(match)}&sort=${encodeURIComponent(sort)}`);
   const by = [sort, (name) => setQuery({ ...query, sort: name })];
   return html`<h1>Streams</h1><${Loaded} of=${poll}>${({ applications, total }) => total === 0 && !match ? html`<${Begin} />` : html`
     <div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => setQuery({ ...query, match: event.target.value })} /></label></div>
@@ -25,7 +25,7 @@ export function Applications({ query, setQuery }) {
       <thead><tr><${Sort} by=${by} name="application">Application<//><${Sort} by=${by} name="state">State<//><${Sort} by=${by} name="workers" number>Workers<//><th class="number small">Tasks</th><${Sort} by=${by} name="lag" number>Lag<//><th class="number small">Dead letters</th></tr></thead>
       <tbody>${applications.map((row) => html`<tr class="row" key=${row.application}><td><a href=${link('streams', row.application)}>${row.application}</a></td>
         <td class=${TONES[row.state]}>${row.state}</td><td class="number">${whole(row.workers)}</td><td class="number small">${whole(row.tasks)}</td><td class="number">${whole(row.lag)}</td>
-        <td class=${`number small ${row.dead_letters ? 'warn' : ''}`}>${whole(row.dead_letters)}</td></tr>`)}</tbody></table>`}`}<//>`;
+        <td class=${`number small ${row.dead_letters ? 'warn' : ''}`}>${whole(row.dead_letters)}</td></tr>`)}</tbody></table>${poll.footer('applications')}`}`}<//>`;
 }
 
 export function Application({ name }) {

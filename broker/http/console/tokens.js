@@ -1,5 +1,5 @@
 // Tokens, with which programs log in. A new one is shown once.
-import { Action, Dialog, Loaded, html, usePoll, useState } from './parts.js';
+import { Action, Dialog, Loaded, html, usePages, useState } from './parts.js';
 import { send } from './api.js';
 import { Field, Form, SLOW_POLL_MS, shell } from './access_forms.js';
 
@@ -13,14 +13,14 @@ function NewToken({ close, created }) {
 }
 
 export function Tokens({ refusal }) {
-  const poll = usePoll('v1/tokens?limit=1000', SLOW_POLL_MS);
+  const poll = usePages('v1/tokens?limit=200', SLOW_POLL_MS);
   const [dialog, setDialog] = useState(null);
   const close = () => setDialog(null);
   return html`<div class="tools"><p class="wide soft">Programs can log in with a token instead of a password.</p><${Action} refusal=${refusal} class="main" onClick=${() => setDialog({ make: true })}>New token<//></div>
     <${Loaded} of=${poll}>${({ tokens }) => tokens.length === 0 ? html`<p class="empty">No tokens yet.</p>`
       : html`<table class="words"><thead><tr><th>User</th><th class="small">Token</th><th>Expires</th><td></td></tr></thead><tbody>${tokens.map((row) => html`<tr class="row" key=${row.token}>
           <td>${row.user}</td><td class="mono small">${row.token}</td><td title=${row.expires}>${row.expires.slice(0, 10)}</td>
-          <td class="number"><${Action} refusal=${refusal} class="danger" onClick=${() => setDialog({ row })} aria-label=${`Remove the token ${row.token}`}>Remove<//></td></tr>`)}</tbody></table>`}<//>
+          <td class="number"><${Action} refusal=${refusal} class="danger" onClick=${() => setDialog({ row })} aria-label=${`Remove the token ${row.token}`}>Remove<//></td></tr>`)}</tbody></table>${poll.footer('tokens')}`}<//>
     ${dialog?.make && html`<${NewToken} close=${close} created=${(secret) => { setDialog({ secret }); poll.refresh(); }} />`}
     ${dialog?.secret && html`<${Dialog} title="The new token" close=${close}><p>It is shown only now. Keep it where only its program can read it.</p><pre>${dialog.secret}</pre>
       <menu><button class="main" onClick=${close}>Done</button></menu><//>`}

@@ -1,4 +1,4 @@
-import { Action, Command, Confirm, Dialog, Stat, Loaded, Problem, go, html, link, useMetrics, usePoll, useRefusal, useState } from './parts.js';
+import { Action, Command, Confirm, Dialog, Loaded, Paged, Problem, Stat, go, html, link, useMetrics, usePoll, useRefusal, useState } from './parts.js';
 import { Records } from './records.js';
 import { send } from './api.js';
 import { byteRate, bytes, countRate, rate, whole } from './text.js';
@@ -66,11 +66,11 @@ export function Topic({ name, tab = 'records', query, setQuery }) {
   return html`<div class="head"><h1>${name}</h1><${Action} refusal=${refusal} class="danger" onClick=${() => setDeleting(true)}>Delete<//></div>
     <${Traffic} topic=${name} />
     <nav class="tabs" aria-label="Topic sections">${Object.entries(TABS).map(([key, title]) => html`<a key=${key} href=${link('topics', name, key)} aria-current=${key === tab ? 'page' : null}>${title}</a>`)}</nav>
-    <${Loaded} of=${poll}>${(topic) => tab === 'partitions' ? html`<${Partitions} partitions=${topic.partitions} />`
+    <${Loaded} of=${poll}>${(topic) => tab === 'partitions' ? html`<${Paged} rows=${topic.partitions} noun="partitions">${(page) => html`<${Partitions} partitions=${page} />`}<//>`
       : tab === 'settings' && topic.settings_hidden ? html`<p class="empty">To see the settings, you need this: <code>ottla acl grant NAME describe-configs topic:${name}</code></p>`
       : tab === 'settings' ? html`<${Settings} topic=${name} settings=${topic.settings} done=${poll.refresh} />`
       : tab === 'groups' ? (topic.groups.length === 0 ? html`<p class="empty">No group reads this topic.</p>`
-        : html`<table><tbody>${topic.groups.map((each) => html`<tr class="row" key=${each.group}><td><a href=${link('groups', each.group)}>${each.group}</a></td><td class="number">lag ${whole(each.lag)}</td></tr>`)}</tbody></table>`)
+        : html`<${Paged} rows=${topic.groups} noun="groups">${(page) => html`<table><tbody>${page.map((each) => html`<tr class="row" key=${each.group}><td><a href=${link('groups', each.group)}>${each.group}</a></td><td class="number">lag ${whole(each.lag)}</td></tr>`)}</tbody></table>`}<//>`)
       : html`<${Records} topic=${name} partitions=${topic.partitions.length} key=${name} query=${query} setQuery=${setQuery} />`}<//>
     ${deleting && html`<${Confirm} title=${`Delete ${name}?`} name=${name} action="Delete the topic" command=${`ottla topic rm ${name}`} close=${() => setDeleting(false)}
       run=${async () => { await send('DELETE', `v1/topics/${encodeURIComponent(name)}`); go('topics'); }}>

@@ -1,4 +1,4 @@
-import { Action, Command, Dialog, Loaded, Problem, Sort, go, html, link, usePoll, useRefusal, useState } from './parts.js';
+import { Action, Command, Dialog, Loaded, Problem, Sort, go, html, link, usePages, useRefusal, useState } from './parts.js';
 import { send } from './api.js';
 import { bytes, counted, rate, whole } from './text.js';
 
@@ -25,19 +25,17 @@ function NewTopic({ close, mayCreateAll }) {
 
 export function Topics({ query, setQuery }) {
   const { match = '', sort = 'topic', internal = '' } = query;
-  const [after, setAfter] = useState([]);
   const [creating, setCreating] = useState(false);
   const ofCluster = useRefusal('create', 'cluster');
   const ofTopics = useRefusal('create', 'topic');
   const refusal = ofCluster === '' ? '' : ofTopics;
-  const change = (more) => { setAfter([]); setQuery({ ...query, ...more }); };
-  const cursor = after.length ? `&after=${encodeURIComponent(after[after.length - 1])}` : '';
-  const poll = usePoll(`v1/topics?match=${encodeURIComponent(match)}&sort=${sort}&internal=${internal === '1'}${cursor}`);
+  const change = (more) => setQuery({ ...query, ...more });
+  const poll = usePages(`v1/topics?match=${encodeURIComponent(match)}&sort=${sort}&internal=${internal === '1'}`);
   const by = [sort, (name) => change({ sort: name })];
   return html`<div class="head"><h1>Topics</h1><${Action} refusal=${refusal} class="main" onClick=${() => setCreating(true)}>New topic<//></div>
     <div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => change({ match: event.target.value })} /></label>
       <label>Internal topics<select value=${internal} onChange=${(event) => change({ internal: event.target.value })}><option value="">hidden</option><option value="1">shown</option></select></label></div>
-    <${Loaded} of=${poll}>${({ topics, total, next }) => total === 0
+    <${Loaded} of=${poll}>${({ topics, total }) => total === 0
       ? html`<p class="empty">${match ? 'No topic matches.' : 'No topics yet.'}</p>`
       : html`<table><thead><tr><${Sort} by=${by} name="topic">Name<//><${Sort} by=${by} name="partitions" number small>Partitions<//><${Sort} by=${by} name="records" number small>Records<//>
           <${Sort} by=${by} name="records_per_s" number>Records in<//><${Sort} by=${by} name="bytes" number small>Size<//><${Sort} by=${by} name="lag" number>Lag<//></tr></thead>
@@ -49,6 +47,6 @@ export function Topics({ query, setQuery }) {
           <td class="number small">${row.partitions}</td><td class="number small">${whole(row.records)}</td><td class=${`number ${row.application ? 'soft' : ''}`}>${rate(row.records_per_s)}</td>
           <td class="number small">${bytes(row.bytes)}</td>
           <td class="number">${row.groups.length === 0 ? html`<span class="soft">no group</span>` : whole(row.groups.reduce((sum, each) => sum + each.lag, 0))}</td></tr>`)}</tbody></table>
-        <p class="soft">${counted(total, 'topic')} ${after.length > 0 && html`<button onClick=${() => setAfter(after.slice(0, -1))}>Previous</button>`} ${next !== null && html`<button onClick=${() => setAfter([...after, next])}>Next</button>`}</p>`}<//>
+        <p class="soft">${counted(total, 'topic')} ${poll.buttons}</p>`}<//>
     ${creating && html`<${NewTopic} mayCreateAll=${ofCluster === ''} close=${() => setCreating(false)} />`}`;
 }
