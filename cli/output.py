@@ -10,6 +10,8 @@ from ottla.common.messages import visible
 Row = Mapping[str, Any]
 GAP = 2
 """Spaces between two columns of a table."""
+LONG_TABLE_ROWS = 200
+"""Longer tables are aligned without rich, which needs half a millisecond for each row."""
 
 
 class Output(StrEnum):
@@ -66,18 +68,35 @@ def show_table(rows: Sequence[Row], columns: Sequence[str], spare: Sequence[str]
     from rich.console import Console
     from rich.table import Table
 
-    table = Table(box=None, pad_edge=False, header_style="bold")
     if sys.stdout.isatty():
         columns = fitting(rows, columns, spare, Console().width)
-    for column in columns:
-        numeric = all(type(row[column]) in (int, float, type(None)) for row in rows)
-        table.add_column(column.replace("_", " ").upper(), justify="right" if numeric else "left", overflow="fold")
-    for row in rows:
-        table.add_row(*(plain(row[column]) for column in columns))
     console = Console(width=None if sys.stdout.isatty() else 10_000, markup=False, highlight=False, emoji=False)
+    titles = [column.replace("_", " ").upper() for column in columns]
+    numeric = [all(type(row[column]) in (int, float, type(None)) for row in rows) for column in columns]
+    cells = [[plain(row[column]) for column in columns] for row in rows]
+    if len(rows) >= LONG_TABLE_ROWS and (lines := _aligned([titles, *cells], numeric, console.width)):
+        console.print(lines[0], style="bold")
+        sys.stdout.write("".join(line + "\n" for line in lines[1:]))
+        return
+    table = Table(box=None, pad_edge=False, header_style="bold")
+    for title, is_numeric in zip(titles, numeric, strict=True):
+        table.add_column(title, justify="right" if is_numeric else "left", overflow="fold")
+    for row_cells in cells:
+        table.add_row(*row_cells)
     with console.capture() as capture:
         console.print(table)
     sys.stdout.write("".join(line.rstrip() + "\n" for line in capture.get().splitlines()))
+
+
+def _aligned(cells: list[list[str]], numeric: list[bool], width: int) -> list[str]:
+    """Return the lines of a table, or none if cells would have to wrap or have characters of other widths."""
+    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
+    if sum(widths) + GAP * (len(widths) - 1) > width or not all("".join(row).isascii() for row in cells):
+        return []
+    layout = (" " * GAP).join(
+        f"{{:{'>' if right else '<'}{each}}}" for each, right in zip(widths, numeric, strict=True)
+    )
+    return [layout.format(*row).rstrip() for row in cells]
 
 
 def plain(value: Any) -> str:

@@ -1,6 +1,5 @@
 """`ottla queue`: shows queues, and changes how their jobs are delivered."""
 
-import asyncio
 import shlex
 import sys
 import time
@@ -37,14 +36,17 @@ JOB_COLUMNS = ("partition", "offset", "attempt", "lock_s", "worker")
 
 def list_all(servers: str, output: Output) -> None:
     """Print a row for each queue. If a node did not respond, OttlaError is raised last."""
+    from ottla.client.administration.share_groups import describe_share_groups
 
     async def find(client: "Client") -> tuple[list[dict[str, Any]], Mapping[BrokerId, str], list[str]]:
         listed = await client.admin.list_groups()
         groups = [group.group_id for group in listed.groups if group.group_type == SHARE]
         rows = []
-        for found in await asyncio.gather(*map(client.admin.describe_group, groups)):
-            for topic in dict.fromkeys(partition.topic for partition in found.partitions):
-                lags = [each.lag for each in found.partitions if each.topic == topic]
+        for found in await describe_share_groups(client.cluster, groups):
+            by_topic: dict[str, list[int | None]] = {}
+            for partition in found.partitions:
+                by_topic.setdefault(partition.topic, []).append(partition.lag)
+            for topic, lags in by_topic.items():
                 known = [lag for lag in lags if lag is not None]
                 jobs = sum(known) if len(known) == len(lags) else None
                 rows.append(

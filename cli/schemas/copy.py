@@ -16,6 +16,7 @@ from ottla.client.cluster.metadata import Cluster
 from ottla.client.errors import ConnectFailed, OttlaError
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import eprint
+from ottla.protocol.message import pieces
 from ottla.protocol.schemas import context_of, in_context
 
 from ..sdk import validating, with_client
@@ -93,7 +94,8 @@ class _Other:
         return [(each, each["version"] not in existing) for each in versions if each is not None]
 
     async def _all(self, coroutines: Iterable[Any]) -> list[Any]:
-        return list(await asyncio.gather(*coroutines))
+        """Await a few at a time: the wait for a connection counts against the timeout of a request."""
+        return [result for some in pieces(coroutines, AT_ONCE) for result in await asyncio.gather(*some)]
 
     async def _get(self, *path: str, deleted: bool = False) -> Any:
         """Return a document, or None if it does not exist."""

@@ -104,3 +104,15 @@ def test_names_with_control_characters_cannot_command_the_terminal(capsys: pytes
     output = capsys.readouterr()
     assert output.out.splitlines()[1].split("  ") == [r"a\x1b[31mred\nline", "Zürich 東京"]
     assert output.err == "there is no group a\\x1b[2J.\nTry another.\n"
+
+
+@pytest.mark.parametrize("name", ["plain", "注文"])
+def test_a_long_table_looks_like_a_short_one(
+    name: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rows, columns = [*ROWS, {"name": name, "isr": [3], "size": 1_000_000, "extra": 0.5}], ("size", "name", "isr")
+    show_table(rows, columns)
+    short = capsys.readouterr().out
+    monkeypatch.setattr("ottla.cli.output.LONG_TABLE_ROWS", 1)
+    show_table(rows, columns)
+    assert capsys.readouterr().out == short
