@@ -36,6 +36,8 @@ LAG_S = 5.0
 LOADING_S = 0.2
 """How often the worker checks whether a task has finished restoring."""
 LEAVE_S = 2.0
+CONFIG = {"cleanup.policy": "compact", "max.message.bytes": 16 << 20}
+"""An entry lists all tasks of its worker, and 10,000 of them exceed the default size."""
 
 
 class Announcer:
@@ -66,7 +68,7 @@ class Announcer:
         topic = entry.app + SUFFIX
         try:
             with contextlib.suppress(TopicExists):
-                await self._client.admin.create_topic(topic, partitions=1, config={"cleanup.policy": "compact"})
+                await self._client.admin.create_topic(topic, partitions=1, config=CONFIG)
             async with self._client.producer(linger_ms=0) as producer:
                 for name, meaning in self._stores.items():
                     await producer.send(topic, msgspec.json.encode(meaning), key=STORE + name.encode())
