@@ -98,6 +98,7 @@ nav:
       - reference/metrics.md
       - reference/errors.md
       - reference/guarantees.md
+      - reference/limits.md
       - reference/compatibility.md
       - reference/performance.md
       - reference/not-yet.md
