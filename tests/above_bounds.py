@@ -34,7 +34,7 @@ from .broker.kafka.node import Raw
 from .lowered_bounds import LOWERED
 from .polling import until, wait_until
 
-NODES, REPLICAS = 1, 1
+NODES, REPLICAS = 3, 3
 TOPICS = [f"topic-{number:02}" for number in range(14)]
 WIDE, WIDTH = "topic-wide", 14
 ALL = [*TOPICS, WIDE]
@@ -318,3 +318,17 @@ async def test_a_backup_is_restored(servers: LocalCluster, client: ottla.Client,
         assert await committed(restored, "restored") == dict.fromkeys(PARTITIONS, 1)
         assert await restored.admin.list_acls() == await client.admin.list_acls()
         assert len(await ask_registry(restored.cluster, "GET", "subjects")) == 5
+
+
+# --- replication ------------------------------------------------------------------------------------------------------
+
+
+async def test_a_follower_returns_to_all_its_partitions(servers: LocalCluster, client: ottla.Client) -> None:
+    async def isr_sizes() -> set[int]:
+        topics = await client.admin.list_topics()
+        return {len(state.isr) for topic in topics if topic.name in ALL for state in topic.partitions}
+
+    await asyncio.to_thread(servers.kill, NODES)
+    await until(isr_sizes, accept=lambda sizes: sizes == {REPLICAS - 1})
+    await asyncio.to_thread(servers.start, NODES)
+    await until(isr_sizes, accept=lambda sizes: sizes == {REPLICAS})

@@ -15,7 +15,7 @@ PAGE = (Path(__file__).parent.parent / "docs/reference/limits.md").read_text()
 CONSTANTS = {
     "nodes": "raft.metadata.broker_decisions.MAX_BROKERS",
     "voters": "raft.consensus.voter_set.VOTERS_MAX",
-    "partitions of a cluster, and so topics": "protocol.message.CLUSTER_PARTITIONS_MAX",
+    "partitions of a cluster, and so topics": "raft.metadata.topic_decisions.MAX_PARTITIONS",
     "partitions of a topic": "raft.metadata.topic_decisions.MAX_PARTITIONS_PER_TOPIC",
     "replicas of a partition": "raft.metadata.commands.MAX_REPLICAS",
     "characters of a topic's name": "protocol.topic_names.MAX_TOPIC_NAME",
