@@ -50,7 +50,7 @@ CHECKS_IN_LAG = 10
 """Number of checks per ``replica.lag.time.max.ms`` while all replicas are in sync, so that none can join."""
 CHECKED_AT_ONCE = 1_000
 """Number of partitions that are checked in each interval. Thousands at once would block the node."""
-CHANGES_LOGGED = 100
+CHANGES_LOGGED = 20
 """A command with more changes gets one line in the log, since a line for each would block the node."""
 IDLE_S = 1.0
 """The longest pause between two checks, also on a broker that leads nothing. ``roles_changed`` ends it."""

@@ -65,6 +65,8 @@ class GroupSync:
             again = True
             while again:
                 self._wanted[replica] = False
+                if replica.log.unsynced_bytes:  # they may be from before the topic had flush=ack
+                    replica.log.save_epochs()
                 await self._run_blocking(replica.log.sync)
                 # After the sync, because the flush marker asserts that all acknowledged records are durable.
                 if not replica.log.is_flush_policy_stored:

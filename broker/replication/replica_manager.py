@@ -289,8 +289,12 @@ class ReplicaManager:
             for number, state in enumerate(topic.partitions)
             if self.local in state.replicas
         }
-        self.logs.rename_strays(wanted)
-        self.logs.forget_removed(wanted)
+
+        def remove_others() -> None:
+            self.logs.rename_strays(wanted)
+            self.logs.forget_removed(wanted)
+
+        await self.run_blocking(remove_others)
         async for names in in_turns(wanted):  # the node already takes part in the quorum
             for name in names:
                 self._open(image.topics[name.topic], name.partition)

@@ -63,7 +63,7 @@ HELD_BACK_S_MAX = 1.0
 """Throttled partitions are checked again after this long: the follower may be in sync by then, and not throttled."""
 RESPONSE_BYTES_MAX = 4 << 20
 """Limit of one response; a single larger batch may exceed it."""
-RESPONSE_PARTITIONS_MAX = 1_000
+RESPONSE_PARTITIONS_MAX = 500
 """Limit of the partitions with batches in one response. The follower appends all of them in one step."""
 
 

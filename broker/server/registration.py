@@ -188,6 +188,9 @@ class RunRegistration:
         }
         too_many = max(len(damaged), len(manager.offline)) > MAX_DAMAGED
         intact = [key for key, replica in sorted(manager.replicas.items()) if replica.log.survives_power_loss]
+        if unclean and len(intact) > MAX_INTACT:
+            hint = "the others must catch up with a leader before they can be elected, as without flush=ack"
+            log.warning("node.too_many_intact_replicas", replicas=len(intact), reported=MAX_INTACT, hint=hint)
         # Without the last run's epoch, the quorum trusts none of the replicas. They are as old as the quorum's log.
         last = None if components.is_old_copy else self._record
         return RegisterBroker3(

@@ -9,7 +9,7 @@ import structlog
 
 from ottla.common.clock import Clock
 from ottla.common.failpoints import failpoint
-from ottla.common.scheduling import RunBlocking
+from ottla.common.scheduling import RunBlocking, in_turns
 from ottla.log.errors import LogError
 from ottla.log.model import BrokerEpoch
 from ottla.protocol.features import CLOSED_LOGS_LEVEL
@@ -117,9 +117,8 @@ class ControlledShutdown:
         try:
             # Each log waits for the disk a few times, so they are synced in parallel. This leaves little to do for the
             # next step.
-            await asyncio.gather(
-                *(self._run_blocking(partition_log.prepare_clean_stop) for partition_log in logs.logs())
-            )
+            async for some in in_turns(logs.logs()):
+                await asyncio.gather(*(self._run_blocking(each.prepare_clean_stop) for each in some))
             with_ids = level_to_use(self._components.machine.image) >= CLOSED_LOGS_LEVEL
             await self._run_blocking(lambda: logs.write_clean_shutdown(self._epoch, with_topic_ids=with_ids))
         except (LogError, OSError) as error:

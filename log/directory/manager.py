@@ -38,7 +38,7 @@ from typing import NamedTuple
 from ottla.common.clock import Clock
 from ottla.common.failpoints import failpoint
 from ottla.common.randomness import RandomSource
-from ottla.common.scheduling import RunBlocking, until_tick_s
+from ottla.common.scheduling import RunBlocking, in_turns, until_tick_s
 
 from ..environment.storage import File, Storage
 from ..errors import CorruptCheckpoint, CorruptLog, FirstSegmentMissing, InconsistentTopicId, LogError, StorageFailed
@@ -53,7 +53,7 @@ from ..partition.checkpoint import (
     write_clean_shutdown,
 )
 from ..partition.damage import restore_topic_id
-from ..partition.data_directory import NO_SPACE, UNSYNCED_BYTES_MAX, DataDirectory
+from ..partition.data_directory import EPOCH_FILES_AT_ONCE, NO_SPACE, UNSYNCED_BYTES_MAX, DataDirectory
 from ..partition.partition_log import LogConfig, PartitionLog
 from ..partition.producer_state import EXPIRATION_MIN_MS, EXPIRATION_MS
 from ..partition.recent_batches import RecentBudget
@@ -119,6 +119,9 @@ class Flusher:
         dirty = deque(log for log in self._logs() if log.unsynced_bytes)
         self._is_idle = not dirty
         self._owes_checkpoint |= bool(dirty)
+        async for logs in in_turns((log for log in dirty if log.has_unsaved_epochs), EPOCH_FILES_AT_ONCE):
+            for log in logs:
+                log.save_epochs()
         with suppress(StorageFailed):  # the error is in ``failed``
             try:
                 while dirty:

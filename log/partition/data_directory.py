@@ -27,6 +27,10 @@ UNSYNCED_BYTES_MAX = 256 << 20
 """Produce requests wait while a directory has more unsynced bytes. This limits the loss after a power failure."""
 
 
+EPOCH_FILES_AT_ONCE = 50
+"""So many files of leader epochs take about 20 ms. After a failover, one request may need thousands of them."""
+
+
 class DataDirectory:
     """Decides whether a data directory accepts an append.
 
@@ -59,6 +63,7 @@ class DataDirectory:
         self._clock = clock
         self._unchecked_bytes = 0  # bytes that may be appended before free space is checked again
         self._checked_at_ms = 0
+        self._epoch_files = self._epoch_files_second = 0  # those written in that second
 
     def has_capacity(self) -> bool:
         """Return whether the disk keeps up, so that more requests may be read."""
@@ -73,6 +78,13 @@ class DataDirectory:
             self._checked_at_ms = now_ms
             self._check_free_space(size_bytes)
         self._unchecked_bytes -= size_bytes
+
+    def admit_epoch_file(self) -> bool:
+        """Return whether a log may write its leader epochs now, on the event loop. If not, the flusher will."""
+        if (second := int(self._clock.monotonic())) != self._epoch_files_second:
+            self._epoch_files, self._epoch_files_second = 0, second
+        self._epoch_files += 1
+        return self._epoch_files <= EPOCH_FILES_AT_ONCE
 
     def note_appended(self, size_bytes: int, point: "SyncPoint") -> None:
         """Count ``size_bytes`` appended to the log with this sync point. Called by the event loop."""

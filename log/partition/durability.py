@@ -111,7 +111,7 @@ class Durability:
         # gives the same offsets to other records.
         began = point.begin()
         end = self._end
-        if not self._epochs.is_saved:  # the disk was full, and recovery must not trust the old file
+        if not self._epochs.is_saved:  # recovery must not trust the old file
             return point.recovery_point
         end = self._segments.durable_up_to(end)
         try:

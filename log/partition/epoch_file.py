@@ -32,16 +32,26 @@ class EpochFile:
 
     def assign(self, starts: Iterable[EpochStart]) -> None:
         """Store where epochs start, in the file and then in memory. After an OSError nothing has changed."""
-        epochs = LeaderEpochCache(self.cache.entries)
-        for epoch, start in starts:
-            epochs.assign(epoch, start)
+        epochs = self._with(starts)
         if epochs.entries == self.cache.entries and self.is_saved:
             return
         self._write(epochs)
         self.cache = epochs
 
+    def assign_later(self, starts: Iterable[EpochStart]) -> None:
+        """Do the same without writing the file, which ``try_to_save`` must do before the next sync."""
+        epochs = self._with(starts)
+        if epochs.entries != self.cache.entries:
+            self.cache, self.is_saved = epochs, False
+
+    def _with(self, starts: Iterable[EpochStart]) -> LeaderEpochCache:
+        epochs = LeaderEpochCache(self.cache.entries)
+        for epoch, start in starts:
+            epochs.assign(epoch, start)
+        return epochs
+
     def assign_in_memory(self, epoch: LeaderEpoch, start: Offset) -> None:
-        """Store where an epoch starts while the disk is full. The file is written with the next epoch or record."""
+        """Store where an epoch starts. The file is written with the next epoch or record, or before the next sync."""
         self.is_saved = not self.cache.assign(epoch, start) and self.is_saved
 
     def take_back(self, cache: LeaderEpochCache) -> None:

@@ -853,9 +853,17 @@ class PartitionLog:
 
     @failpoint("log.epoch")
     def _assign_epochs(self, starts: Iterable[tuple[LeaderEpoch | None, Offset]]) -> None:
-        """Write new epochs to their file before a batch of theirs is in the log. Copy, persist, publish."""
+        """Write new epochs to their file before a batch of theirs is in the log. Copy, persist, publish.
+
+        If many logs do so at once, the flusher writes the file later. Recovery reads the epochs of unsynced batches
+        from the batches, so the file is needed only before the sync.
+        """
         self._is_clean = False
-        self._epochs.assign((epoch, start) for epoch, start in starts if epoch is not None)
+        known = [(epoch, start) for epoch, start in starts if epoch is not None]
+        if self.may_need_syncs or self._shared.admit_epoch_file():
+            self._epochs.assign(known)
+        else:
+            self._epochs.assign_later(known)
         self._epochs_changed()
 
     def _epochs_changed(self) -> None:
@@ -1037,6 +1045,11 @@ class PartitionLog:
         """Handle an OSError of background work. It marks the data directory as failed, unless the disk is full."""
         with suppress(StorageFull, StorageFailed), self._shared.guarded():
             raise error
+
+    @property
+    def has_unsaved_epochs(self) -> bool:
+        """Whether ``save_epochs`` has something to write."""
+        return not self._epochs.is_saved
 
     def save_epochs(self) -> None:
         """Write the epochs that are only in memory, if the disk allows it. Until then, ``sync`` does nothing."""

@@ -20,6 +20,7 @@ from ottla.log.errors import (
 )
 from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset, TopicId, TopicPartition
 from ottla.log.partition.checkpoint import OffsetCheckpoint
+from ottla.log.partition.data_directory import EPOCH_FILES_AT_ONCE
 from tests.log.builders import DATA, OTHER_TOPIC_ID, PARTITION, TOPIC_ID, HandClock, batch, whole
 from tests.simulation.crashing_storage import CrashingStorage, SeededRandomSource
 from tests.simulation.loop import SimulatedLoop
@@ -260,6 +261,25 @@ async def test_the_flusher_syncs_and_checkpoints(storage: CrashingStorage) -> No
     assert storage.read_bytes(DATA / "recovery-point-offset-checkpoint") == b"0\n2\n. 0 %d\norders 0 3\n" % crc32c(
         b"orders 0 3\n"
     )
+
+
+@pytest.mark.parametrize("end", ["kill", "power loss after a flush"])
+async def test_many_logs_leave_new_epochs_to_the_flusher_and_lose_none(storage: CrashingStorage, end: str) -> None:
+    async def executor(call: Callable[[], T]) -> T:
+        return call()
+
+    manager, names = manager_of(storage, HandClock()), [TopicPartition("t", n) for n in range(EPOCH_FILES_AT_ONCE + 5)]
+    logs = [manager.get_or_create(name, TOPIC_ID) for name in names]
+    for epoch in (1, 2):
+        await manager._flusher.flush(executor)
+        for log in logs:
+            log.append_as_leader(batch(3), LeaderEpoch(epoch))
+        assert sum(not log.has_unsaved_epochs for log in logs) == (EPOCH_FILES_AT_ONCE if epoch == 1 else 0)
+    if end != "kill":
+        await manager._flusher.flush(executor)
+        assert {log.recovery_point for log in logs} == {6}
+    manager = manager_of(storage.kill() if end == "kill" else storage.crash())
+    assert {manager.get_or_create(name, TOPIC_ID).epochs.entries for name in names} == {((1, 0), (2, 3))}
 
 
 def test_frequent_syncs_share_checkpoints_and_the_last_one_is_not_forgotten(storage: CrashingStorage) -> None:
