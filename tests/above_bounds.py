@@ -25,6 +25,7 @@ from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.administration.schemas import ask_registry
 from ottla.client.testing import LocalCluster, cluster
+from ottla.protocol import frames
 from ottla.protocol.message import CLUSTER_PARTITIONS_MAX, TOPIC_PARTITIONS_MAX
 from ottla.protocol.requests import Request
 from ottla.streams import App
@@ -52,6 +53,21 @@ def servers() -> Iterator[LocalCluster]:
             for topic, number in PARTITIONS:
                 producer.send_nowait(topic, f"{topic}-{number}".encode(), partition=number)
         yield running
+
+
+@pytest.fixture(autouse=True)
+def no_message_is_refused(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Retries can hide a refusal, since they happen to name fewer partitions."""
+    refusals: list[str] = []
+    name_field = frames._invalid_field
+
+    def noted(header: Any, message_type: object, problem: str) -> str:
+        refusals.append(problem + (field := name_field(header, message_type, problem)))
+        return field
+
+    monkeypatch.setattr(frames, "_invalid_field", noted)
+    yield
+    assert refusals == []
 
 
 @pytest.fixture
