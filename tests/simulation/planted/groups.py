@@ -38,10 +38,8 @@ async def _takes_itself_for_the_coordinator(api: GroupsApi) -> None:
     return None
 
 
-def _gives_what_others_hold(
-    owners: Any, member_id: str, *rest: Any, given: Any = consumer._given
-) -> consumer.CurrentValue:
-    return given({}, member_id, *rest)
+def _gives_what_others_hold(blocked: Any, *rest: Any, given: Any = consumer._given) -> consumer.CurrentValue:
+    return given(frozenset(), *rest)
 
 
 def _silence_lets_go(group: Any, member_id: str, owned: Any, *, step: Any = consumer.reconcile) -> Any:

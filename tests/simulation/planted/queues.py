@@ -87,10 +87,10 @@ _settle = InFlightRecords.acknowledge
 
 
 def _ends_locks_of_finished_jobs(
-    jobs: InFlightRecords, now_s: float, now_ms: int, *, expire: Any = InFlightRecords.expire
+    jobs: InFlightRecords, now_s: float, now_ms: int, *most: int, expire: Any = InFlightRecords.expire
 ) -> None:
     due = [offset for until_s, _, offsets in jobs._locks if until_s <= now_s for offset in offsets]
-    expire(jobs, now_s, now_ms)
+    expire(jobs, now_s, now_ms, *most)
     for offset in due:
         if offset >= jobs.start and jobs._finished.state_of(offset) is StoredState.DONE:
             jobs._finished.remove(offset)
