@@ -143,6 +143,14 @@ def _log_levels() -> Iterator[None]:
 
 
 @pytest.fixture(autouse=True)
+def _import_path() -> Iterator[None]:
+    """Undo that a command adds its application's directory, whose files could hide modules from later tests."""
+    path = list(sys.path)
+    yield
+    sys.path[:] = path
+
+
+@pytest.fixture(autouse=True)
 def _garbage_of_the_test(request: pytest.FixtureRequest) -> Iterator[None]:
     """Collect garbage after each test, so that an unclosed resource fails the test that opened it, not a later one."""
     modules = len(sys.modules)

@@ -143,6 +143,8 @@ def test_kill_9_in_a_transaction_leaves_nothing_of_it_in_the_file_which_is_not_w
     left.open()
     assert left.begin(spec.changelog, ChangelogBounds("id", 0, 9)) == 3
     assert dict(Store(spec, left.layer(spec)).items()) == {"a": 1}
+    left.close()
+    file.close()
 
 
 # --- time ------------------------------------------------------------------------------------------------------------

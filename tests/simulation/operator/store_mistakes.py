@@ -344,6 +344,7 @@ class StoreRun:
     async def _undelete(self, name: str) -> None:
         async def undelete_newest(client: Client) -> None:
             notes = [each.note for each in await pending_deletions(client) if each.note.topic == "t"]
+            notes = [note for note in notes if note.reason != "leftovers"]  # of failed uploads, not of a mistake
             await undelete(client, notes[-1].folder.split("/")[1] if notes else "t", name)
 
         await self.terminal.command(f"remote undelete --as {name}", undelete_newest)

@@ -127,6 +127,7 @@ def test_a_copy_continues_behind_what_the_file_has(tmp_path: Path, monkeypatch: 
         copy.stop()
 
     asyncio.run(follow())
+    owner.close()
     assert begins == [now + 30]
 
 

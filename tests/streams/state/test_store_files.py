@@ -103,6 +103,7 @@ def test_a_store_is_a_dictionary(seed: int, tmp_path: Path, *, is_in_memory: boo
                 present = dict(committed)
     assert dict(store.items()) == present
     assert committed, "this seed tests nothing"
+    file.close()
 
 
 def test_memory_does_not_grow_with_the_store(tmp_path: Path) -> None:
@@ -119,6 +120,7 @@ def test_memory_does_not_grow_with_the_store(tmp_path: Path) -> None:
     assert len(store) == 20_000
     assert store["5"] == 5
     assert 100 <= most <= 1_000
+    file.close()
 
 
 def test_many_changes_are_committed_early(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -252,6 +254,7 @@ def test_a_file_that_does_not_fit_its_changelog_is_emptied(
     is_kept = begin == 5
     assert dict(Store(spec, file.layer(spec)).items()) == ({"a": 0} if is_kept else {})
     assert file.times(spec.changelog) == (b"{}" if is_kept else None)
+    file.close()
 
 
 def test_files_are_deleted_if_the_machine_stopped_while_they_were_in_use(
