@@ -53,6 +53,8 @@ DAY_MS = 86_400_000
 GRACE_MS = OBJECTION_MS = 3 * DAY_MS
 CHECK_S, HELD_S = 1.0, 300.0
 """The pause between checks of the metadata, and between reads of the notes while one is held or has failed."""
+LATE_MS = 120_000
+"""The notes are read again so long after a failed write. One that appears even later waits for the daily read."""
 DELAY = "file.delete.delay.ms"
 
 
@@ -91,6 +93,7 @@ class DelayedDeletions:
         self._leads_quorum = leads_quorum
         self._now_ms = manager.clock.now_ms
         self._next_read_ms = 0
+        self._late_ms = 0  # until then, a note whose write has failed may still appear
         self._noting = asyncio.Lock()
 
     # --- writing notes -----------------------------------------------------------------------------------------------
@@ -129,6 +132,9 @@ class DelayedDeletions:
         await self._store.verify()  # nothing may be written into an empty mount point
         try:
             await write_note(self._store, note)
+        except StoreError:
+            self._late_ms = max(self._late_ms, self._now_ms() + LATE_MS)
+            raise
         finally:  # a failed write may have taken effect
             self._next_read_ms = min(self._next_read_ms, due_ms)
         log.info("remote.deletion_noted", topic=note.topic, folder=folder, reason=reason, due_ms=due_ms)
@@ -205,7 +211,7 @@ class DelayedDeletions:
             await asyncio.sleep(CHECK_S)
 
     async def _review_all(self) -> None:
-        self._next_read_ms = self._now_ms() + DAY_MS
+        self._next_read_ms = self._late_ms if self._now_ms() < self._late_ms else self._now_ms() + DAY_MS
         notes, held, failure = await read_notes(self._store, removes_orphans=True), dict[str, str](), None
         if notes:
             await self._catch_up()
