@@ -176,6 +176,8 @@ UNCOUNTED_TASKS, TASK_BYTES = 4, 4 << 10
 """The task of each further waiting request counts with this size."""
 
 
+WIDE_PARTITIONS, NEXT_TURN_S = 500, 1e-6
+"""A Produce request with more partitions takes tens of milliseconds, so the next one waits for another turn."""
 UNREAD_S_MAX = 2.0
 """Longest time for which a client with acks=0 is not read when it is over its quota.
 
@@ -251,7 +253,7 @@ class SdkConnection:
         # by their number on this stream; with the correlation id, and the size for this stream and in the total
         self._producing: dict[int, tuple[DelayedProduce, int, int, int]] = {}
         self._fetch_sessions: dict[int, FetchSession] = {}
-        self._pause_s = 0.0  # for so long the stream must not be read, because of quotas
+        self._pause_s = 0.0  # for so long the stream must not be read, as because of quotas
         self._waiting: asyncio.Task[None] | None = None  # until there is capacity; meanwhile the stream is not read
         self._refused: ErrorResponse | None = None  # the last response
         # A request with acks=0 that waits for new partitions, since its client would not send it again.
@@ -355,6 +357,8 @@ class SdkConnection:
             batches = [body]
         else:
             batches = split_batches(body, [target.size for target in targets])
+            if len(targets) > WIDE_PARTITIONS:
+                self._pause_s = NEXT_TURN_S
         if request.acks == ACKS_NONE and (keys := self._new_partitions(request)):
             self._postponed = keys, timing, partial(self._begin_produce, correlation_id, request, body, size, timing)
             return
@@ -377,7 +381,8 @@ class SdkConnection:
         timing.ready_s = self._now_s()
         timing.local_s = timing.ready_s - timing.received_s - timing.queue_s
         if request.acks == ACKS_NONE:
-            self._pause_s = timing.throttle_s = min(wait_s, UNREAD_S_MAX)
+            timing.throttle_s = min(wait_s, UNREAD_S_MAX)
+            self._pause_s = max(self._pause_s, timing.throttle_s)
             if pending.deferred or pending.refusals:  # the batches count as bytes in flight until they are appended
                 self._producing[self.requests] = pending, correlation_id, size, size
                 self._own.take(size)

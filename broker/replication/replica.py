@@ -483,7 +483,9 @@ class Replica:
             self.log.truncate_fully_and_start_at(step.reset_to)
             self._high_watermark = step.reset_to
         if step.truncate_to is not None:
-            log.info("log.truncated", partition=str(self.name), to=step.truncate_to, epoch=self.leader_epoch)
+            # A deposed leader removes an epoch without records from each idle partition, and may have thousands.
+            if step.truncate_to < self.log.log_end_offset:
+                log.info("log.truncated", partition=str(self.name), to=step.truncate_to, epoch=self.leader_epoch)
             self.log.truncate_to(step.truncate_to)
         if is_cut:
             self.log.end_truncation()

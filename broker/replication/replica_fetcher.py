@@ -68,8 +68,8 @@ from .truncation_guard import TruncationGuard, committed_above
 
 log = structlog.get_logger(__name__)
 
-NAMED_AT_ONCE = min(1_000, MAX_REQUEST_PARTITIONS)
-"""Most partitions that a request in the full form adds, and most that it removes. More would block both nodes."""
+NAMED_AT_ONCE = min(250, MAX_REQUEST_PARTITIONS)
+"""Most partitions that a request in the full form adds, and most that it removes. Each may need a truncation."""
 RETRY_S = 0.05
 """Pause before a partition that failed is fetched again."""
 RETRIES_PER_S, RETRY_S_MAX = 1_000, 2.0

@@ -69,7 +69,7 @@ class RunRegistration:
     async def recover(self) -> bool:
         """Open all logs. Returns whether the last stop was unclean."""
         logs = self._components.logs
-        clean_epoch = logs.read_clean_shutdown()
+        clean_epoch = await self._run_blocking(logs.read_clean_shutdown)  # it reads a file of each partition
         self._record = read_run_record(self._storage, self._path)
         unclean = was_unclean(self._record, clean_epoch, self._storage.boot_id())
         if unclean:

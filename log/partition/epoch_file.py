@@ -60,9 +60,10 @@ class EpochFile:
         self.cache = cache
 
     def truncate_from_end(self, end: Offset) -> None:
-        """Remove the epochs of records at or above ``end``. If the disk is full, the file is written later."""
+        """Remove the epochs of records at or above ``end``. ``try_to_save`` must follow before the next sync."""
+        latest = self.cache.latest
         self.cache.truncate_from_end(end)
-        self.try_to_save(force=True)
+        self.is_saved = self.is_saved and self.cache.latest == latest
 
     def try_to_save(self, *, force: bool = False) -> None:
         """Write the file if it is out of date. Errors are ignored; the next call tries again."""

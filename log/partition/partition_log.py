@@ -878,6 +878,8 @@ class PartitionLog:
     def _forget_from(self, end: Offset) -> None:
         """Remove epochs and producer state from ``end`` on, after the log was cut there."""
         self._epochs.truncate_from_end(end)
+        if not self._epochs.is_saved and self._shared.admit_epoch_file():  # a deposed leader does this for all its logs
+            self._epochs.try_to_save()
         self._epochs_changed()
         with self._shared.guarded(fatal=True):
             if self._snapshots.drop_above(end):

@@ -282,6 +282,25 @@ async def test_many_logs_leave_new_epochs_to_the_flusher_and_lose_none(storage: 
     assert {manager.get_or_create(name, TOPIC_ID).epochs.entries for name in names} == {((1, 0), (2, 3))}
 
 
+def test_many_logs_that_are_truncated_write_few_files_and_recover_their_epochs(storage: CrashingStorage) -> None:
+    clock = HandClock()
+    manager, names = manager_of(storage, clock), [TopicPartition("t", n) for n in range(EPOCH_FILES_AT_ONCE + 5)]
+    logs = [manager.get_or_create(name, TOPIC_ID) for name in names]
+    for log in logs:
+        clock.seconds += 1
+        log.append_as_leader(batch(3), LeaderEpoch(1))
+        log.sync()
+        log.append_as_leader(batch(3), LeaderEpoch(3))
+    clock.seconds += 1
+    for log in logs:
+        log.truncate_to(3)
+    assert sum(log.has_unsaved_epochs for log in logs) == 5
+    for log in logs:
+        log.append_as_leader(batch(4), LeaderEpoch(2))
+    manager = manager_of(storage.kill())
+    assert {manager.get_or_create(name, TOPIC_ID).epochs.entries for name in names} == {((1, 0), (2, 3))}
+
+
 def test_frequent_syncs_share_checkpoints_and_the_last_one_is_not_forgotten(storage: CrashingStorage) -> None:
     manager, written = manager_of(storage), [0]
     log = manager.get_or_create(PARTITION, TOPIC_ID)
