@@ -6,12 +6,14 @@ same name. These four are deterministic: for the same subscriptions, every leade
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from heapq import heappop, heappush
 from typing import Protocol
 
 from ottla.log.model import TopicPartition as TopicPartition  # for assignors elsewhere
 from ottla.protocol.subscriptions import MemberSubscription
 
 Assignment = dict[str, frozenset[TopicPartition]]
+_Readers = tuple[str, ...]
 
 
 class Assignor(Protocol):
@@ -59,9 +61,8 @@ class RangeAssignor:
     def assign(self, members: Mapping[str, MemberSubscription], partitions: Mapping[str, int]) -> Assignment:
         """Assign a range of each topic to each subscriber. The first members get one more if it does not divide."""
         given: dict[str, set[TopicPartition]] = {name: set() for name in members}
-        for topic, count in sorted(partitions.items()):
-            readers = [name for name in _in_order(members) if topic in members[name].topics]
-            begin = 0
+        for topic, readers in _readers(members, partitions).items():
+            begin, count = 0, partitions[topic]
             for index, name in enumerate(readers):
                 size = count // len(readers) + (index < count % len(readers))
                 given[name].update(TopicPartition(topic, number) for number in range(begin, begin + size))
@@ -79,12 +80,12 @@ class RoundRobinAssignor:
     def assign(self, members: Mapping[str, MemberSubscription], partitions: Mapping[str, int]) -> Assignment:
         """Assign each partition to the next member in turn that subscribes to its topic."""
         given: dict[str, set[TopicPartition]] = {name: set() for name in members}
-        order = _in_order(members)
+        order, topics = _in_order(members), {name: set(member.topics) for name, member in members.items()}
         turn = 0
         for key in _all(partitions):
             for step in range(len(order)):
                 name = order[(turn + step) % len(order)]
-                if key.topic in members[name].topics:
+                if key.topic in topics[name]:
                     given[name].add(key)
                     turn += step + 1
                     break
@@ -126,6 +127,15 @@ def _all(partitions: Mapping[str, int]) -> list[TopicPartition]:
     return [TopicPartition(topic, number) for topic in sorted(partitions) for number in range(partitions[topic])]
 
 
+def _readers(members: Mapping[str, MemberSubscription], partitions: Mapping[str, int]) -> dict[str, _Readers]:
+    """Return the members that subscribe to each topic, in their stable order."""
+    readers: dict[str, list[str]] = {topic: [] for topic in partitions}
+    for name in _in_order(members):
+        for topic in readers.keys() & members[name].topics:
+            readers[topic].append(name)
+    return {topic: tuple(names) for topic, names in readers.items()}
+
+
 def _owners(members: Mapping[str, MemberSubscription], partitions: Mapping[str, int]) -> dict[TopicPartition, str]:
     """Return the current owner of each partition.
 
@@ -134,9 +144,9 @@ def _owners(members: Mapping[str, MemberSubscription], partitions: Mapping[str, 
     """
     owners: dict[TopicPartition, str] = {}
     for name in _in_order(members):
-        member = members[name]
+        member, topics = members[name], set(members[name].topics)
         for key in member.owned:
-            if key.partition >= partitions.get(key.topic, 0) or key.topic not in member.topics:
+            if key.partition >= partitions.get(key.topic, 0) or key.topic not in topics:
                 continue
             other = owners.get(key)
             if other is None or _age(members[other]) < _age(member):
@@ -149,29 +159,49 @@ def _age(member: MemberSubscription) -> int:
 
 
 def _sticky(members: Mapping[str, MemberSubscription], partitions: Mapping[str, int]) -> dict[str, set[TopicPartition]]:
-    order = _in_order(members)
-    readers = {topic: [name for name in order if topic in members[name].topics] for topic in partitions}
-    given: dict[str, set[TopicPartition]] = {name: set() for name in order}
-    owners = _owners(members, partitions)
+    readers, owners = _readers(members, partitions), _owners(members, partitions)
+    given = _Holdings(_in_order(members), readers)
     for key, name in owners.items():
-        given[name].add(key)
+        given.add(name, key)
     free = [key for key in _all(partitions) if key not in owners and readers[key.topic]]
     for key in sorted(free, key=lambda key: (len(readers[key.topic]), key)):
-        given[min(readers[key.topic], key=lambda name: len(given[name]))].add(key)
-    while (move := _move(given, readers)) is not None:
-        key, source, target = move
-        given[source].remove(key)
-        given[target].add(key)
-    return given
+        given.add(given.smallest(readers[key.topic]), key)
+    while given.move():
+        pass
+    return given.by_member()
 
 
-def _move(
-    given: dict[str, set[TopicPartition]], readers: dict[str, list[str]]
-) -> tuple[TopicPartition, str, str] | None:
-    """Return a move that improves the balance, as partition, source and target, or None. Largest members come first."""
-    for source in sorted(given, key=lambda name: -len(given[name])):
-        for topic in sorted({key.topic for key in given[source]}):
-            target = min(readers[topic], key=lambda name: len(given[name]))
-            if len(given[target]) + 1 < len(given[source]):
-                return max(key for key in given[source] if key.topic == topic), source, target
-    return None
+class _Holdings:
+    """The partitions of each member. Topics with the same readers share a heap, so a move need not read them all."""
+
+    def __init__(self, members: list[str], readers: Mapping[str, _Readers]) -> None:
+        self._readers = readers
+        self._counts = dict.fromkeys(members, 0)
+        # The first entry is the highest partition of the first topic.
+        self._heaps: dict[str, dict[_Readers, list[tuple[str, int]]]] = {name: {} for name in members}
+
+    def smallest(self, members: _Readers) -> str:
+        return min(members, key=self._counts.__getitem__)
+
+    def add(self, member: str, key: TopicPartition) -> None:
+        self._counts[member] += 1
+        heappush(self._heaps[member].setdefault(self._readers[key.topic], []), (key.topic, -key.partition))
+
+    def move(self) -> bool:
+        """Make a move that improves the balance, and return whether there was one. Largest members come first."""
+        counts = self._counts
+        for source in sorted(counts, key=counts.__getitem__, reverse=True):
+            heaps = [(heap, readers) for readers, heap in self._heaps[source].items() if heap]
+            for heap, readers in sorted(heaps, key=lambda each: each[0][0]):
+                if counts[target := self.smallest(readers)] + 1 < counts[source]:
+                    topic, negated = heappop(heap)
+                    counts[source] -= 1
+                    self.add(target, TopicPartition(topic, -negated))
+                    return True
+        return False
+
+    def by_member(self) -> dict[str, set[TopicPartition]]:
+        return {
+            name: {TopicPartition(topic, -negated) for heap in heaps.values() for topic, negated in heap}
+            for name, heaps in self._heaps.items()
+        }

@@ -1,5 +1,6 @@
 """Assignors give each partition to one member, evenly and with few moves. Its last owner releases it first."""
 
+import pytest
 from hypothesis import given, strategies as st
 
 from ottla.client.group.assignors import (
@@ -19,6 +20,7 @@ from ottla.protocol.subscriptions import (
     encode_assignment,
     encode_subscription,
 )
+from tests.calls import counted_lines
 
 TOPICS = ("a", "b", "c")
 assignors = st.sampled_from(list(ASSIGNORS.values()))
@@ -159,3 +161,16 @@ def test_the_bytes_are_kafkas() -> None:
     assert reported.hex() == "000200000001000174ffffffff00000001000174000000010000000100000005"
     assert decode_subscription(bytes.fromhex("000000000001000174ffffffff")).topics == ("t",)
     assert encode_assignment([TopicPartition("t", 1)]).hex() == "0000000000010001740000000100000001ffffffff"
+
+
+@pytest.mark.parametrize("name", ASSIGNORS)
+def test_the_work_for_a_second_member_grows_with_the_topics_and_no_faster(name: str) -> None:
+    def lines(count: int) -> int:
+        topics = {f"t{number}": 2 for number in range(count)}
+        owned = tuple(TopicPartition(topic, number) for topic in topics for number in range(2))
+        members = {"a": MemberSubscription(tuple(topics), owned=owned), "b": MemberSubscription(tuple(topics))}
+        with counted_lines() as counted:
+            ASSIGNORS[name].assign(members, topics)
+        return counted.total()
+
+    assert lines(200) < 11 * lines(20)
