@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import product
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -61,8 +62,10 @@ def _refuse_name(name: str, topics: Mapping[str, object]) -> None:
         raise ApiError(ErrorCode.INVALID_REQUEST, f"{name} is the name of the metadata log")
     if name in topics or ("." not in name and "_" not in name):
         return
-    for other in topics:
-        if other.replace(".", "_") == name.replace(".", "_"):
+    letters = [("._" if letter in "._" else letter) for letter in name]
+    has_few_spellings = 2 ** (name.count(".") + name.count("_")) < len(topics)
+    for other in map("".join, product(*letters)) if has_few_spellings else topics:
+        if other in topics and other.replace(".", "_") == name.replace(".", "_"):
             raise ApiError(
                 ErrorCode.INVALID_TOPIC_EXCEPTION, f"{name} collides with the topic {other} in Kafka's metrics"
             )

@@ -5,6 +5,8 @@ from typing import Any
 
 import pytest
 
+from ottla.broker.errors import ApiError
+from ottla.broker.kafka.apis.create_topics import _refuse_name
 from ottla.broker.kafka.apis.describe_cluster import PAGE_PARTITIONS_MAX
 from ottla.broker.kafka.codec.frames import read_header
 from ottla.broker.kafka.request_context import AdvertisedAddress, CloseConnection, KafkaClient
@@ -21,6 +23,7 @@ from ottla.protocol.admin import (
 )
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import BrokerEndpoint, MetadataResponse, PartitionMetadata, TopicMetadata
+from tests.calls import counted_lines
 
 from .fake_view import TOPIC_ID, FakeView, handled, milliseconds
 from .kio_bytes import frame_of, inner, read_response, request_class
@@ -248,3 +251,13 @@ async def test_a_refusal_ends_the_connection_only_if_the_response_has_no_error_f
     with pytest.raises(CloseConnection, match="DESCRIBE_LOG_DIRS: no"):
         await answered(2)
     assert (await answered(4)).error_code == 16
+
+
+@pytest.mark.parametrize("others", [0, 100])
+def test_a_name_that_collides_in_metrics_is_found_without_reading_all_topics(others: int) -> None:
+    topics = dict.fromkeys(["a.b_c", *map(str, range(others))])
+    with pytest.raises(ApiError, match=r"collides with the topic a\.b_c"):
+        _refuse_name("a_b.c", topics)
+    with counted_lines() as lines:
+        _refuse_name("a_b.d", topics)
+    assert lines.total() < 40
