@@ -17,7 +17,7 @@ from typing import Any, get_args
 import confluent_kafka
 import msgspec
 import pytest
-from confluent_kafka.admin import AdminClient, OffsetSpec
+from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec
 
 import ottla.client as ottla
 from ottla.broker.kafka.versions import ApiKey
@@ -244,6 +244,14 @@ def test_a_kafka_admin_client_names_all_topics(servers: LocalCluster) -> None:
     assert sum(len(each.result().partitions) for each in described.values()) == len(PARTITIONS)
 
 
+def test_a_kafka_admin_client_deletes_many_topics(servers: LocalCluster) -> None:
+    admin, names = AdminClient({"bootstrap.servers": ",".join(servers.kafka_servers)}), [f"old{n}" for n in range(5)]
+    assert [each.result() for each in admin.create_topics([NewTopic(name, 1) for name in names]).values()] == [None] * 5
+    failures = {name: each.exception() for name, each in admin.delete_topics([*names, "none"]).items()}
+    assert [name for name, error in failures.items() if error is not None] == ["none"]
+    wait_until(lambda: admin.list_topics().topics.keys().isdisjoint(names))
+
+
 # --- commands, Streams and Connect ------------------------------------------------------------------------------------
 
 
@@ -271,6 +279,23 @@ async def test_the_listing_commands_show_everything(
     assert len((await listed(f"topic show {WIDE}"))["partitions"]) == WIDTH
     for line in ("status", "queue ls", "txn ls", "partition ls", "doctor"):
         assert "array" not in json.dumps(await listed(line)), "no finding is about the bound of a list"
+
+
+def test_consume_reads_all_topics_of_a_pattern_a_few_at_a_time(
+    servers: LocalCluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    open_consumers, keep = [], ottla.Client._keep
+
+    def counted(client: ottla.Client, consumer: Any) -> None:
+        keep(client, consumer)
+        open_consumers.append(len(client._consumers))
+
+    monkeypatch.setattr(ottla.Client, "_keep", counted)
+    capsys.readouterr()
+    assert not run(["consume", "--pattern", "topic-.*", "--servers", ",".join(servers.servers)])
+    printed = capsys.readouterr().out
+    assert all(f"{topic}-{number}" in printed for topic, number in PARTITIONS)
+    assert max(open_consumers) == 2
 
 
 def test_the_rest_api_has_the_lag_of_all_topics_and_groups(servers: LocalCluster) -> None:

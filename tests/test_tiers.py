@@ -144,6 +144,7 @@ def test_a_test_that_hangs_fails_with_the_stacks_of_threads_and_tasks(tmp_path: 
 
 def test_no_test_is_in_a_file_that_pytest_ignores() -> None:
     helpers = [path for path in TESTS.rglob("*.py") if not path.name.startswith(("test_", "bench_"))]
+    helpers.remove(TESTS / "above_bounds.py")  # test_lowered_bounds.py runs it
     assert [
         f"{path}: {node.name}"
         for path in helpers

@@ -182,6 +182,6 @@ class ReplicaLimit:
                 added += event.topic.partitions if isinstance(event, TopicCreated) else event.partitions
         local, files, free = self._local, self._files, self._free
         if (count := sum(local in each.replicas for each in added)) > free:
-            files.note_refusal("topic")
             reason = f"would get {count} more replicas, but its limit of {files.limit} open files allows {free}"
+            files.note_refusal("topic", f"this node {reason}")
             raise ApiError(ErrorCode.POLICY_VIOLATION, f"node {local} {reason}. {HINT}.")

@@ -97,13 +97,14 @@ class FileBudget:
             return f"it refuses connections or segments at its limit of {self.limit} open files"
         return ""
 
-    def note_refusal(self, what: str) -> None:
+    def note_refusal(self, what: str, problem: str = "") -> None:
         """Count a refusal, and log it at a limited rate."""
         self._refusals[what] += 1
         now_s = self._clock.monotonic()
         if now_s >= self._quiet_until_s.get(what, now_s):
             self._quiet_until_s[what] = now_s + LOG_INTERVAL_S
-            log.warning("files.refused", what=what, total=self._refusals[what], problem=self.reason, hint=HINT)
+            problem = problem or self.reason
+            log.warning("files.refused", what=what, total=self._refusals[what], problem=problem, hint=HINT)
 
     def warn_if_low(self, connections_max: int) -> None:
         """Log if the limit allows fewer connections than the settings."""

@@ -302,6 +302,10 @@ def _check_group(options: ConsumeOptions, start: StartPosition) -> None:
         )
 
 
+TOPICS_AT_ONCE = 32
+"""Each topic has a consumer of its own. Thousands of them at once would time out behind each other's requests."""
+
+
 def _readers(
     client: "Client",
     start: StartPosition,
@@ -312,7 +316,14 @@ def _readers(
     if options.group is None and options.pattern is not None and options.follow:
         return [_follow_pattern(client, options.pattern, str(start), options.reading, printer)]
     if options.group is None:
-        return [_read(client, topic, start, end, options, printer) for topic in options.topics]
+        unread = iter(options.topics)
+
+        async def read_next_topics() -> None:
+            for topic in unread:
+                await _read(client, topic, start, end, options, printer)
+
+        at_once = len(options.topics) if options.follow else min(len(options.topics), TOPICS_AT_ONCE)
+        return [read_next_topics() for _ in range(at_once)]
 
     return [
         read_as_member(

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from ottla.log.model import Offset, TopicId, TopicPartitionKey
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.log_ends import with_plain_end
+from ottla.protocol.message import pieces
 from ottla.protocol.offsets import EARLIEST, LATEST, OffsetResult
 
 from ..cluster.metadata import Cluster
@@ -24,6 +25,7 @@ the
 mapping, a target is an offset, ``earliest`` or ``latest``."""
 
 OFFSET_MAX = 2**63 - 1
+TOPICS_AT_ONCE = 32
 TIMEOUT_S = 8.0
 ENDS = (EARLIEST, LATEST)
 
@@ -112,12 +114,21 @@ async def changes(
     for (topic, number), target in sorted(targets.items()):
         by_topic.setdefault(topic, {})[number] = target
     await cluster.refresh(by_topic)
+
+    async def resolve(topic: str) -> list[tuple[OffsetChange, TopicId]]:
+        topic_id = await _require(cluster, topic, by_topic[topic])
+        resolved = await _resolve_offsets(cluster, topic, topic_id, by_topic[topic])
+        return [
+            (OffsetChange(topic, number, committed.get((topic, number)), after, start, end), topic_id)
+            for number, (start, end, after) in resolved.items()
+        ]
+
     found = []
-    for topic, wanted in by_topic.items():
-        topic_id = await _require(cluster, topic, wanted)
-        for number, (start, end, after) in (await _resolve_offsets(cluster, topic, topic_id, wanted)).items():
-            before = committed.get((topic, number))
-            found.append((OffsetChange(topic, number, before, after, start, end), topic_id))
+    for topics in pieces(list(by_topic), TOPICS_AT_ONCE):
+        for outcome in await asyncio.gather(*map(resolve, topics), return_exceptions=True):
+            if isinstance(outcome, BaseException):
+                raise outcome
+            found += outcome
     return found
 
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
-from itertools import product
+from itertools import product, starmap
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -17,6 +18,7 @@ from ottla.protocol.admin import (
     TopicChanged,
 )
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.message import pieces
 from ottla.raft.metadata.image import MUTATIONS
 
 from ...errors import ApiError
@@ -30,6 +32,10 @@ from .describe_cluster import METADATA_TOPIC
 
 if TYPE_CHECKING:
     from ..codec import requests, responses
+
+
+DELETIONS_AT_ONCE = 50
+"""Deletions that run together share the writes of checkpoints, and the new assignments of groups."""
 
 
 async def create_topics(
@@ -161,8 +167,8 @@ async def delete_topics(
         references = [(topic.name, topic.topic_id) for topic in request.topics]
     named = {reference: _topic_name(view, *reference) for reference in references}
     twice = repeated(named[reference] for reference in references)
-    results = []
-    for name, uuid in named:
+
+    async def delete(name: str | None, uuid: UUID | None) -> ResponseFields:
         known = named[name, uuid]
         try:
             if known is not None and known in twice:
@@ -173,11 +179,15 @@ async def delete_topics(
                 raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, "there is no topic with this id")
             check_mutations(view, caller, header)
             before = view.image.topics.get(known)
+            charge(view, caller, MUTATIONS, 0 if before is None else len(before.partitions))  # before the next check
             deleted = await view.call(DeleteTopicRequest(known), TopicChanged)
-            charge(view, caller, MUTATIONS, 0 if before is None else len(before.partitions))
-            results.append(_deleted(deleted.name, uuid_of(deleted.topic_id), ErrorCode.NONE, None))
         except ApiError as refused:
-            results.append(_deleted(name, uuid, *failed(refused)))
+            return _deleted(name, uuid, *failed(refused))
+        return _deleted(deleted.name, uuid_of(deleted.topic_id), ErrorCode.NONE, None)
+
+    results: list[ResponseFields] = []
+    for some in pieces(list(named), DELETIONS_AT_ONCE):
+        results += await asyncio.gather(*starmap(delete, some))
     return {"responses": results}
 
 
