@@ -288,7 +288,8 @@ class GroupAdmin:
         async for some in in_turns(topics.items(), PIECE):
             for topic, numbers in some:
                 with suppress(TopicNotFound):
-                    if (topic_id := (await self._cluster.topic(topic)).topic_id) is not None:
+                    # Without a timeout, since the default would wait for each deleted topic to be created.
+                    if (topic_id := (await self._cluster.topic(topic, timeout_s=0)).topic_id) is not None:
                         keys |= {TopicIdPartition(topic_id, number): (topic, number) for number in numbers}
         responses = await list_offsets_of(self._cluster, keys, position, timeout_s=ENDS_TIMEOUT_S)
         return {

@@ -8,6 +8,7 @@ import pytest
 from ottla.broker.replication import alter_partition_manager, replica_fetcher, replica_session
 from ottla.broker.replication.replica_fetcher import ReplicaLink
 from ottla.broker.resources.file_budget import FileBudget
+from ottla.client.administration.group_admin import LATEST, GroupAdmin
 from ottla.client.errors import OttlaError
 from ottla.raft.metadata.commands import Command, CreateTopic5, DeleteTopic, encode_command
 from tests.calls import counted_calls
@@ -146,3 +147,23 @@ def test_a_machine_with_several_nodes_is_lost_and_returns_in_few_commands() -> N
     report = large_cluster.run(nodes=8, lost=2, topics=4, partitions=700, is_metered=False)
     assert not report.fenced_by_mistake
     assert report.commands < 60
+
+
+def test_describing_a_group_does_not_wait_for_each_of_its_deleted_topics() -> None:
+    async def describe(client) -> None:
+        names = [f"t{number}" for number in range(5)]
+        for name in names:
+            await client.admin.create_topic(name, 1)
+        keys = [(name, 0) for name in names]
+        for name in names[1:]:
+            await client.admin.delete_topic(name)
+        with counted_calls() as calls:  # the coordinator may keep their offsets for a while
+            assert await GroupAdmin._offsets(client.admin, keys, LATEST) == {("t0", 0): 0}
+        assert calls["Cluster._refresh_piece"] < 5 * len(names), "they are not polled"
+
+    async def story(cluster) -> None:
+        cluster.start_all()
+        await until_settled(cluster, "b1")
+        await as_client(cluster, describe)
+
+    check(story, brokers=1)
