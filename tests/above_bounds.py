@@ -1,6 +1,7 @@
 """Ordinary jobs with more topics, partitions, groups and entries than the bounds of lowered_bounds.py.
 
-test_lowered_bounds.py runs them. To run one: ``pytest -p tests.lowered_bounds tests/above_bounds.py -k queue``.
+client/test_lowered_bounds.py runs them. To run one:
+``python -m pytest -p tests.lowered_bounds tests/above_bounds.py -k queue``.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""``pytest -p tests.lowered_bounds PATH`` runs tests with the bounds of all messages and pages lowered.
+"""``python -m pytest -p tests.lowered_bounds PATH`` runs tests with the bounds of all messages and pages lowered.
 
 A small cluster then meets what otherwise only one with many thousand partitions does. The bounds are part of the
 messages' types, and other modules copy them at their import. So they are replaced in the source while it is imported,
