@@ -133,7 +133,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     request_timeout_ms: _Milliseconds = 30_000  # of admin requests that need the quorum
     drain_timeout_ms: _Milliseconds = 10_000
 
-    offsets_topic_num_partitions: Annotated[int, msgspec.Meta(ge=1, le=1_000)] | None = None  # 6 for each node
+    offsets_topic_num_partitions: Annotated[int, msgspec.Meta(ge=1, le=1_000)] | None = None  # 2 per node, at least 6
     offsets_topic_replication_factor: Annotated[int, msgspec.Meta(ge=1, le=7)] | None = None  # None: min(3, brokers)
     offsets_retention_minutes: Annotated[int, msgspec.Meta(ge=1, le=2**31 - 1)] = 10_080  # since the group is empty
     offsets_retention_check_interval_ms: _Milliseconds = 600_000
@@ -198,9 +198,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     def offsets_partitions(self, brokers: int) -> int:
         """Return the partitions of a new ``__consumer_offsets``, whose number can never change.
 
-        With six for each broker, every node still coordinates groups when the cluster has grown to six times its size.
+        Every node coordinates groups until the cluster has doubled. With more, fewer commits would share a batch.
         """
-        return self.offsets_topic_num_partitions or min(6 * brokers, 1_000)
+        return self.offsets_topic_num_partitions or min(max(6, 2 * brokers), 1_000)
 
     @property
     def replica_fetch_bytes(self) -> int:

@@ -61,7 +61,7 @@ def test_defaults_are_the_real_ones() -> None:
         value = getattr(defaults, field)
         shown = rows[setting_name(field)][0]
         if value is None:
-            assert shown in ("none", "min(3, brokers)", "6 per broker"), field
+            assert shown in ("none", "min(3, brokers)", "max(6, 2 per broker)"), field
         else:
             assert shown == (str(value).lower() if isinstance(value, bool) else str(value)), field
 

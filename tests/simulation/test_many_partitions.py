@@ -138,7 +138,7 @@ def test_every_node_coordinates_groups(observers: int, coordinators: int) -> Non
         await as_client(cluster, consume)
         await cluster.until(lambda: "__consumer_offsets" in image_of(cluster, "b1").topics, "created")
         partitions = image_of(cluster, "b1").topics["__consumer_offsets"].partitions
-        assert (len(partitions), len({each.leader for each in partitions})) == (6 * coordinators, coordinators)
+        assert (len(partitions), len({each.leader for each in partitions})) == (2 * coordinators, coordinators)
 
     check(story, observers=observers, settings={"offsets_topic_num_partitions": None})
 
