@@ -44,7 +44,7 @@ def test_a_batch_of_isr_changes_has_the_effect_of_single_commands() -> None:
         cluster(CreateTopic5("t", TOPIC, 12, 3, level=5))
     changes = [
         AlterPartition(TOPIC, number, 0, int(number == 3), ((1, single.epoch(1)), (2, single.epoch(2))))
-        for number in [*range(13), 0]
+        for number in [*range(13), *range(12)]
     ]
     refused: dict[str, list[int]] = {}
     for position, change in enumerate(changes):
