@@ -4,10 +4,12 @@ import json
 import shutil
 import socket
 import subprocess
+import threading
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -35,10 +37,19 @@ def moto() -> Iterator[str]:
     server = pytest.importorskip("moto.server", reason="moto is not installed").ThreadedMotoServer(
         "127.0.0.1", 0, verbose=False
     )
+    responses = pytest.importorskip("moto.s3.responses").S3Response
+    put_object, lock = responses.put_object, threading.Lock()
+
+    def put_atomically(response):
+        """S3 refuses all but one of concurrent conditional writes. moto checks and writes without a lock."""
+        with lock:
+            return put_object(response)
+
     server.start()
     try:
         _create_bucket(endpoint := f"http://127.0.0.1:{server.get_host_and_port()[1]}")
-        yield endpoint
+        with mock.patch.object(responses, "put_object", put_atomically):
+            yield endpoint
     finally:
         server.stop()
 
