@@ -55,6 +55,7 @@ from ottla.log.segment.producer_snapshot import SnapshotEntry
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.produce import NO_REPLICA
+from ottla.raft.metadata.events import PartitionChanged
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage, Partition, Topic, empty_image
 from ottla.raft.metadata.image_changes import changed_partitions, changed_topics, replaced_topics
@@ -347,8 +348,11 @@ class ReplicaManager:
 
     # --- images ------------------------------------------------------------------------------------------------------
 
-    def apply_image(self, image: MetadataImage) -> None:
-        """Take the roles of a newer image. Partitions that have not changed are skipped."""
+    def apply_image(self, image: MetadataImage, changes: Sequence[PartitionChanged] | None = None) -> None:
+        """Take the roles of a newer image. Partitions that have not changed are skipped.
+
+        ``changes`` are all differences from the topics of the previous image. Without them, the topics are compared.
+        """
         before, self.image = self.image, image
         self._confirmed.clear()
         if self.remote is not None and before.remote is not image.remote:
@@ -357,21 +361,27 @@ class ReplicaManager:
             if self._took_roles and before.brokers is not image.brokers:
                 self._resign_replaced()
             return
-        self._note_changes(before, image)
+        self._note_changes(before, image, changes)
         if self._applying is None or len(self._unapplied) <= ROLES_AT_ONCE:  # else several images share one step
             self._apply_some()
         if self._unapplied and self._applying is None:
             self._applying = self._tasks.begin(self._apply_rest(), "apply-image")
 
-    def _note_changes(self, before: MetadataImage, image: MetadataImage) -> None:
+    def _note_changes(
+        self, before: MetadataImage, image: MetadataImage, changes: Sequence[PartitionChanged] | None
+    ) -> None:
         """Remove the replicas of deleted topics, and note the partitions whose state must be applied."""
         is_first, self._took_roles = not self._took_roles, True
-        for name in replaced_topics(before.topics, image.topics):
-            self._remove_topic(before.topics[name])
-        if is_first:
-            self._remove_forgotten()
-        for topic in image.topics.values() if is_first else changed_topics(before.topics, image.topics):
-            self._unapplied.note(topic, None if is_first else before.topics.get(topic.name))
+        if changes is None or is_first:
+            self._compare_topics(before, image, is_first=is_first)
+        else:
+            self._unapplied.add(
+                NamedPartition(image.topic_names[each.topic_id], each.partition)
+                for each in changes
+                if self.local in each.state.replicas
+                or (key := (each.topic_id, each.partition)) in self.replicas
+                or key in self.offline
+            )
         # A default affects every replica, and so do a remote store and the feature level. The first time, some may
         # have moved away while images were not compared.
         if (
@@ -382,6 +392,14 @@ class ReplicaManager:
         ):
             names, held = image.topic_names, (*self.replicas, *self.offline)
             self._unapplied.add(NamedPartition(names[topic_id], n) for topic_id, n in held if topic_id in names)
+
+    def _compare_topics(self, before: MetadataImage, image: MetadataImage, *, is_first: bool) -> None:
+        for name in replaced_topics(before.topics, image.topics):
+            self._remove_topic(before.topics[name])
+        if is_first:
+            self._remove_forgotten()
+        for topic in image.topics.values() if is_first else changed_topics(before.topics, image.topics):
+            self._unapplied.note(topic, None if is_first else before.topics.get(topic.name))
 
     async def _apply_rest(self) -> None:
         try:

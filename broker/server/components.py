@@ -21,6 +21,7 @@ from ottla.raft.controller.log_elections import LogEnd
 from ottla.raft.membership.bootstrap import BootstrapResult
 from ottla.raft.membership.identity import DowngradeGuard
 from ottla.raft.metadata.commands import AutomaticMove, Body, RetireNode
+from ottla.raft.metadata.events import PartitionChanged
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.results import CommandResult
@@ -641,11 +642,11 @@ class Components(QuorumComponents):
         self.manager.fail_directory(failed.path, failed.failed)
         self.on_directory_failed()
 
-    def _take(self, image: MetadataImage) -> None:
+    def _take(self, image: MetadataImage, changes: Sequence[PartitionChanged] | None = None) -> None:
         before = self.manager.image
         if self.remote is None and image.remote.store_id:
             self._make_remote()
-        self.manager.apply_image(image)
+        self.manager.apply_image(image, changes)
         self.readiness.follow(before, image, self.manager.offline)
         self._roles_changed()
         if image.group_configs is not before.group_configs:

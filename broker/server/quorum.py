@@ -34,6 +34,7 @@ from ottla.raft.metadata.commands import AutomaticMove, RetireNode
 from ottla.raft.metadata.events import Event, PartitionChanged
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import Broker, MetadataImage, empty_image
+from ottla.raft.metadata.image_changes import changed_states
 from ottla.raft.metadata.image_codec import decode_image, image_pieces
 from ottla.raft.metadata.replica_index import ReplicaIndex
 from ottla.raft.metadata.state_machine import MetadataStateMachine
@@ -115,6 +116,7 @@ class QuorumComponents(ABC):
         self._founders = formed.founders
         self.founder_count = len(formed.voters)
         self.machine = MetadataStateMachine(empty_image(formed.cluster_id, formed.founded_level), self._note_events)
+        self._changed_states: list[PartitionChanged] | None = None  # by the command that is being applied
         self.unclean_elections = 0  # that this node has seen
         self.known_voters = read_known_voters(Path(settings.data), environment.storage, formed.generation)
         known = self.known_voters or VoterRecord(0, founders_of(formed.voters))
@@ -148,13 +150,14 @@ class QuorumComponents(ABC):
         self.channel = self._make_channel()
 
     def _note_events(self, image: MetadataImage, events: Sequence[Event]) -> None:
+        self._changed_states = changed_states(events)
         for event in events:
             if isinstance(event, PartitionChanged) and event.elected_from == "unclean":
                 self.unclean_elections += 1
 
     @abstractmethod
-    def _take(self, image: MetadataImage) -> None:
-        """Apply the roles and settings in ``image`` to this node."""
+    def _take(self, image: MetadataImage, changes: Sequence[PartitionChanged] | None = None) -> None:
+        """Apply the roles and settings in ``image``. ``changes`` are all those of its topics, if they are known."""
 
     @abstractmethod
     def _log_ends(self) -> list[LogEnd]:
@@ -361,7 +364,7 @@ class QuorumComponents(ABC):
     def _apply(self, index: int, term: int, command: bytes) -> bytes:
         result = self.machine.apply(index, term, command)
         self.downgrade_guard.follow(self.machine.image.feature_level)
-        self._take(self.machine.image)
+        self._take(self.machine.image, self._changed_states)
         return result
 
     def _capture(self) -> Captured:

@@ -50,10 +50,10 @@ class IsrCatchUp:
         self._local = local
         self._waiting: dict[str, set[int]] = {}  # partitions by topic name, never empty
 
-    def begin(self, topics: Iterable[Topic]) -> None:
-        """Wait for all replicas in these topics that are not in sync."""
-        for topic in topics:
-            self.add(topic, range(len(topic.partitions)))
+    def begin(self, partitions: Iterable[tuple[Topic, Iterable[int]]]) -> None:
+        """Wait for the replicas of these partitions, by topic, that are not in sync."""
+        for topic, numbers in partitions:
+            self.add(topic, numbers)
 
     def add(self, topic: Topic, numbers: Iterable[int]) -> None:
         """Wait for these partitions of a topic, if this node has a replica there that is not in sync."""
@@ -141,7 +141,7 @@ class Readiness:
     def begin(self, *, is_sole_founder: bool) -> None:
         """Note that the node has become ready."""
         image, self._ready_at_s = self._machine.image, self._clock.monotonic()
-        self._replicas.begin(self._machine.replicas.topics_of(self._local))
+        self._replicas.begin(self._machine.replicas.partitions_of(self._local))
         own = image.brokers[self._local]
         is_first_run = not own.disk_epochs
         if is_first_run and is_sole_founder:
@@ -156,7 +156,7 @@ class Readiness:
         self._replicas.follow(before.topics, image.topics)
         was, own = before.brokers.get(self._local), image.brokers.get(self._local)
         if was is not None and own is not None and was.fenced_index != own.fenced_index:
-            self._replicas.begin(self._machine.replicas.topics_of(self._local))
+            self._replicas.begin(self._machine.replicas.partitions_of(self._local))
         for topic_id, number in offline:
             if (topic := image.topic_by_id(topic_id)) is not None:
                 self._replicas.add(topic, [number])
@@ -217,9 +217,9 @@ class Readiness:
         total = self._machine.replicas.load.replicas[broker]
         leaderless = [
             f"{topic.name}-{number}"
-            for topic in (self._machine.replicas.topics_of(broker) if total else ())
-            for number, state in enumerate(topic.partitions)
-            if state.leader is None and broker in state.replicas and not _awaits_election(self._machine.image, state)
+            for topic, numbers in self._machine.replicas.partitions_of(broker)
+            for number in numbers
+            if (state := topic.partitions[number]).leader is None and not _awaits_election(self._machine.image, state)
         ]
         return total - len(leaderless), leaderless
 

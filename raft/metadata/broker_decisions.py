@@ -112,8 +112,9 @@ def _predecessors(image: MetadataImage, broker: Broker, old: Broker | None) -> I
 
 def _machine_error(context: DecisionContext, broker: Broker, brokers: Brokers) -> str | None:
     """Return why a broker cannot be on its new machine, or None if no partition would have two replicas there."""
-    for topic in context.replicas.topics_of(broker.broker_id):
-        for number, partition in enumerate(topic.partitions):
+    for topic, numbers in context.replicas.partitions_of(broker.broker_id):
+        for number in numbers:
+            partition = topic.partitions[number]
             for replicas in (partition.target, partition.original_replicas):
                 if broker.broker_id in replicas and (together := colocation_error(replicas, brokers)) is not None:
                     return f"partition {number} of topic {topic.name!a} needs different machines, but {together}"
@@ -150,7 +151,8 @@ def unfence(context: DecisionContext, body: UnfenceBroker) -> Decision:
     def step(partition: Partition, rules: Rules) -> ElectionResult:
         return elected(partition, brokers, rules) if partition.leader is None else ElectionResult(partition, None)
 
-    return Decision([BrokerChanged(broker), *moved(context, broker.broker_id, step)], Done())
+    elections = moved(context, broker.broker_id, step) if context.replicas.leaderless else ()
+    return Decision([BrokerChanged(broker), *elections], Done())
 
 
 def drain(context: DecisionContext, body: DrainBroker) -> Decision:

@@ -79,13 +79,12 @@ def moved_each(
     """
     events: list[Event] = []
     taken: dict[tuple[TraitT, frozenset[tuple[str, str]]], dict[Partition, _Change]] = {}
-    for topic in context.replicas.topics_of(broker_id):
+    for topic, numbers in context.replicas.partitions_of(broker_id):
         configs = frozenset(topic.configs.items())  # the rules follow from them and from the partition
         kind, steps = default, taken.setdefault((default, configs), {})
         known: dict[int, _Change] = {}  # by identity, because equal partitions of a topic are usually the same object
-        for number, partition in enumerate(topic.partitions):
-            if broker_id not in partition.replicas:
-                continue
+        for number in numbers:
+            partition = topic.partitions[number]
             done = known.get(id(partition))
             if done is None:
                 if trait is not None:

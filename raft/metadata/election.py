@@ -25,12 +25,13 @@ Invariants of the result of ``next_state``:
 """
 
 from collections.abc import Collection, Mapping
+from itertools import filterfalse
 from typing import Literal, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
-from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch
+from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch, new_tuple
 
 from .image import REPAIRS, Broker, Partition, Rules
 
@@ -169,20 +170,20 @@ def next_state(
             replace(old, replicas=old.target, adding=(), removing=(), move="", original=()),
             rules._replace(minimum=rules.goal),
         )
-    isr, elr = set(isr).intersection(old.replicas), set(elr).intersection(old.replicas)
+    isr, elr = _ordered(old, isr), _ordered(old, elr)
     choice = _choose(old, isr, elr, brokers, rules)
     # A leader from outside the ISR is the only member in sync; the others must catch up with it.
-    in_sync = {choice.leader} if choice.leader is not None and choice.leader not in isr else isr
+    in_sync = (choice.leader,) if choice.leader is not None and choice.leader not in isr else isr
     # With enough replicas in sync the high watermark advances again, so those outside the ISR may miss committed
     # records from now on.
-    eligible = elr - in_sync if len(in_sync) < rules.minimum else set()
+    eligible = tuple(filterfalse(in_sync.__contains__, elr)) if len(in_sync) < rules.minimum else ()
     changed = choice.leader != before.leader
     # Removing a replica ends the leader epoch, so that its late messages do not count if it becomes a replica again.
     ended = changed or (before.replicas is not old.replicas and not set(before.replicas) <= set(old.replicas))
     new = replace(
         old,
-        isr=_ordered(old, in_sync),
-        elr=_ordered(old, eligible),
+        isr=in_sync,
+        elr=eligible,
         leader=choice.leader,
         last_known_leader=None if choice.leader is not None else (old.leader or old.last_known_leader),
         leader_epoch=LeaderEpoch(before.leader_epoch + ended),
@@ -194,9 +195,9 @@ def next_state(
         return ElectionResult(next_state(new, new.isr, new.elr, brokers, rules, before=before).state, source)
     # An unchanged partition keeps its epoch, so that the leader's pending AlterPartition stays valid.
     if new == before:
-        return ElectionResult(before, None)
+        return new_tuple(ElectionResult, (before, None))
     new = replace(new, partition_epoch=PartitionEpoch(before.partition_epoch + 1))
-    return ElectionResult(new, source)
+    return new_tuple(ElectionResult, (new, source))
 
 
 def _is_reassigned(partition: Partition, isr: Collection[BrokerId], rules: Rules) -> bool:

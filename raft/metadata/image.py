@@ -11,7 +11,7 @@ from typing import Annotated, Any, Literal, NamedTuple
 
 import msgspec
 
-from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, PartitionEpoch, TopicId
+from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, PartitionEpoch, TopicId, new_tuple
 from ottla.log.remote_pointer import NO_POINTER, RemotePointer
 
 from .array_pieces import LongArray, pieces
@@ -579,7 +579,8 @@ def rules_of(partition: Partition, configs: Mapping[str, str], defaults: Mapping
     goal = min_insync(configs, len(partition.target), defaults)
     factor = min(len(partition.target), len(partition.original_replicas)) if partition.reassigning else 0
     minimum = min_insync(configs, factor, defaults) if factor else goal
-    return Rules(minimum, goal, configs.get(UNCLEAN_RECOVERY, defaults.get(UNCLEAN_RECOVERY)) != "manual")
+    last_known = configs.get(UNCLEAN_RECOVERY, defaults.get(UNCLEAN_RECOVERY)) != "manual"
+    return new_tuple(Rules, (minimum, goal, last_known))
 
 
 def ordered_topics(image: MetadataImage) -> Iterator[Topic]:

@@ -1,11 +1,24 @@
 """The differences between the topics of two metadata images (Kafka's TopicsDelta). They cost only what has changed."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, compress, count
 from operator import is_not
 
+from .events import BrokerChanged, BrokerRegistered, ChangeRecorded, Event, PartitionChanged, ResultRecorded
 from .image import Topic
 from .versioned_map import changed_keys
+
+_BESIDE_TOPICS = frozenset({BrokerChanged, BrokerRegistered, ChangeRecorded, ResultRecorded})
+"""The events that accompany changes of leaders and ISRs, and change no topic."""
+
+
+def changed_states(events: Sequence[Event]) -> list[PartitionChanged] | None:
+    """Return a command's changes of partitions, or None if it may have changed more of the topics.
+
+    A broker's failure changes a few partitions each of thousands of topics. Comparing the images reads all the others.
+    """
+    changes = [event for event in events if isinstance(event, PartitionChanged)]
+    return changes if set(map(type, events)) - {PartitionChanged} <= _BESIDE_TOPICS else None
 
 
 def changed_topics(before: Mapping[str, Topic], now: Mapping[str, Topic]) -> list[Topic]:

@@ -3,6 +3,7 @@
 Only this code changes an image, on leaders, followers and at starts.
 """
 
+from collections import defaultdict
 from collections.abc import Iterable
 
 from msgspec.structs import replace
@@ -54,15 +55,10 @@ def replay(image: MetadataImage, event: Event) -> MetadataImage:
 def replay_all(image: MetadataImage, events: Iterable[Event]) -> MetadataImage:
     """Return the image after these events. Each topic's partitions are copied at most once."""
     delta = _Delta(image)
-    changed: TopicId | None = None
-    partitions: list[Partition] = []  # of the topic ``changed``
     for event in events:
-        if isinstance(event, PartitionChanged):  # a fencing may have 100,000 of them, topic by topic
-            if event.topic_id != changed:
-                changed, partitions = event.topic_id, delta.partitions_of(event.topic_id)
-            partitions[event.partition] = event.state
+        if isinstance(event, PartitionChanged):  # a fencing may have 100,000 of them
+            delta.states[event.topic_id][event.partition] = event.state
         else:
-            changed = None
             delta.replay(event)
     return delta.freeze()
 
@@ -79,7 +75,7 @@ class _Delta:
         self._topics: dict[str, Topic | None] = {}  # only the changes, as the next; None: deleted
         self._topic_names: dict[TopicId, str | None] = {}
         self._results: dict[BrokerId, ResultWindow] | None = None
-        self._partitions: dict[TopicId, list[Partition]] = {}
+        self.states: defaultdict[TopicId, dict[int, Partition]] = defaultdict(dict)  # not in ``_topics`` yet
         self._node_ids: dict[DirectoryId, BrokerId] | None = None
         self._changes: dict[str, bytes] | None = None
         self._broker_configs: dict[str, dict[str, str]] | None = None
@@ -113,9 +109,8 @@ class _Delta:
             case TopicDeleted(topic_id=topic_id):
                 topic = self._topic(topic_id)
                 self._topics[topic.name] = self._topic_names[topic_id] = None
-                partitions = self._partitions.pop(topic_id, topic.partitions)
                 if self._remote.store_id:
-                    self._delete_remote(replace(topic, partitions=tuple(partitions)))
+                    self._delete_remote(topic)
             case RemoteStoreChanged() | RemotePointerChanged() | RemoteDeletionNoted():
                 self._replay_remote(event)
             case ConfigsChanged():
@@ -123,7 +118,8 @@ class _Delta:
             case GroupConfigsChanged(group_id=group_id, configs=configs):
                 self._group_configs = updated(self._group_configs, {group_id: configs or None})
             case PartitionsAdded(topic_id=topic_id, partitions=partitions):
-                self.partitions_of(topic_id).extend(partitions)
+                topic = self._topic(topic_id)
+                self._topics[topic.name] = replace(topic, partitions=topic.partitions + partitions)
             case ProducerIdsAllocated(next_producer_id=next_producer_id):
                 self._next_producer_id = next_producer_id
             case ResultRecorded():
@@ -145,9 +141,8 @@ class _Delta:
 
     def freeze(self) -> MetadataImage:
         """Return the new image."""
-        for topic_id, partitions in self._partitions.items():
-            topic = self._topic(topic_id)
-            self._topics[topic.name] = Topic(topic.name, topic_id, tuple(partitions), topic.configs)
+        for topic in map(self._topic, list(self.states)):
+            self._topics[topic.name] = topic
         if self._pointers:
             self._remote = replace(self._remote, pointers=updated(self._remote.pointers, self._pointers))
         base = self._base
@@ -221,15 +216,16 @@ class _Delta:
         topic = self._topic(event.topic_id)
         self._topics[topic.name] = replace(topic, configs=event.configs)
 
-    def partitions_of(self, topic_id: TopicId) -> list[Partition]:
-        """Return the topic's partitions, to be changed in place."""
-        if topic_id not in self._partitions:
-            self._partitions[topic_id] = list(self._topic(topic_id).partitions)
-        return self._partitions[topic_id]
-
     def _topic(self, topic_id: TopicId) -> Topic:
+        """Return a topic with its entries of ``states``, which are removed there. The caller stores the result."""
         name = self._topic_names.get(topic_id) or self._base.topic_names[topic_id]
-        return self._topics.get(name) or self._base.topics[name]
+        topic = self._topics.get(name) or self._base.topics[name]
+        if (states := self.states.pop(topic_id, None)) is None:
+            return topic
+        partitions = list(topic.partitions)
+        for number, state in states.items():
+            partitions[number] = state
+        return Topic(name, topic_id, tuple(partitions), topic.configs)
 
     def _writable_brokers(self) -> dict[BrokerId, Broker]:
         if self._brokers is None:

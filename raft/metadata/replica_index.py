@@ -3,14 +3,15 @@
 All of it follows from the image's topics. So it is in no snapshot and no digest, and can be recomputed at any time.
 """
 
+from bisect import bisect_left, insort
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from ottla.log.model import BrokerId, TopicId
 
 from .events import Event, PartitionChanged, PartitionsAdded, TopicCreated, TopicDeleted
 from .image import MetadataImage, MoveReason, Partition, Topic
-from .placement import Load, load_of
+from .placement import Load
 
 _Key = tuple[TopicId, int]
 
@@ -26,13 +27,15 @@ class ReplicaIndex:
         self.moving: dict[_Key, MoveReason] = {}  # automatic moves
         # for each broker, the partitions that another one leads although it is their preferred replica and in sync
         self.led_by_others: defaultdict[BrokerId, dict[_Key, None]] = defaultdict(dict)
-        self._replicas: defaultdict[BrokerId, dict[str, int]] = defaultdict(dict)  # their number by topic, never 0
+        # for each broker and topic, the numbers of the partitions with a replica there: ascending, and never empty
+        self._replicas: defaultdict[BrokerId, dict[str, list[int]]] = defaultdict(dict)
         for topic in topics.values():
             self._add(topic, topic.partitions, 0)
 
-    def topics_of(self, broker_id: BrokerId) -> list[Topic]:
-        """Return the topics with a replica on this broker, sorted by name."""
-        return [self.topics[name] for name in sorted(self._replicas.get(broker_id, ()))]
+    def partitions_of(self, broker_id: BrokerId) -> Iterator[tuple[Topic, Sequence[int]]]:
+        """Yield the topics with replicas on this broker, sorted by name, each with the numbers of those partitions."""
+        numbers = self._replicas.get(broker_id, {})
+        return ((self.topics[name], numbers[name]) for name in sorted(numbers))
 
     def replay(self, before: MetadataImage, events: Iterable[Event], after: MetadataImage) -> None:
         """Follow one command's events from the image ``before``, which is counted here, to the image ``after``.
@@ -52,8 +55,8 @@ class ReplicaIndex:
                     self._add(topic, topic.partitions, 0)
                 case TopicDeleted(topic_id=topic_id):
                     topic = before.topics[before.topic_names[topic_id]]
-                    self._count(topic.name, topic.partitions, -1)
                     for number, partition in enumerate(topic.partitions):
+                        self._unplace(topic.name, number, partition.replicas)
                         self._unlist(topic_id, number, partition)
                 case PartitionsAdded(topic_id=topic_id, partitions=partitions):
                     topic = before.topics[before.topic_names[topic_id]]
@@ -61,15 +64,15 @@ class ReplicaIndex:
         self.topics = after.topics
 
     def _add(self, topic: Topic, partitions: Sequence[Partition], first: int) -> None:
-        self._count(topic.name, partitions, 1)
         for number, partition in enumerate(partitions, first):
+            self._place(topic.name, number, partition.replicas)
             self._list(topic.topic_id, number, partition)
 
     def _change(self, topic: Topic, number: int, state: Partition) -> None:
         known = topic.partitions[number]
         if known.replicas is not state.replicas and known.replicas != state.replicas:
-            self._count(topic.name, (known,), -1)
-            self._count(topic.name, (state,), 1)
+            self._unplace(topic.name, number, known.replicas)
+            self._place(topic.name, number, state.replicas)
         self._unlist(topic.topic_id, number, known)
         self._list(topic.topic_id, number, state)
 
@@ -91,14 +94,19 @@ class ReplicaIndex:
         elif (first := state.replicas[0]) != state.leader:
             self.led_by_others[first].pop((topic_id, number), None)
 
-    def _count(self, name: str, partitions: Sequence[Partition], sign: int) -> None:
-        self.partition_count += sign * len(partitions)
-        load = load_of([partition.replicas for partition in partitions])
-        for broker_id, number in load.leaders.items():
-            self.load.leaders[broker_id] += sign * number
-        for broker_id, number in load.replicas.items():
-            self.load.replicas[broker_id] += sign * number
-            by_topic = self._replicas[broker_id]
-            by_topic[name] = by_topic.get(name, 0) + sign * number
-            if not by_topic[name]:
-                del by_topic[name]
+    def _place(self, name: str, number: int, replicas: Sequence[BrokerId]) -> None:
+        self.partition_count += 1
+        self.load.leaders[replicas[0]] += 1
+        for broker_id in replicas:
+            self.load.replicas[broker_id] += 1
+            insort(self._replicas[broker_id].setdefault(name, []), number)
+
+    def _unplace(self, name: str, number: int, replicas: Sequence[BrokerId]) -> None:
+        self.partition_count -= 1
+        self.load.leaders[replicas[0]] -= 1
+        for broker_id in replicas:
+            self.load.replicas[broker_id] -= 1
+            numbers = self._replicas[broker_id][name]
+            del numbers[bisect_left(numbers, number)]
+            if not numbers:
+                del self._replicas[broker_id][name]

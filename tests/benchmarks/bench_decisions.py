@@ -73,9 +73,9 @@ class Machine:
     def rejoin(self, broker: BrokerId) -> None:
         """Let each leader add a broker to its ISRs."""
         by_leader: dict[BrokerId, list[AlterPartition]] = {}
-        for topic in self._machine.replicas.topics_of(broker):
-            for number, state in enumerate(topic.partitions):
-                if broker in state.replicas and state.leader is not None:
+        for topic, numbers in self._machine.replicas.partitions_of(broker):
+            for number in numbers:
+                if (state := topic.partitions[number]).leader is not None:
                     isr = tuple((member, self.epoch(member)) for member in state.replicas)
                     change = AlterPartition(topic.topic_id, number, state.leader_epoch, state.partition_epoch, isr)
                     by_leader.setdefault(state.leader, []).append(change)

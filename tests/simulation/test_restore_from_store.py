@@ -216,7 +216,7 @@ def test_a_leader_that_has_not_applied_the_pointer_gets_no_records() -> None:
         def delay(manager: Any) -> None:
             apply, waiting = manager.apply_image, []
 
-            def apply_late(image: Any) -> None:
+            def apply_late(image: Any, changes: Any = None) -> None:
                 is_late = any(
                     state.leader == manager.local for state in getattr(image.topics.get("t"), "partitions", ())
                 )

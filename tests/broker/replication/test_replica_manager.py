@@ -11,12 +11,16 @@ from ottla.log.model import TopicId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.commands import (
     AlterConfigs,
+    AlterPartitionReassignments,
     ConfigChange,
     CreatePartitions,
     DeleteTopic,
     FenceBroker,
+    Reassignment,
     UnfenceBroker,
 )
+from ottla.raft.metadata.events import TopicDeleted
+from ottla.raft.metadata.image_changes import changed_states
 from ottla.raft.metadata.image_codec import decode_image, encode_image
 
 from ..small_quorum import OTHER, TOPIC, A, B, C, OneBroker, SmallQuorum, a_batch
@@ -258,6 +262,21 @@ async def test_unchanged_partitions_of_a_topic_are_not_visited(quorum, monkeypat
     await broker.see()
     assert looked == [0, 1, 2], "and so are those of all topics"
     assert broker.replica(TOPIC, 1).log.config.retention_ms == 5
+
+
+async def test_with_the_changes_of_a_command_no_topic_is_compared(quorum, monkeypatch):
+    quorum.create("followed", TOPIC, B, A)
+    quorum.create("left", OTHER, C, A)
+    broker = OneBroker(quorum)
+    await broker.start()
+    monkeypatch.setattr(replica_manager, "changed_topics", None)
+    quorum.machine._observer = lambda image, events: broker.manager.apply_image(image, changed_states(events))
+    quorum.decide(FenceBroker(B, quorum.epochs[B]))
+    assert broker.replica().leader is not None
+    quorum.decide(AlterPartitionReassignments((Reassignment(OTHER, 0, (C,)),)))
+    await broker.manager.wait_until_applied()
+    assert list(broker.manager.replicas) == [(TOPIC, 0)]
+    assert changed_states([TopicDeleted(TOPIC)]) is None
 
 
 async def test_laying_down_keeps_the_high_watermark_for_the_checkpoint(quorum):

@@ -30,7 +30,7 @@ def topic(name: str, *in_sync: tuple[BrokerId, ...], replicas: tuple[BrokerId, .
 
 def settling(*topics: Topic) -> tuple[IsrCatchUp, dict[str, Topic]]:
     made = IsrCatchUp(ME)
-    made.begin(topics)
+    made.begin((each, range(len(each.partitions))) for each in topics)
     return made, {each.name: each for each in topics}
 
 

@@ -110,8 +110,10 @@ def test_decisions_are_those_of_looking_at_every_partition(seed: int) -> None:
                     for key, state in states.items()
                     if state.replicas[0] == broker != state.leader and broker in state.isr
                 }
-                assert index.topics_of(broker) == [
-                    topic for topic in topics if any(broker in partition.replicas for partition in topic.partitions)
+                assert list(index.partitions_of(broker)) == [
+                    (topic, numbers)
+                    for topic in topics
+                    if (numbers := [n for n, state in enumerate(topic.partitions) if broker in state.replicas])
                 ]
 
     assert history.compared > 10
