@@ -6,7 +6,7 @@ since most clients only log it.
 
 import time
 from collections.abc import Callable, Coroutine, Mapping
-from typing import Any
+from typing import Any, TypeVar
 
 from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
@@ -14,8 +14,10 @@ from ottla.raft.metadata.image import MUTATIONS, REQUESTS
 
 from ..security.quotas import CpuTime
 from .codec.frames import RequestHeader
-from .request_context import BrokerView, KafkaClient, ResponseBuffers
+from .request_context import BrokerView, KafkaClient
 from .versions import ApiKey
+
+T = TypeVar("T")
 
 PAUSE_S_MAX, GROUP_PAUSE_S_MAX = 10.0, 2.0
 """The longest pauses. What is left is added to the next one.
@@ -52,9 +54,7 @@ def charge(view: BrokerView, caller: KafkaClient, name: str, amount: float) -> i
     return pause_ms
 
 
-async def timed(
-    view: BrokerView, caller: KafkaClient, response: Callable[[], Coroutine[Any, Any, ResponseBuffers]]
-) -> ResponseBuffers:
+async def timed(view: BrokerView, caller: KafkaClient, response: Callable[[], Coroutine[Any, Any, T]]) -> T:
     """Handle a request, and charge its CPU time to the client."""
     charge(view, caller, REQUESTS, 0)
     work = CpuTime(response(), time.thread_time)

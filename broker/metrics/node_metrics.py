@@ -32,7 +32,7 @@ class Gauges(Protocol):
         """Yield the name, description and value of each gauge."""
 
 
-FALLBACK_REASONS = ("validation", "transaction", "new_partition", "large_fetch", "general_commit")
+FALLBACK_REASONS = ("validation", "transaction", "new_partition", "many_partitions", "large_fetch", "general_commit")
 """Why a batch or a request of the data path needs a task; docs/internals/data-path.md explains each."""
 
 

@@ -26,7 +26,7 @@ cdef class KafkaProduce:
     # callbacks: _on_done
 
     @cython.locals(partitions=list)
-    cdef _append(self, list topics, transactional_id, i64 version)
+    cdef _append(self, list topics, tuple of_request, i64 version)
     cdef tuple _encoded(self, tuple results)
 
 

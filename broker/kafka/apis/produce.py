@@ -11,8 +11,11 @@ response   | topics: array of | name | partitions: array of | index: i32 | error
 
 import asyncio
 import struct
-from typing import TypeAlias
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any, TypeAlias
 
+from ottla.common.scheduling import in_turns
 from ottla.log.model import Buffer, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.primitives import (
@@ -37,7 +40,7 @@ from ..codec.frames import RequestHeader
 from ..codec.messages import elements_max_of
 from ..codec.oversized_produce import omitted_size
 from ..request_context import BrokerView, CloseConnection, KafkaClient, Respond, ResponseBuffers
-from ..throttling import charge
+from ..throttling import charge, timed
 from ..versions import JOINS_SINCE, SUPPORTED_VERSIONS, ApiKey
 
 _OLDEST = SUPPORTED_VERSIONS[ApiKey.PRODUCE].oldest
@@ -49,6 +52,8 @@ TRANSACTIONAL = 16
 ZSTD_SINCE = 7
 ABORTABLE_SINCE = 11
 """First version whose clients know TRANSACTION_ABORTABLE."""
+PARTITIONS_AT_ONCE = 500
+"""A request with more partitions is appended in several turns of the event loop."""
 NO_TOPIC = TopicId("")
 _BATCH_START = struct.Struct(">q14xB")  # base offset, and the byte at CODEC_AT
 _FLEXIBLE_SINCE = SUPPORTED_VERSIONS[ApiKey.PRODUCE].flexible
@@ -63,6 +68,7 @@ _NO_DETAILS = b"\x01\x00\x00"  # of a flexible result: no record errors, no mess
 ProducedTopics: TypeAlias = list[tuple[str, list[tuple[int, Buffer | None]]]]
 """Each topic's name with its partitions: their index, and their batch or None for null."""
 _Refusal: TypeAlias = tuple[ErrorCode, str]
+_Work: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
 
 
 # --- request ----------------------------------------------------------------------------------------------------------
@@ -148,7 +154,7 @@ class KafkaProduce:
     ``respond`` is called when all batches are done, possibly by the constructor. With acks=0 there is no response. If a
     batch fails then, the connection is closed, so that the client looks for the leader again, as with Kafka.
 
-    ``postponed`` is set while the request waits for a new partition. No later batch may overtake it.
+    ``postponed`` is set if the request waits for a new partition or takes several turns. No batch may overtake it.
     """
 
     __slots__ = ("_caller", "_header", "_pause_ms", "_pending", "_respond", "_sizes", "_view", "acks", "postponed")
@@ -177,8 +183,18 @@ class KafkaProduce:
             api.produces, options, caller, not (transactional_id and version >= _JOINS_SINCE)
         )
         caller.subject = self._pending
-        self._append(topics, transactional_id, version)
-        if not (self._pending.refusals and self._postpones(topics)):
+        refusal, width = _request_refusal(caller, topics, transactional_id, version), 0
+        for name, partitions in topics:
+            self._sizes.append((name, len(partitions)))
+            width += len(partitions)
+        if width > PARTITIONS_AT_ONCE:
+            work = partial(self._append_in_turns, topics, refusal)
+            self._postpone("many_partitions", partial(timed, view, caller, work) if api.meter.counts_time else work)
+            return
+        self._append(topics, refusal, version)
+        if self._pending.refusals and (late := self._late(topics)):
+            self._postpone("new_partition", partial(self._append_late, late))
+        else:
             self._pending.when_done(self._on_done)
 
     def forget(self) -> None:
@@ -187,11 +203,9 @@ class KafkaProduce:
         if self.postponed is not None:
             self.postponed.cancel()
 
-    def _append(self, topics: ProducedTopics, transactional_id: str | None, version: int) -> None:
+    def _append(self, topics: ProducedTopics, of_request: _Refusal | None, version: int) -> None:
         caller, pending, image = self._caller, self._pending, self._pending.context.manager.image
-        of_request = _request_refusal(caller, topics, transactional_id, version)
         for name, partitions in topics:
-            self._sizes.append((name, len(partitions)))
             topic, of_topic = image.topics.get(name), of_request
             topic_id = NO_TOPIC if topic is None else topic.topic_id
             if of_topic is None and image.security.mode != "open" and not caller.is_permitted("write", "topic", name):
@@ -202,23 +216,35 @@ class KafkaProduce:
                 else:
                     pending.refuse(topic_id, partition, *refusal)
 
-    def _postpones(self, topics: ProducedTopics) -> bool:
-        """Wait for those of the refused partitions that this broker may soon lead. Returns whether there are any."""
+    def _late(self, topics: ProducedTopics) -> dict[int, tuple[str, int, Buffer]]:
+        """Return those of the refused partitions that this broker may soon lead, by their index in the request."""
         named = [(name, partition, records or b"") for name, partitions in topics for partition, records in partitions]
         may_come = self._view.api.new_partitions.may_come
-        if late := {index: named[index] for index, result in enumerate(self._pending.results) if may_come(result)}:
-            self._pending.context.metrics.fallbacks["new_partition"] += 1
-            self.postponed = asyncio.get_running_loop().create_task(self._append_late(late))
-        return bool(late)
+        return {index: named[index] for index, result in enumerate(self._pending.results) if may_come(result)}
 
-    async def _append_late(self, late: dict[int, tuple[str, int, Buffer]]) -> None:
+    def _postpone(self, reason: str, work: _Work) -> None:
+        self._pending.context.metrics.fallbacks[reason] += 1
+        self.postponed = asyncio.get_running_loop().create_task(self._finish_after(work))
+
+    async def _finish_after(self, work: _Work) -> None:
         try:
-            await self._view.api.new_partitions.wait([(name, partition) for name, partition, _ in late.values()])
-            for index, (name, partition, records) in late.items():
-                self._pending.append(self._view.topic_id(name) or NO_TOPIC, partition, records, index)
+            await work()
             self._pending.when_done(self._on_done)
         except Exception as error:  # a bug; the client must not wait for ever
             self._respond(error)
+
+    async def _append_in_turns(self, topics: ProducedTopics, refusal: _Refusal | None) -> None:
+        singles = [(name, [each]) for name, partitions in topics for each in partitions]
+        async for some in in_turns(singles, PARTITIONS_AT_ONCE):
+            self._append(list(some), refusal, self._header.version)
+        if self._pending.refusals and (late := self._late(topics)):
+            await self._append_late(late)
+
+    async def _append_late(self, late: dict[int, tuple[str, int, Buffer]]) -> None:
+        await self._view.api.new_partitions.wait([(name, partition) for name, partition, _ in late.values()])
+        async for some in in_turns(late.items(), PARTITIONS_AT_ONCE):
+            for index, (name, partition, records) in some:
+                self._pending.append(self._view.topic_id(name) or NO_TOPIC, partition, records, index)
 
     def _on_done(self, response: ProduceResponse) -> None:
         outcome: ResponseBuffers | Exception | None

@@ -1,11 +1,13 @@
 """Produce and Fetch need no task, and respond with the bytes that kio writes. A metric counts the exceptions."""
 
+import asyncio
 import random
 import struct
 import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import replace
 from datetime import timedelta
 from operator import attrgetter
 from typing import Any
@@ -13,7 +15,9 @@ from uuid import UUID
 
 import pytest
 
+from ottla.broker.api.produce import DelayedProduce
 from ottla.broker.kafka import data_path
+from ottla.broker.kafka.apis import produce as produce_api
 from ottla.broker.kafka.apis.produce import decode_produce
 from ottla.broker.kafka.codec.frames import read_header
 from ottla.broker.kafka.codec.messages import decode
@@ -288,6 +292,44 @@ def test_ordinary_requests_are_no_fallbacks(servers: LocalCluster, raw: Raw, pat
     assert fallbacks(paths) == before
 
 
+def wide_produce(partitions: dict[str, list[int]]) -> Any:
+    singles = {
+        name: [produce(name, a_batch(), partition=number).topic_data[0] for number in numbers]
+        for name, numbers in partitions.items()
+    }
+    topics = [
+        replace(each[0], partition_data=tuple(one.partition_data[0] for one in each)) for each in singles.values()
+    ]
+    return produce("", b"", topic_data=tuple(topics))
+
+
+@pytest.mark.interpreted
+def test_a_produce_of_many_partitions_takes_several_turns_and_is_not_overtaken(
+    servers: LocalCluster, raw: Raw, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("wide-a", "wide-b"):
+        create(servers, name)
+    append, turn, appended = DelayedProduce.append, [], []
+
+    def append_in_a_turn(pending: DelayedProduce, *arguments: Any) -> None:
+        if not turn:
+            asyncio.get_running_loop().call_soon(lambda: (widths.append(len(turn)), turn.clear()))
+        turn.append(arguments)
+        appended.append(arguments)
+        append(pending, *arguments)
+
+    widths: list[int] = []
+    monkeypatch.setattr(DelayedProduce, "append", append_in_a_turn)
+    monkeypatch.setattr(produce_api, "PARTITIONS_AT_ONCE", 2)
+    wide, last = wide_produce({"wide-a": [0, 1, 2], "wide-b": [0, 1, 2]}), produce("wide-b", a_batch(), partition=2)
+    raw.write(b"".join(on_the_wire(frame_of(replace(each, acks=0))) for each in (wide, last)))
+    response = raw.ask(wide)
+    assert [arguments[1] for arguments in appended[:7]] == [0, 1, 2, 0, 1, 2, 2]
+    offsets = {topic.name: [each.base_offset for each in topic.partition_responses] for topic in response.responses}
+    assert offsets == {"wide-a": [1, 1, 1], "wide-b": [1, 1, 2]}
+    assert max(widths) <= 3, "two of a wide request, and the one that follows it"
+
+
 def test_fallbacks_are_counted_by_reason(servers: LocalCluster, raw: Raw, paths: Paths) -> None:
     topic_id = create(servers, "recompressed", config={"compression.type": "gzip"})
     transactional = built_batch(producer=(7, 0, 0), transactional=True)
@@ -295,6 +337,7 @@ def test_fallbacks_are_counted_by_reason(servers: LocalCluster, raw: Raw, paths:
         "validation": produce("recompressed", a_batch(bytes(100_000))),
         "transaction": produce("recompressed", transactional, transactional_id="unknown"),
         "new_partition": produce("recompressed", a_batch(), partition=PARTITIONS),
+        "many_partitions": wide_produce({"recompressed": [0] * 501}),
         "large_fetch": fetch(topic_id, *[{}] * 2_100),
         "general_commit": request_class(ApiKey.OFFSET_COMMIT, 2)(group_id="g", member_id="", topics=()),
     }
