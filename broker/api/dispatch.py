@@ -120,7 +120,7 @@ class Api:
     ) -> None:
         self._manager = manager
         self._metadata = metadata
-        self._topics = topics
+        self.topics = topics
         self._configs = configs
         self._partitions = partitions
         self._directories = directories
@@ -233,11 +233,11 @@ class Api:
             case InitProducerIdRequest():
                 return await self._producer_ids.init_producer_id(request)
             case CreateTopicRequest():
-                return await self._topics.create(request)
+                return await self.topics.create(request)
             case DeleteTopicRequest():
-                return await self._topics.delete(request)
+                return await self.topics.delete(request)
             case CreatePartitionsRequest():
-                return await self._topics.grow(request)
+                return await self.topics.grow(request)
             case AlterPartitionReassignmentsRequest():
                 return await self._partitions.reassign(request)
             case ElectLeadersRequest():
@@ -293,7 +293,7 @@ class Api:
         if isinstance(request, ReplicaRequest):
             if isinstance(request, OffsetForLeaderEpochRequest):
                 await self.new_partitions.wait_for_logs(request.partitions)
-            return replicas_response(self._manager, request)
+            return await replicas_response(self._manager, request)
         raise ApiError(ErrorCode.INVALID_REQUEST, f"{type(request).__name__} is not a request for this stream")
 
     async def _timed(self, api: str, response: Callable[[], Awaitable[ApiResponse]]) -> ApiResponse:

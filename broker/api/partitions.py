@@ -2,8 +2,11 @@
 
 import asyncio
 from collections.abc import Iterable
+from functools import partial
 
+from ottla.common.scheduling import AT_ONCE, in_turns
 from ottla.log.model import Offset, ProducerId, TopicId
+from ottla.log.segment.producer_snapshot import SnapshotEntry
 from ottla.protocol.admin import (
     AlterPartitionReassignmentsRequest,
     ConfigsAltered,
@@ -154,15 +157,16 @@ def _described(replica: Replica, leader: PartitionLeader) -> ReplicasResult:
 # Requests about the logs of this broker: ends of leader epochs, and active producers.
 
 
-def replicas_response(
+async def replicas_response(
     manager: ReplicaManager, request: OffsetForLeaderEpochRequest | DescribeProducersRequest
 ) -> ReplicaResponse:
     """Handle the request, with one result per partition in order."""
     if isinstance(request, OffsetForLeaderEpochRequest):
         return OffsetForLeaderEpochResponse(tuple(_epoch_end(manager, query) for query in request.partitions))
-    return DescribeProducersResponse(
-        tuple(_producers(manager, *topic_partition) for topic_partition in request.partitions)
-    )
+    found: list[PartitionProducers] = []
+    async for some in in_turns(request.partitions):
+        found += [await _producers(manager, *topic_partition) for topic_partition in some]
+    return DescribeProducersResponse(tuple(found))
 
 
 def _epoch_end(manager: ReplicaManager, query: EpochQuery) -> EpochEnd:
@@ -178,13 +182,20 @@ def _epoch_end(manager: ReplicaManager, query: EpochQuery) -> EpochEnd:
     return EpochEnd(query.topic_id, query.partition, ErrorCode.NONE, end.leader_epoch, end.offset)
 
 
-def _producers(manager: ReplicaManager, topic_id: TopicId, partition: int) -> PartitionProducers:
+async def _producers(manager: ReplicaManager, topic_id: TopicId, partition: int) -> PartitionProducers:
     try:
         replica = manager.require(topic_id, partition)
     except ApiError as refused:
         return PartitionProducers(topic_id, partition, refused.error, message=str(refused))
-    newest = {entry.producer_id: entry for entry in replica.log.producers()}  # a producer's last batch comes last
-    active = tuple(
+    is_large = len(replica.log.producer_ids()) > AT_ONCE
+    convert = partial(_active_producers, replica.log.captured_producers())
+    active = await manager.run_blocking(convert) if is_large else convert()
+    return PartitionProducers(topic_id, partition, ErrorCode.NONE, active)
+
+
+def _active_producers(entries: Iterable[SnapshotEntry]) -> tuple[ActiveProducer, ...]:
+    newest = {entry.producer_id: entry for entry in entries}  # a producer's last batch comes last
+    return tuple(
         ActiveProducer(
             ProducerId(entry.producer_id),
             entry.producer_epoch,
@@ -193,9 +204,8 @@ def _producers(manager: ReplicaManager, topic_id: TopicId, partition: int) -> Pa
             entry.coordinator_epoch,
             entry.current_txn_first_offset,
         )
-        for _, entry in sorted(newest.items())
+        for entry in map(newest.__getitem__, sorted(newest))
     )
-    return PartitionProducers(topic_id, partition, ErrorCode.NONE, active)
 
 
 # --- delete records ---------------------------------------------------------------------------------------------------

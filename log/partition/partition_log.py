@@ -474,6 +474,10 @@ class PartitionLog:
         """Return the remembered batches of every idempotent producer, each producer's oldest first."""
         return self._producers.capture()
 
+    def captured_producers(self) -> Iterable[SnapshotEntry]:
+        """Return the same as ``producers``, but leave most of the work to whoever iterates, in any thread."""
+        return self._producers.capture_lazily()
+
     def producer_ids(self) -> frozenset[ProducerId]:
         """Return the idempotent producers that the log has not forgotten."""
         return self._producers.ids()

@@ -10,11 +10,16 @@ import time
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
-from ottla.common.scheduling import in_turns
+from ottla.common.scheduling import in_turns, map_in_turns
 from ottla.log.model import ProducerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.produce import InitProducerIdRequest, InitProducerIdResponse
-from ottla.protocol.replicas import DescribeProducersRequest, DescribeProducersResponse, PartitionProducers
+from ottla.protocol.replicas import (
+    ActiveProducer,
+    DescribeProducersRequest,
+    DescribeProducersResponse,
+    PartitionProducers,
+)
 from ottla.protocol.topic_patterns import BadPattern, check_pattern, matching
 from ottla.protocol.transactions import (
     AbortHangingRequest,
@@ -255,28 +260,29 @@ async def describe_producers(
     results = iter(response.partitions)
     return {
         "topics": [
-            {"name": topic.name, "partitions": [_producers(next(results)) for _ in topic.partition_indexes]}
+            {"name": topic.name, "partitions": [await _producers(next(results)) for _ in topic.partition_indexes]}
             for topic in request.topics
         ]
     }
 
 
-def _producers(result: PartitionProducers) -> ResponseFields:
+async def _producers(result: PartitionProducers) -> ResponseFields:
     return {
         "partition_index": result.partition,
         "error_code": by_name(result.error),
         "error_message": result.message or None,
-        "active_producers": [
-            {
-                "producer_id": producer.producer_id,
-                "producer_epoch": producer.producer_epoch,
-                "last_sequence": producer.last_sequence,
-                "last_timestamp": producer.last_timestamp_ms,
-                "coordinator_epoch": producer.coordinator_epoch,
-                "current_txn_start_offset": producer.open_from,
-            }
-            for producer in result.producers
-        ],
+        "active_producers": await map_in_turns(_active_producer, result.producers),
+    }
+
+
+def _active_producer(producer: ActiveProducer) -> ResponseFields:
+    return {
+        "producer_id": producer.producer_id,
+        "producer_epoch": producer.producer_epoch,
+        "last_sequence": producer.last_sequence,
+        "last_timestamp": producer.last_timestamp_ms,
+        "coordinator_epoch": producer.coordinator_epoch,
+        "current_txn_start_offset": producer.open_from,
     }
 
 
