@@ -302,6 +302,7 @@ def _check_group(options: ConsumeOptions, start: StartPosition) -> None:
         )
 
 
+DELETED = "OTTLA-UNKNOWN-TOPIC-ID"
 TOPICS_AT_ONCE = 32
 """Each topic has a consumer of its own. Thousands of them at once would time out behind each other's requests."""
 
@@ -319,8 +320,19 @@ def _readers(
         unread = iter(options.topics)
 
         async def read_next_topics() -> None:
+            from ottla.client.errors import TopicNotFound
+
+            deleted: list[str] = []
             for topic in unread:
-                await _read(client, topic, start, end, options, printer)
+                try:
+                    await _read(client, topic, start, end, options, printer)
+                except TopicNotFound as error:
+                    has_matched = options.pattern is not None and not options.partitions  # so it has existed
+                    if options.follow or not (has_matched or error.code == DELETED):
+                        raise
+                    deleted.append(topic)
+            if deleted:
+                raise TopicNotFound(" ".join(f"the topic {name} was deleted." for name in deleted), code=DELETED)
 
         at_once = len(options.topics) if options.follow else min(len(options.topics), TOPICS_AT_ONCE)
         return [read_next_topics() for _ in range(at_once)]
@@ -365,7 +377,9 @@ async def _until_done(readers: "Sequence[asyncio.Future[None]]", printer: "_Prin
                 try:
                     reader.result()
                 except TopicNotFound as error:
-                    if not waiting or error.code != "OTTLA-UNKNOWN-TOPIC-ID":
+                    if deleted is not None and not follow:
+                        eprint(show_problem(deleted))
+                    if not waiting or error.code != DELETED:
                         raise
                     deleted = error
                     if follow:

@@ -5,6 +5,8 @@ import sys
 
 import pytest
 
+from ottla.cli.main import run
+from ottla.cli.records import consume
 from ottla.client import sync
 from ottla.client.testing import LocalCluster
 
@@ -34,3 +36,25 @@ def test_the_others_are_read_on(ottla_cluster: LocalCluster, read: str) -> None:
                     assert reader.wait(60) == 3
             finally:
                 reader.terminate()
+
+
+@pytest.mark.ottla_cluster(num_partitions=1)
+def test_a_topic_that_is_deleted_before_its_turn_is_reported_after_the_others(
+    ottla_cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    with sync.connect(ottla_cluster) as client, client.producer() as producer:
+        for name in ("week-1", "week-2", "week-3"):
+            producer.send(name, name.encode())
+    read = consume._read
+
+    async def read_and_delete(client, topic, *others) -> None:
+        await read(client, topic, *others)
+        if topic == "week-1":
+            await client.admin.delete_topic("week-2")
+
+    monkeypatch.setattr(consume, "TOPICS_AT_ONCE", 1)
+    monkeypatch.setattr(consume, "_read", read_and_delete)
+    assert run(["consume", "--pattern", "week-.*", "--servers", ",".join(ottla_cluster)]) == 3
+    output = capfd.readouterr()
+    assert output.out == "week-1\nweek-3\n"
+    assert "the topic week-2 was deleted." in output.err
