@@ -1,7 +1,7 @@
 """The requests CreateTopics, DeleteTopics and CreatePartitions. Every broker accepts them, and the quorum decides."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 
 from ottla.common.randomness import RandomSource, new_id
@@ -25,6 +25,7 @@ from ottla.raft.metadata.feature_levels import for_level
 from ottla.raft.metadata.image import Partition
 from ottla.raft.metadata.results import TopicCreation
 from ottla.raft.metadata.state_machine import MetadataStateMachine
+from ottla.raft.metadata.topic_decisions import partitions_max
 
 from ..coordinator.group.decision import is_internal
 from ..errors import ApiError
@@ -52,13 +53,21 @@ class TopicsApi:
         rng: RandomSource,
         default_partitions: int,
         default_replication_factor: int | None,
-        admit: Callable[[Body, int], AbstractAsyncContextManager[None]] = lambda body, partitions: nullcontext(),
+        limit: "ReplicaLimit | None" = None,
     ) -> None:
-        self._admit = admit
+        self._limit = limit
         self._controller = controller
         self._rng = rng
         self._default_partitions = default_partitions
         self._default_replication_factor = default_replication_factor
+
+    def check_sum(self, partitions: int, replicas: int) -> None:
+        """Raise ApiError if the topics of a dry run, each of which fits by itself, add too much together."""
+        if self._limit is not None:
+            self._limit.check_sum(partitions, replicas)
+
+    def _admit(self, body: Body, partitions: int) -> AbstractAsyncContextManager[None]:
+        return nullcontext() if self._limit is None else self._limit.admit(body, partitions)
 
     async def create(self, request: CreateTopicRequest, *, auto_created: bool = False) -> TopicChanged:
         """Create a topic. Raises ApiError: TOPIC_ALREADY_EXISTS, INVALID_TOPIC_EXCEPTION, INVALID_CONFIG ..."""
@@ -171,6 +180,14 @@ class ReplicaLimit:
             self._undecided -= partitions
             self._decided.set()
 
+    def check_sum(self, partitions: int, replicas: int) -> None:
+        """Raise ApiError if there is no room for so many new partitions, whose replicas are spread evenly."""
+        limit = partitions_max(self._controller.level)
+        if self._machine.replicas.partition_count + partitions > limit:
+            raise ApiError(ErrorCode.POLICY_VIOLATION, f"a cluster has at most {limit} partitions")
+        nodes = sum(broker.willing for broker in self._machine.image.brokers.values())
+        self._check_count(replicas // max(1, nodes))
+
     @property
     def _free(self) -> int:
         return self._files.free_replicas(self._machine.replicas.load.replicas[self._local])
@@ -180,8 +197,11 @@ class ReplicaLimit:
         for event in (await self._controller.preview(body)).events:
             if isinstance(event, TopicCreated | PartitionsAdded):
                 added += event.topic.partitions if isinstance(event, TopicCreated) else event.partitions
+        self._check_count(sum(self._local in each.replicas for each in added))
+
+    def _check_count(self, count: int) -> None:
         local, files, free = self._local, self._files, self._free
-        if (count := sum(local in each.replicas for each in added)) > free:
+        if count > free:
             reason = f"would get {count} more replicas, but its limit of {files.limit} open files allows {free}"
             files.note_refusal("topic", f"this node {reason}")
             raise ApiError(ErrorCode.POLICY_VIOLATION, f"node {local} {reason}. {HINT}.")

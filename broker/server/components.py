@@ -451,7 +451,7 @@ class Components(QuorumComponents):
             rng=self._environment.rng,
             default_partitions=settings.num_partitions,
             default_replication_factor=settings.default_replication_factor,
-            admit=ReplicaLimit(self.node_id, self.machine, controller, self.budgets.files).admit,
+            limit=ReplicaLimit(self.node_id, self.machine, controller, self.budgets.files),
         )
         self.audit = self._make_audit(topics)
         metrics.add_gauges(self.audit)

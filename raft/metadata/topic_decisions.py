@@ -286,12 +286,17 @@ def _assignment_error(image: MetadataImage, replicas: tuple[BrokerId, ...], fact
     return None
 
 
+def partitions_max(level: int) -> int:
+    """Return the most partitions of a cluster at a feature level."""
+    return MAX_PARTITIONS if level >= LARGE_CLUSTERS_LEVEL else MAX_PARTITIONS_BEFORE_LEVEL_5
+
+
 def _too_many(
     replicas: ReplicaIndex, body: CreateTopic | CreatePartitions, in_topic: int, added: int
 ) -> Decision | None:
     if in_topic > MAX_PARTITIONS_PER_TOPIC:
         return refuse("INVALID_PARTITIONS", f"a topic has at most {MAX_PARTITIONS_PER_TOPIC} partitions")
-    limit = MAX_PARTITIONS if level_of(body) >= LARGE_CLUSTERS_LEVEL else MAX_PARTITIONS_BEFORE_LEVEL_5
+    limit = partitions_max(level_of(body))
     if replicas.partition_count + added > limit:
         return refuse("POLICY_VIOLATION", f"a cluster has at most {limit} partitions")
     return None

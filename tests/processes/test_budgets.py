@@ -8,6 +8,7 @@ from pathlib import Path
 
 import aiohttp
 import pytest
+from confluent_kafka.admin import AdminClient, NewTopic
 
 from ottla.client.client import connect
 from ottla.client.errors import OttlaError
@@ -87,6 +88,12 @@ async def test_clients_and_partitions_beyond_the_limit_of_files_are_refused(tmp_
         node, admin = cluster.node(1), client.admin
         with pytest.raises(OttlaError, match="400 more replicas, but its limit of 256 open files allows"):
             await admin.create_topic("large", partitions=400)
+        kafka = AdminClient({"bootstrap.servers": f"127.0.0.1:{node.kafka_port}"})
+        validated = kafka.create_topics([NewTopic(f"t{number}", 50) for number in range(8)], validate_only=True)
+        errors = [await asyncio.to_thread(each.exception) for each in validated.values()]
+        assert errors[0] is None
+        assert "limit of 256 open files" in str(errors[-1]), "a dry run adds up its topics"
+        del kafka
         await admin.create_topic(SINK, partitions=50, config={"segment.bytes": MB})
         with pytest.raises(OttlaError, match="limit of 256 open files"):
             await admin.grow_topic(SINK, 200)

@@ -38,12 +38,27 @@ DELETIONS_AT_ONCE = 50
 """Deletions that run together share the writes of checkpoints, and the new assignments of groups."""
 
 
+class _DryRun:
+    """Adds up the topics of a request that is only validated, because the quorum sees each of them by itself."""
+
+    def __init__(self, view: BrokerView) -> None:
+        self._api = view.api
+        self._partitions = self._replicas = 0
+
+    def add(self, partitions: int, replication_factor: int) -> None:
+        """Count the new partitions of a topic. Raises ApiError if they do not fit beside the earlier ones."""
+        total, replicas = self._partitions + partitions, self._replicas + partitions * replication_factor
+        if self._partitions:
+            self._api.topics.check_sum(total, replicas)
+        self._partitions, self._replicas = total, replicas
+
+
 async def create_topics(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.CreateTopics
 ) -> responses.CreateTopics:
     """Handle CreateTopics."""
     twice: set[str] = repeated(topic.name for topic in request.topics)
-    results = []
+    results, dry_run = [], _DryRun(view)
     for topic in request.topics:
         try:
             if topic.name in twice:
@@ -53,6 +68,8 @@ async def create_topics(
             check_mutations(view, caller, header)
             created = await view.call(wanted, TopicChanged)
             charge(view, caller, MUTATIONS, 0 if request.validate_only else created.partitions)
+            if request.validate_only:
+                dry_run.add(created.partitions, created.replication_factor)
             results.append(await _created(view, created, wanted))
         except ApiError as refused:
             results.append(_not_created(topic.name, refused))
@@ -208,6 +225,7 @@ async def create_partitions(
     """Handle CreatePartitions."""
     twice: set[str] = repeated(topic.name for topic in request.topics)
     results: list[ResponseFields] = []
+    dry_run = _DryRun(view)
     for topic in request.topics:
         assignments = None
         if topic.assignments is not None:
@@ -222,7 +240,9 @@ async def create_partitions(
             before = view.image.topics.get(topic.name)
             check_mutations(view, caller, header)
             await view.call(wanted, TopicChanged)
-            if before is not None and not request.validate_only:
+            if before is not None and request.validate_only:
+                dry_run.add(topic.count - len(before.partitions), before.replication_factor)
+            elif before is not None:
                 charge(view, caller, MUTATIONS, topic.count - len(before.partitions))
         except ApiError as refused:
             error, message = failed(refused)
