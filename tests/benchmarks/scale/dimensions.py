@@ -83,8 +83,8 @@ async def topics(cluster: MeasuredCluster, size: int) -> None:
     async with cluster.phase("create"):
         await cluster.create(names(size), 1, 3)
     await cluster.restart(until_ok="/health/settled")
-    async with cluster.phase("create 100 more"):
-        await cluster.create(names(100, "more"), 1, 3)
+    async with cluster.phase("create 500 more"):  # with fewer, reading the metrics would be much of the cost
+        await cluster.create(names(500, "more"), 1, 3)
     await cluster.idle()
     await metadata_of_all(cluster, kafka)
     await cluster.pages("/metrics", "/metrics/kafka", "/v1/cluster", "/v1/topics")
