@@ -240,10 +240,10 @@ class MeasuredCluster:
             for node in nodes:
                 await self.stop(node, kill=kill)
             await self.until_metric("ottla_partitions_led", partitions)
-        changes, before_s = await self.metric("ottla_isr_expands_total"), witness.cpu_seconds()
+        changes, before_s = await self.metric("ottla_isr_expands"), witness.cpu_seconds()
         async with self.phase(f"{name}, from the start until in sync"):
             await self.restart(*nodes, until_ok="/health/settled")
         used_ms = 1_000 * (witness.cpu_seconds() - before_s)
-        changes = await self.metric("ottla_isr_expands_total") - changes
+        changes = await self.metric("ottla_isr_expands") - changes
         self.note(f"{name}: another node's CPU for each ISR change, ms", used_ms / max(1, changes))
         self.note(f"{name}: Raft commands", round(await self.metric("ottla_raft_applied_index", witness) - index))
