@@ -211,10 +211,10 @@ def _fetched(
 def _is_of_current(where: TopicPartitionKey, value: CommittedOffset, find_topic: FindTopic) -> bool:
     """Return whether the offset belongs to the topic that has this name now.
 
-    A topic unknown to this node counts too.
+    A coordinator knows every topic with commits: it was elected after them, by the same log that created the topic.
     """
     found = find_topic(where[0])
-    return found is None or value.topic_id in (None, found[0])
+    return found is not None and value.topic_id in (None, found[0])
 
 
 def tombstones(group_id: str, wheres: Iterable[TopicPartitionKey]) -> Iterator[GroupRecord]:

@@ -95,6 +95,12 @@ def test_what_members_read_is_not_deleted_nor_is_their_group(here: World) -> Non
         assert here.shard.all_ids() == []
 
 
+def test_the_offsets_of_a_deleted_topic_are_gone_at_once(here: World) -> None:
+    commit(here, CommitPartition("t", 0, 5), CommitPartition("u", 0, 6))
+    del here.topics["t"]
+    assert committed(here) == {("u", 0): 6}
+
+
 def test_a_recreated_topic_starts_from_scratch(here: World) -> None:
     commit(here, CommitPartition("t", 0, 5), CommitPartition("u", 0, 6))
     here.topics["t"] = (topic_id("z"), 3)
