@@ -299,7 +299,8 @@ class LongPoll:
         Only the limits and options of ``request`` are used. ``order`` has the partitions of a full request.
         """
         session, polls = self._session, self._polls
-        self._request, self._order = request, order
+        # A client rotates its partitions in step with its own limit. Under a lower one, the last would wait long.
+        self._request, self._order = request, order if request.max_bytes <= RESPONSE_BYTES_MAX else None
         self.is_done = self._is_scheduled = self._is_extended = self._has_awaited_logs = False
         self.local_s = self.queue_s = 0.0
         self._may_await_load = not polls.ended
