@@ -1,5 +1,6 @@
 """The context of a Kafka request: the client, the handlers' view of the broker, share sessions, and limits."""
 
+import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import count
@@ -266,6 +267,10 @@ class AdvertisedAddress(NamedTuple):
     port: int
 
 
+CALLS_IN_A_TURN = 20
+"""A handler may make a call for each of thousands of topics, and a dry run or a refusal never suspends it."""
+
+
 class BrokerView:
     """The broker as the Kafka request handlers see it.
 
@@ -286,6 +291,7 @@ class BrokerView:
         self.share_sessions = ShareSessions()
         self._image = image
         self._quorum_leader = quorum_leader
+        self._calls = 0
 
     @property
     def quorum_leader(self) -> int | None:
@@ -314,6 +320,9 @@ class BrokerView:
         if checked:
             check_bounds(request)
         response, _ = await self.api.begin(request, memoryview(b""))
+        self._calls += 1
+        if not self._calls % CALLS_IN_A_TURN:
+            await asyncio.sleep(0)
         if isinstance(response, ErrorResponse):
             raise ApiError(response.error, response.message)
         assert isinstance(response, reply)

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from itertools import product, starmap
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 from uuid import UUID
 
 from ottla.log.model import BrokerId
@@ -34,8 +34,10 @@ if TYPE_CHECKING:
     from ..codec import requests, responses
 
 
-DELETIONS_AT_ONCE = 50
-"""Deletions that run together share the writes of checkpoints, and the new assignments of groups."""
+T = TypeVar("T")
+
+CHANGES_AT_ONCE = 50
+"""Changes that run together share the writes of the quorum's log and of checkpoints, and new assignments of groups."""
 
 
 class _DryRun:
@@ -58,22 +60,36 @@ async def create_topics(
 ) -> responses.CreateTopics:
     """Handle CreateTopics."""
     twice: set[str] = repeated(topic.name for topic in request.topics)
-    results, dry_run = [], _DryRun(view)
-    for topic in request.topics:
+    dry_run, spellings = _DryRun(view), dict[str, str]()
+
+    async def create(topic: requests.CreatableTopic) -> ResponseFields:
         try:
             if topic.name in twice:
                 raise _named_twice()
             _refuse_name(topic.name, view.image.topics)
+            _refuse_name(topic.name, {spellings.setdefault(topic.name.replace(".", "_"), topic.name): None})
             wanted = _creation(topic, validate_only=request.validate_only)
             check_mutations(view, caller, header)
             created = await view.call(wanted, TopicChanged)
             charge(view, caller, MUTATIONS, 0 if request.validate_only else created.partitions)
             if request.validate_only:
                 dry_run.add(created.partitions, created.replication_factor)
-            results.append(await _created(view, created, wanted))
+            return await _created(view, created, wanted)
         except ApiError as refused:
-            results.append(_not_created(topic.name, refused))
+            return _not_created(topic.name, refused)
+
+    results = await _each(view, create, request.topics, validate_only=request.validate_only)
     return {"topics": [result for result in results if result["name"] not in twice] + _once(results, twice)}
+
+
+async def _each(
+    view: BrokerView, change: Callable[[T], Awaitable[ResponseFields]], topics: Iterable[T], *, validate_only: bool
+) -> list[ResponseFields]:
+    """Change several topics at a time, unless a quota or a dry run must see the result of each before the next."""
+    results: list[ResponseFields] = []
+    for some in pieces(topics, 1 if validate_only or view.api.meter.is_set else CHANGES_AT_ONCE):
+        results += await asyncio.gather(*map(change, some))
+    return results
 
 
 def _refuse_name(name: str, topics: Mapping[str, object]) -> None:
@@ -203,7 +219,7 @@ async def delete_topics(
         return _deleted(deleted.name, uuid_of(deleted.topic_id), ErrorCode.NONE, None)
 
     results: list[ResponseFields] = []
-    for some in pieces(list(named), DELETIONS_AT_ONCE):
+    for some in pieces(list(named), CHANGES_AT_ONCE):
         results += await asyncio.gather(*starmap(delete, some))
     return {"responses": results}
 
@@ -224,9 +240,9 @@ async def create_partitions(
 ) -> responses.CreatePartitions:
     """Handle CreatePartitions."""
     twice: set[str] = repeated(topic.name for topic in request.topics)
-    results: list[ResponseFields] = []
     dry_run = _DryRun(view)
-    for topic in request.topics:
+
+    async def grow(topic: requests.CreatePartitionsTopic) -> ResponseFields:
         assignments = None
         if topic.assignments is not None:
             assignments = tuple(tuple(map(BrokerId, each.broker_ids)) for each in topic.assignments)
@@ -246,7 +262,9 @@ async def create_partitions(
                 charge(view, caller, MUTATIONS, topic.count - len(before.partitions))
         except ApiError as refused:
             error, message = failed(refused)
-        results.append({"name": topic.name, "error_code": error, "error_message": message})
+        return {"name": topic.name, "error_code": error, "error_message": message}
+
+    results = await _each(view, grow, request.topics, validate_only=request.validate_only)
     return {"results": [result for result in results if result["name"] not in twice] + _once(results, twice)}
 
 

@@ -179,6 +179,7 @@ AlterConfigsResource: TypeAlias = (
     alter_configs_v2.AlterConfigsResource | incremental_alter_configs_v1.AlterConfigsResource
 )
 AlterableConfig: TypeAlias = alter_configs_v2.AlterableConfig | incremental_alter_configs_v1.AlterableConfig
+CreatePartitionsTopic: TypeAlias = create_partitions_v3.CreatePartitionsTopic
 CreatableTopic: TypeAlias = create_topics_v7.CreatableTopic
 CreatableTopicConfig: TypeAlias = create_topics_v7.CreatableTopicConfig
 DescribeQuorumPartition: TypeAlias = describe_quorum_v2.PartitionData

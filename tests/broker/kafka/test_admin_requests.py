@@ -1,5 +1,7 @@
 """Administrative requests of Kafka clients become the right requests to the broker, and get the right answers."""
 
+import asyncio
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -9,13 +11,20 @@ from ottla.broker.errors import ApiError
 from ottla.broker.kafka.apis.create_topics import _refuse_name
 from ottla.broker.kafka.apis.describe_cluster import PAGE_PARTITIONS_MAX
 from ottla.broker.kafka.codec.frames import read_header
-from ottla.broker.kafka.request_context import AdvertisedAddress, CloseConnection, KafkaClient
+from ottla.broker.kafka.request_context import (
+    CALLS_IN_A_TURN,
+    AdvertisedAddress,
+    BrokerView,
+    CloseConnection,
+    KafkaClient,
+)
 from ottla.broker.kafka.router import handle_uncached
 from ottla.broker.kafka.versions import ApiKey
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch
 from ottla.protocol.admin import (
     ConfigEntry,
     ConfigsAltered,
+    DescribeConfigsRequest,
     DescribeConfigsResponse,
     PartitionFailure,
     PartitionsChangedResponse,
@@ -261,3 +270,33 @@ def test_a_name_that_collides_in_metrics_is_found_without_reading_all_topics(oth
     with counted_lines() as lines:
         _refuse_name("a_b.d", topics)
     assert lines.total() < 40
+
+
+async def test_topics_of_one_request_are_created_together_but_cannot_collide() -> None:
+    schema, running = request_class(ApiKey.CREATE_TOPICS, 7), []
+    topic = partial(inner(schema, "topics"), num_partitions=1, replication_factor=1, assignments=(), configs=())
+
+    async def call(request: Any, _: Any) -> Any:
+        if isinstance(request, DescribeConfigsRequest):
+            return DescribeConfigsResponse(())
+        running.append(request.name)
+        await asyncio.sleep(0)
+        assert running == ["a.b", "c"]
+        return TopicChanged(request.name, TOPIC_ID, 1, 1, 1)
+
+    view = FakeView()
+    view.call = call
+    topics = tuple(topic(name=name) for name in ("a.b", "a_b", "c"))
+    response = await handled(view, schema(topics=topics, timeout=milliseconds(9)))
+    assert [each["error_code"] for each in response["topics"]] == [0, ErrorCode.INVALID_TOPIC_EXCEPTION, 0]
+
+
+async def test_calls_that_never_wait_let_other_tasks_run() -> None:
+    async def begin(request: Any, body: Any) -> Any:
+        return request, []
+
+    view, turns = BrokerView(SimpleNamespace(begin=begin), 1, None, None), []
+    asyncio.get_running_loop().call_soon(turns.append, "another")
+    for _ in range(CALLS_IN_A_TURN):
+        await view.call("response", str)
+    assert turns
