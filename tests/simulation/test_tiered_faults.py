@@ -74,6 +74,16 @@ async def change_leader(t: Tiered) -> None:
 # --- uploads ----------------------------------------------------------------------------------------------------------
 
 
+async def upload_into_a_segment(t: Tiered) -> None:
+    """Write until the last part ends within a segment of every replica, where the next leader must continue."""
+    while True:
+        await asyncio.sleep(5)
+        bases = {segment.base_offset for replica in t.replicas().values() for segment in replica.log.segments}
+        if t.pointer.end_offset not in bases:
+            return
+        await t.write(1)
+
+
 def test_leaders_that_take_turns_use_no_name_twice_and_no_parts_overlap() -> None:
     async def story(t: Tiered) -> None:
         for fault in ("lose", "fail") * 2:
@@ -81,7 +91,9 @@ def test_leaders_that_take_turns_use_no_name_twice_and_no_parts_overlap() -> Non
             await t.write(13)
             epoch = t.replicas()[t.leader()].leader_epoch
             await t.cluster.until(lambda n=epoch: t.pointer.newest and t.pointer.newest.leader_epoch == n, "uploaded")
+            await upload_into_a_segment(t)
             await change_leader(t)
+        await t.write(13)
         await t.until_offloaded()
         assert len({name.leader_epoch for name in map(PartName.parse, t.store.objects) if name}) >= 4
         assert await t.read() == t.written
