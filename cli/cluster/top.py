@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import json
 import re
 import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping, Sequence
@@ -73,7 +74,8 @@ class GroupCounters(NamedTuple):
 class TopSample(NamedTuple):
     """One sample of all metrics. ``status`` is the document of `ottla status`.
 
-    ``unseen`` is the number of topics and groups that were not sampled, because there are too many.
+    ``unseen`` is the number of topics and groups that were not sampled, because there are too many. ``is_whole`` says
+    that no topic is among them.
     """
 
     at_s: float
@@ -82,6 +84,7 @@ class TopSample(NamedTuple):
     topics: Mapping[str, TopicCounters]
     groups: Mapping[str, GroupCounters]
     unseen: int = 0
+    is_whole: bool = True
 
 
 def read_metrics(exposition: str) -> NodeCounters:
@@ -114,11 +117,12 @@ def compare(before: TopSample | None, now: TopSample) -> dict[str, Any]:
     nodes = [_node(row, before, now, seconds) for row in now.status["nodes"]]
     topics = [_topic(name, before, now, seconds) for name in now.topics]
     groups = [_group(name, before, now, seconds) for name in now.groups]
+    total = _sum(topic["records_per_s"] for topic in topics if not topic["application"])
     return {
         **{name: now.status[name] for name in ("cluster_id", "quorum_leader", "quorum_term", "problems")},
         **{name: now.status[name] for name in ("partitions", "under_replicated", "leaderless")},
         "seconds": None if seconds is None else round(seconds, 3),
-        "records_per_s": _sum(topic["records_per_s"] for topic in topics if not topic["application"]),
+        "records_per_s": total if now.is_whole else None,
         "in_bytes_per_s": _total("bytes_in", before, now, seconds),
         "out_bytes_per_s": _total("bytes_out", before, now, seconds),
         "nodes": nodes,
@@ -304,7 +308,7 @@ def _number(rate: float | None) -> str:
 
 TOPICS_MAX = 200
 GROUPS_MAX = 50
-"""Topics and groups that are sampled at each update. If there are more, the first by name."""
+"""Topics and groups that are sampled at each update. If there are more: the busiest topics, and the first groups."""
 AT_ONCE = 8
 SCRAPE_TIMEOUT_S = 2.0
 OFFSETS_TIMEOUT_S = 2.0
@@ -383,8 +387,9 @@ async def _take_sample(client: "Client", session: "aiohttp.ClientSession") -> To
     named = sorted((topic for topic in topics if not topic.name.startswith("__")), key=lambda topic: topic.name)
     names = {topic.name for topic in named}
     internal = {name for name in names if application_of(name, names)}
+    sampled = named if len(named) <= TOPICS_MAX else await _busiest(client, session, cluster, named)
     metrics, ends, (groups, unseen) = await asyncio.gather(
-        _scrape_all(client, session, cluster, internal), _ends(client, named[:TOPICS_MAX]), _groups(client.admin)
+        _scrape_all(client, session, cluster, internal), _ends(client, sampled), _groups(client.admin)
     )
     return TopSample(
         client.cluster.clock.monotonic(),
@@ -392,29 +397,47 @@ async def _take_sample(client: "Client", session: "aiohttp.ClientSession") -> To
         metrics,
         ends,
         groups,
-        unseen + max(0, len(named) - TOPICS_MAX),
+        unseen + len(named) - len(sampled),
+        is_whole=len(named) == len(sampled),
     )
+
+
+async def _busiest(
+    client: "Client", session: "aiohttp.ClientSession", cluster: "ClusterDescription", topics: "list[TopicMetadata]"
+) -> "list[TopicMetadata]":
+    """Return the topics with the highest rates. A node knows them from its second sample on, and for all topics."""
+    urls, headers = await _node_urls(client, cluster)
+    path = f"/v1/topics?sort=-records_per_s&limit={TOPICS_MAX}"
+    page = await _scrape(session, next(iter(urls.values())) + path, headers) if urls else None
+    busy = {row["topic"] for row in json.loads(page)["topics"] if row["records_per_s"]} if page else set()
+    return sorted(topics, key=lambda topic: topic.name not in busy)[:TOPICS_MAX]
+
+
+async def _node_urls(client: "Client", cluster: "ClusterDescription") -> tuple[dict[int, str], dict[str, str]]:
+    """Return the URL of each node that responds, and the headers of a request."""
+    from ottla.client.cluster.tls import scheme_of
+    from ottla.protocol.addresses import Address
+
+    scheme = scheme_of(client.cluster.tls)
+    endpoints = [node.endpoint for node in cluster.nodes if node.details is not None]
+    addresses = {node.broker_id: Address(node.host, node.port) for node in endpoints}
+    headers = await client.cluster.authorization(next(iter(addresses.values()))) if addresses else {}
+    return {node: f"{scheme}://{address}" for node, address in addresses.items()}, headers
 
 
 async def _scrape_all(
     client: "Client", session: "aiohttp.ClientSession", cluster: "ClusterDescription", internal: Container[str]
 ) -> dict[int, NodeCounters]:
-    from ottla.client.cluster.tls import scheme_of
-    from ottla.protocol.addresses import Address
-
-    scheme = scheme_of(client.cluster.tls)
-    nodes = [node.endpoint for node in cluster.nodes if node.details is not None]
-    headers = await client.cluster.authorization(Address(nodes[0].host, nodes[0].port)) if nodes else {}
-    urls = [f"{scheme}://{Address(node.host, node.port)}/metrics" for node in nodes]
+    urls, headers = await _node_urls(client, cluster)
 
     async def sample_node(url: str) -> NodeCounters | None:
-        if (page := await _scrape(session, url, headers)) is None:
+        if (page := await _scrape(session, f"{url}/metrics", headers)) is None:
             return None
-        by_topic = await _scrape(session, f"{url}/kafka", headers) if internal else None
+        by_topic = await _scrape(session, f"{url}/metrics/kafka", headers) if internal else None
         return read_metrics(page) if by_topic is None else with_user_bytes(read_metrics(page), by_topic, internal)
 
-    pages = await _few_at_once(urls, sample_node)
-    return {node.broker_id: metrics for node, metrics in zip(nodes, pages, strict=True) if metrics is not None}
+    pages = await _few_at_once(urls.values(), sample_node)
+    return {node: metrics for node, metrics in zip(urls, pages, strict=True) if metrics is not None}
 
 
 async def _scrape(session: "aiohttp.ClientSession", url: str, headers: dict[str, str]) -> str | None:

@@ -8,6 +8,7 @@ repr() depends on Python's version of Unicode.
 import re
 from collections.abc import Mapping, Sequence
 from decimal import Decimal
+from functools import lru_cache
 from typing import NamedTuple
 
 from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL
@@ -177,6 +178,7 @@ def suggestion(key: str, known: Sequence[str]) -> str:
     return f"supported are {', '.join(known)}"
 
 
+@lru_cache(maxsize=1024)  # one request may have the same misspelt config for thousands of topics
 def _distance(left: str, right: str) -> int:
     """Return the Levenshtein distance. A library might change it, and with it the result of a command."""
     row = list(range(len(right) + 1))

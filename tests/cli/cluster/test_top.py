@@ -9,6 +9,7 @@ import sys
 
 import pytest
 
+from ottla.broker.http.rest import cluster_metrics
 from ottla.cli.cluster import top
 from ottla.cli.cluster.top import (
     GroupCounters,
@@ -195,3 +196,26 @@ def test_bytes_of_internal_topics_are_not_in_the_totals_and_lists_mark_them(
     marks = {row["name"]: row["internal_to"] for row in json.loads(shown("topic", "ls", "-o", "json"))}
     assert marks == {**dict.fromkeys(internal, "sales"), "team-roster": None}
     assert "INTERNAL TO" in shown("topic", "ls")
+
+
+def test_of_too_many_topics_the_busiest_are_shown_and_no_total(
+    ottla_cluster: LocalCluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    take_sample, samples = top._take_sample, []
+
+    async def write_and_sample(client, session):
+        async with client.producer() as producer:
+            for topic in ("busy",) if samples else ("a", "b", "busy"):
+                await producer.send(topic, b"v")
+        samples.append(await take_sample(client, session))
+        return samples[-1]
+
+    monkeypatch.setattr(top, "_take_sample", write_and_sample)
+    monkeypatch.setattr(top, "TOPICS_MAX", 2)
+    monkeypatch.setattr(cluster_metrics, "FRESH_S", 0)
+    monkeypatch.setattr(cluster_metrics, "FRESH_S_PER_TOPIC", 0)
+    assert run(["top", "-n", "3", "-i", "0.1", "--servers", ",".join(ottla_cluster)]) == 0
+    assert "topics and groups not shown: 1" in capsys.readouterr().out
+    document = compare(*samples[-2:])
+    assert [(row["topic"], bool(row["records_per_s"])) for row in document["topics"]] == [("busy", True), ("a", False)]
+    assert document["records_per_s"] is None
