@@ -148,7 +148,8 @@ class Channels:
         self.all: list[Channel] = []  # by rank
         for subtopology, count in senders.items():
             for number in range(count):
-                self._channel(channel_of(subtopology, number))
+                self._new_channel(channel_of(subtopology, number))
+        self._sort()
         for key in list(saved):
             if key.startswith(f"{topic} ") and key.split()[1] in self._counts:
                 self._channel(key.removeprefix(f"{topic} "))
@@ -156,19 +157,23 @@ class Channels:
             self._load(store, now_ms)
 
     def _channel(self, name: str) -> Channel:
-        channel = self._by_name.get(name)
-        if channel is None:
-            subtopology, _, number = name.rpartition(" ")
-            # Ranks must not depend on the order in which channels become known.
-            rank = (
-                sorted(self._counts).index(subtopology) << 32 | int(number)
-                if subtopology in self._counts
-                else -len(self.all) - 1
-            )
-            time_ms = known_watermark(self._saved.get(f"{self.topic} {name}", NEVER))
-            channel = self._by_name[name] = Channel(name, rank, time_ms)
-            self.all = sorted(self._by_name.values(), key=lambda other: other.rank)
-        return channel
+        if name not in self._by_name:
+            self._new_channel(name)
+            self._sort()
+        return self._by_name[name]
+
+    def _new_channel(self, name: str) -> None:
+        subtopology, _, number = name.rpartition(" ")
+        # Ranks must not depend on the order in which channels become known.
+        rank = (
+            sorted(self._counts).index(subtopology) << 32 | int(number)
+            if subtopology in self._counts
+            else -len(self._by_name) - 1
+        )
+        self._by_name[name] = Channel(name, rank, known_watermark(self._saved.get(f"{self.topic} {name}", NEVER)))
+
+    def _sort(self) -> None:
+        self.all = sorted(self._by_name.values(), key=attrgetter("rank"))
 
     @property
     def active(self) -> list[Channel]:

@@ -72,6 +72,8 @@ CALLS_S = 10.0
 """The log names the steps for whose calls a commit has waited this long, and again after each doubling."""
 END_POLL_S_MIN, END_POLL_S_MAX = 0.001, 0.05
 """Pauses of a task whose records wait for another partition, between its checks whether that is at its end."""
+FEW_TASKS = 32
+"""Up to this number, a turn of all tasks costs little more than a read."""
 INBOX_MAX = 20_000
 """A task with more unhandled records of a partition reads no further ones."""
 
@@ -448,8 +450,8 @@ class TransactionalEngine:
             return
         self._wakeup.clear()
 
-    def _fill_inboxes(self) -> None:
-        """Put what was read into the inboxes."""
+    def _fill_inboxes(self) -> int:
+        """Put what was read into the inboxes, and return the number of records."""
         read, self._read = self._read, []
         if self._reading is not None and self._reading.done():
             done, self._reading = self._reading, None
@@ -462,6 +464,15 @@ class TransactionalEngine:
             if inbox.counts[batch.topic] > INBOX_MAX and batch.topic_partition not in self._paused:
                 self._paused.add(batch.topic_partition)
                 self._transactional_io.pause(batch.topic_partition)
+        return sum(len(batch.offsets) for batch in read)
+
+    async def _read_prefetched(self) -> None:
+        """Put further batches into the inboxes, so that not every small one is followed by a turn of all tasks."""
+        records = 0
+        for _ in range(len(self.tasks) if len(self.tasks) > FEW_TASKS else 0):
+            if records >= INBOX_MAX or not await self._has_prefetched():
+                return
+            records += self._fill_inboxes()
 
     def _may_have_more(self, number: int, topic: str) -> bool:
         is_taken = self._reading is None or not self._reading.done()
@@ -559,6 +570,7 @@ class TransactionalEngine:
                 self._pacer.skipped()
                 break
             self._fill_inboxes()
+            await self._read_prefetched()
             self._tick()
         await self._until_calls_end()
 
@@ -601,15 +613,16 @@ class TransactionalEngine:
     async def _handle(self, outputs: TransactionOutputs | None, until_s: float) -> None:
         """Let all tasks handle what they can handle now, in turns, until this time of the loop."""
         loop, idle = asyncio.get_running_loop(), 0
+        changed_bytes = sum(task.changed_bytes for task in self.tasks.values())
         while idle < len(self.tasks) and loop.time() < until_s:
             topic_partition = next(iter(self.tasks))
             task = self.tasks[topic_partition] = self.tasks.pop(topic_partition)  # the others come first next time
-            idle += 1
+            idle, bytes_before = idle + 1, task.changed_bytes
             if self._give_turn(topic_partition, task):
-                idle = 0
+                idle, changed_bytes = 0, changed_bytes + task.changed_bytes - bytes_before
                 if outputs is not None:
                     await outputs.wait_for_capacity()
-                if sum(other.changed_bytes for other in self.tasks.values()) > self._app.memory_bytes / 4:
+                if changed_bytes > self._app.memory_bytes / 4:
                     self._must_commit = True
                     return
                 await asyncio.sleep(0)  # let fetching continue

@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import sys
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping
 from contextlib import asynccontextmanager
 from functools import wraps
@@ -15,6 +16,7 @@ from ottla.streams import App
 from ottla.streams.rows import synthetic_rows
 from ottla.streams.runtime.cluster_io import IDLE_S, PromptOutputs
 from ottla.streams.runtime.commit_pacer import CREDITS_MAX
+from ottla.streams.runtime.input_merge import Channels
 from ottla.streams.runtime.transactional_engine import END_POLL_S_MAX, LINGER_S, LINGER_S_MIN, TransactionalEngine
 from ottla.streams.simulation.memory import MemoryTopics, MemoryTransactionalIO
 from ottla.streams.testing import VirtualLoop
@@ -209,3 +211,17 @@ async def test_without_transactions_only_outputs_after_a_pause_are_flushed() -> 
         await asyncio.sleep(pause_s)
     flushing.cancel()
     assert flushed_after == [1, 11]
+
+
+@in_virtual_time
+async def test_the_work_of_many_tasks_grows_with_their_number(monkeypatch) -> None:
+    partitions, calls = 100, []
+    monkeypatch.setattr(sys.modules[__name__], "PARTITIONS", partitions)
+    for owner, name in ((TransactionalEngine, "_give_turn"), (Channels, "_sort")):
+        method = getattr(owner, name)
+        monkeypatch.setattr(owner, name, lambda *given, method=method: calls.append(1) or method(*given))
+    async with idle_worker(word_count()) as worker:
+        for partition in range(partitions):
+            worker.send(f"word{partition}", partition)
+        await worker.until_outputs(partitions)
+    assert len(calls) < 40 * partitions
