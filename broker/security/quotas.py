@@ -3,7 +3,7 @@
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from ottla.raft.metadata.image import ANY, CONNECTIONS, NO_QUOTAS, REQUESTS, QuotaEntity, Quotas
+from ottla.raft.metadata.image import ANY, CONNECTIONS, MUTATIONS, NO_QUOTAS, REQUESTS, QuotaEntity, Quotas
 
 # --- token bucket -----------------------------------------------------------------------------------------------------
 
@@ -101,6 +101,7 @@ class QuotaManager:
         self._allowances: dict[_Key, Allowance] = {}  # those that were used last are at the end
         self.is_set = False
         self.counts_time = False  # a quota limits CPU time
+        self.counts_mutations = False  # one limits the creation and deletion of partitions
 
     def change(self, quotas: Quotas) -> None:
         """Follow the cluster's quotas. After a change, what clients have used before does not count."""
@@ -110,6 +111,7 @@ class QuotaManager:
             self._allowances.clear()
             self.is_set = bool(quotas)
             self.counts_time = any(REQUESTS in limits for limits in quotas.values())
+            self.counts_mutations = any(MUTATIONS in limits for limits in quotas.values())
 
     def use(self, name: str, user: str, client: str, amount: float, now_s: float) -> float:
         """Count what a client uses, and return for how many seconds it is over its quota. 0 if it has none."""

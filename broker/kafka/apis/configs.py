@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
@@ -19,6 +20,7 @@ from ottla.protocol.admin import (
     DescribeConfigsResponse,
 )
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.message import pieces
 from ottla.raft.metadata.config_rules import LONG_MAX
 from ottla.raft.metadata.config_tables import NEWEST_TABLES, tables_at
 from ottla.raft.metadata.feature_levels import level_to_use
@@ -35,6 +37,9 @@ from ..versions import ApiKey
 
 if TYPE_CHECKING:
     from ..codec import requests, responses
+
+CHANGES_AT_ONCE = 50
+"""Changes that run together share the writes of the quorum's log and of checkpoints, and new assignments of groups."""
 
 # --- config synonyms --------------------------------------------------------------------------------------------------
 # What Kafka's DescribeConfigs shows beyond the SDK's: synonyms (KIP-226), and broker configs that only Kafka has.
@@ -285,7 +290,10 @@ async def _alter(
     view: BrokerView, request: requests.AlterConfigs | requests.IncrementalAlterConfigs, *, replace: bool
 ) -> responses.AlterConfigs:
     twice: set[tuple[int, str]] = repeated((each.resource_type, each.resource_name) for each in request.resources)
-    return {"responses": [await _altered(view, each, request, twice, replace=replace) for each in request.resources]}
+    results: list[ResponseFields] = []
+    for some in pieces(request.resources, CHANGES_AT_ONCE):
+        results += await asyncio.gather(*(_altered(view, each, request, twice, replace=replace) for each in some))
+    return {"responses": results}
 
 
 async def _altered(

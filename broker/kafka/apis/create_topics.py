@@ -27,7 +27,7 @@ from ..codec.messages import ResponseFields, id_of, repeated, uuid_of
 from ..request_context import BrokerView, KafkaClient, KafkaHandler, failed
 from ..throttling import charge, check_mutations
 from ..versions import ApiKey
-from .configs import config_source
+from .configs import CHANGES_AT_ONCE, config_source
 from .describe_cluster import METADATA_TOPIC
 
 if TYPE_CHECKING:
@@ -35,9 +35,6 @@ if TYPE_CHECKING:
 
 
 T = TypeVar("T")
-
-CHANGES_AT_ONCE = 50
-"""Changes that run together share the writes of the quorum's log and of checkpoints, and new assignments of groups."""
 
 
 class _DryRun:
@@ -87,7 +84,7 @@ async def _each(
 ) -> list[ResponseFields]:
     """Change several topics at a time, unless a quota or a dry run must see the result of each before the next."""
     results: list[ResponseFields] = []
-    for some in pieces(topics, 1 if validate_only or view.api.meter.is_set else CHANGES_AT_ONCE):
+    for some in pieces(topics, 1 if validate_only or view.api.meter.counts_mutations else CHANGES_AT_ONCE):
         results += await asyncio.gather(*map(change, some))
     return results
 

@@ -300,3 +300,18 @@ async def test_calls_that_never_wait_let_other_tasks_run() -> None:
     for _ in range(CALLS_IN_A_TURN):
         await view.call("response", str)
     assert turns
+
+
+async def test_configs_of_one_request_are_altered_together() -> None:
+    schema, running = request_class(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1), []
+    topic = partial(inner(schema, "resources"), resource_type=2, configs=())
+
+    async def call(request: Any, _: Any) -> None:
+        running.append(request.topic)
+        await asyncio.sleep(0)
+        assert running == ["a", "b"]
+
+    view = FakeView()
+    view.call = call
+    response = await handled(view, schema(resources=tuple(topic(resource_name=n) for n in "ab"), validate_only=False))
+    assert [each["error_code"] for each in response["responses"]] == [0, 0]
