@@ -210,7 +210,9 @@ def describe_balance(
     if mode == "off" or status is None:
         status = BalanceStatus(mode, paused="" if mode == "off" else "quorum")
     replaced = tuple(_replaced_nodes(image, replicas, is_on=mode != "off"))
-    return BalanceDescription(mode, status.paused, dict(moving), status.waiting, status.obstacles, replaced)
+    return BalanceDescription(
+        mode, status.paused, dict(moving), status.waiting, status.obstacles, replaced, status.has_more
+    )
 
 
 def _replaced_nodes(image: MetadataImage, replicas: Mapping[BrokerId, int], *, is_on: bool) -> Iterator[ReplacedNode]:

@@ -113,6 +113,7 @@ def _balance(cluster: "ClusterDescription") -> dict[str, Any] | None:
         "paused": None if pause is None else {"reason": pause.name, "text": pause.text, "remedy": pause.remedy},
         "moving": balance.moving,
         "waiting": balance.waiting,
+        "has_more": balance.has_more,
         "obstacles": balance.obstacles,
     }
 
@@ -305,7 +306,8 @@ def _balance_lines(balance: Mapping[str, Any], problems: Sequence[str]) -> Itera
     if balance["mode"] == "off":
         yield f"off; to turn it on: {TURN_ON}"
     else:
-        yield f"mode {balance['mode']}; moving {sum(moving.values())}, waiting {sum(waiting.values())}"
+        more = "; more will be planned" if balance["has_more"] else ""
+        yield f"mode {balance['mode']}; moving {sum(moving.values())}, waiting {sum(waiting.values())}{more}"
     for reason in moving | waiting:
         counts = f"moving {moving.get(reason, 0)}, waiting {waiting.get(reason, 0)}"
         yield f"{reason}: {counts} ({REASONS.get(reason, reason)})"

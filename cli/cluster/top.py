@@ -6,6 +6,7 @@ import json
 import re
 import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from ottla.common.messages import show_bytes
@@ -308,7 +309,7 @@ def _number(rate: float | None) -> str:
 
 TOPICS_MAX = 200
 GROUPS_MAX = 50
-"""Topics and groups that are sampled at each update. If there are more: the busiest topics, and the first groups."""
+"""So many are sampled at each update: the busiest topics, and the groups with the most lag."""
 AT_ONCE = 8
 SCRAPE_TIMEOUT_S = 2.0
 OFFSETS_TIMEOUT_S = 2.0
@@ -387,9 +388,10 @@ async def _take_sample(client: "Client", session: "aiohttp.ClientSession") -> To
     named = sorted((topic for topic in topics if not topic.name.startswith("__")), key=lambda topic: topic.name)
     names = {topic.name for topic in named}
     internal = {name for name in names if application_of(name, names)}
-    sampled = named if len(named) <= TOPICS_MAX else await _busiest(client, session, cluster, named)
+    get = partial(_get, client, session, cluster)
+    sampled = named if len(named) <= TOPICS_MAX else await _busiest(get, named)
     metrics, ends, (groups, unseen) = await asyncio.gather(
-        _scrape_all(client, session, cluster, internal), _ends(client, sampled), _groups(client.admin)
+        _scrape_all(client, session, cluster, internal), _ends(client, sampled), _groups(client.admin, get)
     )
     return TopSample(
         client.cluster.clock.monotonic(),
@@ -402,14 +404,17 @@ async def _take_sample(client: "Client", session: "aiohttp.ClientSession") -> To
     )
 
 
-async def _busiest(
-    client: "Client", session: "aiohttp.ClientSession", cluster: "ClusterDescription", topics: "list[TopicMetadata]"
-) -> "list[TopicMetadata]":
-    """Return the topics with the highest rates. A node knows them from its second sample on, and for all topics."""
+async def _get(client: "Client", session: "aiohttp.ClientSession", cluster: "ClusterDescription", path: str) -> Any:
+    """Return a document of the first node's REST API, or an empty one."""
     urls, headers = await _node_urls(client, cluster)
-    path = f"/v1/topics?sort=-records_per_s&limit={TOPICS_MAX}"
     page = await _scrape(session, next(iter(urls.values())) + path, headers) if urls else None
-    busy = {row["topic"] for row in json.loads(page)["topics"] if row["records_per_s"]} if page else set()
+    return json.loads(page or "{}")
+
+
+async def _busiest(get: Callable[[str], Awaitable[Any]], topics: "list[TopicMetadata]") -> "list[TopicMetadata]":
+    """Return the topics with the highest rates. A node knows them from its second sample on, and for all topics."""
+    page = await get(f"/v1/topics?sort=-records_per_s&limit={TOPICS_MAX}")
+    busy = {row["topic"] for row in page.get("topics", ()) if row["records_per_s"]}
     return sorted(topics, key=lambda topic: topic.name not in busy)[:TOPICS_MAX]
 
 
@@ -468,7 +473,7 @@ async def _ends(client: "Client", topics: "list[TopicMetadata]") -> dict[str, To
     return dict(zip([topic.name for topic in topics], await _few_at_once(topics, sample_topic), strict=True))
 
 
-async def _groups(admin: "Admin") -> tuple[dict[str, GroupCounters], int]:
+async def _groups(admin: "Admin", get: Callable[[str], Awaitable[Any]]) -> tuple[dict[str, GroupCounters], int]:
     """Return the metrics of groups by name, and how many were not sampled. Errors of coordinators are ignored."""
     from ottla.client.errors import OttlaError
 
@@ -483,7 +488,9 @@ async def _groups(admin: "Admin") -> tuple[dict[str, GroupCounters], int]:
         except OttlaError:
             return None
 
-    sampled = listed[:GROUPS_MAX]
+    rows = (await get("/v1/group-lags")).get("groups", ()) if len(listed) > GROUPS_MAX else ()
+    known = {row["group"]: row["lag"] for row in rows}
+    sampled = sorted(listed, key=lambda group: -known.get(group.group_id, 0))[:GROUPS_MAX]
     lags = await _few_at_once([group.group_id for group in sampled], sample_topic)
     metrics = {
         group.group_id: GroupCounters(group.state, group.members, lag) for group, lag in zip(sampled, lags, strict=True)

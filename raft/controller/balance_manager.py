@@ -113,6 +113,7 @@ class BalanceManager:
         # because it may still take effect.
         self._proposed_s: dict[TopicIdPartition, float] = {}
         self._plan = BalancePlan([], Counter())
+        self._has_more = False  # the last plan has reached its limit
         self._conditions: object = None  # under which the plan was made
         self._planned_topics: object = None
 
@@ -209,7 +210,7 @@ class BalanceManager:
             if self._planning is not None:
                 self._planning.cancel()
             self._conditions, self._planned_topics, self._planning = conditions, None, None
-            self._plan = BalancePlan([], Counter())
+            self._plan, self._has_more = BalancePlan([], Counter()), False
 
     def _is_plan_due(self, image: MetadataImage, index: ReplicaIndex, now: float) -> bool:
         if self._plan.moves or self.tasks():
@@ -234,7 +235,7 @@ class BalanceManager:
             return
         if new_plan.obstacles and new_plan.obstacles != self._plan.obstacles:
             log.warning("balance.blocked", **{str(name): count for name, count in new_plan.obstacles.items()})
-        self._plan, self._polled_s = new_plan, 0.0
+        self._plan, self._has_more, self._polled_s = new_plan, len(new_plan.moves) >= limit, 0.0
 
     async def _request_sizes(self, image: MetadataImage) -> list[ReplicaSizes]:
         """Return the reports of the active brokers, except of those that do not send one in time."""
@@ -292,6 +293,7 @@ class BalanceManager:
             waiting=_by_reason(self._plan.moves),
             obstacles=dict(sorted(obstacles.items())),
             directory_moves=sum(directories.moving for directories in self._directories.values()),
+            has_more=self._has_more,
         )
         if status.paused and (self.status is None or self.status.paused != status.paused) and paused != "quorum":
             log.warning("balance.paused", reason=status.paused)

@@ -57,6 +57,7 @@ class BalanceStatus:
     waiting: dict[str, int] = field(default_factory=dict)  # the planned moves, by reason
     obstacles: dict[str, int] = field(default_factory=dict)  # see balance_planner.Obstacle
     directory_moves: int = 0  # running within brokers
+    has_more: bool = False  # the plan has reached its limit, so another will follow
 
 
 @dataclass(frozen=True, slots=True)

@@ -39,7 +39,8 @@ function Balance({ balance, problems }) {
     ${balance.moves.length === 0 ? html`<p class="soft">No automatic move is running or planned.</p>`
     : html`<table><thead><tr><th>Reason</th><th class="number">Moving</th><th class="number">Waiting</th></tr></thead>
       <tbody>${balance.moves.map((each) => html`<tr class="row" key=${each.reason}><td>${each.reason} <span class="soft small">${each.text}</span></td>
-        <td class="number">${whole(each.moving)}</td><td class="number">${whole(each.waiting)}</td></tr>`)}</tbody></table>`}`;
+        <td class="number">${whole(each.moving)}</td><td class="number">${whole(each.waiting)}</td></tr>`)}</tbody></table>`}
+    ${balance.has_more && html`<p class="soft">More moves will be planned.</p>`}`;
 }
 
 export function Nodes() {

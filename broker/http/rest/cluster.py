@@ -120,6 +120,7 @@ def _balance(balance: BalanceDescription) -> BalanceState:
             for reason in balance.moving | balance.waiting
         ],
         obstacles=balance.obstacles,
+        has_more=balance.has_more,
     )
 
 

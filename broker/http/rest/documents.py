@@ -86,12 +86,16 @@ class AutomaticMoves(msgspec.Struct):
 
 
 class BalanceState(msgspec.Struct, kw_only=True):
-    """Automatic repair and balancing. ``mode`` is off, repair or balance. ``paused`` is why no move starts."""
+    """Automatic repair and balancing. ``mode`` is off, repair or balance. ``paused`` is why no move starts.
+
+    With ``has_more``, further moves will be planned after these.
+    """
 
     mode: str
     paused: Finding | None
     moves: list[AutomaticMoves]
     obstacles: dict[str, int]
+    has_more: bool
 
 
 class ClusterState(msgspec.Struct, kw_only=True):

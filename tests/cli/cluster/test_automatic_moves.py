@@ -234,3 +234,21 @@ def test_pins_more_replicas_and_a_lost_disk(capfd: pytest.CaptureFixture[str], m
     assert "alter topic:t partition=0 replicas=1 pinned=true" in audited
     assert "alter topic:t partition=1 pinned=false" in audited
     assert "alter topic:t partition=2 before=3,1,2 replicas=4,1,2 reason=replace" in audited
+
+
+@pytest.mark.parametrize("limit", [2, 100])
+async def test_status_says_if_more_moves_will_be_planned(limit: int) -> None:
+    async def run_blocking(work: Any) -> Any:
+        return work()
+
+    async def no_sizes(image: Any) -> list[Any]:
+        return []
+
+    known, manager = Cluster(3), BalanceManager(None, run_blocking, (), None)
+    known.create("t", 12)
+    known.start(4)
+    manager._image, manager._request_sizes = known.image, no_sizes
+    await manager._make_plan(known.facts(), known.policy, limit)
+    manager._set_status(known.policy, "")
+    document = status.describe_all(reporting(describe_balance(known.image, {}, manager.status, {})), ())
+    assert next(status._balance_lines(document["balance"], ())).endswith("more will be planned") == (limit == 2)
