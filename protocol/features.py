@@ -93,3 +93,5 @@ ISR_BATCHES_LEVEL = 5
 """One command changes the ISRs of many partitions."""
 LARGE_CLUSTERS_LEVEL = 5
 """A cluster has up to 250,000 partitions, and only the controller places those of large topics."""
+MIRROR_LEVEL = 5
+"""Topics have origins, and may be mirrored."""

@@ -1,0 +1,208 @@
+"""Requests that write a mirrored topic, and the origin that a mirrored or restored topic remembers.
+
+A topic is mirrored while its config ``mirror.writer`` is not empty. It then takes records only from requests that name
+this writer. The writer is the mirror's name, or that name with ``PROMOTING`` while a promotion has fenced the mirror.
+
+All requests need feature level 5. All but DescribeOriginsRequest need the permission that backups need.
+"""
+
+from typing import Annotated
+
+import msgspec
+
+from ottla.log.model import Offset, TopicId
+
+from .committed_offsets import OffsetCommitRequest
+from .error_codes import ErrorCode
+from .message import FetchOffset, GroupId, Int32, Many, Message, OfTopic
+
+MIRROR_WRITER = "mirror.writer"
+PROMOTING = "/promoting"
+STATE_PREFIX = "_mirror."
+"""With a mirror's name, this is the name of the topic that has its state."""
+
+Writer = Annotated[str, msgspec.Meta(max_length=255)]
+_Id = Annotated[str, msgspec.Meta(max_length=255)]
+
+# --- origins ----------------------------------------------------------------------------------------------------------
+
+
+class Origin(Message, frozen=True):
+    """The topic of which another one is a copy with equal offsets.
+
+    Below its offset in ``forks``, a partition has the committed records of the origin, and is never truncated by a
+    promotion. A partition without an entry has the fork offset 0. While a topic is mirrored, these offsets lag behind
+    the mirror's last cut.
+
+    ``ends`` has the ends of the partitions at the promotion, if one of them is above its fork offset. In between, the
+    copy lacks the transactions that were open at the cut.
+    """
+
+    cluster_id: _Id
+    topic_id: _Id
+    forks: Annotated[tuple[FetchOffset, ...], OfTopic] = ()
+    ends: Annotated[tuple[FetchOffset, ...], OfTopic] = ()
+    generation: Int32 = 1  # that of the origin's own origin plus one, which shows the newer side after a failback
+
+    def fork(self, partition: int) -> int:
+        """Return the fork offset of a partition."""
+        return self.forks[partition] if partition < len(self.forks) else 0
+
+    def end(self, partition: int) -> int:
+        """Return the end of a partition at the promotion."""
+        return self.ends[partition] if partition < len(self.ends) else self.fork(partition)
+
+
+class OriginChange(Message):
+    """Set the writer and the origin of a topic, if its writer is ``expected_writer``. "" stands for no mirror."""
+
+    topic_id: TopicId
+    expected_writer: Writer
+    writer: Writer
+    origin: Origin | None
+
+
+class AlterOriginsRequest(Message, tag="alter_origins"):
+    """Apply these changes with one command of the quorum. The sender keeps them below its limit of 1 MiB.
+
+    A change that is in effect already succeeds, so the request can be repeated.
+    """
+
+    changes: Annotated[tuple[OriginChange, ...], Many]
+
+
+class OriginsAltered(Message, tag="origins_altered"):
+    """``refused`` has the topics that do not exist, or have another writer."""
+
+    metadata_index: int
+    refused: tuple[TopicId, ...] = ()
+
+
+class DescribeOriginsRequest(Message, tag="describe_origins"):
+    """Request the origins of topics from the newest metadata. It needs the permission to describe them."""
+
+    topic_ids: Annotated[tuple[TopicId, ...], Many]
+
+
+class OriginsDescribed(Message, tag="origins_described"):
+    """The origins in the order of the request. None: the topic has none, or does not exist."""
+
+    origins: tuple[Origin | None, ...]
+
+
+# --- records ----------------------------------------------------------------------------------------------------------
+
+
+class MirroredAppend(Message):
+    """``size`` bytes of batches without producers for a log that must end at ``offset``. None: it may end anywhere.
+
+    The batches keep their offsets and timestamps, and have no gaps. An empty log that ends at 0 begins with its first
+    batch, or without one at ``start``. The log start offset rises to ``start``, as far as that is committed.
+    """
+
+    topic_id: TopicId
+    partition: Int32
+    offset: FetchOffset | None
+    start: FetchOffset = 0
+    size: Int32 = 0
+
+
+class MirrorAppendRequest(Message, tag="mirror_append"):
+    """Append to mirrored logs that the receiving node leads. The batches follow the header, in the same order.
+
+    The response comes when the ends of all these logs are committed, or after ``timeout_ms``.
+    """
+
+    writer: Writer
+    timeout_ms: Int32
+    partitions: Annotated[tuple[MirroredAppend, ...], Many]
+
+
+class MirroredLog(Message):
+    """The result for one log. Without an error, all of it is committed.
+
+    POLICY_VIOLATION: the topic has another writer, as far as this node knows. OFFSET_OUT_OF_RANGE: the log ends
+    elsewhere. ``open_from`` is the first offset of a transaction without a marker, which only a log that took records
+    from producers before can have.
+    """
+
+    error: ErrorCode
+    message: str = ""
+    start: Offset = Offset(0)
+    end: Offset = Offset(0)
+    open_from: Offset | None = None
+
+
+class MirrorAppended(Message, tag="mirror_appended"):
+    """Response to MirrorAppendRequest, in its order."""
+
+    logs: tuple[MirroredLog, ...]
+
+
+class Truncation(Message):
+    """Remove the records from ``offset`` on, which is the start of a batch, and not above the high watermark.
+
+    With ``is_reset``, all records are removed and ``offset`` is ignored. The log is then as new, and ends at 0.
+    """
+
+    topic_id: TopicId
+    partition: Int32
+    offset: FetchOffset
+    is_reset: bool = False
+
+
+class TruncateMirroredRequest(Message, tag="truncate_mirrored"):
+    """Truncate committed logs of mirrored topics on all their replicas, in a new leader epoch. Any node handles it.
+
+    A later MirrorAppendRequest shows when the leader has done so. POLICY_VIOLATION: a topic has another writer.
+    """
+
+    writer: Writer
+    truncations: Annotated[tuple[Truncation, ...], Many]
+
+
+class MirroredTruncated(Message, tag="mirrored_truncated"):
+    """Response to TruncateMirroredRequest."""
+
+    metadata_index: int
+
+
+# --- groups -----------------------------------------------------------------------------------------------------------
+
+
+class MirrorOffsetsRequest(OffsetCommitRequest, tag="mirror_offsets"):
+    """An OffsetCommitRequest from outside of the group, refused with POLICY_VIOLATION if a topic has another writer."""
+
+    writer: Writer = ""
+
+
+class QueueProgress(Message):
+    """The progress of a share group in a partition: the value of a ShareSnapshot record, or only its start offset."""
+
+    group_id: GroupId
+    topic_id: TopicId
+    partition: Int32
+    start_offset: FetchOffset
+    snapshot: bytes = b""
+
+
+class ReadQueuesRequest(Message, tag="read_queues"):
+    """Request the committed progress in the partitions of ``__share_group_state`` that the receiving node leads."""
+
+
+class QueuesRead(Message, tag="queues_read"):
+    """The progress in the loaded partitions ``shards``. Equal progress has equal bytes, whenever it is read."""
+
+    shards: tuple[int, ...]
+    progress: tuple[QueueProgress, ...]
+
+
+class MirrorQueueRequest(Message, tag="mirror_queue"):
+    """Replace the progress of one share group, which is created if necessary. Its coordinator handles it.
+
+    The response is QueueRestored. NON_EMPTY_GROUP: it has members. POLICY_VIOLATION: a topic has another writer.
+    """
+
+    writer: Writer
+    group_id: GroupId
+    progress: Annotated[tuple[QueueProgress, ...], Many]
