@@ -24,6 +24,14 @@ STATE_PREFIX = "_mirror."
 Writer = Annotated[str, msgspec.Meta(max_length=255)]
 _Id = Annotated[str, msgspec.Meta(max_length=255)]
 
+
+def writer_error(topic: str, present: str, writer: str) -> str | None:
+    """Return why ``writer`` may not change a topic whose ``mirror.writer`` is ``present``, or None if it may."""
+    if not present:
+        return f"the topic {topic} is not mirrored"
+    return None if present == writer else f"the topic {topic} has the writer {present}, not {writer!a}"
+
+
 # --- origins ----------------------------------------------------------------------------------------------------------
 
 
@@ -79,7 +87,10 @@ class OriginsAltered(Message, tag="origins_altered"):
 
 
 class DescribeOriginsRequest(Message, tag="describe_origins"):
-    """Request the origins of topics from the newest metadata. It needs the permission to describe them."""
+    """Request the origins of topics from the newest metadata. It needs the permission to describe them.
+
+    If the cluster checks permissions, an id that the node does not know refuses the request with UNKNOWN_TOPIC_ID.
+    """
 
     topic_ids: Annotated[tuple[TopicId, ...], Many]
 
@@ -154,11 +165,15 @@ class Truncation(Message):
 class TruncateMirroredRequest(Message, tag="truncate_mirrored"):
     """Truncate committed logs of mirrored topics on all their replicas, in a new leader epoch. Any node handles it.
 
-    A later MirrorAppendRequest shows when the leader has done so. POLICY_VIOLATION: a topic has another writer.
+    A later MirrorAppendRequest shows when the leader has done so. POLICY_VIOLATION: a topic has another writer, or
+    has uploaded records that would be removed. Nothing is truncated then. Fork offsets above the new ends are lowered.
+
+    All attempts at one truncation have the same ``change_id``, so that a late one removes no newer records.
     """
 
     writer: Writer
     truncations: Annotated[tuple[Truncation, ...], Many]
+    change_id: Annotated[str, msgspec.Meta(max_length=64)] = ""
 
 
 class MirroredTruncated(Message, tag="mirrored_truncated"):
@@ -206,3 +221,15 @@ class MirrorQueueRequest(Message, tag="mirror_queue"):
     writer: Writer
     group_id: GroupId
     progress: Annotated[tuple[QueueProgress, ...], Many]
+
+
+MirrorRequest = (
+    AlterOriginsRequest
+    | DescribeOriginsRequest
+    | MirrorAppendRequest
+    | TruncateMirroredRequest
+    | MirrorOffsetsRequest
+    | ReadQueuesRequest
+    | MirrorQueueRequest
+)
+MirrorResponse = OriginsAltered | OriginsDescribed | MirrorAppended | MirroredTruncated | QueuesRead

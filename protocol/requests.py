@@ -33,6 +33,7 @@ from .groups import GroupRequest, GroupResponse
 from .jobs import JobRequest, JobResponse
 from .message import Message
 from .metadata import MetadataRequest, MetadataResponse
+from .mirrors import MirrorRequest, MirrorResponse
 from .nodes import (
     ClientMetricsRequest,
     ClientMetricsResponse,
@@ -103,6 +104,7 @@ Request = (
     | SecurityRequest
     | SchemasRequest
     | BackupRequest
+    | MirrorRequest
     | ValidateRequest
     | CheckPermissionRequest
     | ScrubRequest
@@ -135,6 +137,7 @@ Response = (
     | SecurityResponse
     | SchemasResponse
     | BackupResponse
+    | MirrorResponse
     | PermissionGranted
     | ScrubResponse
     | ErrorResponse

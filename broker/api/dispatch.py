@@ -33,6 +33,7 @@ from ottla.protocol.group_admin import FindCoordinatorRequest, FindCoordinatorRe
 from ottla.protocol.groups import GroupRequest
 from ottla.protocol.jobs import JobRequest
 from ottla.protocol.metadata import MetadataRequest
+from ottla.protocol.mirrors import MirrorRequest
 from ottla.protocol.nodes import (
     ClientMetricsRequest,
     ClientMetricsResponse,
@@ -76,6 +77,7 @@ from .groups import DelayedCommit, GroupsApi
 from .list_offsets import list_offsets_when_open
 from .log_directories import LogDirectoriesApi
 from .metadata import MetadataApi
+from .mirrors import MirrorApi
 from .partitions import PartitionsApi, delete_records, replicas_response
 from .produce import DelayedProduce, ProduceContext
 from .schema_validator import SchemaValidator
@@ -111,6 +113,7 @@ class Api:
         transactions: TransactionsApi,
         jobs: ShareApi,
         backups: BackupApi,
+        mirrors: MirrorApi,
         security: SecurityApi,
         security_log: SecurityLog,
         describe: Callable[[], Awaitable[DescribeNodeResponse]],
@@ -135,6 +138,7 @@ class Api:
         self.client_metrics: ClientTelemetry | None = None  # until a client reports its own
         self._jobs = jobs
         self._backups = backups
+        self._mirrors = mirrors
         self._security = security
         self.meter = QuotaManager()
         self.now_s = manager.clock.monotonic
@@ -220,6 +224,8 @@ class Api:
             return await self._jobs.handle(request, self.memory.response_bytes_max())
         if isinstance(request, BackupRequest):
             return await self._backups.handle(request)
+        if isinstance(request, MirrorRequest):
+            return await self._mirrors.handle(request), []
         return await self._plain(request), []
 
     async def _plain(self, request: Request) -> Response:

@@ -27,6 +27,7 @@ from ottla.raft.metadata.commands import (
     AlterConfigs,
     AlterConfigs2,
     AlterGroupConfigs,
+    AlterOrigins,
     AlterPartition,
     AlterPartitionReassignments,
     AlterPartitions,
@@ -49,6 +50,7 @@ from ottla.raft.metadata.commands import (
     RestoreRemotePointers,
     RetireNode,
     SetDrained,
+    TruncateMirrored,
     UpdateRemotePointers,
 )
 from ottla.raft.metadata.digests import ImageDigest
@@ -516,6 +518,8 @@ _OF_BROKERS = (
     | UpdateRemotePointers
     | RestoreRemotePointers
     | NoteRemoteDeletion
+    | AlterOrigins
+    | TruncateMirrored
     | SecurityCommand
 )
 

@@ -37,6 +37,7 @@ from ..api.groups import GroupsApi
 from ..api.list_offsets import list_offsets
 from ..api.log_directories import LogDirectoriesApi
 from ..api.metadata import MetadataApi
+from ..api.mirrors import MirrorApi
 from ..api.partitions import PartitionsApi
 from ..api.security.audited_changes import automatic_change, changes_of
 from ..api.security.handlers import SecurityApi
@@ -488,6 +489,7 @@ class Components(QuorumComponents):
                 controller=controller,
                 store_handler=lambda: self._store_handler,
             ),
+            mirrors=MirrorApi(manager=self.manager, controller=controller),
             configs=ConfigsApi(manager=self.manager, controller=controller, settings=settings),
             producer_ids=producer_ids,
             describe=describe,

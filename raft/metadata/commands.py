@@ -11,6 +11,8 @@ import msgspec
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, Offset, PartitionEpoch, TopicId
 from ottla.log.remote_pointer import RemotePart, RemotePointer
 from ottla.protocol.features import CONFIG_COMMANDS_LEVEL
+from ottla.protocol.message import Many
+from ottla.protocol.mirrors import OriginChange, Truncation, Writer
 
 from .image import Listener, MoveReason
 from .security.commands import SecurityCommand
@@ -492,6 +494,19 @@ class NoteRemoteDeletion(msgspec.Struct, frozen=True, forbid_unknown_fields=True
     emptied_ms: _Count | None
 
 
+class AlterOrigins(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="AlterOrigins/1"):
+    """Set the mirror's writer and the origin of topics. Each change is decided by itself, by the present writer."""
+
+    changes: Annotated[tuple[OriginChange, ...], Many]
+
+
+class TruncateMirrored(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="TruncateMirrored/1"):
+    """Remove committed records from the ends of logs whose topics have this writer, in a new leader epoch."""
+
+    writer: Writer
+    truncations: Annotated[tuple[Truncation, ...], Many]
+
+
 Body = (
     RegisterBroker
     | RegisterBroker2
@@ -536,6 +551,8 @@ Body = (
     | RestoreRemotePointers
     | RestoreRemotePointers2
     | NoteRemoteDeletion
+    | AlterOrigins
+    | TruncateMirrored
     | SecurityCommand
 )
 

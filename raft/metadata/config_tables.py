@@ -9,6 +9,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 
 from ottla.protocol.features import at_level
+from ottla.protocol.mirrors import MIRROR_WRITER, PROMOTING
 
 from ..peers.feature_levels import KNOWN
 from .config_rules import (
@@ -328,9 +329,24 @@ _LEVEL_3 = _LEVEL_2.extended(
 
 # --- the level that is not released yet: add new configs here ---------------------------------------------------------
 
+_WRITER = re.compile(rf"([A-Za-z0-9._-]{{1,240}}({PROMOTING})?)?")
+
+
+class _MirrorWriter(ConfigRule):
+    """The name of a mirror, which is part of the name of its state topic."""
+
+    __slots__ = ()
+
+    def validation_error(self, value: str) -> str | None:
+        return None if _WRITER.fullmatch(value) else "is empty, or a mirror's name of letters, digits, '.', '_' and '-'"
+
+
 _LEVEL_5 = _LEVEL_3.extended(
     topic={
         # name: rule
+        MIRROR_WRITER: _MirrorWriter(
+            "string", "", description="the mirror that writes the topic, which takes no other records"
+        ),
     },
     broker={
         # name: rule

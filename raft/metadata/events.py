@@ -7,9 +7,10 @@ import msgspec
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, TopicId
 from ottla.log.remote_pointer import RemotePointer
+from ottla.protocol.mirrors import Origin
 
 from .election import ElectedFrom
-from .image import Broker, Partition, Topic
+from .image import Broker, LogTruncation, Partition, Topic
 from .security.events import QuotasChanged, SecurityEvent
 
 
@@ -145,6 +146,21 @@ class RemoteDeletionNoted(msgspec.Struct, frozen=True, tag="RemoteDeletionNoted/
     emptied_ms: int | None
 
 
+class OriginChanged(msgspec.Struct, frozen=True, tag="OriginChanged/1"):
+    """A topic's new origin, or None if it has none any more."""
+
+    topic_id: TopicId
+    origin: Origin | None
+
+
+class TruncationsChanged(msgspec.Struct, frozen=True, tag="TruncationsChanged/1", gc=False):
+    """All truncations that the replicas of a partition must have applied."""
+
+    topic_id: TopicId
+    partition: int
+    truncations: tuple[LogTruncation, ...]
+
+
 Event = (
     BrokerRegistered
     | BrokerChanged
@@ -165,6 +181,8 @@ Event = (
     | RemoteStoreChanged
     | RemotePointerChanged
     | RemoteDeletionNoted
+    | OriginChanged
+    | TruncationsChanged
     | SecurityEvent
     | QuotasChanged
 )

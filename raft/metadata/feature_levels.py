@@ -22,6 +22,7 @@ from .commands import (
     AlterGroupConfigs,
     AlterGroupConfigs2,
     AlterGroupConfigs3,
+    AlterOrigins,
     AlterPartitionReassignments2,
     AlterPartitions,
     Body,
@@ -40,6 +41,7 @@ from .commands import (
     RestoreRemotePointers,
     RestoreRemotePointers2,
     RetireNode,
+    TruncateMirrored,
     UpdateRemotePointers,
 )
 from .image import MetadataImage
@@ -77,7 +79,7 @@ _COMMANDS: Mapping[type, int] = (
         3,
     )
     | dict.fromkeys((RestoreRemotePointers2,), 4)
-    | dict.fromkeys((AlterPartitions, CreatePartitions4), 5)
+    | dict.fromkeys((AlterOrigins, AlterPartitions, CreatePartitions4, TruncateMirrored), 5)
 )
 
 _CONFIG_COMMANDS: Mapping[type, Mapping[int, Callable[..., Body]]] = {
@@ -117,9 +119,14 @@ def level_to_use(image: MetadataImage) -> int:
 
 def feature_level_error(body: Body, level: int) -> str | None:
     """Return why a cluster at this feature level cannot execute a command, and the remedy, or None."""
-    if level_of(body) <= level:
+    return level_error(level_of(body), level)
+
+
+def level_error(needed: int, level: int) -> str | None:
+    """Return why a cluster at this feature level lacks a feature of the level ``needed``, and the remedy, or None."""
+    if needed <= level:
         return None
     return (
-        f"this needs level {level_of(body)}, but the cluster is at level {level}. "
+        f"this needs level {needed}, but the cluster is at level {level}. "
         "When all nodes run the new release, type: ottla upgrade finalize"
     )

@@ -11,8 +11,9 @@ from typing import Annotated, Any, Literal, NamedTuple
 
 import msgspec
 
-from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, PartitionEpoch, TopicId, new_tuple
+from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, Offset, PartitionEpoch, TopicId, new_tuple
 from ottla.log.remote_pointer import NO_POINTER, RemotePointer
+from ottla.protocol.mirrors import MIRROR_WRITER, Origin
 
 from .array_pieces import LongArray, pieces
 
@@ -434,6 +435,21 @@ class Topic(msgspec.Struct, frozen=True):
         """Number of replicas of each partition."""
         return len(self.partitions[0].target)
 
+    @property
+    def mirror_writer(self) -> str:
+        """The only writer of a mirrored topic; "" if the topic is not mirrored."""
+        return self.configs.get(MIRROR_WRITER, "")
+
+
+class LogTruncation(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A mirror's truncation: the records from ``offset`` on that were written before ``leader_epoch`` are void."""
+
+    leader_epoch: LeaderEpoch
+    offset: Offset
+
+
+StoredTruncations = list[tuple[TopicId, list[tuple[int, tuple[LogTruncation, ...]]]]]
+
 
 class ResultWindow(msgspec.Struct, frozen=True):
     """Results of one broker epoch's latest requests, so that a retry gets the same result and is not executed again."""
@@ -519,6 +535,9 @@ class MetadataImage(msgspec.Struct, frozen=True):
     # for absent brokers, the one that has joined at the same address with an empty disk; from feature level 3 on
     successors: Mapping[BrokerId, BrokerId] = MappingProxyType({})
     remote: RemoteStorage = NO_REMOTE_STORAGE  # from feature level 3 on
+    origins: Mapping[TopicId, Origin] = MappingProxyType({})  # from feature level 5 on, as the next
+    # By topic and partition, with rising epochs and offsets. They stay, since a replica may be away for any time.
+    truncations: Mapping[TopicId, Mapping[int, tuple[LogTruncation, ...]]] = MappingProxyType({})
 
     def topic_by_id(self, topic_id: TopicId) -> Topic | None:
         """Return the topic with this id, or None."""
@@ -531,6 +550,11 @@ class MetadataImage(msgspec.Struct, frozen=True):
         if topic is None or not 0 <= partition < len(topic.partitions):
             return None
         return topic.partitions[partition]
+
+    def truncations_of(self, topic_id: TopicId, partition: int) -> tuple[LogTruncation, ...]:
+        """Return the truncations that each replica of a partition must have applied, the oldest first."""
+        of_topic = self.truncations.get(topic_id)
+        return () if of_topic is None else of_topic.get(partition, ())
 
     def min_insync(self, topic: Topic, partition: Partition | None = None) -> int:
         """Return the smallest ISR with which the high watermark may advance.
@@ -615,6 +639,7 @@ def _canonical(image: MetadataImage) -> LongArray:
         sorted(image.successors.items()),
         image.remote.stored(),
         image.remote.stored_details(),
+        *stored_mirrors(image),
     ]
     while later and not later[-1]:
         later.pop()
@@ -630,6 +655,17 @@ def _canonical(image: MetadataImage) -> LongArray:
         *later,
     ]
     return LongArray.of(fields)
+
+
+def stored_mirrors(image: MetadataImage) -> tuple[LongArray, ...]:
+    """Return the origins and the StoredTruncations, for snapshots and digests, or nothing if both are empty."""
+    origins, truncations = image.origins, image.truncations
+    if not origins and not truncations:
+        return ()
+    return (
+        LongArray(len(origins), ((each, origins[each]) for each in _sorted_later(origins))),
+        LongArray(len(truncations), ((each, sorted(truncations[each].items())) for each in _sorted_later(truncations))),
+    )
 
 
 def _sorted_later(keys: Iterable[TopicId]) -> Iterator[TopicId]:

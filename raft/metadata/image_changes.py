@@ -4,11 +4,22 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, compress, count
 from operator import is_not
 
-from .events import BrokerChanged, BrokerRegistered, ChangeRecorded, Event, PartitionChanged, ResultRecorded
+from .events import (
+    BrokerChanged,
+    BrokerRegistered,
+    ChangeRecorded,
+    Event,
+    OriginChanged,
+    PartitionChanged,
+    ResultRecorded,
+    TruncationsChanged,
+)
 from .image import Topic
 from .versioned_map import changed_keys
 
-_BESIDE_TOPICS = frozenset({BrokerChanged, BrokerRegistered, ChangeRecorded, ResultRecorded})
+_BESIDE_TOPICS = frozenset(
+    {BrokerChanged, BrokerRegistered, ChangeRecorded, OriginChanged, ResultRecorded, TruncationsChanged}
+)
 """The events that accompany changes of leaders and ISRs, and change no topic."""
 
 

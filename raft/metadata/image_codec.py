@@ -17,16 +17,18 @@ directories, format 6 before the open level, format 7 before the groups' configs
 9 before the quotas. Format 4 is format 3 with reassignments, offline replicas or drained brokers. Format 5 also has
 listeners or disk epochs of brokers. Format 11 is format 10 with brokers that share machines, or may not vote. Format 12
 also has successors of brokers, pinned partitions, automatic moves or the original order of moving replicas. Format 13
-ends with the state of remote storage. An image is written in the lowest format that can store it, so that voters of the
-release before can read it.
+ends with the state of remote storage, format 14 with the details of deleted topics, and format 15 with the origins of
+topics and the truncations of mirrored logs. An image is written in the lowest format that can store it, so that voters
+of the release before can read it.
 """
 
 from collections.abc import Iterator, Mapping
 
 import msgspec
 
-from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId
+from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, TopicId
 from ottla.protocol.features import AUTO_BALANCE_LEVEL
+from ottla.protocol.mirrors import Origin
 
 from .array_pieces import LongArray, pieces
 from .feature_levels import NEWEST
@@ -40,15 +42,17 @@ from .image import (
     ResultWindow,
     StoredRemoteStorage,
     StoredSecurity,
+    StoredTruncations,
     Topic,
     ordered_topics,
     restored,
     restored_quotas,
     stored,
+    stored_mirrors,
     stored_quotas,
 )
 
-_FORMAT = 14
+_FORMAT = 15
 
 
 class UnreadableImage(ValueError):
@@ -82,6 +86,8 @@ class _Image(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     successors: list[tuple[BrokerId, BrokerId]] = []
     remote: StoredRemoteStorage | None = None
     deleted_details: list[DeletedTopic] = []
+    origins: list[tuple[TopicId, Origin]] = []
+    truncations: StoredTruncations = []
 
 
 _DECODER = msgspec.msgpack.Decoder(_Image)
@@ -127,7 +133,7 @@ def image_pieces(image: MetadataImage) -> Iterator[bytes]:
         tail.append(image.remote.stored())
     if written > 13:
         tail.append(image.remote.stored_details())
-    yield from pieces(LongArray.of((*head, topics, *tail)))
+    yield from pieces(LongArray.of((*head, topics, *tail, *stored_mirrors(image))))
 
 
 def _sorted(configs: Mapping[str, dict[str, str]]) -> list[tuple[str, dict[str, str]]]:
@@ -135,6 +141,9 @@ def _sorted(configs: Mapping[str, dict[str, str]]) -> list[tuple[str, dict[str, 
 
 
 def _format_for(image: MetadataImage) -> int:
+    # Complexity: a flat table with one case for each format.
+    if image.origins or image.truncations:
+        return 15
     if image.remote.deleted_details:
         return 14
     if image.remote.store_id or image.remote.reports:
@@ -212,6 +221,8 @@ def decode_image(data: bytes) -> MetadataImage:
         quotas=restored_quotas(found.quotas),
         successors=dict(found.successors),
         remote=RemoteStorage.restored(found.remote, found.deleted_details),
+        origins=dict(found.origins),
+        truncations={topic_id: dict(each) for topic_id, each in found.truncations},
     )
 
 

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from ottla.log.model import BrokerId, DirectoryId, TopicId
 from ottla.log.remote_pointer import RemotePointer
 from ottla.protocol.features import DELETED_TOPICS_LEVEL
+from ottla.protocol.mirrors import Origin
 
 from .events import (
     BrokerChanged,
@@ -23,6 +24,7 @@ from .events import (
     LevelOpened,
     LevelSet,
     NodeIdGiven,
+    OriginChanged,
     PartitionChanged,
     PartitionsAdded,
     ProducerIdsAllocated,
@@ -33,8 +35,9 @@ from .events import (
     SuccessorJoined,
     TopicCreated,
     TopicDeleted,
+    TruncationsChanged,
 )
-from .image import CHANGES_KEPT, RESULT_WINDOW, Broker, MetadataImage, Partition, ResultWindow, Topic
+from .image import CHANGES_KEPT, RESULT_WINDOW, Broker, LogTruncation, MetadataImage, Partition, ResultWindow, Topic
 from .security.events import (
     AclsChanged,
     ModeChanged,
@@ -89,6 +92,8 @@ class _Delta:
         self._successors = image.successors
         self._remote = image.remote
         self._pointers: dict[TopicId, dict[int, RemotePointer]] = {}  # of the topics whose pointers have changed
+        self._origins: dict[TopicId, Origin | None] = {}  # only the changes, as the next; None: removed
+        self._truncations: dict[TopicId, dict[int, tuple[LogTruncation, ...]] | None] = {}
 
     def replay(self, event: Event) -> None:
         """Apply one event, except a PartitionChanged."""
@@ -111,6 +116,16 @@ class _Delta:
                 self._topics[topic.name] = self._topic_names[topic_id] = None
                 if self._remote.store_id:
                     self._delete_remote(topic)
+                if topic_id in self._base.origins:
+                    self._origins[topic_id] = None
+                if topic_id in self._base.truncations:
+                    self._truncations[topic_id] = None
+            case OriginChanged(topic_id=topic_id, origin=origin):
+                self._origins[topic_id] = origin
+            case TruncationsChanged(topic_id=topic_id):
+                of_topic = self._truncations.get(topic_id) or dict(self._base.truncations.get(topic_id, {}))
+                of_topic[event.partition] = event.truncations
+                self._truncations[topic_id] = of_topic
             case RemoteStoreChanged() | RemotePointerChanged() | RemoteDeletionNoted():
                 self._replay_remote(event)
             case ConfigsChanged():
@@ -164,6 +179,8 @@ class _Delta:
             quotas=self._quotas,
             successors=self._successors,
             remote=self._remote,
+            origins=updated(base.origins, self._origins),
+            truncations=updated(base.truncations, self._truncations),
         )
 
     def _replay_remote(self, event: RemoteStoreChanged | RemotePointerChanged | RemoteDeletionNoted) -> None:

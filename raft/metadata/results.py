@@ -58,6 +58,12 @@ class PartitionsAltered(msgspec.Struct, frozen=True, tag="PartitionsAltered"):
     refused: dict[str, list[int]]
 
 
+class OriginsChanged(msgspec.Struct, frozen=True, tag="OriginsChanged"):
+    """All changes of an AlterOrigins are in effect, except those at the positions ``refused``."""
+
+    refused: tuple[int, ...]
+
+
 class ProducerIdBlock(msgspec.Struct, frozen=True, tag="ProducerIdBlock"):
     """Producer ids from start to start + count - 1, reserved for the requester."""
 
@@ -134,6 +140,7 @@ CommandResult = (
     | PartitionCreation
     | PartitionAltered
     | PartitionsAltered
+    | OriginsChanged
     | ProducerIdBlock
     | PartitionsChanged
     | UsersAltered

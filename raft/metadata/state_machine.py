@@ -26,6 +26,7 @@ from .commands import (
     AlterConfigs,
     AlterConfigs2,
     AlterGroupConfigs,
+    AlterOrigins,
     AlterPartition,
     AlterPartitionReassignments,
     AlterPartitions,
@@ -51,6 +52,7 @@ from .commands import (
     RetireNode,
     SetDrained,
     SetLevel,
+    TruncateMirrored,
     UnfenceBroker,
     UpdateRemotePointers,
     decode_command,
@@ -62,6 +64,7 @@ from .events import ChangeRecorded, Event, ProducerIdsAllocated, ResultRecorded
 from .feature_levels import level_of
 from .group_configs import alter_group_configs
 from .image import RESULT_WINDOW, MetadataImage, empty_image
+from .mirror_decisions import alter_origins, truncate_mirrored
 from .partition_decisions import alter_partition, alter_partitions
 from .reassignment import alter_reassignments, elect_leaders, move_replicas, set_drained
 from .remote_decisions import note_deletion, report_store, restore_pointers, update_pointers
@@ -250,6 +253,10 @@ def _decide_body(context: DecisionContext, command: Command) -> Decision:
             return restore_pointers(context, body)
         case NoteRemoteDeletion() as body:
             return note_deletion(context, body)
+        case AlterOrigins() as body:
+            return alter_origins(context, body)
+        case TruncateMirrored() as body:
+            return truncate_mirrored(context, body)
 
 
 def _allocate(context: DecisionContext, body: AllocateProducerIds) -> Decision:

@@ -4,10 +4,12 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from ottla.log.model import TopicId
+from ottla.protocol.mirrors import MIRROR_WRITER
 from ottla.raft.metadata.commands import (
     AlterConfigs,
     AlterConfigs2,
     AlterGroupConfigs,
+    AlterOrigins,
     AlterPartitionReassignments,
     AlterPartitionReassignments2,
     AutomaticMove,
@@ -16,11 +18,13 @@ from ottla.raft.metadata.commands import (
     CreateTopic,
     DeleteTopic,
     RetireNode,
+    TruncateMirrored,
 )
 from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.results import (
     AclsDeleted,
     CommandResult,
+    OriginsChanged,
     PartitionsChanged,
     QuotasAltered,
     TopicCreation,
@@ -69,6 +73,8 @@ def changes_of(body: Body, result: CommandResult, before: MetadataImage) -> Iter
             yield AuditedChange("alter-configs", f"group:{group_id}", _set(body))
         case AlterPartitionReassignments() as moves, PartitionsChanged() as changed:
             yield from _of_moves(moves, changed, before)
+        case AlterOrigins() | TruncateMirrored(), _:
+            yield from _of_mirrors(body, result, before)
         case _:
             yield from _of_security(body, result)
 
@@ -92,6 +98,22 @@ def _of_moves(
         if (each.topic_id, each.partition) not in refused:
             what = "pinned=false" if pins is False else f"{_target(each.replicas)}{' pinned=true' if pins else ''}"
             yield AuditedChange("alter", _topic(each.topic_id, before), f"partition={each.partition} {what}")
+
+
+def _of_mirrors(
+    body: AlterOrigins | TruncateMirrored, result: CommandResult, before: MetadataImage
+) -> Iterator[AuditedChange]:
+    """Yield truncations and changes of writers. Origins change too often, and grant nothing."""
+    if isinstance(body, TruncateMirrored):
+        for each in body.truncations:
+            detail = f"partition={each.partition} truncate={0 if each.is_reset else each.offset}"
+            yield AuditedChange("alter", _topic(each.topic_id, before), detail)
+    elif isinstance(result, OriginsChanged):
+        refused = set(result.refused)
+        for position, change in enumerate(body.changes):
+            if position not in refused and change.writer != change.expected_writer:
+                detail = f"{MIRROR_WRITER}={change.writer}"
+                yield AuditedChange("alter-configs", _topic(change.topic_id, before), detail)
 
 
 def _target(replicas: Sequence[int] | None) -> str:

@@ -7,7 +7,17 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, get_args
 
 from ottla.broker.security.authorizer import CheckedByHandler, Filtered, NoPermission
-from ottla.protocol import dry_runs, jobs, nodes, replicas, schemas, scrub, transactions, transactions as hanging
+from ottla.protocol import (
+    dry_runs,
+    jobs,
+    mirrors,
+    nodes,
+    replicas,
+    schemas,
+    scrub,
+    transactions,
+    transactions as hanging,
+)
 from ottla.protocol.admin import (
     AlterConfigsRequest,
     AlterPartitionReassignmentsRequest,
@@ -324,6 +334,9 @@ _ROWS: Mapping[type, SdkPermissions] = {
     ),
     # backups, which have all records and the keys that check passwords
     **dict.fromkeys(get_args(BackupRequest), (PerName("cluster-action", "cluster", _cluster),)),
+    # mirrors, which write what backups restore
+    **dict.fromkeys(get_args(mirrors.MirrorRequest), (PerName("cluster-action", "cluster", _cluster),)),
+    mirrors.DescribeOriginsRequest: (PerName("describe", "topic", _topics_by_id("topic_ids")),),
     # users
     requests.ListUsersRequest: (_DESCRIBE_CLUSTER,),
     requests.AlterUsersRequest: (_ALTER_CLUSTER,),
@@ -353,6 +366,8 @@ _CHANGES = frozenset(
         *(jobs.OpenQueueRequest, jobs.SettleJobsRequest, jobs.ReviveJobsRequest),
         *(BackupMadeRequest, RestoreLogRequest, RestorePointersRequest, RestoreQueueRequest, TakeOverRequest),
         *(AdvancePointersRequest, PurgeRequest, ResumeRequest),
+        *(mirrors.AlterOriginsRequest, mirrors.MirrorAppendRequest, mirrors.TruncateMirroredRequest),
+        *(mirrors.MirrorOffsetsRequest, mirrors.MirrorQueueRequest),
         *(kind for kind, row in PERMISSIONS.items() if any(getattr(need, "operation", "") in CHANGING for need in row)),
     }
 )

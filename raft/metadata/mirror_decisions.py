@@ -1,0 +1,120 @@
+"""Decisions about mirrored topics: their writers, their origins, and truncations of their committed logs.
+
+Both commands name the writer that they expect. So a mirror that a promotion has fenced changes nothing any more.
+"""
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from ottla.log.model import LeaderEpoch, Offset, PartitionEpoch, TopicId
+from ottla.protocol.message import INTERNAL_TOPICS
+from ottla.protocol.mirrors import MIRROR_WRITER, Origin, OriginChange, Truncation, writer_error
+
+from .commands import AlterOrigins, TruncateMirrored
+from .config_tables import tables_at
+from .decision import Decision, DecisionContext, refuse
+from .events import ConfigsChanged, Event, OriginChanged, PartitionChanged, RemotePointerChanged, TruncationsChanged
+from .feature_levels import level_of
+from .image import LogTruncation, MetadataImage, Topic
+from .results import Done, OriginsChanged
+
+TRUNCATIONS_KEPT = 8
+"""A replica that has missed more of a partition's truncations finds the rest by its leader epochs, and reports them."""
+
+
+def alter_origins(context: DecisionContext, body: AlterOrigins) -> Decision:
+    """Change the writers and origins of the topics that have the expected writer."""
+    image, rule = context.image, tables_at(level_of(body)).topic[MIRROR_WRITER]
+    if len({change.topic_id for change in body.changes}) < len(body.changes):
+        return refuse("INVALID_REQUEST", "the request names a topic twice")
+    events: list[Event] = []
+    refused: list[int] = []
+    for position, change in enumerate(body.changes):
+        topic = image.topic_by_id(change.topic_id)
+        if (should := rule.validation_error(change.writer)) is not None:
+            return refuse("INVALID_CONFIG", f"topic config {MIRROR_WRITER} {should}, not {change.writer!a}")
+        if topic is not None and change.writer and topic.name in INTERNAL_TOPICS:
+            return refuse("INVALID_TOPIC_EXCEPTION", f"the internal topic {topic.name} cannot be mirrored")
+        changed = None if topic is None else list(_changes(image, topic, change))
+        if topic is None or (changed and topic.mirror_writer != change.expected_writer):
+            refused.append(position)
+        elif changed:
+            events += changed
+    return Decision(events, OriginsChanged(tuple(refused)))
+
+
+def _changes(image: MetadataImage, topic: Topic, change: OriginChange) -> Iterator[Event]:
+    if topic.mirror_writer != change.writer:
+        configs = {name: value for name, value in topic.configs.items() if name != MIRROR_WRITER}
+        yield ConfigsChanged(topic.topic_id, "", configs | ({MIRROR_WRITER: change.writer} if change.writer else {}))
+    if image.origins.get(topic.topic_id) != change.origin:
+        yield OriginChanged(topic.topic_id, change.origin)
+
+
+def truncate_mirrored(context: DecisionContext, body: TruncateMirrored) -> Decision:
+    """Record all truncations or none, and begin a new leader epoch in their partitions.
+
+    Each replica applies them before its next role; see broker/replication/mirror_truncations.py.
+    """
+    image = context.image
+    if len({(each.topic_id, each.partition) for each in body.truncations}) < len(body.truncations):
+        return refuse("INVALID_REQUEST", "the request names a partition twice")
+    events: list[Event] = []
+    ends: dict[TopicId, dict[int, int]] = {}
+    for each in body.truncations:
+        end = Offset(0 if each.is_reset else each.offset)
+        if (refusal := _refusal(image, body.writer, each, end)) is not None:
+            return refusal
+        events += _truncated(image, each, end)
+        ends.setdefault(each.topic_id, {})[each.partition] = end
+    for topic_id, by_partition in ends.items():
+        if (origin := image.origins.get(topic_id)) is not None:
+            events.append(OriginChanged(topic_id, _lowered(origin, by_partition)))
+    return Decision(events, Done())
+
+
+def _refusal(image: MetadataImage, writer: str, truncation: Truncation, end: Offset) -> Decision | None:
+    topic, number = image.topic_by_id(truncation.topic_id), truncation.partition
+    if topic is None:
+        return refuse("UNKNOWN_TOPIC_ID", f"there is no topic with id {truncation.topic_id[:100]!a}")
+    if number >= len(topic.partitions):
+        return refuse("UNKNOWN_TOPIC_OR_PARTITION", f"{topic.name} has no partition {number}")
+    if topic.name in INTERNAL_TOPICS:
+        return refuse("INVALID_TOPIC_EXCEPTION", f"the internal topic {topic.name} cannot be truncated")
+    if (reason := writer_error(topic.name, topic.mirror_writer, writer)) is not None:
+        return refuse("POLICY_VIOLATION", reason)
+    pointer = image.remote.pointer(topic.topic_id, number)
+    if pointer.is_unverified:
+        return refuse("LEADER_NOT_AVAILABLE", f"{topic.name}-{number} has not found its latest parts after a recovery")
+    if end < pointer.end_offset:
+        return refuse(
+            "POLICY_VIOLATION",
+            f"{topic.name}-{number} cannot be truncated to offset {end}, because it has uploaded its records below "
+            f"{pointer.end_offset} to the remote store. Save the records that you need, and delete the topic: the "
+            "mirror then copies it again",
+        )
+    return None
+
+
+def _truncated(image: MetadataImage, truncation: Truncation, end: Offset) -> Iterator[Event]:
+    key = truncation.topic_id, truncation.partition
+    state = image.partition(*key)
+    assert state is not None
+    epoch = LeaderEpoch(state.leader_epoch + 1)
+    # A replica that has missed an earlier truncation to a lower offset must still go back that far.
+    lower = [each for each in image.truncations_of(*key) if each.offset < end]
+    yield TruncationsChanged(*key, (*lower, LogTruncation(epoch, end))[-TRUNCATIONS_KEPT:])
+    if (pointer := image.remote.pointer(*key)).start_offset > end:
+        yield RemotePointerChanged(*key, replace(pointer, start_offset=end))
+    partition_epoch = PartitionEpoch(state.partition_epoch + 1)
+    yield PartitionChanged(*key, replace(state, leader_epoch=epoch, partition_epoch=partition_epoch), None)
+
+
+def _lowered(origin: Origin, ends: dict[int, int]) -> Origin:
+    """Return an origin whose offsets are not above the new ends of these partitions."""
+
+    def lowered(offsets: tuple[int, ...]) -> tuple[int, ...]:
+        return tuple(min(offset, ends.get(number, offset)) for number, offset in enumerate(offsets))
+
+    return replace(origin, forks=lowered(origin.forks), ends=lowered(origin.ends))
