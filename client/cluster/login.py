@@ -169,35 +169,45 @@ class _Node(NamedTuple):
 
 
 async def _log_in(node: _Node, rng: RandomSource, known: Credentials) -> str:
-    nonce = b64encode(rng.token_bytes(NONCE_BYTES)).decode()
-    bare = f"n={known.user.replace('=', '=3D').replace(',', '=2C')},r={nonce}"
-    first = f"n,,{bare}"
-    begun = await _request(node, {"first": first})
-    challenge = str(begun.get("first"))
-    salted, whole_nonce = await asyncio.to_thread(_salted, challenge, nonce, known.password)
-    without_proof = f"c=biws,r={whole_nonce}"
-    signed = f"{bare},{challenge},{without_proof}".encode()
-    client_key = hmac.digest(salted, b"Client Key", HASH)
-    signature = hmac.digest(hashlib.new(HASH, client_key).digest(), signed, HASH)
-    proof = bytes(one ^ other for one, other in zip(client_key, signature, strict=True))
-    last = f"{without_proof},p={b64encode(proof).decode()}"
-    ended = await _request(node, {"first": first, "made_ms": begun.get("made_ms"), "last": last})
-    expected = b"v=" + b64encode(hmac.digest(hmac.digest(salted, b"Server Key", HASH), signed, HASH))
-    if not hmac.compare_digest(expected, str(ended.get("last")).encode()):
+    scram = ScramClient(known.user, known.password, b64encode(rng.token_bytes(NONCE_BYTES)).decode())
+    begun = await _request(node, {"first": scram.first})
+    last = await asyncio.to_thread(scram.last, str(begun.get("first")))
+    ended = await _request(node, {"first": scram.first, "made_ms": begun.get("made_ms"), "last": last})
+    if not scram.is_proven(str(ended.get("last"))):
         raise AuthenticationFailed(f"{node.address} does not know this user, and may be no node of the cluster.")
     return str(ended.get("token"))
 
 
-def _salted(challenge: str, nonce: str, password: str) -> tuple[bytes, str]:
-    """Return the salted password, and the nonce of both sides. Takes some milliseconds. Raises AuthenticationFailed."""
-    try:
-        whole_nonce, salt, iterations = (each[2:] for each in challenge.split(","))
-        count = int(iterations)
-        if not whole_nonce.startswith(nonce) or not 0 < count <= ITERATIONS_MAX:
-            raise ValueError(challenge)
-        return hashlib.pbkdf2_hmac(HASH, password.encode(), b64decode(salt, validate=True), count), whole_nonce
-    except ValueError:
-        raise AuthenticationFailed("the node's answer to the login is not valid.") from None
+class ScramClient:
+    """The client's side of one SCRAM exchange. It begins with the message ``first``."""
+
+    def __init__(self, user: str, password: str, nonce: str, hash_name: str = HASH) -> None:
+        self.first = f"n,,n={user.replace('=', '=3D').replace(',', '=2C')},r={nonce}"
+        self._password, self._nonce, self._hash = password, nonce, hash_name
+        self._expected = b""
+
+    def last(self, challenge: str) -> str:
+        """Return the response to the server's first message. Takes some milliseconds. Raises AuthenticationFailed."""
+        name = self._hash
+        try:
+            whole_nonce, salt, iterations = (each[2:] for each in challenge.split(","))
+            count = int(iterations)
+            if not whole_nonce.startswith(self._nonce) or not 0 < count <= ITERATIONS_MAX:
+                raise ValueError(challenge)
+            salted = hashlib.pbkdf2_hmac(name, self._password.encode(), b64decode(salt, validate=True), count)
+        except ValueError:
+            raise AuthenticationFailed("the node's answer to the login is not valid.") from None
+        without_proof = f"c=biws,r={whole_nonce}"
+        signed = f"{self.first.removeprefix('n,,')},{challenge},{without_proof}".encode()
+        client_key = hmac.digest(salted, b"Client Key", name)
+        signature = hmac.digest(hashlib.new(name, client_key).digest(), signed, name)
+        self._expected = b"v=" + b64encode(hmac.digest(hmac.digest(salted, b"Server Key", name), signed, name))
+        proof = bytes(one ^ other for one, other in zip(client_key, signature, strict=True))
+        return f"{without_proof},p={b64encode(proof).decode()}"
+
+    def is_proven(self, last: str) -> bool:
+        """Return whether the server's last message shows that it knows the password."""
+        return hmac.compare_digest(self._expected, last.encode())
 
 
 async def _request(node: _Node, message: Mapping[str, Any]) -> dict[str, Any]:
