@@ -1,7 +1,7 @@
 """Requests that write a mirrored topic, and the origin that a mirrored or restored topic remembers.
 
 A topic is mirrored while its config ``mirror.writer`` is not empty. It then takes records only from requests that name
-this writer. The writer is the mirror's name, or that name with ``PROMOTING`` while a promotion has fenced the mirror.
+this writer. The writer is the mirror's name. Whoever truncates the topic fences the others with the writer NAME/ID.
 
 All requests need feature level 5. All but DescribeOriginsRequest need the permission that backups need.
 """
@@ -43,7 +43,7 @@ class Origin(Message, frozen=True):
     the mirror's last cut.
 
     ``ends`` has the ends of the partitions at the promotion, if one of them is above its fork offset. In between, the
-    copy lacks the transactions that were open at the cut.
+    copy lacks the transactions that were open at the cut. ``epochs`` has the origin's leader epochs at these ends.
     """
 
     cluster_id: _Id
@@ -51,6 +51,8 @@ class Origin(Message, frozen=True):
     forks: Annotated[tuple[FetchOffset, ...], OfTopic] = ()
     ends: Annotated[tuple[FetchOffset, ...], OfTopic] = ()
     generation: Int32 = 1  # that of the origin's own origin plus one, which shows the newer side after a failback
+    epochs: Annotated[tuple[int, ...], OfTopic] = ()
+    time_ms: int = 0  # of the cut
 
     def fork(self, partition: int) -> int:
         """Return the fork offset of a partition."""

@@ -1,0 +1,171 @@
+"""The settings of a mirror, and the TOML file that has them."""
+
+import re
+import ssl
+import tomllib
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any, Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from ottla.client.cluster.connect_options import parse_servers
+from ottla.client.cluster.tls import tls_context
+from ottla.client.errors import ConfigError
+from ottla.common.text_files import NotText, read_text
+from ottla.common.units import SIZE, amount
+from ottla.protocol.addresses import Address
+from ottla.protocol.mirrors import STATE_PREFIX
+from ottla.protocol.topic_patterns import BadPattern, check_pattern, matching
+
+DEFAULT_NAME = "main"
+_NAME = re.compile(r"[a-zA-Z0-9_-]{1,100}")
+Part = Literal["acls", "quotas", "users", "schemas"]
+
+
+class LoginSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The SASL login at the source. Its files are read again for each connection."""
+
+    mechanism: Literal["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER"] = "SCRAM-SHA-256"
+    user: str = ""
+    password_file: str = ""
+    token_file: str = ""
+
+    def secret(self) -> str:
+        """Return the password or the token. Raises ConfigError."""
+        path = self.token_file or self.password_file
+        lines = _text_of(Path(path)).splitlines()
+        if len(lines) != 1 or not lines[0]:
+            raise ConfigError(f"{path} must have one line, not {len(lines)}.")
+        return lines[0]
+
+
+class TlsSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """TLS for the connections to the source. The CA "system" stands for those that this machine trusts."""
+
+    ca: str = "system"
+    cert: str = ""
+    key: str = ""
+
+    def context(self) -> ssl.SSLContext | None:
+        """Return the context for these files. Raises ConfigError."""
+        return tls_context(self.ca, self.cert or None, self.key or None, environment={})
+
+
+class MirrorSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """What a mirror copies, and how it reaches the source. docs/reference/mirrors.md describes each setting."""
+
+    source: str | list[str] = msgspec.field(default="", name="from")
+    name: str = DEFAULT_NAME
+    topics: str | list[str] = ".*"
+    exclude: str | list[str] = []
+    exclude_groups: str | list[str] = []
+    skip: tuple[Part, ...] = ()
+    registry: str = ""
+    http: str | list[str] = ""
+    rate: int | str | None = None
+    login: LoginSettings | None = None
+    tls: TlsSettings | None = None
+
+    @property
+    def servers(self) -> tuple[Address, ...]:
+        """The source's Kafka ports."""
+        return parse_servers(self.source)
+
+    @property
+    def bytes_per_s(self) -> int | None:
+        """The rate limit. Raises ValueError."""
+        return amount(self.rate, SIZE) or int(self.rate) if isinstance(self.rate, str) else self.rate
+
+    def selected(self, names: Iterable[str]) -> set[str]:
+        """Return those of these topics that the mirror copies."""
+        candidates = [name for name in names if not name.startswith(STATE_PREFIX)]
+        return _matching_any(self.topics, candidates) - _matching_any(self.exclude, candidates)
+
+    def excluded_groups(self, names: Iterable[str]) -> set[str]:
+        """Return those of these groups that the mirror leaves out."""
+        return _matching_any(self.exclude_groups, list(names))
+
+
+def _several(patterns: str | Iterable[str]) -> list[str]:
+    return [patterns] if isinstance(patterns, str) else list(patterns)
+
+
+def _matching_any(patterns: str | list[str], names: list[str]) -> set[str]:
+    return {name for pattern in _several(patterns) for name in matching(pattern, names)}
+
+
+def _text_of(path: Path) -> str:
+    try:
+        return read_text(path.read_bytes())
+    except OSError as error:
+        raise ConfigError(f"{path} cannot be read: {error.strerror}.") from error
+    except NotText as error:
+        raise ConfigError(f"{path}: {error}.") from error
+
+
+def read_settings(path: Path | None, source: str | None = None, name: str | None = None) -> MirrorSettings:
+    """Return the settings in a file, with those of the command line in their place. Raises ConfigError."""
+    try:
+        tables: dict[str, Any] = {} if path is None else tomllib.loads(_text_of(path))
+        tables |= {key: value for key, value in (("from", source), ("name", name)) if value is not None}
+        if isinstance(login := tables.get("login"), dict) and isinstance(login.get("mechanism"), str):
+            login["mechanism"] = login["mechanism"].upper()
+        settings = msgspec.convert(tables, MirrorSettings)
+    except (tomllib.TOMLDecodeError, msgspec.ValidationError) as error:
+        problem = str(error).replace("Object contains unknown field", "there is no setting").replace("$.", "")
+        raise ConfigError(f"{path}: {problem}.", hint="The settings are listed by: ottla mirror run --help") from error
+    if path is not None:
+        settings = _relative_to(path.parent, settings)
+    _check(settings)
+    return settings
+
+
+def _relative_to(directory: Path, settings: MirrorSettings) -> MirrorSettings:
+    def resolved(table: Any, *names: str) -> Any:
+        if table is None:
+            return None
+        files = {name: file for name in names if (file := getattr(table, name)) not in ("", "system")}
+        return replace(table, **{name: str(directory / Path(file).expanduser()) for name, file in files.items()})
+
+    login = resolved(settings.login, "password_file", "token_file")
+    return replace(settings, login=login, tls=resolved(settings.tls, "ca", "cert", "key"))
+
+
+def check_name(name: str) -> None:
+    """Raise ConfigError unless this can be the name of a mirror."""
+    if not _NAME.fullmatch(name):
+        raise ConfigError(f"{name!r:.100} is no name of a mirror.", hint="Use up to 100 letters, digits, - and _.")
+
+
+def _check(settings: MirrorSettings) -> None:
+    if not settings.source:
+        raise ConfigError("the source is missing.", hint="Name its Kafka ports: --from HOST:PORT,...")
+    if any(not re.search(r":\d+\s*\Z", part) for each in _several(settings.source) for part in each.split(",") if part):
+        raise ConfigError("each address of the source needs a port.", hint="For example: kafka1:9092,kafka2:9092")
+    parse_servers(settings.source)
+    check_name(settings.name)
+    try:
+        for pattern in (*_several(settings.topics), *_several(settings.exclude), *_several(settings.exclude_groups)):
+            check_pattern(pattern)
+    except BadPattern as bad:
+        raise ConfigError(f"{pattern!r}: {bad}.", hint='Patterns are regular expressions, such as "shop.*".') from bad
+    try:
+        if (rate := settings.bytes_per_s) is not None and rate <= 0:
+            raise ValueError(rate)
+    except ValueError as error:
+        raise ConfigError(f"the rate {settings.rate!r} is not a size.", hint='For example: rate = "20MB"') from error
+    if settings.registry and not settings.registry.startswith(("http://", "https://")):
+        raise ConfigError("the registry is not a URL.", hint='For example: registry = "http://registry:8081"')
+    if settings.login is not None:
+        _check_login(settings.login)
+
+
+def _check_login(login: LoginSettings) -> None:
+    if login.mechanism == "OAUTHBEARER":
+        if not login.token_file or login.user or login.password_file:
+            raise ConfigError("a login with OAUTHBEARER has a token_file, and no user or password_file.")
+    elif not login.user or not login.password_file or login.token_file:
+        raise ConfigError(f"a login with {login.mechanism} has a user and a password_file, and no token_file.")
+    login.secret()

@@ -1,0 +1,319 @@
+"""Reads the topics, offsets, groups and settings of a cluster through Kafka's protocol.
+
+The versions of these requests are those of Apache Kafka 3.1, the first release that fetches by topic id.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any, Literal, NamedTuple
+from uuid import UUID
+
+from ottla.broker.kafka.codec.acls import OPERATIONS, PATTERN_TYPES, PERMISSIONS, RESOURCE_TYPES
+from ottla.client.errors import OttlaError
+from ottla.common.randomness import RandomSource
+from ottla.protocol.addresses import Address
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.message import PIECE, SHARE, pieces
+from ottla.protocol.mirror_state import Progress
+from ottla.protocol.primitives import topic_id_of
+from ottla.protocol.security.requests import AclEntry
+
+from .kafka_client import KafkaClient, NotSupported, SourceUnavailable, refusal
+from .settings import MirrorSettings
+
+Key = tuple[str, int]
+"""A topic's name, and the number of one of its partitions."""
+QuotaEntity = tuple[tuple[str, str], ...]
+
+TOPIC, BROKER, GROUP = 2, 4, 32
+"""The types of resources that have configs."""
+_OWN_CONFIG_SOURCES = (1, 8)  # DYNAMIC_TOPIC_CONFIG and DYNAMIC_GROUP_CONFIG
+_DESCRIBE = 1 << 8
+_ANY = 1
+_TIMESTAMPS = {"start": -2, "end": -1}
+_READING_PROTOCOLS = ("", "consumer", "share", "streams")
+"""Groups of other protocol types, such as those of Kafka Connect's workers, have no offsets."""
+CONFIGS_AT_ONCE, GROUPS_AT_ONCE = 100, 200
+
+
+class SourceTopic(NamedTuple):
+    """A topic of the source. A partition without a leader has the leader -1."""
+
+    name: str
+    uuid: UUID
+    leaders: tuple[int, ...]
+    leader_epochs: tuple[int, ...]
+    replication_factor: int
+    is_internal: bool
+
+    @property
+    def topic_id(self) -> str:
+        """The id as Kafka's tools show it."""
+        return topic_id_of(self.uuid.bytes)
+
+
+class SourceGroup(NamedTuple):
+    """A group of the source. ``group_type`` is classic, consumer, share or streams."""
+
+    group_id: str
+    group_type: str
+    has_members: bool
+
+
+class Configs(NamedTuple):
+    """The effective configs of a resource, and the names of those that are set for it."""
+
+    values: dict[str, str]
+    own: frozenset[str]
+
+
+class Source:
+    """The other cluster. All methods raise OttlaError, which is retriable if that cluster is only unavailable."""
+
+    def __init__(self, settings: MirrorSettings, rng: RandomSource) -> None:
+        self.kafka = KafkaClient(settings, rng)
+        self.cluster_id = ""
+        self.topics: dict[str, SourceTopic] = {}  # as ``refresh`` found them
+        self._refreshing = asyncio.Lock()
+
+    def close(self) -> None:
+        """Close all connections."""
+        self.kafka.close()
+
+    async def refresh(self) -> None:
+        """Get the brokers, and all topics that the user may describe."""
+        async with self._refreshing:
+            found = await self._metadata(None)
+            if self.cluster_id and found.cluster_id != self.cluster_id:
+                raise OttlaError(f"another cluster, {found.cluster_id}, responds in place of {self.cluster_id}.")
+            self.cluster_id = found.cluster_id
+            self.kafka.brokers = {each.node_id: Address(each.host, each.port) for each in found.brokers}
+            self.topics = {each.name: _topic(each) for each in found.topics if each.partitions}
+
+    async def _metadata(self, names: Iterable[str] | None) -> Any:
+        topics = None if names is None else [{"topic_id": None, "name": name} for name in names]
+        try:
+            return await self.kafka.ask_any(
+                "metadata",
+                12,
+                topics=topics,
+                allow_auto_topic_creation=False,
+                include_topic_authorized_operations=False,
+            )
+        except NotSupported as error:
+            hint = "Copy from an older one with the connector kafka-source."
+            raise NotSupported("a mirror needs Apache Kafka 3.1 or later, or Ottla.", hint=hint) from error
+
+    async def may_describe_all(self) -> tuple[bool, bool]:
+        """Return whether the user sees all topics, and all groups. Listings omit the others without an error."""
+        probe = await self._metadata(["topic-that-shows-the-permissions-of-a-mirror"])
+        cluster = await self.kafka.ask_any("describe_cluster", 0, include_cluster_authorized_operations=True)
+        sees_groups = not cluster.error_code and bool(cluster.cluster_authorized_operations & _DESCRIBE)
+        return probe.topics[0].error_code != ErrorCode.TOPIC_AUTHORIZATION_FAILED, sees_groups
+
+    def leader(self, key: Key) -> int:
+        """Return the leader of a partition as far as it is known, or -1."""
+        topic = self.topics.get(key[0])
+        return topic.leaders[key[1]] if topic is not None and key[1] < len(topic.leaders) else -1
+
+    async def offsets(self, keys: Iterable[Key], which: Literal["start", "end"]) -> dict[Key, int]:
+        """Return the log start offsets or the high watermarks, of those partitions whose leaders give one."""
+        by_leader: defaultdict[int, list[Key]] = defaultdict(list)
+        for key in keys:
+            by_leader[self.leader(key)].append(key)
+        found: dict[Key, int] = {}
+        topics = self.topics
+
+        async def ask(leader: int) -> None:
+            for some in pieces(by_leader[leader], 5 * PIECE):
+                wanted = [
+                    {"name": name, "partitions": [_offset_query(topics[name], number, which) for number in numbers]}
+                    for name, numbers in by_topic(some).items()
+                ]
+                try:
+                    response = await self.kafka.ask(
+                        leader, "list_offsets", 6, replica_id=-1, isolation_level=0, topics=wanted
+                    )
+                except SourceUnavailable:
+                    return
+                for topic in response.topics:
+                    valid = (each for each in topic.partitions if not each.error_code and each.offset >= 0)
+                    found.update(((topic.name, each.partition_index), each.offset) for each in valid)
+
+        await asyncio.gather(*(ask(leader) for leader in by_leader if leader >= 0))
+        return found
+
+    # --- groups ------------------------------------------------------------------------------------------------------
+
+    async def groups(self) -> list[SourceGroup]:
+        """Return the groups of all types that read topics, as far as the user may describe them."""
+
+        async def ask(broker: int) -> Any:
+            try:
+                response = await self.kafka.ask(broker, "list_groups", 5, states_filter=(), types_filter=())
+            except NotSupported:
+                response = await self.kafka.ask(broker, "list_groups", 4, states_filter=())
+            if response.error_code:
+                raise refusal(response.error_code, "the list of groups")
+            return response.groups
+
+        listed = await asyncio.gather(*map(ask, self.kafka.brokers))
+        return [
+            SourceGroup(
+                each.group_id,
+                getattr(each, "group_type", "classic").lower(),
+                each.group_state not in ("Empty", "Dead"),
+            )
+            for groups in listed
+            for each in groups
+            if each.protocol_type in _READING_PROTOCOLS
+        ]
+
+    async def coordinators(self, groups: Iterable[str]) -> dict[str, int | OttlaError]:
+        """Return the coordinator of each group, or the error that lasts."""
+        found: dict[str, int | OttlaError] = {}
+        for some in pieces(groups, PIECE):
+            response = await self.kafka.ask_any("find_coordinator", 4, key_type=0, coordinator_keys=some)
+            for each in response.coordinators:
+                found[each.key] = _lasting(each.error_code, f"the group {each.key}") or each.node_id
+        return found
+
+    async def progress(
+        self, groups: Iterable[SourceGroup], coordinators: Mapping[str, int | OttlaError]
+    ) -> dict[str, list[Progress] | OttlaError]:
+        """Return the committed offsets of each group, or the error that lasts. A share group has its start offsets."""
+        found: dict[str, list[Progress] | OttlaError] = {}
+        requests: defaultdict[tuple[int, bool], list[str]] = defaultdict(list)
+        for group in groups:
+            if isinstance(coordinator := coordinators[group.group_id], OttlaError):
+                found[group.group_id] = coordinator
+            else:
+                requests[coordinator, group.group_type == SHARE].append(group.group_id)
+
+        async def ask(broker: int, is_share: bool) -> None:
+            for some in pieces(requests[broker, is_share], GROUPS_AT_ONCE):
+                wanted = [{"group_id": group, "topics": None} for group in some]
+                api, version = ("describe_share_group_offsets", 0) if is_share else ("offset_fetch", 8)
+                for each in (await self.kafka.ask(broker, api, version, groups=wanted)).groups:
+                    found[each.group_id] = _progress(each, is_share=is_share)
+
+        await asyncio.gather(*(ask(*each) for each in requests))
+        return found
+
+    # --- settings ----------------------------------------------------------------------------------------------------
+
+    async def configs(self, kind: int, names: Collection[str]) -> dict[str, Configs | OttlaError]:
+        """Return the configs of each resource, or the error."""
+        found: dict[str, Configs | OttlaError] = {}
+        for some in pieces(names, CONFIGS_AT_ONCE):
+            wanted = [{"resource_type": kind, "resource_name": name, "configuration_keys": None} for name in some]
+            if kind == BROKER:  # only the broker itself knows its static configs
+                response = await self.kafka.ask(int(some[0]), "describe_configs", 4, resources=wanted)
+            else:
+                response = await self.kafka.ask_any("describe_configs", 4, resources=wanted)
+            for each in response.results:
+                name, known = each.resource_name, [config for config in each.configs if config.value is not None]
+                own = frozenset(config.name for config in known if config.config_source in _OWN_CONFIG_SOURCES)
+                found[name] = (
+                    refusal(each.error_code, f"the configs of {name}")
+                    if each.error_code
+                    else Configs({config.name: config.value for config in known}, own)
+                )
+        return found
+
+    async def acls(self) -> set[AclEntry] | None:
+        """Return all ACL entries, or None if the cluster has no authorizer."""
+        texts = dict.fromkeys(("resource_name_filter", "principal_filter", "host_filter"))
+        kinds = dict.fromkeys(("resource_type_filter", "pattern_type_filter", "operation", "permission_type"), _ANY)
+        response = await self.kafka.ask_any("describe_acls", 2, **texts, **kinds)
+        if response.error_code.name == "security_disabled":
+            return None
+        if response.error_code:
+            raise refusal(response.error_code, "the ACLs")
+        try:
+            return {_acl(resource, each) for resource in response.resources for each in resource.acls}
+        except KeyError as error:
+            raise OttlaError(f"an ACL of the source has the unknown type or operation {error}.") from error
+
+    async def quotas(self) -> dict[QuotaEntity, dict[str, float]]:
+        """Return the limits of all entities. The name "" stands for the default."""
+        response = await self.kafka.ask_any("describe_client_quotas", 1, components=(), strict=False)
+        if response.error_code:
+            raise refusal(response.error_code, "the quotas")
+        return {
+            tuple(sorted((part.entity_type, part.entity_name or "") for part in each.entity)): {
+                limit.key: limit.value for limit in each.values
+            }
+            for each in response.entries or ()
+        }
+
+    async def user_names(self) -> set[str]:
+        """Return the users with SCRAM credentials. Kafka does not reveal their keys."""
+        response = await self.kafka.ask_any("describe_user_scram_credentials", 0, users=None)
+        if response.error_code:
+            raise refusal(response.error_code, "the users")
+        return {each.user for each in response.results if not each.error_code}
+
+
+def by_topic(keys: Iterable[Key]) -> dict[str, list[int]]:
+    """Return the numbers of these partitions for each topic."""
+    found: dict[str, list[int]] = {}
+    for name, number in keys:
+        found.setdefault(name, []).append(number)
+    return found
+
+
+def _topic(described: Any) -> SourceTopic:
+    partitions = sorted(described.partitions, key=lambda each: each.partition_index)
+    return SourceTopic(
+        described.name,
+        described.topic_id,
+        tuple(each.leader_id for each in partitions),
+        tuple(each.leader_epoch for each in partitions),
+        min(len(each.replica_nodes) for each in partitions),  # a partition that moves has more
+        described.is_internal,
+    )
+
+
+def _offset_query(topic: SourceTopic, number: int, which: str) -> dict[str, int]:
+    epoch = topic.leader_epochs[number]
+    return {"partition_index": number, "current_leader_epoch": epoch, "timestamp": _TIMESTAMPS[which]}
+
+
+def _lasting(error: Any, what: str) -> OttlaError | None:
+    """Return the exception for an error code, if there is one. A retriable one is raised."""
+    if error and error.retriable:
+        raise refusal(error, what)
+    return refusal(error, what) if error else None
+
+
+def _progress(group: Any, *, is_share: bool) -> list[Progress] | OttlaError:
+    what, found = f"the offsets of the group {group.group_id}", []
+    if group.error_code == ErrorCode.GROUP_ID_NOT_FOUND:
+        return []
+    if error := _lasting(group.error_code, what):
+        return error
+    for topic in group.topics:
+        for each in topic.partitions:
+            if each.error_code in (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID):
+                continue
+            if error := _lasting(each.error_code, what):
+                return error
+            if is_share:
+                found.append(Progress(topic.topic_name, each.partition_index, each.start_offset))
+            else:
+                found.append(Progress(topic.name, each.partition_index, each.committed_offset, each.metadata or ""))
+    return [each for each in found if each.offset >= 0]
+
+
+def _acl(resource: Any, entry: Any) -> AclEntry:
+    return AclEntry(
+        RESOURCE_TYPES[resource.resource_type],
+        resource.resource_name,
+        PATTERN_TYPES[resource.pattern_type],
+        entry.principal,
+        entry.host,
+        OPERATIONS[entry.operation],
+        PERMISSIONS[entry.permission_type],
+    )

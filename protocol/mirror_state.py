@@ -1,0 +1,183 @@
+"""The state of a mirror, which is the value of the last record in its topic, as MessagePack.
+
+The mirror's process and the commands change it by compare-and-set: an append names the end of the log that it expects.
+The record's timestamp is ``MirrorState.whole_ms``, from which the nodes compute the lag.
+"""
+
+from typing import NamedTuple
+
+import msgspec
+
+from ottla.log.model import TopicId
+
+from .security.requests import AclEntry
+
+NO_EPOCH = -1
+
+
+class Notice(msgspec.Struct, frozen=True, order=True):
+    """Something that does not arrive. With ``blocks``, a planned promotion of ``topics`` is refused, or of any."""
+
+    problem: str
+    remedy: str = ""
+    blocks: bool = False
+    topics: tuple[str, ...] = ()
+
+
+class PartitionStatus(msgspec.Struct, array_like=True, frozen=True):
+    """How far a partition is copied.
+
+    ``epochs`` has the source's last leader epochs, each with its first offset. One is stored before its first batch is
+    appended, so the epoch at the end of the log is known after a crash.
+    """
+
+    copied: int = 0
+    source_end: int = 0
+    epochs: tuple[tuple[int, int], ...] = ()
+    problem: str = ""  # why it makes no progress
+    is_stopped: bool = False  # until `ottla mirror resync`
+    skipped: int = 0  # offsets that the source deleted before they were copied
+
+
+class TopicStatus(msgspec.Struct, frozen=True):
+    """A mirrored topic, with its id in this cluster."""
+
+    topic_id: TopicId
+    partitions: tuple[PartitionStatus, ...]
+
+
+class Progress(msgspec.Struct, array_like=True, frozen=True):
+    """A group's committed offset in a partition, or the start offset of a share group, perhaps with its whole state."""
+
+    topic: str
+    partition: int
+    offset: int
+    metadata: str = ""
+    snapshot: bytes = b""
+
+
+class PartitionCut(msgspec.Struct, array_like=True, frozen=True):
+    """The extent of a partition in a cut.
+
+    ``holes`` has the base offsets of those batches below ``end`` whose transactions were still open, in their order.
+    """
+
+    start: int
+    end: int
+    holes: tuple[int, ...] = ()
+
+    @property
+    def fork(self) -> int:
+        """The offset below which no promotion changes the log."""
+        return self.holes[0] if self.holes else self.end
+
+
+class Cut(msgspec.Struct, frozen=True):
+    """One point in the source's history that is copied completely.
+
+    A partition that was stopped or unavailable has None. A topic that is missing did not exist yet. With ``is_exact``,
+    each transaction is in the cut as a whole or not at all. ``rewound`` has the groups that have an offset below
+    that of the cut before.
+    """
+
+    time_ms: int
+    is_exact: bool
+    topics: dict[str, tuple[PartitionCut | None, ...]]
+    groups: dict[str, list[Progress]] = {}
+    queues: dict[str, list[Progress]] = {}
+    rewound: tuple[str, ...] = ()
+
+
+class Check(msgspec.Struct, frozen=True):
+    """What the process found in the source after a planned promotion had asked for it.
+
+    ``written`` has the topics that still got records. ``active`` has the groups in use, with the topics that they read.
+    """
+
+    request_id: str
+    written: tuple[str, ...] = ()
+    active: dict[str, tuple[str, ...]] = {}
+
+
+class Promotion(msgspec.Struct, frozen=True):
+    """A promotion that has begun. No cut is stored until it has ended. ``stamp`` names the topics of removed records."""
+
+    topics: tuple[str, ...]
+    is_forced: bool
+    stamp: str
+    is_saved: bool = False
+
+
+class Divergence(msgspec.Struct, array_like=True, frozen=True):
+    """Where a local log leaves that of the source: at ``end``, or where ``epoch`` ends if that is earlier.
+
+    The source also lacks the transactions that were open at ``end``. None of them begins below ``fork``. With
+    ``is_reset``, the partition is copied again from its start.
+    """
+
+    fork: int
+    end: int
+    epoch: int = NO_EPOCH
+    is_reset: bool = False
+
+
+class Rewind(msgspec.Struct, frozen=True):
+    """The truncation of a topic that must end before it is mirrored, or mirrored again."""
+
+    stamp: str
+    partitions: dict[int, Divergence]
+
+
+class Handover(msgspec.Struct, frozen=True):
+    """The return of promoted topics to Apache Kafka. A repeated attempt is the same idempotent producer."""
+
+    producer_id: int
+    producer_epoch: int
+
+
+class MirrorState(msgspec.Struct, frozen=True):
+    """Everything that a mirror must remember, and what `ottla mirror show` prints. Times are in ms since 1970."""
+
+    name: str
+    source_id: str = ""
+    source: str = ""  # its addresses
+    is_from_ottla: bool = False
+    owner: str = ""  # the id of the process that runs it
+    seen_ms: int = 0  # when that last stored the state
+    whole_ms: int = 0  # the time of the last cut that lacked nothing, or of the mirror's start
+    problem: str = ""  # why there is no newer cut
+    notices: tuple[Notice, ...] = ()
+    topics: dict[str, TopicStatus] = {}
+    cut: Cut | None = None
+    # What the mirror has created here, and so removes when the source does.
+    acls: frozenset[AclEntry] = frozenset()
+    quotas: frozenset[tuple[tuple[str, str], ...]] = frozenset()
+    users: frozenset[str] = frozenset()
+    has_schemas: bool = False  # the registry is in mode IMPORT
+    # What commands have asked the process for, and its responses.
+    check_wanted: str = ""
+    check: Check | None = None
+    resync_wanted: tuple[str, ...] = ()
+    rewinds: dict[str, Rewind] = {}
+    saved: tuple[str, ...] = ()  # the topics with removed records
+    promotion: Promotion | None = None
+    promoted: frozenset[str] = frozenset()
+    ended_ms: int = 0  # when the last topic was promoted
+    handovers: dict[str, Handover] = {}
+
+
+class StoredState(NamedTuple):
+    """A state, and the end of the log after its record."""
+
+    state: MirrorState
+    end: int
+
+
+def encode_state(state: MirrorState) -> bytes:
+    """Return the value of a record with this state."""
+    return msgspec.msgpack.encode(state)
+
+
+def decode_state(value: bytes) -> MirrorState:
+    """Return the state in the value of a record. Raises msgspec.DecodeError."""
+    return msgspec.msgpack.decode(value, type=MirrorState)
