@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 
 from ottla.protocol.features import at_level
-from ottla.protocol.mirrors import MIRROR_WRITER, PROMOTING
+from ottla.protocol.mirrors import MIRROR_WRITER
 
 from ..peers.feature_levels import KNOWN
 from .config_rules import (
@@ -329,7 +329,7 @@ _LEVEL_3 = _LEVEL_2.extended(
 
 # --- the level that is not released yet: add new configs here ---------------------------------------------------------
 
-_WRITER = re.compile(rf"([A-Za-z0-9._-]{{1,240}}({PROMOTING})?)?")
+_WRITER = re.compile(r"([A-Za-z0-9._-]{1,200}(/[A-Za-z0-9_-]{1,40})?)?")
 
 
 class _MirrorWriter(ConfigRule):
