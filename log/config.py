@@ -62,6 +62,7 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
     has_txn_crcs: bool = False  # the cluster's feature level allows files with the CRCs of transaction indexes
 
     restore_backup: str = ""  # the backup that is, or was, restored into the topic
+    mirror_writer: str = ""  # the only writer of a mirrored topic
 
     confluent_key_schema_validation: bool = False  # every record names a registered schema
     confluent_key_subject_name_strategy: str = "io.confluent.kafka.serializers.subject.TopicNameStrategy"

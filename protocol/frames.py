@@ -16,6 +16,7 @@ import msgspec
 
 from ottla.log.model import Offset, TopicIdPartition, new_tuple
 
+from .mirrors import MirrorAppendRequest
 from .requests import Request, Response
 
 PREFIX = struct.Struct(">II")
@@ -151,6 +152,13 @@ def split_batches(body: memoryview, sizes: Sequence[int]) -> list[memoryview]:
     if start != len(body):
         raise BadFrame(f"{len(body) - start} bytes belong to no part")
     return parts
+
+
+def request_batches(request: Request, body: memoryview) -> list[memoryview]:
+    """Return the batches of each partition of any request except Produce. Raises BadFrame unless they fit exactly."""
+    return split_batches(
+        body, [each.size for each in request.partitions] if isinstance(request, MirrorAppendRequest) else ()
+    )
 
 
 # --- compact fetch ----------------------------------------------------------------------------------------------------

@@ -28,12 +28,12 @@ from ottla.protocol.committed_offsets import OffsetCommitRequest, OffsetCommitRe
 from ottla.protocol.dry_runs import CheckPermissionRequest, PermissionGranted
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchRequest
-from ottla.protocol.frames import split_batches
+from ottla.protocol.frames import request_batches
 from ottla.protocol.group_admin import FindCoordinatorRequest, FindCoordinatorResponse
 from ottla.protocol.groups import GroupRequest
 from ottla.protocol.jobs import JobRequest
 from ottla.protocol.metadata import MetadataRequest
-from ottla.protocol.mirrors import MirrorRequest
+from ottla.protocol.mirrors import MirrorAppendRequest, MirrorRequest
 from ottla.protocol.nodes import (
     ClientMetricsRequest,
     ClientMetricsResponse,
@@ -165,15 +165,15 @@ class Api:
         self.polls = LongPolls()  # for listeners without their own LongPolls
 
     def begin(self, request: Request, body: memoryview, *, packed: bool = False) -> Awaitable[ApiResponse]:
-        """Handle any request except Produce. Raises BadFrame if the frame contains batches.
+        """Handle any request except Produce. Raises BadFrame if the frame has other batches than it says.
 
         ``packed`` is for a caller that only encodes the response; see ``MetadataApi.metadata``.
         """
-        split_batches(body, ())
+        batches = request_batches(request, body)
         if isinstance(request, FetchRequest):
             return self.fetch(request)  # the listeners time Fetch and Produce
         name = type(request).__struct_config__.tag
-        return self._timed(str(name), lambda: self._handle(request, packed))
+        return self._timed(str(name), lambda: self._handle(request, batches, packed))
 
     def _topic_name(self, topic_id: TopicId) -> str | None:
         topic = self._manager.image.topic_by_id(topic_id)
@@ -217,7 +217,7 @@ class Api:
 
     # --- all requests ------------------------------------------------------------------------------------------------
 
-    async def _handle(self, request: Request, packed: bool) -> ApiResponse:
+    async def _handle(self, request: Request, batches: list[memoryview], packed: bool) -> ApiResponse:
         if isinstance(request, MetadataRequest):
             return await self._metadata.metadata(request, packed=packed), []
         if isinstance(request, JobRequest):
@@ -225,7 +225,9 @@ class Api:
         if isinstance(request, BackupRequest):
             return await self._backups.handle(request)
         if isinstance(request, MirrorRequest):
-            return await self._mirrors.handle(request), []
+            if isinstance(request, MirrorAppendRequest):
+                await self.new_partitions.wait_for_logs(request.partitions)
+            return await self._mirrors.handle(request, batches), []
         return await self._plain(request), []
 
     async def _plain(self, request: Request) -> Response:

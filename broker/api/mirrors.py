@@ -5,6 +5,7 @@ from ottla.protocol.features import MIRROR_LEVEL
 from ottla.protocol.mirrors import (
     AlterOriginsRequest,
     DescribeOriginsRequest,
+    MirrorAppendRequest,
     MirrorRequest,
     MirrorResponse,
     OriginsAltered,
@@ -17,6 +18,7 @@ from ottla.raft.metadata.results import OriginsChanged
 from ..errors import ApiError
 from ..replication.replica_manager import ReplicaManager
 from .controller_client import ControllerClient
+from .mirror_append import mirror_append
 
 
 class MirrorApi:
@@ -26,10 +28,12 @@ class MirrorApi:
         self._manager = manager
         self._controller = controller
 
-    async def handle(self, request: MirrorRequest) -> MirrorResponse:
+    async def handle(self, request: MirrorRequest, batches: list[memoryview]) -> MirrorResponse:
         """Handle a request. Raises ApiError."""
         await self._require_level()
         match request:
+            case MirrorAppendRequest():
+                return await mirror_append(self._manager, request, batches)
             case AlterOriginsRequest():
                 result, index = await self._controller.decide(AlterOrigins(request.changes), "")
                 assert isinstance(result, OriginsChanged)

@@ -334,7 +334,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
     def _accumulate(self, records: list[EncodedRecord], now_ms: int) -> bool:
         """Add records to the current batch or to a new one. Returns False if the log may refuse them."""
         leader, partition_log = self.replica.leader, self.replica.log
-        if not self._has_appended or leader is None or not leader.enough_replicas() or partition_log.is_restoring:
+        if not self._has_appended or leader is None or not leader.enough_replicas() or partition_log.refuses_producers:
             return False
         if self._batch is None or not self._batch.add(records, now_ms):
             self.flush()

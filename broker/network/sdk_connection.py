@@ -43,6 +43,7 @@ from ottla.protocol.frames import (
     decode_request,
     encode_frame,
     frame_parts,
+    request_batches,
     split_batches,
 )
 from ottla.protocol.groups import GroupRequest
@@ -477,7 +478,7 @@ class SdkConnection:
                 fetch = partial(self._api.fetch, request, self._fetch_sessions, authorize)
                 response = self._quota.handle(request, fetch) if self._quota.applies else fetch()
             elif self._quota.applies:
-                split_batches(body, ())
+                request_batches(request, body)
                 begin = (
                     self._api.begin if self._checks is None or not self._checks.handles(request) else self._checks.begin
                 )

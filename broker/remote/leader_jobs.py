@@ -13,7 +13,7 @@ looks at each object that the index lacks:
 Invariants:
 
 * A part is written before the pointer names it, and the pointer has passed a part before it is deleted.
-* Only checked batches below the last stable offset are uploaded.
+* Only checked batches below the last stable offset are uploaded, and of a mirrored log only those below its fork.
 * Only the owner of a folder deletes parts there, or commits new ones (log/remote/ownership.py).
 * Uploads and deletions begin with a listing, and wait for a sweep if that has unknown parts.
 * After an error nothing is deleted that a pointer may name.
@@ -159,6 +159,8 @@ class LeaderJobs:
 
         def find() -> Callable[[], BuiltPart] | None:
             stable = local.last_stable_offset(replica.high_watermark)
+            if (fork := context.manager.fork_of(local)) is not None:
+                stable = min(stable, fork)
             source = next_source(local, offset, stable, context.part_bytes, previous) if is_current() else None
             if source is None:
                 return None

@@ -364,10 +364,13 @@ class RemoteLogManager:
 
     def _is_ready(self, replica: Replica, offset: Offset) -> bool:
         """Return whether a part could be uploaded, were it not for an open transaction or a failure."""
-        if offset < replica.log.active_segment.base_offset:
+        local, fork = replica.log, self._manager.fork_of(replica.log)
+        end = local.log_end_offset if fork is None else min(fork, local.log_end_offset)
+        if any(offset < segment.base_offset <= end for segment in local.segments):
             return True
         try:
-            return replica.loader.attempt(replica.log.bytes_from, offset) >= self._context.part_bytes
+            size = replica.loader.attempt(local.bytes_between, offset, end) if offset < end else 0
+            return (size or 0) >= self._context.part_bytes
         except (ReadPending, LogError, OSError):
             return True  # the upload waits for the disk, or reports the error
 

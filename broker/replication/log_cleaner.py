@@ -92,12 +92,13 @@ class LogCleaner:
         loader: PageLoader | None = None,
         others: OtherReplicas | None = None,
         is_held: Callable[[PartitionLog], bool] = lambda _: False,
+        fork_of: Callable[[PartitionLog], Offset | None] = lambda _: None,
     ) -> None:
         """``beside`` contains further maintenance tasks, which ``run`` starts as well.
 
         No compaction begins while ``must_rest`` returns true. ``free_space`` frees a little space on a full disk.
         ``on_log_start`` is called when retention has raised a log start offset. A compacted log does not change while
-        ``is_held`` returns true for it.
+        ``is_held`` returns true for it. ``fork_of`` is explained at ``ReplicaManager.fork_of``.
         """
         self.tally = CleanerTotals()
         self._logs = logs
@@ -114,6 +115,7 @@ class LogCleaner:
         self._loader = loader or PageLoader()
         self._others = others
         self._is_held = is_held
+        self._fork_of = fork_of
         self._postponed: list[PartitionLog] = []  # they keep expired tombstones or markers for another replica
         self._cleaning: PartitionLog | None = None
         self._uncleanable: list[PartitionLog] = []  # damaged logs; the log that replaces one is compacted again
@@ -344,13 +346,15 @@ class LogCleaner:
         high_watermark = self._high_watermark(partition_log)
         if high_watermark is None or self._logs.failed is not None:
             return None
+        if (fork := self._fork_of(partition_log)) is None:
+            fork = high_watermark
         return plan_cleaning(
             partition_log.facts(),
             partition_log.config,
             first_dirty=partition_log.first_dirty_offset,
             # Records that a power cut may take do not count either: the newest record of a key could be lost after
             # compaction has removed an older one. Records of an open transaction may still be aborted.
-            high_watermark=min(partition_log.last_stable_offset(high_watermark), partition_log.recovery_point),
+            high_watermark=min(partition_log.last_stable_offset(high_watermark), partition_log.recovery_point, fork),
             now_ms=self._clock.now_ms(),
         )
 

@@ -63,6 +63,8 @@ def log_config(image: MetadataImage, topic: Topic, broker: BrokerId) -> LogConfi
     # Only what these groups have finished is deleted, and of the share state only what is not needed any more.
     if topic.configs.get(RETENTION_GROUPS) or topic.name == "__share_group_state":
         fields |= {field: None for name, field in _BY_AGE_AND_SIZE.items() if name not in topic.configs}
+    if topic.mirror_writer:  # its log start offset follows the source's
+        fields |= dict.fromkeys(_BY_AGE_AND_SIZE.values())
     for field in _LOCAL_LIMITS:  # -2 and -1 keep on the disk what the whole retention keeps
         fields[field.replace(".", "_")] = (
             None if (limit := int(_topic_setting(image, topic, broker, field).value)) < 0 else limit

@@ -14,6 +14,7 @@ from ottla.common.scheduling import RunBlocking
 from ottla.log.batch.markers import Marker
 from ottla.log.batch.rebuilding import in_epoch
 from ottla.log.batch.records import RecordBatch
+from ottla.log.batch.validation import validated_from_leader
 from ottla.log.environment.file_region import Content
 from ottla.log.environment.page_cache import PageLoader
 from ottla.log.errors import CorruptLog, LogError
@@ -26,6 +27,7 @@ from ottla.log.segment.txn_index import AbortedTransaction
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import AbortedRange, DivergingEpoch, FetchPartition, FetchResult
 from ottla.protocol.message import INTERNAL_TOPICS
+from ottla.protocol.mirrors import PROMOTING, writer_error
 from ottla.raft.metadata.image import MetadataImage, Partition
 
 from ..errors import ApiError
@@ -257,17 +259,10 @@ class Replica:
         ``PartitionLog.append_as_leader``.
         """
         leader = self.require_leader() if self.leader is None else self.leader
-        if self.log.is_restoring:
-            raise ApiError(
-                ErrorCode.NOT_ENOUGH_REPLICAS,
-                f"{self.name} takes no records until a backup is restored into its topic: see restore.backup",
-            )
+        if self.log.refuses_producers:
+            raise ApiError(ErrorCode.NOT_ENOUGH_REPLICAS, f"{self.name} takes no records {self._until_writable()}")
         if need_all and not leader.enough_replicas():
-            raise ApiError(
-                ErrorCode.NOT_ENOUGH_REPLICAS,
-                f"{self.name} has {len(leader.isr.committed)} in-sync replicas, min.insync.replicas is "
-                f"{leader.min_insync}",
-            )
+            raise self._too_few_replicas(leader)
         end_before = self.log.log_end_offset
         try:
             result = self.log.append_as_leader(
@@ -282,6 +277,18 @@ class Replica:
             self._note_growth(leader)
         return result
 
+    def _until_writable(self) -> str:
+        if mirror := self.log.config.mirror_writer.removesuffix(PROMOTING):
+            return f"while the mirror {mirror} writes its topic: see ottla mirror promote"
+        return "until a backup is restored into its topic: see restore.backup"
+
+    def _too_few_replicas(self, leader: PartitionLeader) -> ApiError:
+        in_sync = len(leader.isr.committed)
+        return ApiError(
+            ErrorCode.NOT_ENOUGH_REPLICAS,
+            f"{self.name} has {in_sync} in-sync replicas, min.insync.replicas is {leader.min_insync}",
+        )
+
     def restore(self, offset: Offset, start: Offset, batches: bytes) -> Offset:
         """Append batches of a backup, and return the new end of the log. Raises ApiError.
 
@@ -290,26 +297,61 @@ class Replica:
         leader, log = self.require_leader(), self.log
         if not log.config.is_restoring:
             raise ApiError(ErrorCode.POLICY_VIOLATION, f"no backup is being restored into {self.name}")
-        if offset != log.log_end_offset:
-            raise ApiError(ErrorCode.OFFSET_OUT_OF_RANGE, f"{self.name} ends at {log.log_end_offset}, not at {offset}")
+        self._require_end(offset)
         try:
-            data = in_epoch(batches, leader.leader_epoch)
-            first = min(start, RecordBatch.parse_header(data).base_offset) if data else start
-            if not log.log_end_offset and first:
-                log.truncate_fully_and_start_at(first)
-                log.assign_epoch_start(leader.leader_epoch)
-                leader.begins_at(first)
-            if data:
-                log.append_as_follower(data)
-                self.traffic.bytes_in += len(data)
+            first = min(start, RecordBatch.parse_header(batches).base_offset) if batches else start
+            self._append_copied(leader, first, batches)
         except LogError as error:
             raise ApiError(ErrorCode.named(error.code), str(error)) from error
-        self._note_growth(leader)
-        if log.log_start_offset < start <= leader.high_watermark:
-            log.advance_log_start(start)
-            self._wake(self._log_readers)
-        self.wake_readers()
+        if start <= leader.high_watermark:
+            self._advance_start(start)
         return log.log_end_offset
+
+    def require_writer(self, writer: str) -> None:
+        """Raise ApiError unless the topic is mirrored, and has this writer."""
+        if (reason := writer_error(self.name.topic, self.log.config.mirror_writer, writer)) is not None:
+            raise ApiError(ErrorCode.POLICY_VIOLATION, reason)
+
+    def append_mirrored(self, offset: int | None, start: Offset, batches: Buffer) -> Offset:
+        """Append a piece from ``copied_pieces``, and return the new end of the log. Raises ApiError and LogError.
+
+        The log must end at ``offset``, unless that is None. If it ends at 0, it begins with the first batch, or without
+        one at ``start``.
+        """
+        leader, end = self.require_leader(), self.log.log_end_offset
+        first = RecordBatch.parse_header(batches).base_offset if batches else end or start
+        if offset is not None:
+            self._require_end(offset)
+        if end and first != end:
+            error = ErrorCode.OFFSET_OUT_OF_RANGE if offset is None else ErrorCode.INVALID_RECORD
+            raise ApiError(error, f"{self.name} ends at {end}, but the first batch begins at {first}")
+        if batches or first != end:
+            if not leader.enough_replicas():
+                raise self._too_few_replicas(leader)
+            self._append_copied(leader, first, batches)
+            self.traffic.messages_in += self.log.log_end_offset - first
+        return self.log.log_end_offset
+
+    def _require_end(self, offset: int) -> None:
+        if offset != (end := self.log.log_end_offset):
+            raise ApiError(ErrorCode.OFFSET_OUT_OF_RANGE, f"{self.name} ends at {end}, not at {offset}")
+
+    def _append_copied(self, leader: PartitionLeader, first: Offset, batches: Buffer) -> None:
+        """Append batches that keep their offsets. A log that ends at 0 begins at ``first``. Raises LogError."""
+        own, data = self.log, in_epoch(batches, leader.leader_epoch)
+        try:
+            if first and not own.log_end_offset:
+                validated_from_leader(data, first, None)  # a damaged batch must not decide where the log begins
+                own.truncate_fully_and_start_at(first)
+                own.assign_epoch_start(leader.leader_epoch)
+                leader.begins_at(first)
+                self.on_deletion(self)
+                self.wake_readers()
+            if data:
+                own.append_as_follower(data)
+                self.traffic.bytes_in += len(data)
+        finally:  # a failed append may have written the batches of one segment
+            self._note_growth(leader)
 
     @failpoint("leader.marker")
     def append_marker(self, marker: Marker, *, raises_epoch: bool) -> Offset:
@@ -319,6 +361,8 @@ class Replica:
         ``ProducerStateManager.check_marker``.
         """
         leader = self.require_leader()
+        if self.log.config.mirror_writer:  # the next offset belongs to the source; the mirror removes the transaction
+            return leader.high_watermark
         try:
             end = self.log.append_marker(marker, leader.leader_epoch, raises_epoch=raises_epoch)
         except LogError as error:
@@ -395,6 +439,8 @@ class Replica:
         log rises only when the quorum has committed it.
         """
         leader = self.require_leader()
+        if self.log.config.mirror_writer:
+            raise ApiError(ErrorCode.POLICY_VIOLATION, f"{self.name} cannot be trimmed {self._until_writable()}")
         if self.log.config.compacts and not self.log.config.deletes:
             raise ApiError(ErrorCode.POLICY_VIOLATION, f"{self.name} cannot be trimmed: cleanup.policy has no delete")
         wanted = leader.high_watermark if offset is None else offset
@@ -403,14 +449,26 @@ class Replica:
                 ErrorCode.OFFSET_OUT_OF_RANGE,
                 f"{self.name} has the high watermark {leader.high_watermark}: {wanted} is above it",
             )
-        if validate_only:
-            return wanted
+        if not validate_only:
+            self._trim(wanted)
+        return wanted
+
+    def raise_mirrored_start(self, offset: Offset) -> None:
+        """Raise the log start offset of a leader to a committed offset, whatever the topic's cleanup.policy is."""
+        if offset > self.log.log_start_offset:
+            self._trim(offset)
+            self.on_deletion(self)
+
+    def _trim(self, offset: Offset) -> None:
         if self.log.config.is_tiered or self.log.remote is not None:
-            self.trim_remote(self, wanted)
-        elif self.log.advance_log_start(wanted):
+            self.trim_remote(self, offset)
+        else:
+            self._advance_start(offset)
+
+    def _advance_start(self, offset: Offset) -> None:
+        if self.log.advance_log_start(offset):
             self._wake(self._log_readers)
             self.wake_readers()
-        return wanted
 
     def set_pointer(self, pointer: RemotePointer, remote: RemoteRecords | None) -> None:
         """Apply a committed pointer. ``remote`` reads its records, and is None if it has none."""
@@ -446,11 +504,13 @@ class Replica:
         advanced = leader.isr_committed(state.isr, state.partition_epoch)
         if leader.set_min_insync(min_insync) or advanced:
             self._committed()
+        self._wake(self._trims)
 
     def isr_resolved(self, leader: PartitionLeader) -> None:
         """End ``leader``'s pending ISR change, whose outcome is known and in the image."""
         if leader.isr_resolved() and leader is self.leader:
             self._committed()
+        self._wake(self._trims)
 
     @failpoint("leader.acknowledge")
     def _committed(self) -> None:

@@ -440,6 +440,8 @@ class ReplicaFetcher:
             self._truncate(key, replica, follower, step.truncate_to, result)
         elif step.reset_to is not None:
             self._cut(key, replica, step)
+        elif _is_empty_ahead(replica, result):
+            self._cut(key, replica, FollowerStep(reset_to=result.log_start_offset))
         elif step.wait:
             log.debug("replica.waits", partition=str(replica.name), error=result.error.name, why=result.message)
             self._damaged.discard(key)
@@ -643,6 +645,17 @@ def _is_below_segments(replica: Replica, batches: Buffer) -> bool:
     """Return whether batches begin among the remote records that a log continues."""
     start = replica.log.local_start_offset
     return replica.log.log_start_offset < start and int.from_bytes(batches[:8], "big") < start
+
+
+def _is_empty_ahead(replica: Replica, result: FetchResult) -> bool:
+    """Return whether a log without any leader epoch begins above its leader's end, so that no divergence is found.
+
+    An earlier leader began its empty log there, and the present one had not learned that.
+    """
+    own, start = replica.log, result.log_start_offset
+    is_refused = result.error is ErrorCode.OFFSET_OUT_OF_RANGE and result.leader_epoch == replica.leader_epoch
+    is_empty = own.latest_epoch is None and own.log_start_offset == own.log_end_offset
+    return is_refused and is_empty and start is not None and start < own.log_end_offset
 
 
 def _cuts_into_compacted(replica: Replica, offset: Offset) -> bool:

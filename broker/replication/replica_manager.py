@@ -268,6 +268,16 @@ class ReplicaManager:
         replica = self.replicas.get(key)
         return None if replica is None or replica.log is not partition_log else replica.high_watermark
 
+    def fork_of(self, partition_log: PartitionLog) -> Offset | None:
+        """Return the offset from which on a mirror may still truncate committed records. None: it is not mirrored.
+
+        These records must neither replace older ones in a compaction, nor be uploaded.
+        """
+        if not partition_log.config.mirror_writer:
+            return None
+        origin = self.image.origins.get(partition_log.topic_id)
+        return Offset(0 if origin is None else origin.fork(partition_log.topic_partition.partition))
+
     def log_start_changed(self, partition_log: PartitionLog) -> None:
         """Let the consumers of a log know its new start."""
         replica = self.replicas.get(TopicIdPartition(partition_log.topic_id, partition_log.topic_partition.partition))
@@ -640,6 +650,8 @@ class ReplicaManager:
             return
         self.replicas[key] = replica
         self._check_start(replica)
+        if current.mirror_writer or topic.topic_id in self.image.origins:
+            opened.empty_batches_end = opened.log_end_offset
         replica.traffic = self.traffic.setdefault(name.topic, replica.traffic)
         replica.loader, replica.run_blocking = self.loader, self.run_blocking
         replica.confirmed = self._confirmed

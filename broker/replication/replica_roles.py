@@ -201,6 +201,11 @@ class PartitionLeader:
         """Return the followers with the start offsets of their logs, as far as known."""
         return [(replica, follower.log_start) for replica, follower in self.followers.items()]
 
+    def all_start_at(self, offset: Offset) -> bool:
+        """Return whether the logs of enough replicas, and of all in the maximal ISR, start at ``offset`` or above."""
+        starts = (self.followers[replica].log_start for replica in self.isr.maximal if replica != self.local)
+        return not offset or (self.enough_replicas() and all(start >= offset for start in starts))
+
     def isr_committed(self, members: Iterable[BrokerId], partition_epoch: PartitionEpoch) -> bool:
         """Apply the ISR that the image shows for this epoch. Returns whether the high watermark rose."""
         self.isr.commit(frozenset(members), partition_epoch)

@@ -408,6 +408,7 @@ class Components(QuorumComponents):
             ),
             beside=(self.scrubber.run, self.comparison.run, removed.run),
             is_held=self.scrub_steps.holds,
+            fork_of=self.manager.fork_of,
             must_rest=lambda: self.backup_hold.keeps,
             free_space=self.logs.free_ballast,
             loader=self.manager.loader,

@@ -41,7 +41,7 @@ class ConsumedRetention:
                     replica = self._manager.require(topic.topic_id, number)
                 except ApiError:
                     continue
-                if replica.leader is not None and not replica.log.config.is_restoring:
+                if replica.leader is not None and not replica.log.refuses_producers:
                     self._trim(replica, groups)
 
     def _trim(self, replica: Replica, groups: tuple[str, ...]) -> None:

@@ -27,7 +27,7 @@ from .batch_format import (
 from .checksum import crc32c
 from .compression import Compression, compress, decompress
 from .records import ATTRIBUTES_POSITION, CRC_POSITION, RecordBatch, batches_in
-from .validation import RECORD_BYTES_MIN
+from .validation import LAST_CODEC, RECORD_BYTES_MIN
 from .varints import decode_varint, encode_varint
 
 # --- record spans -----------------------------------------------------------------------------------------------------
@@ -292,6 +292,8 @@ _EPOCH = struct.Struct(">i")
 _EPOCH_POSITION = 12
 _PRODUCER = struct.Struct(">qhi")
 _PRODUCER_POSITION = 43
+PIECE_BATCHES, PIECE_BYTES = 2_000, 4 << 20
+"""A leader checks and appends so many batches of a mirror, or so many bytes, in about 20 ms."""
 
 
 def restored(batch: RecordBatch, *, is_committed: bool) -> Buffer:
@@ -306,6 +308,37 @@ def restored(batch: RecordBatch, *, is_committed: bool) -> Buffer:
     _PRODUCER.pack_into(plain, _PRODUCER_POSITION, -1, -1, -1)
     _CRC_FIELD.pack_into(plain, CRC_POSITION, crc32c(memoryview(plain)[CRC_START:]))
     return plain
+
+
+def copied_pieces(data: Buffer) -> Iterator[tuple[memoryview, int]]:
+    """Yield a mirror's batches in pieces, each with its number of batches. Without any, one empty piece is yielded.
+
+    Raises CorruptBatch, and InvalidBatch unless they are as ``restored`` returns them, without gaps. CRCs are not
+    checked.
+    """
+    view, start, position, count, expected = memoryview(data), 0, 0, 0, None
+    for batch in batches_in(view):
+        if (problem := _copy_problem(batch, expected)) is not None:
+            raise InvalidBatch("INVALID_RECORD", f"the batch at offset {batch.base_offset} {problem}")
+        if count >= PIECE_BATCHES or position - start >= PIECE_BYTES:
+            yield view[start:position], count
+            start, count = position, 0
+        position, count, expected = position + batch.size_bytes, count + 1, batch.next_offset
+    yield view[start:], count
+
+
+def _copy_problem(batch: RecordBatch, expected: int | None) -> str | None:
+    if batch.magic != MAGIC:
+        return f"has magic {batch.magic}, not {MAGIC}"
+    if batch.producer_id is not None or batch.attributes & (TRANSACTIONAL_BIT | CONTROL_BIT):
+        return "has a producer id, or belongs to a transaction"
+    if batch.attributes & CODEC_MASK > LAST_CODEC:
+        return f"has the unknown compression codec {batch.attributes & CODEC_MASK}"
+    if batch.base_offset < 0 or not 0 <= batch.record_count <= batch.last_offset_delta + 1 > 0:
+        return f"has {batch.record_count} records up to offset {batch.last_offset}"
+    if expected not in (None, batch.base_offset):
+        return f"does not continue the one before it, which ends at {expected}"
+    return None
 
 
 def batch_attributes(data: Buffer) -> int:

@@ -272,7 +272,7 @@ def _skip_headers(data: bytes, position: int, before: int) -> tuple[int, int]:
 
 # --- header validation ------------------------------------------------------------------------------------------------
 
-_LAST_CODEC = max(Compression).value
+LAST_CODEC = max(Compression).value
 RECORD_BYTES_MIN = 7
 """Smallest record: length, attributes, two deltas, key length, value length and header count, a byte each."""
 
@@ -378,7 +378,7 @@ def validated_from_leader(data: Buffer, log_end_offset: Offset, latest_epoch: Le
 
 def _check_attributes(batch: RecordBatch) -> None:
     attributes = batch.attributes
-    if attributes & CODEC_MASK > _LAST_CODEC:
+    if attributes & CODEC_MASK > LAST_CODEC:
         raise InvalidBatch("UNSUPPORTED_COMPRESSION_TYPE", f"there is no compression codec {attributes & CODEC_MASK}")
     if attributes & CONTROL_BIT:
         raise InvalidBatch("INVALID_RECORD", "only a broker may write control batches")

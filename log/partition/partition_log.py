@@ -530,7 +530,7 @@ class PartitionLog:
         self._flushes_before_ack = config.flushes_before_ack
         self.rules = self._segments.rules
         self.stores_as_sent = config.stores_as_sent
-        self.is_restoring = config.is_restoring
+        self.refuses_producers = config.is_restoring or bool(config.mirror_writer)
         if config.flushes_before_ack or config.flush_messages is not None or config.flush_ms is not None:
             self.may_need_syncs = True
 

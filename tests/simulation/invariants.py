@@ -91,6 +91,8 @@ class Invariants:
                 leader = None if leading is None else leading.leader
                 if leader is None or leader.leader_epoch != state.leader_epoch:
                     continue
+                if leader.high_watermark == leading.log.log_start_offset and topic.mirror_writer:
+                    continue  # its empty log has just begun there, and the writer waits for the followers
                 for member in (*state.isr, *state.elr):
                     replica = _replica_of(image, nodes, member, key)
                     if replica is not None and replica.log.log_end_offset < leader.high_watermark:
@@ -139,20 +141,25 @@ class Invariants:
             before = self._high_watermarks.get(key, 0)
             self._hold(leader.high_watermark >= before, f"{where}: high watermark fell from {before}")
             self._high_watermarks[key] = leader.high_watermark
-            self._check_complete(where, partition, leader)
+            self._check_complete(where, partition, leader, log.log_start_offset if log.config.mirror_writer else -1)
             for entry in replica._log_readers:
                 self._hold(
                     entry.leader is not leader or entry.fetch.current_leader_epoch == leader.leader_epoch,
                     f"{where}: a fetch of epoch {entry.fetch.current_leader_epoch} counts in another",
                 )
 
-    def _check_complete(self, where: str, partition: Any, leader: PartitionLeader) -> None:
-        """Check that a new leader had all records that any older epoch ever commits."""
+    def _check_complete(self, where: str, partition: Any, leader: PartitionLeader, empty_at: int) -> None:
+        """Check that a new leader had all records that any older epoch ever commits.
+
+        A mirrored log whose high watermark is its start, ``empty_at``, may have begun there without committing that.
+        """
         epochs = self._epochs.setdefault(partition, {})
-        epochs[leader.leader_epoch] = (leader.epoch_start, leader.high_watermark)
+        _, own = epochs.get(leader.leader_epoch, (0, 0))
+        own = own if leader.high_watermark == empty_at else leader.high_watermark
+        epochs[leader.leader_epoch] = (leader.epoch_start, own)
         for epoch, (start, committed) in epochs.items():
             older = epoch < leader.leader_epoch
-            began, reached = (leader.epoch_start, committed) if older else (start, leader.high_watermark)
+            began, reached = (leader.epoch_start, committed) if older else (start, own)
             ordered = epoch == leader.leader_epoch or began >= reached
             self._hold(
                 ordered,

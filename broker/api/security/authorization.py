@@ -15,7 +15,7 @@ from ottla.protocol.dry_runs import ALL, CheckPermissionRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import OWN_PASSWORD_LEVEL
 from ottla.protocol.fetch import FetchRequest
-from ottla.protocol.frames import split_batches
+from ottla.protocol.frames import request_batches
 from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMetadata
 from ottla.protocol.produce import InitProducerIdRequest, ProduceRequest, ProduceResponse, ProduceResult
 from ottla.protocol.requests import ErrorResponse, Request, Response
@@ -112,12 +112,12 @@ class RequestAuthorizer:
     # --- requests that are allowed as a whole or not at all ----------------------------------------------------------
 
     def begin(self, request: Request, body: memoryview) -> Awaitable[AuthorizedResponse]:
-        """Handle any request except Produce and Fetch. Raises BadFrame if the frame contains batches."""
+        """Handle any request except Produce and Fetch. Raises BadFrame if the frame has other batches than it says."""
         assert not isinstance(request, FetchRequest)
-        split_batches(body, ())
-        return self._handle(request)
+        request_batches(request, body)
+        return self._handle(request, body)
 
-    async def _handle(self, request: Request) -> AuthorizedResponse:
+    async def _handle(self, request: Request, body: memoryview) -> AuthorizedResponse:
         try:
             if isinstance(request, MetadataRequest):
                 return await self._metadata(request), []
@@ -128,7 +128,7 @@ class RequestAuthorizer:
             if isinstance(request, ConsumerGroupHeartbeatRequest) and request.subscribed_topic_regex:
                 request = self._without_hidden_matches(request, request.subscribed_topic_regex)
             if is_change(request):
-                response, parts = await self._begin(request, NOTHING)
+                response, parts = await self._begin(request, body)
             else:
                 with self.caller.while_authorized(partial(self._require, request)):
                     response, parts = await self._begin(request, NOTHING)

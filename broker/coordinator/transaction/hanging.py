@@ -184,6 +184,8 @@ class HangingTransactions:
     ) -> None:
         """Write a marker, and return once it is committed. Raises ApiError."""
         replica, _, transaction = hanging
+        if replica.log.config.mirror_writer:
+            raise ApiError(ErrorCode.POLICY_VIOLATION, f"{replica.name} is mirrored, so it takes no markers")
         if not hanging.is_unchanged:
             raise ApiError(
                 ErrorCode.CONCURRENT_TRANSACTIONS,
@@ -257,7 +259,7 @@ class HangingTransactionMonitor:
         now_s = self._manager.clock.monotonic()
         due = []
         async for some in in_turns(self._manager.led):
-            for each in (each for replica in some for each in open_in(replica)):
+            for each in (each for replica in some if not replica.log.config.mirror_writer for each in open_in(replica)):
                 key = _key(each)
                 at_s = self._check_at_s[key] = before.get(
                     key, now_s if _is_inherited(each) else now_s + self._timeout_s

@@ -1,0 +1,152 @@
+"""The request MirrorAppend: a mirror's counterpart of Produce with acks=all.
+
+Each partition succeeds or fails alone. Its batches are appended in pieces, between which other tasks run. So a failed
+partition may have got the first ones; its result says where the log ends.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+
+from ottla.common.scheduling import in_turns
+from ottla.log.batch.rebuilding import PIECE_BATCHES, PIECE_BYTES, copied_pieces
+from ottla.log.errors import LogError
+from ottla.log.model import Buffer, Offset
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.mirrors import MirrorAppended, MirrorAppendRequest, MirroredAppend, MirroredLog
+
+from ..errors import ApiError
+from ..replication.replica import Replica
+from ..replication.replica_manager import ReplicaManager
+from .partitions import WAIT_S_MAX
+
+_PARTITION_COST = 1 / 200
+"""The share of a step that an append to one partition takes, whatever its size."""
+
+
+async def mirror_append(
+    manager: ReplicaManager, request: MirrorAppendRequest, batches: Sequence[memoryview]
+) -> MirrorAppended:
+    """Append the batches of each partition, and return the results once the ends of the logs are committed."""
+    step = _Step()
+    appends = [_Append(manager, request.writer, target) for target in request.partitions]
+    try:
+        for append, data in zip(appends, batches, strict=True):
+            await append.begin(data, step)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(min(request.timeout_ms / 1000, WAIT_S_MAX)):
+                for append in appends:
+                    await append.is_over.wait()
+        return MirrorAppended(tuple([append.result() async for some in in_turns(appends) for append in some]))
+    finally:
+        for append in appends:
+            append.stop_waiting()
+
+
+class _Step:
+    """Counts the work since other tasks have run, in shares of what one step of the event loop may do."""
+
+    def __init__(self) -> None:
+        self._spent = 0.0
+
+    async def admit(self, cost: float) -> None:
+        """Let other tasks run if the step is used up, and count the work that follows."""
+        if self._spent >= 1:
+            self._spent = 0.0
+            await asyncio.sleep(0)
+        self._spent += cost
+
+    def use_up(self) -> None:
+        """Let other tasks run before any further work."""
+        self._spent = 1.0
+
+
+class _Append:
+    """One partition of a request. ``is_over`` is set when it has failed, or its end is committed."""
+
+    def __init__(self, manager: ReplicaManager, writer: str, target: MirroredAppend) -> None:
+        self.is_over = asyncio.Event()
+        self._manager = manager
+        self._writer = writer
+        self._target = target
+        self._replica: Replica | None = None
+        self._epoch = -1  # in which it has appended
+        self._end = Offset(0)
+        self._refused: ApiError | None = None
+
+    async def begin(self, data: Buffer, step: _Step) -> None:
+        """Append the batches, and begin to wait for the followers."""
+        target, expected = self._target, self._target.offset
+        try:
+            for piece, count in copied_pieces(data):
+                await step.admit(_PARTITION_COST + count / PIECE_BATCHES + len(piece) / PIECE_BYTES)
+                if self._replica is None:
+                    self._replica = self._manager.require(target.topic_id, target.partition)
+                    self._epoch = self._replica.leader_epoch
+                replica = self._led()
+                cuts = replica.log.cuts
+                expected = self._end = replica.append_mirrored(expected, Offset(target.start), piece)
+                if replica.log.cuts != cuts:  # it has begun at a higher offset, which waits for a sync
+                    step.use_up()
+        except LogError as error:
+            self._refuse(ApiError(ErrorCode.named(error.code), str(error)))
+        except ApiError as refused:
+            self._refuse(refused)
+        else:
+            replica.when_committed(self._end, self)
+
+    def _led(self) -> Replica:
+        """Return the replica if it still leads in the same epoch, and has this writer. Raises ApiError."""
+        replica = self._replica
+        assert replica is not None
+        replica.require_leader()
+        if replica.leader_epoch != self._epoch or not self._manager.is_current(replica, replica.leader_epoch):
+            raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has a new leader epoch")
+        replica.require_writer(self._writer)
+        return replica
+
+    def _refuse(self, refused: ApiError) -> None:
+        self._refused = refused
+        self.is_over.set()
+
+    def committed(self, replica: Replica) -> None:
+        """Finish, unless the log is empty: its high watermark is at its start, wherever the followers' logs end."""
+        if replica.log.log_start_offset < self._end:
+            self.is_over.set()
+        else:
+            replica.watch_trims(self)
+            self.readable(replica)
+
+    def readable(self, replica: Replica) -> None:
+        """Finish if the in-sync replicas of an empty log start at its end, or if the role has changed."""
+        if replica.leader is None or replica.leader.all_start_at(self._end):
+            self.is_over.set()
+
+    def lost(self, replica: Replica, error: ErrorCode) -> None:
+        """Fail, because the role has ended."""
+        self._refuse(ApiError(error, f"{replica.name} has a new leader epoch"))
+
+    def stop_waiting(self) -> None:
+        """Let the replica forget this request."""
+        if self._replica is not None:
+            self._replica.stop_waiting(self)
+            self._replica.unwatch(self)
+
+    def result(self) -> MirroredLog:
+        """Return the result. After a success, the log start offset is raised first."""
+        replica, refused = self._replica, self._refused
+        if refused is None:
+            try:
+                replica = self._led()
+                if not self.is_over.is_set():
+                    raise ApiError(ErrorCode.REQUEST_TIMED_OUT, f"{replica.name} has not committed its end in time")
+                replica.raise_mirrored_start(Offset(min(self._target.start, self._end)))
+            except ApiError as error:
+                refused = error
+        code, message = (ErrorCode.NONE, "") if refused is None else (refused.error, str(refused))
+        if replica is None or replica.leader is None:
+            return MirroredLog(code, message)
+        own = replica.log
+        end = self._end if refused is None else own.log_end_offset
+        open_from = min((each.first_offset for each in own.open_transactions()), default=None)
+        return MirroredLog(code, message, min(own.log_start_offset, end), end, open_from)
