@@ -155,7 +155,9 @@ class MirrorAppended(Message, tag="mirror_appended"):
 class Truncation(Message):
     """Remove the records from ``offset`` on, which is the start of a batch, and not above the high watermark.
 
-    With ``is_reset``, all records are removed and ``offset`` is ignored. The log is then as new, and ends at 0.
+    With ``is_reset``, all records are removed and ``offset`` is ignored. The log is then as new, and ends at 0. A
+    compacted log needs this if records that it removes may have replaced older ones: those below its fork offset, and
+    those from before it was mirrored.
     """
 
     topic_id: TopicId

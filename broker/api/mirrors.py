@@ -6,12 +6,14 @@ from ottla.protocol.mirrors import (
     AlterOriginsRequest,
     DescribeOriginsRequest,
     MirrorAppendRequest,
+    MirroredTruncated,
     MirrorRequest,
     MirrorResponse,
     OriginsAltered,
     OriginsDescribed,
+    TruncateMirroredRequest,
 )
-from ottla.raft.metadata.commands import AlterOrigins
+from ottla.raft.metadata.commands import AlterOrigins, TruncateMirrored
 from ottla.raft.metadata.feature_levels import level_error
 from ottla.raft.metadata.results import OriginsChanged
 
@@ -38,6 +40,9 @@ class MirrorApi:
                 result, index = await self._controller.decide(AlterOrigins(request.changes), "")
                 assert isinstance(result, OriginsChanged)
                 return OriginsAltered(index, tuple(request.changes[each].topic_id for each in result.refused))
+            case TruncateMirroredRequest():
+                body = TruncateMirrored(request.writer, request.truncations)
+                return MirroredTruncated((await self._controller.decide(body, request.change_id))[1])
             case DescribeOriginsRequest():
                 await self._controller.catch_up()
                 return OriginsDescribed(tuple(map(self._manager.image.origins.get, request.topic_ids)))

@@ -31,6 +31,7 @@ cdef class Replica:
     cdef public set confirmed
     cdef public TopicStats traffic
     cdef public object topic_id, partition, leader_epoch, name, loader, known_leader, pointer, run_blocking
+    cdef public object truncated_epoch
     cdef public object _is_current, on_growth, on_deletion, on_suspicion, trim_remote
     cdef object __weakref__
 

@@ -167,6 +167,7 @@ class Replica:
         self.is_throttled = False  # as a follower that is not in sync yet
         # All its records come from logs whose keys were unique below this offset; see absent_replicas.py.
         self.copied_clean_below = Offset(0)
+        self.truncated_epoch = LeaderEpoch(-1)  # it has applied a mirror's truncations up to this one, as far as known
         self.traffic = TopicStats()  # of the topic on this broker
 
     @property
@@ -487,6 +488,20 @@ class Replica:
         self.log.restart_at(offset, epochs, producers)
         self._high_watermark = offset
         self.wake_readers()
+
+    def uncommit(self, offset: Offset) -> None:
+        """Lower the high watermark of a replica without a role, because its records from ``offset`` on are void."""
+        assert self.leader is None
+        assert self.follower is None
+        self._high_watermark = max(
+            min(self._high_watermark, offset, self.log.log_end_offset), self.log.log_start_offset
+        )
+
+    def truncate_committed(self, offset: Offset) -> None:
+        """Remove these records; see mirror_truncations.py. Raises LogError."""
+        self.log.truncate_to(offset)
+        self.copied_clean_below = Offset(0)
+        self.uncommit(offset)
 
     def low_watermark(self, is_live: Callable[[BrokerId], bool]) -> Offset:
         """Return the smallest log start offset of all live replicas.

@@ -5,7 +5,7 @@ Unlike Kafka's, it does not serve produce and fetch requests: their handlers loo
 | replica  | meaning                                           | next state                                         |
 |----------|---------------------------------------------------|----------------------------------------------------|
 | opening  | its log is opened and recovered in an executor    | its role in the newest image, or offline           |
-| no role  | the broker is unregistered, or there is no leader | leader or follower                                 |
+| no role  | unregistered, leaderless, or being truncated      | leader or follower                                 |
 | leader   | it has a ``PartitionLeader``                      | a new role with each leader epoch, or offline      |
 | follower | a ``ReplicaFetcher`` fetches for it               | a new role with each leader epoch, or offline      |
 | offline  | its log could not be opened, or has failed        | opening, after a full disk or for a damaged log    |
@@ -20,7 +20,7 @@ nothing, and a new leader refuses requests.
 Invariants:
 
 * Roles are taken only while this incarnation is the registered one, so no leader epoch of an earlier run is resumed.
-* A replica takes a new role only for a higher leader epoch.
+* A replica takes a new role only for a higher leader epoch, and only after a mirror's truncations up to that epoch.
 * Operations on one directory run in order, since a topic may be recreated while its old log is still being removed.
 """
 
@@ -67,6 +67,7 @@ from .absent_replicas import AbsentReplicas
 from .group_sync import GroupSync
 from .log_configs import log_config
 from .log_tasks import DeletionWriter, LogOpener, LogRemover
+from .mirror_truncations import MirrorTruncations
 from .replica import Replica
 from .replica_roles import FollowerStep, PartitionLeader
 from .throttle import (
@@ -229,6 +230,8 @@ class ReplicaManager:
         self._opener = LogOpener(run_blocking, self._tasks)
         self._remover = LogRemover(logs, run_blocking, self._tasks)
         self._deletions = DeletionWriter(self._tasks, self._write_log_starts, self._report)
+        self._truncations = MirrorTruncations(self, self._tasks)
+        self._checkpointing = asyncio.Lock()
         self._group_sync = GroupSync(run_blocking, logs.wake_flusher, lambda error: self.on_bug(error))
 
     # --- lookups -----------------------------------------------------------------------------------------------------
@@ -355,6 +358,20 @@ class ReplicaManager:
         async for some in in_turns(self.replicas.values()):
             found.update((replica.name, replica.high_watermark) for replica in some)
         return found
+
+    async def write_checkpoints(self) -> None:
+        """Write the high watermarks and log start offsets of all replicas. Raises OSError.
+
+        Calls run one after the other, so that no high watermark from before a truncation replaces the lower one.
+        """
+        async with self._checkpointing:
+            marks = await self.high_watermarks()
+
+            def write() -> None:
+                self.logs.checkpoint_high_watermarks(marks)
+                self.logs.checkpoint_log_starts()
+
+            await self.run_blocking(write)
 
     # --- images ------------------------------------------------------------------------------------------------------
 
@@ -505,6 +522,10 @@ class ReplicaManager:
 
     def _take_role(self, replica: Replica, state: Partition, min_insync: int) -> None:
         self._unfollow(replica)
+        if self._truncations.is_due(replica):
+            replica.leave()
+            self._truncations.begin(replica)
+            return
         if (
             state.leader == self.local
             and self.remote is not None
@@ -529,7 +550,7 @@ class ReplicaManager:
         self._report(replica)
 
     def apply_role(self, replica: Replica) -> None:
-        """Let an elected replica lead that had to wait for the remote store."""
+        """Let a replica take its role, which had to wait for the remote store or for a truncation."""
         if self.active:
             self._apply(NamedPartition(*replica.name))
             self._log_leaderships()

@@ -37,15 +37,9 @@ async def checkpoint_forever(components: Components, run_blocking: RunBlocking) 
 
 async def checkpoint(components: Components, run_blocking: RunBlocking) -> None:
     """Write the high watermarks and log start offsets of all replicas. An OSError is only logged."""
-    marks = await components.manager.high_watermarks()
-
-    def write() -> None:
-        components.logs.checkpoint_high_watermarks(marks)
-        components.logs.checkpoint_log_starts()
-        components.restore_ballast()
-
     try:
-        await run_blocking(write)
+        await components.manager.write_checkpoints()
+        await run_blocking(components.restore_ballast)
     except OSError as error:  # a full disk: with an old checkpoint the next start is only slower
         log.warning("checkpoint.failed", problem=str(error))
 

@@ -1,6 +1,7 @@
 """What an append must check and count: the state of its data directory, and the unsynced bytes of its log."""
 
 import errno
+from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -31,6 +32,14 @@ EPOCH_FILES_AT_ONCE = 50
 """So many files of leader epochs take about 20 ms. After a failover, one request may need thousands of them."""
 
 
+class CheckpointLimit:
+    """The largest recovery point that checkpoints may have for a log that is about to be truncated."""
+
+    def __init__(self, offset: Offset) -> None:
+        self.offset = offset
+        self.written_in: DataDirectory | None = None  # whose checkpoint on the disk is within the limit
+
+
 class DataDirectory:
     """Decides whether a data directory accepts an append.
 
@@ -58,6 +67,7 @@ class DataDirectory:
         self.reserve_bytes = reserve_bytes
         self.on_flush_wanted: Callable[[], None] = _nothing
         self.before_recovery_point_falls: Callable[[], None] = _nothing
+        self.unwritten_limits: deque[CheckpointLimit] = deque()  # the event loop appends, and executors remove
         self.on_synced: Callable[[float], None] | None = None  # gets the seconds of each sync of a log, in its thread
         self._storage = storage
         self._clock = clock

@@ -2,7 +2,7 @@
 
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass
+from contextlib import suppress
 from pathlib import Path
 
 from ..environment.storage import Storage
@@ -10,7 +10,7 @@ from ..errors import StorageFailed, StorageFull
 from ..model import Offset
 from ..segment.producer_snapshot import ProducerSnapshots, SnapshotEntry
 from ..segment.segments import SegmentList
-from .data_directory import NO_SPACE, DataDirectory, SyncPoint
+from .data_directory import NO_SPACE, CheckpointLimit, DataDirectory, SyncPoint
 from .epoch_file import EpochFile
 from .producer_state import ProducerStateManager
 
@@ -53,14 +53,6 @@ class FlushMarker:
 
 
 # --- syncing a log ----------------------------------------------------------------------------------------------------
-
-
-@dataclass(slots=True)
-class CheckpointLimit:
-    """The largest recovery point that checkpoints may have for a log that is about to be truncated."""
-
-    offset: Offset
-    written_in: DataDirectory | None = None  # whose checkpoint on the disk is within the limit
 
 
 class Durability:
@@ -175,11 +167,20 @@ class Durability:
         """Let checkpoints have no recovery point above ``offset``. Returns a blocking function that writes one."""
         limit = self.checkpoint_limit = CheckpointLimit(offset)
         shared = self._shared
+        shared.unwritten_limits.append(limit)
 
         def write() -> None:
+            if limit.written_in is shared:
+                return
+            # The checkpoint has all logs of the directory, so one write serves all that are about to be truncated.
+            served = [limit]
+            with suppress(IndexError):
+                while True:
+                    served.append(shared.unwritten_limits.popleft())
             with shared.guarded():
                 shared.before_recovery_point_falls()
-            limit.written_in = shared
+            for each in served:
+                each.written_in = shared
 
         return write
 

@@ -21,10 +21,15 @@ from .durability import FLUSH_MARKER_FILE
 from .leader_epochs import EpochStart
 from .partition_log import PartitionLog
 from .swap import COMPACTED_FILE
+from .truncation_mark import is_truncation_mark
 
 PIECE_BYTES = 8 << 20
 """Bytes that are copied before a sync. This limits the unsynced data for which other logs of the disk may wait."""
 _SMALL_FILES = (METADATA_FILE, COMPACTED_FILE, FLUSH_MARKER_FILE)
+
+
+def _is_small_file(name: str) -> bool:
+    return name in _SMALL_FILES or is_snapshot_name(name) or is_truncation_mark(name)
 
 
 class SegmentFile(NamedTuple):
@@ -164,7 +169,7 @@ class LogCopy:
 
     def _follow_small_files(self, cuts: int) -> Iterator[None]:
         """Copy the producer snapshots and the marks of the directory. They rarely change, and are always synced."""
-        names = [name for name in self._storage.listdir(self._source) if name in _SMALL_FILES or is_snapshot_name(name)]
+        names = list(filter(_is_small_file, self._storage.listdir(self._source)))
         wanted = dict.fromkeys(names, cuts)  # after a cut, a snapshot of the same name may have another content
         if wanted == self._small_files:
             return

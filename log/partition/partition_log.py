@@ -64,6 +64,7 @@ from .recent_batches import BATCH_BYTES_MAX, RecentBatches
 from .recovery import OFFSET_MAX, RecoveredLog, recover
 from .removals import Removals
 from .swap import PendingSwap, finish_swaps, is_compacted, is_deleting, mark_compacted
+from .truncation_mark import mark_truncated, marked_epoch
 
 EMPTY_BATCHES_MAX = 20_000
 """A read skips at most this many batches without records, which takes about 30 ms."""
@@ -709,6 +710,16 @@ class PartitionLog:
             self.missing_from = None
             self._snapshots.drop_all()
             self._forget_from(Offset(0))
+
+    def marked_truncation(self) -> LeaderEpoch:
+        """Return the epoch that ``mark_truncation`` has stored, or -1. Blocks. Raises StorageFailed."""
+        with self._shared.guarded():
+            return marked_epoch(self._storage, self.directory)
+
+    def mark_truncation(self, epoch: LeaderEpoch) -> None:
+        """Store that a mirror's truncations up to this epoch are durable. Blocks. Raises StorageFull, StorageFailed."""
+        with self._shared.guarded():
+            mark_truncated(self._storage, self.directory, epoch)
 
     def restart_at(self, offset: Offset, epochs: Sequence[EpochStart], producers: list[SnapshotEntry]) -> None:
         """Remove everything, and continue the remote records that end at ``offset``. Raises StorageFailed.

@@ -27,6 +27,7 @@ class Invariants:
         self._leaders: dict[Any, str] = {}  # (topic id, partition, leader epoch) -> process
         self._high_watermarks: dict[Any, int] = {}  # same key -> highest seen
         self._epochs: dict[Any, dict[int, tuple[int, int]]] = {}  # partition -> epoch -> (start, high watermark)
+        self._truncations: dict[Any, dict[int, int]] = {}  # partition -> first epoch after a mirror's -> its offset
         self._digests: dict[int, bytes] = {}  # index -> image digest
         self._looked_at: dict[str, int] = {}  # process -> index of the image last digested
         self._results: dict[Any, Any] = {}  # broker -> its window of results in the newest image
@@ -67,6 +68,8 @@ class Invariants:
         self._hold(known == digest, f"{process}'s image at index {image.index} differs from another node's")
         for topic in image.topics.values():
             for number, state in enumerate(topic.partitions):
+                for each in image.truncations_of(topic.topic_id, number):
+                    self._truncations.setdefault((topic.topic_id, number), {})[each.leader_epoch] = each.offset
                 where = f"{process}: {topic.name}-{number} {state}"
                 self._hold(
                     set(state.isr) | set(state.elr) <= set(state.replicas), f"ISR or ELR beyond replicas: {where}"
@@ -131,6 +134,8 @@ class Invariants:
             self._hold(
                 log.log_start_offset <= replica.high_watermark <= log.log_end_offset, f"{where}: offsets disorderly"
             )
+            if replica.known_leader is not None:
+                self._check_truncated(where, replica)
             if leader is None:
                 continue
             key = (*partition, leader.leader_epoch)
@@ -148,6 +153,19 @@ class Invariants:
                     f"{where}: a fetch of epoch {entry.fetch.current_leader_epoch} counts in another",
                 )
 
+    def _check_truncated(self, where: str, replica: Replica) -> None:
+        """Check that a replica with a role has no record that a mirror has removed before that epoch."""
+        log = replica.log
+        for epoch, offset in self._truncations.get((replica.topic_id, replica.partition), {}).items():
+            first = Offset(max(offset, log.local_start_offset))
+            if epoch <= replica.leader_epoch and first < log.log_end_offset:
+                self._hold(log.epoch_of(first) >= epoch, f"{where}: offset {first} is from before epoch {epoch}")
+
+    def _kept(self, partition: Any, committed: int, older: int, newer: int) -> int:
+        """Return how much of what an epoch has committed no mirror has truncated until a newer one."""
+        truncations = self._truncations.get(partition, {})
+        return min([committed, *(offset for epoch, offset in truncations.items() if older < epoch <= newer)])
+
     def _check_complete(self, where: str, partition: Any, leader: PartitionLeader, empty_at: int) -> None:
         """Check that a new leader had all records that any older epoch ever commits.
 
@@ -160,6 +178,7 @@ class Invariants:
         for epoch, (start, committed) in epochs.items():
             older = epoch < leader.leader_epoch
             began, reached = (leader.epoch_start, committed) if older else (start, own)
+            reached = self._kept(partition, reached, *sorted((epoch, leader.leader_epoch)))
             ordered = epoch == leader.leader_epoch or began >= reached
             self._hold(
                 ordered,
@@ -167,7 +186,7 @@ class Invariants:
                 f"the older committed {reached}",
             )
             self._hold(
-                not (older and leader.latest_is_known) or leader.high_watermark >= committed,
+                not (older and leader.latest_is_known) or leader.high_watermark >= reached,
                 f"{where}: tells {leader.high_watermark} as latest, and epoch {epoch} committed {committed}",
             )
 

@@ -139,6 +139,18 @@ class Mirrored:
                         return result
             await asyncio.sleep(0.1)
 
+    async def append_to_all(self, count: int, offset: int, data: bytes) -> None:
+        """Append the same to so many partitions of the only node."""
+        appends = tuple(MirroredAppend(self.topic_id, number, offset, 0, len(data)) for number in range(count))
+        response = await self.ask_node(1, MirrorAppendRequest(self.writer, 2_000, appends), [data] * count)
+        assert {each.error for each in response.logs} == {ErrorCode.NONE}
+
+    async def until_started_at(self, start: int) -> None:
+        """Return when the replicas that run have stored this start, which each new leader is told again."""
+        while {each.log.durable_log_start() for each in self.replicas().values()} != {start}:
+            await self.append(None, start=start)
+            await asyncio.sleep(0.2)
+
     async def write(self, offsets: range, mark: bytes = b"a", **options: Any) -> None:
         """Append ``batches`` to a log that ends at the first offset, or at 0."""
         result = await self.append(None, batches(offsets, mark, **options))
