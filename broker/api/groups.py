@@ -44,6 +44,7 @@ from ottla.protocol.group_admin import (
 from ottla.protocol.groups import GroupRequest, GroupResponse
 from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
 from ottla.protocol.message import CLASSIC, CONSUMER, JOIN_EPOCH
+from ottla.protocol.mirrors import MirrorOffsetsRequest, writer_error
 from ottla.protocol.share_groups import (
     AlterShareOffsetsRequest,
     DeleteShareOffsetsRequest,
@@ -61,6 +62,7 @@ from ottla.protocol.streams_groups import (
     StreamsGroupHeartbeatResponse,
 )
 from ottla.raft.metadata.feature_levels import level_to_use
+from ottla.raft.metadata.image import Topic
 
 from ..coordinator.group import consumer
 from ..coordinator.group.assigned_partitions import NO_PARTITIONS
@@ -137,6 +139,13 @@ async def commit_in_steps(
     return OffsetCommitResponse(ErrorCode.NONE, tuple(done))
 
 
+def require_writer(topics: Iterable[Topic | None], writer: str) -> None:
+    """Raise ApiError if one of the topics that exist is not mirrored by this writer."""
+    for topic in filter(None, topics):
+        if (reason := writer_error(topic.name, topic.mirror_writer, writer)) is not None:
+            raise ApiError(ErrorCode.POLICY_VIOLATION, reason)
+
+
 def _sorted(held: Iterable[tuple[str, int]]) -> Iterator[OffsetPartition]:
     """Iterate over partitions by topic and number. Sorting all of them at once would take too long."""
     topics: dict[str, list[int]] = {}
@@ -209,7 +218,7 @@ class GroupsApi:
         self._join = join
         self._create_topic = create_topic
         self._prepare_queue = prepare_queue
-        self._share = ShareService(coordinator, lambda: level_to_use(manager.image), self._still_coordinator)
+        self.share = ShareService(coordinator, lambda: level_to_use(manager.image), self._still_coordinator)
 
     async def handle(self, request: GroupRequest) -> GroupResponse:
         """Handle a group request. Errors are part of the response."""
@@ -242,14 +251,14 @@ class GroupsApi:
                 | AlterShareOffsetsRequest()
                 | DeleteShareOffsetsRequest()
             ):
-                return await self._share.handle(request)
+                return await self.share.handle(request)
             case OpenQueueRequest():
                 try:
                     if self._prepare_queue is not None:
                         await self._prepare_queue(request)
                 except ApiError as refused:
                     return OpenQueueResponse(refused.error, str(refused))
-                return await self._share.handle(request)
+                return await self.share.handle(request)
             case DeleteGroupsRequest():
                 deleted = [await self._delete(group_id, request.validate_only) for group_id in request.group_ids]
                 return DeleteGroupsResponse(tuple(deleted))
@@ -373,6 +382,8 @@ class GroupsApi:
     ) -> GroupResult:
         clock, state = self._coordinator.clock, shard.state
         now_s, now_ms = clock.monotonic(), clock.now_ms()
+        if isinstance(request, MirrorOffsetsRequest):  # in this step, so that no fenced commit follows a promotion's
+            require_writer((self._manager.image.topics.get(each.topic) for each in request.partitions), request.writer)
         match request:
             case OffsetCommitRequest():
                 return state.commit(request, waiter, now_s, now_ms)
@@ -501,7 +512,7 @@ class GroupsApi:
         try:
             shard = self._coordinator.shard_of(group_id, may_be_empty=True)
             if not validate_only and isinstance(shard.state.groups.get(group_id), ShareGroupState):
-                return DeletedGroup(group_id, await self._share.delete(group_id))
+                return DeletedGroup(group_id, await self.share.delete(group_id))
         except ApiError as refused:
             return DeletedGroup(group_id, refused.error)
 

@@ -54,6 +54,7 @@ from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.producer_snapshot import SnapshotEntry
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import INTERNAL_TOPICS
+from ottla.protocol.mirrors import STATE_PREFIX
 from ottla.protocol.produce import NO_REPLICA
 from ottla.raft.metadata.events import PartitionChanged
 from ottla.raft.metadata.feature_levels import level_to_use
@@ -203,6 +204,7 @@ class ReplicaManager:
         self.traffic: dict[str, TopicStats] = {}  # by topic
         self.offline: dict[TopicIdPartition, LogError] = {}  # replicas whose logs could not be opened, or failed later
         self.incomplete: dict[Replica, None] = {}  # their first segments were missing; see damaged_replicas.py
+        self.mirror_states: dict[Replica, None] = {}  # those of the partitions with the states of mirrors
         self.fetchers: Fetchers | None = None
         self.remote: RemoteLogs | None = None  # set before an image with a remote store is applied
         self.on_offline: Callable[[], None] = lambda: None
@@ -670,6 +672,8 @@ class ReplicaManager:
             await self._set_aside(name, topic.topic_id)  # deleted or moved away while its log was opened
             return
         self.replicas[key] = replica
+        if name.partition == 0 and name.topic.startswith(STATE_PREFIX):
+            self.mirror_states[replica] = None
         self._check_start(replica)
         if current.mirror_writer or topic.topic_id in self.image.origins:
             opened.empty_batches_end = opened.log_end_offset
@@ -735,6 +739,7 @@ class ReplicaManager:
         self._unfollow(replica)
         replica.leave()
         del self.replicas[key]
+        self.mirror_states.pop(replica, None)
         self._queue(replica.name, lambda: self._set_aside(replica.name, replica.topic_id))
 
     async def _set_aside(self, name: TopicPartition, topic_id: TopicId) -> None:
@@ -773,6 +778,7 @@ class ReplicaManager:
         self._unfollow(replica)
         replica.leave()
         self.replicas.pop(key, None)
+        self.mirror_states.pop(replica, None)
         self.offline[key] = error
         log.error("partition.offline", partition=str(replica.name), problem=str(error))
         self.on_offline()

@@ -60,6 +60,7 @@ from ..http.kafka_metrics import KafkaMetrics
 from ..http.sdk_handlers import Dial, LocalNode, Principal, SdkHandlers
 from ..metrics.kafka_names import QuorumGauges
 from ..metrics.logs import LogLevel
+from ..metrics.mirror_lag import MirrorLag
 from ..metrics.node_metrics import Metrics
 from ..metrics.topic_traffic import MetricsHistory, is_user_topic
 from ..network.node_connections import InternalStreams
@@ -245,7 +246,9 @@ class Components(QuorumComponents):
         self._connect(on_fatal)
 
     def _make_reporters(self, metrics: Metrics) -> None:
-        """Create the metrics of groups, those with Kafka's names, and their history."""
+        """Create the metrics of mirrors and groups, those with Kafka's names, and their history."""
+        self.mirror_lag = MirrorLag(self.manager)
+        metrics.registry.register(self.mirror_lag)
         self.group_metrics = make_group_metrics(self.manager, self._groups_api, self.groups, self.sdk_handlers)
         metrics.registry.register(self.group_metrics)
         self.kafka_metrics = KafkaMetrics(
@@ -490,7 +493,13 @@ class Components(QuorumComponents):
                 controller=controller,
                 store_handler=lambda: self._store_handler,
             ),
-            mirrors=MirrorApi(manager=self.manager, controller=controller),
+            mirrors=MirrorApi(
+                manager=self.manager,
+                controller=controller,
+                groups=self._groups_api,
+                share_coordinator=self.queues.share_coordinator,
+                states=self.queues.states,
+            ),
             configs=ConfigsApi(manager=self.manager, controller=controller, settings=settings),
             producer_ids=producer_ids,
             describe=describe,

@@ -128,6 +128,9 @@ groups:
         for: 7d
       - alert: OttlaBackupOld
         expr: min(ottla_backup_age_seconds) > 93600
+      - alert: OttlaMirrorLags
+        expr: max by (mirror) (ottla_mirror_lag_seconds) > 60
+        for: 5m
       - alert: OttlaJobsGivenUp
         expr: increase(ottla_queue_dead_total[10m]) > 0
       - alert: OttlaConnectorFailing

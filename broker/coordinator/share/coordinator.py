@@ -29,11 +29,11 @@ from functools import partial
 from typing import Any
 
 from ottla.common.clock import Clock
-from ottla.log.model import Offset
+from ottla.log.model import Offset, TopicId
 from ottla.protocol.error_codes import ErrorCode
 
 from ...errors import ApiError
-from ...peers.coordinator_messages import StateOperation, StateResult
+from ...peers.coordinator_messages import ReadStateSummary, SharePartitionKey, StateOperation, StateResult
 from ...replication.replica import Replica
 from ...replication.replica_manager import ReplicaManager
 from ..runtime import BackupHold, CoordinatorContext, CoordinatorRuntime, read_records
@@ -52,6 +52,7 @@ SHARE_TOPIC_CONFIGS = {
 """Most records are deltas, so compaction would lose some. The share coordinator deletes obsolete records itself."""
 SNAPSHOTS_AT_ONCE = 10
 """States that one step of a sweep examines. Each may have thousands of jobs."""
+_NO_KEY = SharePartitionKey("", TopicId(""), 0)
 
 
 class ShareCoordinatorContext(
@@ -87,6 +88,12 @@ class ShareCoordinatorContext(
         first = self.end - len(records)
         for number, record in enumerate(records):
             self.state.note_offset(record, Offset(first + number))
+
+    async def is_committed(self) -> bool:
+        """Wait until all decisions so far are committed. Returns False if this context cannot confirm that."""
+        probe = (ReadStateSummary(_NO_KEY),)  # its result waits for them, as each one does
+        (result,) = await self.handle(probe, lambda waiter: self.state.decide(probe, waiter, self._clock.now_ms()))
+        return result.error is ErrorCode.GROUP_ID_NOT_FOUND
 
     def _is_held(self) -> bool:
         """Return whether a backup forbids it to replace records. That may begin between two steps."""

@@ -195,7 +195,7 @@ def _fail(futures: "list[asyncio.Future[StateResult]]", error: ApiError) -> None
             future.exception()  # the waiting operation may have been cancelled
 
 
-# --- restore from a backup --------------------------------------------------------------------------------------------
+# --- progress from a backup or a mirror -------------------------------------------------------------------------------
 
 
 async def restore_progress(
@@ -205,14 +205,31 @@ async def restore_progress(
 
     All jobs in it must have been stored up to this epoch. ``progress`` is the value of a snapshot's record.
     """
+    await write_progress(states, key, epoch, snapshot_in(key, progress))
+
+
+def snapshot_in(key: SharePartitionKey, progress: bytes) -> ShareSnapshot:
+    """Decode the value of a snapshot's record. Raises ApiError."""
     try:
         record = decode_record(encode_record(StateRecord(key, None))[0], progress)
     except (Malformed, ValueError) as error:
         raise ApiError(ErrorCode.INVALID_REQUEST, f"the progress of {key.group} cannot be read: {error}") from error
     assert record is not None
     assert isinstance(record.value, ShareSnapshot)
-    stored = record.value
+    return record.value
+
+
+async def write_progress(
+    states: RemotePersister,
+    key: SharePartitionKey,
+    epoch: LeaderEpoch,
+    stored: ShareSnapshot,
+    state_epoch: int | None = None,
+) -> None:
+    """Do the work of ``restore_progress``. With ``state_epoch``, a state that was reset again is left as it is."""
     present = await _execute(states, ReadState(key, epoch))
+    if state_epoch not in (None, present.state_epoch):
+        raise ApiError(ErrorCode.FENCED_STATE_EPOCH, f"the progress of {key.group} was reset meanwhile")
     number = max(present.number, stored.number) + 1
     write = WriteState(key, present.state_epoch, epoch, number, stored.start, stored.jobs, stored.finished)
     await _execute(states, write)

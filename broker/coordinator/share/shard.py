@@ -278,6 +278,10 @@ class SharePartitionState:
             self.written_epoch,
         )
 
+    def portable(self) -> bytes:
+        """Return the value of a snapshot without the epochs and times of this cluster: equal for equal progress."""
+        return _encode_value(ShareSnapshot(0, 0, NO_LEADER, self.start, 0, 0, tuple(self.jobs), self.finished))
+
     def summary(self) -> StateResult:
         """Return the state without its jobs."""
         return StateResult(

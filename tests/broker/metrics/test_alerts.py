@@ -27,7 +27,7 @@ FUNCTIONS = {
     "predict_linear",
     "rate",
 }
-FROM_PROMETHEUS = {"up", "sum", "le", "id", "version", "user", "token", "obstacle", "reason"}
+FROM_PROMETHEUS = {"up", "sum", "le", "id", "version", "user", "token", "obstacle", "reason", "mirror"}
 
 
 def rules() -> list[dict[str, Any]]:

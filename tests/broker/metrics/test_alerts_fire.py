@@ -49,6 +49,8 @@ CASES: list[tuple[str, int, dict[str, str], dict[str, str] | None]] = [
     ("OttlaUploadsLate", 5, {"ottla_remote_upload_age_seconds": "60"}, None),
     ("OttlaRemoteBackupOld", 5, {"ottla_remote_backup_age_seconds": "11000"}, {}),
     ("OttlaRemoteBackupOld", 5, {"ottla_remote_backup_age_seconds": "4000"}, None),
+    ("OttlaMirrorLags", 5, {'ottla_mirror_lag_seconds{mirror="dr"}': "61"}, {"mirror": "dr"}),
+    ("OttlaMirrorLags", 5, {'ottla_mirror_lag_seconds{mirror="dr"}': "9"}, None),
     ("OttlaSlowQuorumDisk", 10, histogram(SYNCS, QUORUM, "0.25"), {"log": "quorum"}),
     ("OttlaSlowQuorumDisk", 10, histogram(SYNCS, QUORUM, "0.1"), None),
     ("OttlaNodeStalls", 10, histogram(LAG, "", "0.5"), {}),

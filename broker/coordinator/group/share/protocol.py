@@ -2,6 +2,7 @@
 
 from math import inf
 
+from ottla.log.model import TopicId
 from ottla.protocol.committed_offsets import OffsetDeleteResponse
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.groups import GroupResponse
@@ -102,6 +103,8 @@ def heartbeat(
 
 # --- protocol ---------------------------------------------------------------------------------------------------------
 
+StateEpochs = dict[TopicId, tuple[int, ...]]
+"""For each topic of a group, the state epoch of each partition."""
 STATE_PENDING = ErrorCode.REQUEST_TIMED_OUT
 """The error while share state must still be initialized or deleted. The same request succeeds after that."""
 
@@ -239,9 +242,7 @@ class ShareProtocol:
         """
         group, find_topic = self.existing(request.group_id, idle=True), self._table.find_topic
         if not group.is_stored:
-            return GroupResult(
-                replies=[(waiter, refusal(request, STATE_PENDING, "the group's progress is being changed"))]
-            )
+            return _still_changing(request, waiter)
         decision = ShareGroupDecision(group)
         response: GroupResponse
         if isinstance(request, DeleteShareOffsetsRequest):
@@ -250,6 +251,25 @@ class ShareProtocol:
             limits = self._table.limits_of(request.group_id)
             response = offsets.alter(decision, request, find_topic, limits, now_ms)
         return GroupResult([] if request.validate_only else decision.records, [(waiter, response)])
+
+    def reset_mirrored(
+        self, request: AlterShareOffsetsRequest, waiter: ResponseHandle, now_ms: int, epochs: StateEpochs
+    ) -> GroupResult:
+        """Do the same for a mirror, in a group that is created if necessary. ``epochs`` gets the new state epochs.
+
+        The other partitions of a new topic start at their first records, so that none is skipped.
+        """
+        group_id, find_topic = request.group_id, self._table.find_topic
+        group = self.find(group_id, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+        if group is not None and not self.existing(group_id, idle=True).is_stored:
+            return _still_changing(request, waiter)
+        decision = self._begin(group_id, group)
+        if group is None:
+            decision.write_group(GROUP, ShareGroupValue(1))
+        begin(decision, sorted({each.topic for each in request.partitions}), find_topic, EARLIEST, now_ms)
+        response = offsets.alter(decision, request, find_topic, self._table.limits_of(group_id), now_ms)
+        epochs.update((topic_id, topic.state_epochs) for topic_id, topic in decision.group.progress.items())
+        return GroupResult(decision.records, [(waiter, response)])
 
     # --- share state --------------------------------------------------------------------------------------------------
 
@@ -268,6 +288,12 @@ class ShareProtocol:
             return []
 
         return GroupResult(decision.records, [(waiter, _opened(ready=True))], accept)
+
+
+def _still_changing(
+    request: AlterShareOffsetsRequest | DeleteShareOffsetsRequest, waiter: ResponseHandle
+) -> GroupResult:
+    return GroupResult(replies=[(waiter, refusal(request, STATE_PENDING, "the group's progress is being changed"))])
 
 
 def _opened(*, ready: bool) -> OpenQueueResponse:

@@ -33,7 +33,7 @@ from ...share.interface import SharePartitionKey
 from ..coordinator import CONCURRENT_MAX, GroupCoordinator, GroupCoordinatorContext
 from ..decision import GroupResult, OneGroupRequest, ShareGroupRequest, refusal
 from .offsets import requested_partitions
-from .protocol import STATE_PENDING, check_request
+from .protocol import STATE_PENDING, StateEpochs, check_request
 
 ResponseT = TypeVar(
     "ResponseT", OpenQueueResponse, OffsetDeleteResponse, AlterShareOffsetsResponse, DeleteShareOffsetsResponse
@@ -149,10 +149,29 @@ class ShareService:
         else:
             response = await self._decide_until_stored(request, decide, AlterShareOffsetsResponse)
         if response.error is ErrorCode.NONE:
-            shard = self._coordinator.shard_of(request.group_id)
-            if not await self._initializer.wait(shard, request.group_id, STATE_WAIT_S):
-                return refusal(request, STATE_PENDING, "the group's progress will be changed later")
+            await self._until_stored(request.group_id)
         return response
+
+    async def reset_mirrored(self, request: AlterShareOffsetsRequest, check: Callable[[], None]) -> StateEpochs:
+        """Reset start offsets for a mirror, and return the new state epochs once they are stored. Raises ApiError.
+
+        ``check`` may raise ApiError in the step of the decision.
+        """
+        epochs: StateEpochs = {}
+
+        def decide(shard: GroupCoordinatorContext, waiter: Any) -> GroupResult:
+            check()
+            return shard.state.share.reset_mirrored(request, waiter, self._coordinator.clock.now_ms(), epochs)
+
+        response = await self._decide_until_stored(request, decide, AlterShareOffsetsResponse)
+        if response.error is not ErrorCode.NONE:
+            raise ApiError(response.error, response.message)
+        await self._until_stored(request.group_id)
+        return epochs
+
+    async def _until_stored(self, group_id: str) -> None:
+        if not await self._initializer.wait(self._coordinator.shard_of(group_id), group_id, STATE_WAIT_S):
+            raise ApiError(STATE_PENDING, "the group's progress will be changed later")
 
     async def _describe_offsets(self, request: DescribeShareOffsetsRequest) -> GroupResponse:
         group = self._coordinator.shard_of(request.group_id).state.share.existing(request.group_id)
