@@ -196,7 +196,8 @@ def connect_app() -> typer.Typer:
     app.command(
         "cutover",
         help="Move consumer groups from a Kafka cluster, so that they resume here. A kafka-source has copied the "
-        "topics before, and producers and consumers there have stopped.",
+        "topics before, and producers and consumers there have stopped. To keep offsets, schemas and ACLs, use "
+        "`ottla mirror run` instead.",
         epilog=examples("ottla connect cutover mirror.toml", "ottla connect cutover mirror.toml --group billing"),
     )(_cutover)
     add_worker_commands(app)

@@ -1,7 +1,10 @@
 """`ottla connect cutover`: migrates consumer groups from a Kafka cluster."""
 
+import asyncio
+from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from ottla.client import Client, ConfigError, OttlaError
 from ottla.common.messages import counted, eprint
@@ -11,81 +14,101 @@ from ottla.connect.workers.groups import DEFAULT_GROUP, group_of
 from ..options import confirm
 from ..sdk import with_client
 
-GroupOffsetMap = dict[tuple[str, int], int]
+if TYPE_CHECKING:
+    from ottla.connect.connectors.kafka.cutover import CutoverPlan
+
+GROUPS_AT_ONCE = 16
 Refusals = list[tuple[str, OttlaError]]
 
 
 def cut_over(file: str, groups: list[str], servers: str, *, yes: bool, workers: str = DEFAULT_GROUP) -> None:
     """Set the offsets of groups to the translations of their committed offsets in the Kafka cluster.
 
-    A group that cannot be moved does not hold up the others. Its OttlaError is raised at the end.
+    Neither a group that cannot be moved nor an incomplete copy holds up the other groups. Their OttlaError is raised at
+    the end.
     """
-    from ottla.connect.connectors.kafka.source import KafkaSource
+    from ottla.connect.connectors.kafka.source import NOT_COPIED, KafkaSource
 
-    mirrors = [each for each in read_file(Path(file)) if issubclass(each.kind, KafkaSource)]
-    if not mirrors:
+    sources = [each for each in read_file(Path(file)) if issubclass(each.kind, KafkaSource)]
+    if not sources:
         raise ConfigError(f"{file} has no kafka-source.")
+    eprint(NOT_COPIED)
     refusals: Refusals = []
-    for mirror in mirrors:
-        earlier = len(refusals)
-        moved = with_client(servers, partial(_translate, mirror, group_of(workers).offsets, groups, refusals))
-        if moved:
-            confirm(f"Set the offsets of {counted(len(moved), 'group')}?", yes)
-            if stored := with_client(servers, partial(_store, moved, refusals)):
-                eprint(f"{counted(stored, 'group')} can resume here.")
-        elif len(refusals) == earlier:
-            eprint(f"No group of {mirror.name} has read a topic that was copied.")
+    incomplete: list[OttlaError] = []
+    for source in sources:
+        plan = with_client(servers, partial(_plan, source, group_of(workers).offsets, groups))
+        if plan.offsets:
+            left = f", although {counted(len(plan.refusals), 'other')} cannot be moved" if plan.refusals else ""
+            confirm(f"Set the offsets of {counted(len(plan.offsets), 'group')}{left}?", yes)
+            if stored := with_client(servers, partial(_set_offsets, plan, validate_only=False)):
+                eprint(f"{counted(len(stored), 'group')} can resume here.")
+        elif not plan.refusals:
+            eprint(f"No group of {source.name} has read a topic that was copied.")
+        refusals += sorted(plan.refusals.items())
+        incomplete += plan.incomplete
+    _raise_failures(refusals, incomplete)
+
+
+def _raise_failures(refusals: Refusals, incomplete: list[OttlaError]) -> None:
     for group, error in refusals:
         eprint(f"{group} was not moved{':' if len(refusals) == 1 else f': {error}'}")
     if len(refusals) == 1:
         raise refusals[0][1]
+    errors = [error for _, error in refusals] or incomplete
+    kind = ConfigError if all(isinstance(error, ConfigError) for error in errors) else OttlaError
     if refusals:
-        kind = ConfigError if all(isinstance(error, ConfigError) for _, error in refusals) else OttlaError
         names = dict.fromkeys(group for group, _ in refusals)
         raise kind(
             f"{counted(len(names), 'group')} cannot resume here.",
             hint=f"Repeat the command with {' '.join(f'--group {name}' for name in names)}",
         )
+    if incomplete:
+        raise kind(
+            "the copy is not complete.", hint="The lines above name what it lacks. Keep Kafka until it has that."
+        )
 
 
-async def _translate(
-    mirror: Configured, offsets_topic: str, groups: list[str], refusals: Refusals, client: Client
-) -> dict[str, GroupOffsetMap]:
-    """Print and return the offsets of the groups that can be moved."""
-    from ottla.connect.connectors.kafka.cutover import groups_of, translated
+async def _plan(configured: Configured, offsets_topic: str, groups: list[str], client: Client) -> "CutoverPlan":
+    """Print and return what can be moved, and what stays behind."""
+    from ottla.connect.connectors.kafka.cutover import planned
     from ottla.connect.connectors.kafka.source import KafkaSource
 
-    source = mirror.make()
+    source, name = configured.make(), configured.name
     assert isinstance(source, KafkaSource)
-    compares = not mirror.transforms and not mirror.use_schema
-    moved: dict[str, GroupOffsetMap] = {}
-    notes = [] if compares else [f"{mirror.name} changes records, so they are not compared with Kafka's."]
-    for group in groups or await groups_of(source):
-        try:
-            offsets = await translated(
-                source, client, mirror.name, group, notes=notes, compares=compares, offsets_topic=offsets_topic
-            )
-        except OttlaError as error:
-            refusals.append((group, error))
-            continue
-        if offsets:
-            moved[group] = offsets
-        elif groups:
-            notes.append(f"{group} has no offset in a topic of {mirror.name}.")
-        for (topic, partition), offset in sorted(offsets.items()):
-            eprint(f"{group}: {topic}-{partition} resumes at {offset}")
-    for note in dict.fromkeys(notes):
-        eprint(note)
-    return moved
+    compares = not configured.transforms and not configured.use_schema
+    plan = await planned(source, client, name, groups, compares=compares, offsets_topic=offsets_topic)
+    for group, present in (await _set_offsets(plan, client, validate_only=True)).items():
+        for (topic, partition), offset in sorted(plan.offsets[group].items()):
+            before, change = present.get((topic, partition)), ""
+            if before is not None and before != offset:
+                change = f". It is at {before} here, so it {'repeats' if before > offset else 'skips'} records"
+            eprint(f"{group}: {topic}-{partition} resumes at {offset}{change}")
+    if not compares:
+        eprint(
+            f"{name} changes records, so they are not compared with Kafka's. If it drops or adds records, or another "
+            "producer has written to a copy, the groups skip or repeat some."
+        )
+    for line in dict.fromkeys([*plan.notes, *map(str, plan.incomplete)]):
+        eprint(line)
+    if not plan.incomplete:
+        eprint(f"{name} has reached the end of {'the topics of these groups' if groups else 'all its topics'}.")
+    return plan
 
 
-async def _store(moved: dict[str, GroupOffsetMap], refusals: Refusals, client: Client) -> int:
-    """Set the offsets, and return for how many groups that has succeeded."""
-    stored = 0
-    for group, offsets in moved.items():
+async def _set_offsets(
+    plan: "CutoverPlan", client: Client, *, validate_only: bool
+) -> dict[str, Mapping[tuple[str, int], int | None]]:
+    """Set the offsets, and return the earlier ones. A group for which that fails becomes a refusal of the plan."""
+    slots, earlier = asyncio.Semaphore(GROUPS_AT_ONCE), {}
+
+    async def set_group(group: str) -> None:
         try:
-            await client.admin.set_offsets(group, offsets)
-            stored += 1
+            async with slots:
+                changes = await client.admin.set_offsets(group, plan.offsets[group], validate_only=validate_only)
+            earlier[group] = {(each.topic, each.partition): each.before for each in changes}
         except OttlaError as error:
-            refusals.append((group, error))
-    return stored
+            plan.refusals[group] = error
+            del plan.offsets[group]
+
+    await asyncio.gather(*map(set_group, plan.offsets))
+    return {group: earlier[group] for group in plan.offsets}

@@ -1,32 +1,58 @@
-"""Translates the offsets of consumer groups from a mirrored Kafka cluster, so that each resumes at its next record.
+"""Plans a cutover: the offsets at which the groups of a Kafka cluster resume in its copy, and all that stays behind.
 
-Offsets differ between the clusters, because logs have gaps. But the records are the same, in the same order. So if N
-records lie between a group's committed offset and the position that the copy has reached in Kafka, the group resumes N
-records before the end of the copy.
-
-Compaction removes records on each side at different times, so they cannot be counted. For a compacted topic, N is the
-difference of the two offsets. The group misses nothing, and may get duplicates.
+All clients are stopped meanwhile, so each partition is read once, whatever the number of groups, and one consumer
+reads many partitions. A partition's result counts only if the source has not advanced in it during the reading.
+``comparison`` has the rule of the translation. Nothing is changed in either cluster.
 """
 
 import asyncio
-import time
-from collections import deque
-from collections.abc import Callable
-from contextlib import closing
+import warnings
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from confluent_kafka import ConsumerGroupTopicPartitions, KafkaError, KafkaException, TopicPartition
+from confluent_kafka import ConsumerGroupTopicPartitions, KafkaError, KafkaException
 from confluent_kafka.admin import AdminClient
 
-from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError, TopicNotFound
+from ottla.client import Client, ConfigError, OttlaError, TopicNotFound
 
-from ...tasks.offset_store import OFFSETS, read_positions
-from .source import COPY_ID, KafkaSource, PartitionPositions, is_recreated
-from .topics import RESPONSE_TIMEOUT_S, KafkaPartition, assignments, config_of, copy_id, deferred, described, offsets_of
+from ...tasks.offset_store import config_if_allowed, read_positions
+from .comparison import LogTails, RecordHash
+from .positions import COPY_ID, RECREATED, PartitionPositions, diverged, is_recreated, scan
+from .source import MIRROR, KafkaSource
+from .topics import (
+    RESPONSE_TIMEOUT_S,
+    KafkaPartition,
+    KafkaTopic,
+    assignments,
+    configs_of,
+    deferred,
+    described,
+    differences,
+    exports,
+    is_compacted,
+    offsets_of,
+    results_of,
+)
 
 TRIES = 5
-WAIT = "Stop all producers there, and wait until the copy has everything."
+COMPARED, COMPARED_MIN = 200_000, 100
+"""The number of offsets before the ends that are compared, in all partitions together, and at least in each."""
+OFFSETS_AT_ONCE, COPIES_AT_ONCE = 1_000_000, 16
+"""Limits of the memory: the offsets of the partitions that are read together, and the consumers of their copies."""
+WAIT = "Stop all producers there, and run the source until the copy has everything."
 CommittedOffsets = dict[tuple[str, int], int]
+
+
+@dataclass(slots=True)
+class CutoverPlan:
+    """The groups that can be moved, those that cannot, the reasons why the copy is incomplete, and warnings."""
+
+    offsets: dict[str, CommittedOffsets] = field(default_factory=dict)
+    refusals: dict[str, OttlaError] = field(default_factory=dict)
+    incomplete: list[OttlaError] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
 
 
 class _Log(NamedTuple):
@@ -35,233 +61,378 @@ class _Log(NamedTuple):
     start: int
     stable: int
     end: int
-    is_compacted: bool
+    copied: int | None  # the position of the source
+
+    @property
+    def reached(self) -> int:
+        return max(self.copied or 0, self.start)
+
+    def nearest(self, offset: int) -> int:
+        return min(max(offset, self.start), self.end)
 
 
-async def groups_of(source: KafkaSource) -> list[str]:
-    """Return the consumer groups of the Kafka cluster. Raises OttlaError if it does not respond."""
+async def groups_of(source: KafkaSource) -> dict[str, bool]:
+    """Return the groups that may have offsets, and whether each is a consumer group. Raises OttlaError."""
     admin = await source.admin()
-    found = await asyncio.to_thread(admin.list_consumer_groups(request_timeout=RESPONSE_TIMEOUT_S).result)
+    try:
+        found = await asyncio.wrap_future(admin.list_consumer_groups(request_timeout=RESPONSE_TIMEOUT_S))
+        # Only this deprecated call lists share groups and streams groups. It shows neither their type nor members.
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+            every = await asyncio.to_thread(admin.list_groups, timeout=RESPONSE_TIMEOUT_S)
+    except KafkaException as error:
+        raise source.unreadable(error) from error
     if found.errors:
         raise OttlaError(f"not all groups of {source.servers} can be listed: {found.errors[0]}")
-    return sorted(group.group_id for group in found.valid)
+    others = {group.id: False for group in every if group.protocol_type in ("", "share", "streams")}
+    return others | {group.group_id: True for group in found.valid}
 
 
-async def translated(
-    source: KafkaSource,
-    client: Client,
-    name: str,
-    group: str,
-    *,
-    notes: list[str] | None = None,
-    compares: bool = False,
-    offsets_topic: str = OFFSETS,
-) -> CommittedOffsets:
-    """Return the offsets at which a group of the Kafka cluster resumes in Ottla.
+async def planned(
+    source: KafkaSource, client: Client, name: str, groups: list[str], *, compares: bool, offsets_topic: str
+) -> CutoverPlan:
+    """Plan the move of these groups with their topics, or without ``groups`` that of everything. Raises OttlaError.
 
-    ``name`` is that of the source's connector.
-
-    ``notes`` gets warnings for the user. With ``compares``, the records must be equal in both clusters. Raises
-    ConfigError if the copy has not reached the group's offset, or keeps advancing, and OttlaError.
+    ``name`` is that of the source's connector. With ``compares``, the records must be equal in both clusters.
     """
-    admin = await source.admin()  # its futures complete only while the client is referenced
+    planner = _Planner(source, await source.admin(), client, name, offsets_topic, compares)
     try:
-        futures = admin.list_consumer_group_offsets(
-            [ConsumerGroupTopicPartitions(group)], request_timeout=RESPONSE_TIMEOUT_S
-        )
-        response = await asyncio.wrap_future(next(iter(futures.values())))
-        committed = {
-            (each.topic, each.partition): each.offset for each in response.topic_partitions if each.offset >= 0
-        }
-        for _ in range(TRIES):
-            translation = _Translation(
-                source, client, group, await _copy_positions(client, name, offsets_topic), compares
-            )
-            try:
-                found = await translation.offsets(admin, committed)
-            except ConfigError:
-                if await _is_still_at(client, name, offsets_topic, translation.copy_positions, committed):
-                    raise
-            else:
-                if await _is_still_at(client, name, offsets_topic, translation.copy_positions, committed):
-                    if notes is not None:
-                        notes += translation.notes
-                    return found
+        return await planner.plan(groups)
     except KafkaException as error:
-        raise OttlaError(f"{source.servers} cannot be read: {error.args[0].str()}") from error
-    raise ConfigError(f"{name} copies new records all the time.", hint=WAIT)
+        raise source.unreadable(error) from error
 
 
-async def _copy_positions(client: Client, name: str, offsets_topic: str) -> PartitionPositions:
-    try:
-        positions = await read_positions(client, name, offsets_topic)
-    except TopicNotFound:
-        positions = []
-    if not positions:
-        raise ConfigError(
-            f"the source {name} has copied nothing yet.",
-            hint="Run it first, or name the group of its workers with --workers.",
-        )
-    return dict(positions[0][1])
-
-
-async def _is_still_at(
-    client: Client, name: str, offsets_topic: str, copy_positions: PartitionPositions, committed: CommittedOffsets
-) -> bool:
-    now = await _copy_positions(client, name, offsets_topic)
-    return all(now.get(topic) == copy_positions.get(topic) for topic, _ in committed)
-
-
-class _Translation:
-    """Translates the offsets of one group, while the copy is at ``copy_positions``."""
+class _Planner:
+    """The state of one call of ``planned``."""
 
     def __init__(
-        self, source: KafkaSource, client: Client, group: str, copy_positions: PartitionPositions, compares: bool
+        self, source: KafkaSource, admin: AdminClient, client: Client, name: str, offsets_topic: str, compares: bool
     ) -> None:
-        self._source, self._client, self._group, self._compares = source, client, group, compares
-        self.copy_positions = copy_positions
-        self.notes: list[str] = []
+        self._source, self._admin, self._client = source, admin, client
+        self._name, self._offsets_topic, self._compares = name, offsets_topic, compares
+        self._plan = CutoverPlan()
+        self._readers: defaultdict[KafkaPartition, dict[str, int]] = defaultdict(dict)  # committed offsets by group
+        self._pending: set[KafkaPartition] = set()  # neither checked nor failed
+        self._compacted: set[str] = set()  # on either side
+        self._trimmed: set[str] = set()
+        self._partly_compared: set[str] = set()
+        self._copy_readers = asyncio.Semaphore(COPIES_AT_ONCE)
 
-    async def offsets(self, admin: AdminClient, committed: CommittedOffsets) -> CommittedOffsets:
-        """Return the offsets in Ottla that correspond to the group's committed offsets in Kafka."""
-        names = {topic for topic, _ in committed if topic in self.copy_positions or self._source.matches(topic)}
-        topics, compacted = await described(admin, names), set()
-        for name, topic in topics.items():
-            if is_recreated(self.copy_positions.get(name, {}), topic):
-                raise ConfigError(f"{name} was recreated in Kafka, and the copy is of the old one.", hint=WAIT)
-            config, here = await config_of(admin, name), self._source.target_topic(name)
-            known = self.copy_positions.get(name, {}).get(COPY_ID)
-            if known is not None and known != await copy_id(self._client, here):
-                message = f"the copy {here} was deleted, or `topic` has changed."
-                raise ConfigError(message, hint="Run the source, which copies it again.")
-            if "compact" in config.get("cleanup.policy", ""):
-                compacted.add(name)
-            if later := deferred(config):
-                self.notes.append(f"When the source has stopped, run: ottla topic set {here} {assignments(later)}")
-        partitions = sorted(each for each in committed if each[0] in topics)
-        bounds = [
-            await offsets_of(admin, partitions, which, RESPONSE_TIMEOUT_S) for which in ("start", "stable", "end")
-        ]
-        found = {}
+    async def plan(self, groups: list[str]) -> CutoverPlan:
+        plan, listed = self._plan, await groups_of(self._source)
+        committed = await self._committed(groups or sorted(listed))
+        for group, offsets in committed.items():
+            for partition, offset in offsets.items():
+                self._readers[partition][group] = offset
+        positions = await self._positions()
+        topics = await self._topics(positions, only_read=bool(groups))
+        await self._check_topics(topics, positions)
+        window = max(COMPARED_MIN, COMPARED // max(1, len(self._pending))) if self._compares else 0
+        for _ in range(TRIES):
+            if self._pending:
+                await self._check_partitions(window)
+        for partition in sorted(self._pending):
+            self._fail([partition], ConfigError("{}-{} gets new records all the time.".format(*partition), hint=WAIT))
+        await self._check_groups(committed, listed, topics, are_named=bool(groups))
+        plan.offsets = {group: plan.offsets[group] for group in sorted(plan.offsets.keys() - plan.refusals.keys())}
+        if self._trimmed:
+            plan.notes.append(
+                f"Kafka has deleted old records of {_some(self._trimmed)}. The source does not follow DeleteRecords, "
+                "so the copies may still have them. To delete them: ottla topic trim"
+            )
+        if self._partly_compared:
+            plan.notes.append(
+                f"Only the last {window} offsets of each partition of {_some(self._partly_compared)} were compared. "
+                "If another producer has written to the copy before these, the groups skip its records."
+            )
+        return plan
+
+    def _fail(self, partitions: Iterable[KafkaPartition], error: OttlaError) -> None:
+        """Report that the copy of partitions cannot be used, and refuse their groups."""
+        self._plan.incomplete.append(error)
         for partition in partitions:
-            name, number = partition
-            if not all(partition in each for each in bounds):
-                raise OttlaError(f"the leader of {name}-{number} in Kafka does not respond.")
-            start, stable, end = (each[partition] for each in bounds)
-            log = _Log(start, stable, end, name in compacted)
-            found[self._source.target_topic(name), number] = await self._offset(partition, committed[partition], log)
+            self._pending.discard(partition)
+            for group in self._readers.get(partition, ()):
+                self._plan.refusals.setdefault(group, error)
+
+    async def _positions(self) -> PartitionPositions:
+        try:
+            positions = await read_positions(self._client, self._name, self._offsets_topic)
+        except TopicNotFound:
+            return {}
+        return dict(positions[0][1]) if positions else {}
+
+    # --- groups ------------------------------------------------------------------------------------------------------
+
+    async def _committed(self, groups: Iterable[str]) -> dict[str, CommittedOffsets]:
+        """Return the offsets of groups in Kafka. Those that cannot be read are refused."""
+        futures: dict[str, Any] = {}
+        for group in groups:  # librdkafka takes one group in a call
+            request = [ConsumerGroupTopicPartitions(group)]
+            futures |= self._admin.list_consumer_group_offsets(request, request_timeout=RESPONSE_TIMEOUT_S)
+        found: dict[str, CommittedOffsets] = {}
+        for group, response in (await results_of(futures)).items():
+            partitions = getattr(response, "topic_partitions", ())
+            errors = [KafkaException(each.error) for each in partitions if each.error]
+            error = response if isinstance(response, KafkaException) else next(iter(errors), None)
+            if error is None or error.args[0].code() == KafkaError.GROUP_ID_NOT_FOUND:  # as for a share group
+                found[group] = {(each.topic, each.partition): each.offset for each in partitions if each.offset >= 0}
+            else:
+                self._plan.refusals[group] = self._source.unreadable(error, group)
         return found
 
-    async def _offset(self, partition: KafkaPartition, committed: int, log: _Log) -> int:
-        (topic, number), group = partition, self._group
-        at, copy_offset = f"{topic}-{number}", self.copy_positions.get(topic, {}).get(str(number))
-        reached, offset = max(copy_offset or 0, log.start), min(max(committed, log.start), log.end)
-        if committed < log.start:
-            self.notes.append(f"{group} has not read the offsets {committed} to {log.start - 1} of {at}, now deleted.")
-        if copy_offset is not None and copy_offset < log.start:
-            self.notes.append(
-                f"Kafka has deleted the offsets {copy_offset} to {log.start - 1} of {at} before the copy."
+    async def _check_groups(
+        self, committed: dict[str, CommittedOffsets], listed: dict[str, bool], topics: Collection[str], are_named: bool
+    ) -> None:
+        """Refuse the groups that are still active in Kafka, and those of other types than consumer groups."""
+        plan = self._plan
+        active = await self._active([group for group in plan.offsets if listed.get(group)], committed)
+        for group, offsets in committed.items():
+            is_other, reads_copy = not listed.get(group, True), any(topic in topics for topic, _ in offsets)
+            if is_other and not offsets:
+                plan.refusals[group] = ConfigError(
+                    f"{group} is a share group, or a streams group without offsets. Its unfinished records would be "
+                    "skipped here.",
+                    hint=f"Let it finish them in Kafka, and delete it there. Or move it with a mirror: {MIRROR}",
+                )
+            elif is_other and reads_copy and not are_named:
+                plan.refusals[group] = ConfigError(
+                    f"{group} is a streams group, whose members cannot be seen.",
+                    hint=f"Stop all its instances in Kafka, and repeat the command with --group {group}",
+                )
+            elif group in active:
+                plan.refusals[group] = active[group]
+            elif are_named and not reads_copy:
+                plan.notes.append(f"{group} has no offset in a topic of {self._name}.")
+        if not are_named and not await self._sees_all_groups():
+            plan.notes.append(
+                "The source's user may not describe the Kafka cluster, so groups that it may not describe are hidden, "
+                "and stay behind. Allow it to Describe the cluster, and repeat the command."
             )
-        if offset > log.stable:
-            raise ConfigError(f"{group} has read an open transaction of {at}.", hint=WAIT)
-        if reached > log.end:
-            raise ConfigError(f"{at} ends at offset {log.end} in Kafka, but was copied up to {reached}.")
-        _, missing = await asyncio.to_thread(_records_between, self._source, partition, reached, log.stable, 1)
-        if missing is not None and missing.offset() < offset:
-            raise ConfigError(f"{group} is at offset {committed} of {at}, and the copy at {reached}.", hint=WAIT)
-        if missing is not None or log.stable < log.end:
-            self.notes.append(f"{at} is copied only up to offset {reached} of {log.end}. Keep the source running.")
-        limit = 1 if log.is_compacted else None
-        left, first = await asyncio.to_thread(_records_between, self._source, partition, offset, reached, limit)
-        left = reached - first.offset() if left and log.is_compacted else left
-        found, record = await _before_end(self._client, self._source.target_topic(topic), number, left)
-        if not self._compares:
-            return found
-        if not left:
-            is_equal = await self._ends_alike(partition, log.start, reached)
-        elif log.is_compacted:
-            is_equal = await self._has_all(partition, offset, reached, found)
-        else:
-            is_equal = record is not None and (record.key, record.value) == (first.key(), first.value())
-        if not is_equal:
-            raise ConfigError(
-                f"the copy of {at} differs from Kafka's records after offset {offset}, where {group} is.",
-                hint="It lacks records, or has those of another producer. Choose an offset that skips nothing unread, "
-                "and set it with: ottla group seek",
-            )
+
+    async def _active(self, groups: list[str], committed: dict[str, CommittedOffsets]) -> dict[str, OttlaError]:
+        """Return the consumer groups that have members in Kafka or have committed since, with the error for each."""
+        futures = self._admin.describe_consumer_groups(groups, request_timeout=RESPONSE_TIMEOUT_S) if groups else {}
+        now, found = await self._committed(groups), {}
+        for group, response in (await results_of(futures)).items():
+            if isinstance(response, KafkaException):
+                found[group] = self._source.unreadable(response, group)
+            elif response.members or now.get(group) != committed[group]:
+                found[group] = ConfigError(
+                    f"{group} still has consumers in Kafka, so both clusters would deliver its records.",
+                    hint="Stop them, and repeat the command.",
+                )
         return found
 
-    async def _ends_alike(self, partition: KafkaPartition, start: int, reached: int) -> bool:
-        """Return whether the last record here is the last one that was copied, as far as both still have one."""
-        here = self._source.target_topic(partition[0])
-        _, record = await _before_end(self._client, here, partition[1], 1)
-        if record is None:
-            return True
-        last: deque[Any] = deque(maxlen=1)
-        end, span = reached, 16
-        while end > start and not last:  # markers and aborted records have offsets, too
-            begin = max(start, end - span)
-            await asyncio.to_thread(_records_between, self._source, partition, begin, end, None, last.append)
-            end, span = begin, span * 8
-        if not last:
-            self.notes.append(f"Kafka has no record to compare with {here}-{partition[1]}. {self._group} skips it all.")
-            return True
-        return (record.key, record.value) == (last[0].key(), last[0].value())
+    async def _sees_all_groups(self) -> bool:
+        request = self._admin.describe_cluster(include_authorized_operations=True, request_timeout=RESPONSE_TIMEOUT_S)
+        [cluster] = (await results_of({"": request})).values()
+        return exports.AclOperation.DESCRIBE in (getattr(cluster, "authorized_operations", None) or ())
 
-    async def _has_all(self, partition: KafkaPartition, offset: int, reached: int, found: int) -> bool:
-        """Return whether a group at ``found`` gets the last record of each key that it has not read in Kafka."""
-        unread: dict[int, int] = {}  # hashes, since a partition may be larger than the memory
+    # --- topics ------------------------------------------------------------------------------------------------------
 
-        def note(message: Any) -> None:
-            unread[hash(message.key())] = hash((message.value() is None, message.value()))
+    async def _topics(self, positions: PartitionPositions, only_read: bool) -> dict[str, KafkaTopic]:
+        """Return the topics to check, and name the others."""
+        source = self._source
+        names = set((await asyncio.to_thread(self._admin.list_topics, timeout=RESPONSE_TIMEOUT_S)).topics)
+        if only_read:
+            names &= {topic for topic, _ in self._readers}
+        copied = {name for name in names if source.matches(name) or (name in positions and not source.excludes(name))}
+        if others := {name for name in names - copied if not name.startswith("__")}:
+            self._plan.notes.append(f"{self._name} does not copy {_some(others)}, nor moves offsets in them.")
+        return await described(self._admin, sorted(copied))
 
-        await asyncio.to_thread(_records_between, self._source, partition, offset, reached, None, note)
-        here, number = self._source.target_topic(partition[0]), partition[1]
-        async with self._client.consumer(here, partitions=[number], start=found) as consumer:
-            async for record in consumer.read_to_end():
-                if unread.get(hash(record.key)) == hash((record.value is None, record.value)):
-                    del unread[hash(record.key)]
-        return not unread
-
-
-def _records_between(
-    source: KafkaSource,
-    partition: KafkaPartition,
-    begin: int,
-    end: int,
-    limit: int | None,
-    each: Callable[[Any], None] | None = None,
-) -> tuple[int, Any]:
-    """Count the records in a part of a partition in Kafka, up to ``limit``. Also returns the first one, or None."""
-    count, first = 0, None
-    if begin >= end:
-        return count, first
-    with closing(source.reader()) as consumer:
-        consumer.assign([TopicPartition(*partition, begin)])
-        deadline_s = time.monotonic() + RESPONSE_TIMEOUT_S
-        while time.monotonic() < deadline_s:
-            if (message := consumer.poll(0.2)) is None:
+    async def _check_topics(self, topics: dict[str, KafkaTopic], positions: PartitionPositions) -> None:
+        """Make the partitions that have a copy pending, and compare the settings."""
+        every = {name: [(name, number) for number in range(topic.partitions)] for name, topic in topics.items()}
+        if not positions:
+            hint = "Run it first, or name the group of its workers with --workers."
+            error = ConfigError(f"the source {self._name} has copied nothing yet.", hint=hint)
+            self._fail((partition for partitions in every.values() for partition in partitions), error)
+            return
+        copies = {each.name: each for each in await self._client.admin.list_topics(current=True)}
+        configs = await configs_of(self._admin, topics)
+        for name, topic in topics.items():
+            position, here = positions.get(name, {}), self._source.target_topic(name)
+            copy = copies.get(here)
+            if is_recreated(position, topic):
+                problem = f"{name} was recreated in Kafka, and the copy is of the old one."
+            elif COPY_ID in position and (copy is None or position[COPY_ID] != str(copy.topic_id)):
+                problem = f"the copy {here} was deleted, or `topic` has changed."
+            elif copy is None:
+                problem = f"{name} is not copied yet."
+            else:
+                self._pending.update(every[name])
+                for partition in every[name][len(copy.partitions) :]:
+                    self._fail([partition], ConfigError("{}-{} is not copied yet.".format(*partition), hint=WAIT))
+                await self._compare_settings(name, here, configs.get(name, {}))
                 continue
-            if (error := message.error()) is not None and error.code() != KafkaError._PARTITION_EOF:
-                raise KafkaException(error)
-            if error is not None or (message.offset() or 0) >= end:
-                return count, first
-            count, first = count + 1, message if first is None else first
-            if each is not None:
-                each(message)
-            if count == limit:
-                return count, first
-            deadline_s = time.monotonic() + RESPONSE_TIMEOUT_S
-    raise OttlaError("the leader of {}-{} in Kafka does not respond.".format(*partition))
+            self._fail(every[name], ConfigError(problem, hint=WAIT))
+
+    async def _compare_settings(self, name: str, here: str, config: dict[str, str]) -> None:
+        found = await config_if_allowed(self._client, here, "compare the settings") or {}
+        if is_compacted(config) or is_compacted(found):
+            self._compacted.add(name)
+        later = deferred(config)
+        self._plan.notes += differences(here, {key: config[key] for key in config if key not in later}, found)
+        if unset := {key: value for key, value in later.items() if found.get(key) != value}:
+            self._plan.notes.append(f"When the source has stopped, run: ottla topic set {here} {assignments(unset)}")
+
+    # --- partitions --------------------------------------------------------------------------------------------------
+
+    async def _check_partitions(self, window: int) -> None:
+        """Check the pending partitions. Those in which the source advances meanwhile stay pending."""
+        positions = await self._positions()
+        logs = await self._logs(positions)
+        begins = {
+            at: max(log.start, min([log.reached - window, *self._readers.get(at, {}).values()]))
+            for at, log in logs.items()
+        }
+        for partitions in _in_parts({at: log.reached - begins[at] for at, log in logs.items()}):
+            found = await self._tails({at: logs[at] for at in partitions}, begins)
+            now = await self._positions()
+            for at, (tails, uncopied) in found.items():
+                log, name = logs[at], at[0]
+                if now.get(name, {}).get(str(at[1])) == log.copied:
+                    self._pending.remove(at)
+                    is_whole = begins[at] == 0 and not positions.get(name, {}).get(RECREATED)
+                    self._check_ends(at, log, uncopied)
+                    self._translate(at, log, tails, uncopied, self._compare(at, tails, is_whole))
+                    if self._compares and begins[at] > log.start:
+                        self._partly_compared.add(name)
+
+    async def _logs(self, positions: PartitionPositions) -> dict[KafkaPartition, _Log]:
+        """Return the offsets of the pending partitions. Those fail whose logs do not continue from the position."""
+        partitions, logs = sorted(self._pending), {}
+        starts, stables, ends = [
+            await offsets_of(self._admin, partitions, which, RESPONSE_TIMEOUT_S) for which in ("start", "stable", "end")
+        ]
+        for at in partitions:
+            name, number = at
+            copied = positions.get(name, {}).get(str(number))
+            if not (at in starts and at in stables and at in ends):
+                self._fail([at], OttlaError(f"the leader of {name}-{number} in Kafka does not respond."))
+            elif (copied or 0) > ends[at]:
+                message = f"{name}-{number} ends at offset {ends[at]} in Kafka, but was copied up to {copied}."
+                self._fail([at], ConfigError(message, hint=self._source.truncation_hint(name)))
+            else:
+                logs[at] = _Log(starts[at], stables[at], ends[at], copied)
+        ranges = {at: range(log.start, log.end) for at, log in logs.items()}
+        for at in await asyncio.to_thread(diverged, self._source.reader, positions, ranges, self._compacted):
+            self._fail([at], self._source.divergence(at))
+            del logs[at]
+        return logs
+
+    async def _tails(
+        self, logs: dict[KafkaPartition, _Log], begins: dict[KafkaPartition, int]
+    ) -> dict[KafkaPartition, tuple[LogTails, int | None]]:
+        """Read partitions on both sides. Each comes with the offset of its first record that is not copied, if any."""
+        originals: dict[KafkaPartition, list[RecordHash]] = {at: [] for at in logs}
+        uncopied: dict[KafkaPartition, int] = {}
+
+        def note(at: KafkaPartition, message: Any) -> bool:
+            if message.offset() >= logs[at].reached:
+                uncopied[at] = message.offset()
+                return False
+            originals[at].append(RecordHash.of(message.offset(), message.key(), message.value()))
+            return True
+
+        async def with_copy(at: KafkaPartition) -> tuple[LogTails, int | None]:
+            (name, number), reached = at, logs[at].reached
+            count = reached - begins[at] if name in self._compacted else len(originals[at])
+            async with self._copy_readers:  # one more record shows whether the copy begins earlier
+                copies, end = await _last_records(self._client, self._source.target_topic(name), number, count + 1)
+            return LogTails(originals[at], reached, copies, end, name in self._compacted), uncopied.get(at)
+
+        ranges = {at: range(begins[at], log.stable) for at, log in logs.items()}
+        await asyncio.to_thread(scan, self._source.reader, ranges, note)
+        return dict(zip(logs, await asyncio.gather(*map(with_copy, logs)), strict=True))
+
+    def _check_ends(self, partition: KafkaPartition, log: _Log, uncopied: int | None) -> None:
+        at = "{}-{}".format(*partition)
+        if log.start:
+            self._trimmed.add(partition[0])
+        if log.copied is not None and log.copied < log.start:
+            gap = f"Kafka has deleted the offsets {log.copied} to {log.start - 1} of {at} before the copy."
+            self._plan.notes.append(gap)
+        if uncopied is not None or log.stable < log.end:
+            self._fail([], ConfigError(f"{at} is copied only up to offset {log.reached} of {log.end}.", hint=WAIT))
+
+    def _compare(self, partition: KafkaPartition, tails: LogTails, is_whole: bool) -> bool:
+        """Name the differences of a copy. Returns whether it has records that Kafka does not have."""
+        if not self._compares:
+            return False
+        at, lacking = "{}-{}".format(*partition), tails.lacking(is_whole)
+        if lacking is None:
+            self._plan.notes.append(
+                f"The copy of {at} has records that Kafka does not have: those of another producer, or those that "
+                "Kafka has lost by a truncation or deleted by a tombstone that the source missed."
+            )
+        elif lacking:
+            self._plan.notes.append(
+                f"The copy of {at} lacks at least {lacking} of Kafka's records. They are dead letters, or its "
+                "retention has deleted them."
+            )
+        elif tails.copies and not tails.originals and self._readers.get(partition):
+            self._plan.notes.append(f"Kafka has no record to compare with the copy of {at}. Its groups skip it all.")
+        return lacking is None
+
+    def _translate(
+        self, partition: KafkaPartition, log: _Log, tails: LogTails, uncopied: int | None, has_others: bool
+    ) -> None:
+        plan, (name, number) = self._plan, partition
+        at, here = f"{name}-{number}", self._source.target_topic(name)
+        for group, committed in self._readers.get(partition, {}).items():
+            offset = log.nearest(committed)
+            found, is_equal = tails.translated(offset)
+            if committed < log.start:
+                plan.notes.append(
+                    f"{group} has not read the offsets {committed} to {log.start - 1} of {at}, now deleted."
+                )
+            if offset > log.stable:
+                error = ConfigError(f"{group} has read an open transaction of {at}.", hint=WAIT)
+            elif uncopied is not None and uncopied < offset:
+                message = f"{group} is at offset {committed} of {at}, and the copy at {log.reached}."
+                error = ConfigError(message, hint=WAIT)
+            elif self._compares and (has_others or not is_equal):
+                error = ConfigError(
+                    f"the copy of {at} differs from Kafka's records, so {group} may skip some at offset {found}.",
+                    hint="It lacks records, or has those of another producer. Choose an offset that skips nothing "
+                    "unread, and set it with: ottla group seek",
+                )
+            else:
+                plan.offsets.setdefault(group, {})[here, number] = found
+                continue
+            plan.refusals.setdefault(group, error)
 
 
-async def _before_end(
-    client: Client, topic: str, partition: int, count: int
-) -> tuple[int, ConsumerRecord[bytes, bytes] | None]:
-    """Return the ``count``-th last record here with its offset, or the end and None for 0."""
+async def _last_records(client: Client, topic: str, partition: int, count: int) -> tuple[list[RecordHash], int]:
+    """Return the last ``count`` records of a partition here, and its end. ``seek_to_last`` would read them twice."""
     async with client.consumer(topic, partitions=[partition]) as consumer:
-        if count:
-            await consumer.seek_to_last(count)
-            async for record in consumer.read_to_end():
-                return record.offset, record
-        return (await consumer.end_offsets())[partition], None
+        start, end = (await consumer.beginning_offsets())[partition], (await consumer.end_offsets())[partition]
+        found: list[RecordHash] = []
+        stop, span = end, count
+        while len(found) < count and stop > start:  # markers and aborted records have offsets, too
+            begin = max(start, stop - span)
+            await consumer.seek(topic, partition, begin)
+            records = consumer.read_to_end({partition: stop})
+            found[:0] = [RecordHash.of(each.offset, each.key, each.value) async for each in records]
+            stop, span = begin, max(count - len(found), (end - begin) // 4) + 16
+    return found[-count:], end
+
+
+def _in_parts(sizes: dict[KafkaPartition, int]) -> Iterator[list[KafkaPartition]]:
+    """Split partitions into lists of about OFFSETS_AT_ONCE offsets."""
+    part: list[KafkaPartition] = []
+    total = 0
+    for partition, size in sizes.items():
+        if part and total + size > OFFSETS_AT_ONCE:
+            yield part
+            part, total = [], 0
+        part.append(partition)
+        total += size
+    if part:
+        yield part
+
+
+def _some(names: Collection[str]) -> str:
+    return ", ".join(sorted(names)[:20]) + (f" and {len(names) - 20} more topics" if len(names) > 20 else "")

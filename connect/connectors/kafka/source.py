@@ -2,6 +2,9 @@
 
 import asyncio
 import logging
+import math
+import time
+from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import aclosing
 from fnmatch import fnmatchcase
@@ -15,7 +18,29 @@ from ottla.client import Client, ConfigError, OttlaError
 from ...connector import Source
 from ...model import CaughtUp, Items, Position, Record, Waiting
 from ...secrets import Secret
-from .topics import NO_ID, RESPONSE_TIMEOUT_S, KafkaPartition, KafkaTopic, copy_id, create_topic, described, offsets_of
+from .positions import (
+    COPY_ID,
+    ID,
+    READ_MS,
+    RECREATED,
+    PartitionPositions,
+    advanced,
+    diverged,
+    is_recreated,
+    with_gaps,
+)
+from .topics import (
+    RESPONSE_TIMEOUT_S,
+    KafkaPartition,
+    KafkaTopic,
+    configs_of,
+    copy_id,
+    create_topic,
+    described,
+    is_compacted,
+    log_differences,
+    offsets_of,
+)
 
 log = logging.getLogger("ottla.connect")
 
@@ -27,16 +52,15 @@ PING_S, RESPONSE_S = 2.0, 5.0
 """The interval at which an idle source pings the cluster, and the time after which the cluster counts as unresponsive.
 """
 REFRESH_S = 30.0
-"""New topics and partitions, and leaders that do not respond, are found after this time."""
-PartitionPositions = dict[str, dict[str, Any]]
-"""By topic, the offset of the next record of each partition, and the topic's id under ``ID``.
-
-A topic with an id lacks only partitions that were added later. Positions of earlier releases have no id, and lack the
-partitions of which no record was copied.
-"""
-ID = "id"
-COPY_ID = "copy"
-"""The key of the topic id of the copy."""
+"""New topics, partitions and settings, and leaders that do not respond, are found after this time."""
+GROUP = "ottla-connect"
+"""librdkafka requires a group, and looks for its coordinator, although nothing is committed."""
+MIRROR = "ottla mirror run --from HOST:PORT"
+NOT_COPIED = (
+    "Schemas, users, ACLs and quotas are not copied. Run `ottla schema copy URL` before a producer registers a schema "
+    "here, or old records are decoded with the wrong one. Offsets differ in the copy, so the checkpoints of programs "
+    f"that store their offsets, such as Spark and Flink, are not valid here. A mirror keeps all of these: {MIRROR}"
+)
 STALE = (
     KafkaError._AUTO_OFFSET_RESET,
     KafkaError._UNKNOWN_PARTITION,
@@ -52,12 +76,13 @@ class KafkaSource(Source):
 
     Missing topics are created with the partitions and settings of the original. Transactions that were aborted
     there are left out. It stops at a record that it cannot copy. ``ottla connect cutover`` moves consumer groups.
+    Offsets differ in the copy. To move a cluster without changing its records, use ``ottla mirror run``.
     """
 
     servers: str
     """Some of the cluster's brokers, such as ``kafka-1:9092,kafka-2:9092``."""
     patterns: list[str]
-    """Names of topics or patterns, such as ``orders`` or ``metrics.*``."""
+    """Names of topics or patterns, such as ``orders`` or ``metrics.*``. One that begins with ``!`` excludes topics."""
     topic: str = "{topic}"
     """The name of each copy in Ottla."""
     options: list[str] = []  # noqa: RUF012  # a default, which nobody changes
@@ -65,7 +90,7 @@ class KafkaSource(Source):
     password: Secret = Secret("")
     """The password for SASL."""
     skip_deleted: bool = False
-    """Whether to continue, with a warning, if Kafka has deleted records before they were copied. Otherwise it stops."""
+    """Whether to continue, with a warning, if Kafka has deleted records or tombstones before they were copied."""
     _client: Client | None = None
     _left_out: frozenset[str] = frozenset()
 
@@ -87,7 +112,7 @@ class KafkaSource(Source):
     def reader(self) -> Consumer:
         """Return a consumer that commits nothing. Raises ConfigError."""
         more = {
-            "group.id": "ottla-connect",
+            "group.id": GROUP,
             "enable.auto.commit": False,
             "auto.offset.reset": "error",  # deleted records must not be skipped silently
             "isolation.level": "read_committed",
@@ -108,6 +133,27 @@ class KafkaSource(Source):
             raise OttlaError(f"no broker of {self.servers} responds: {error.args[0].str()}") from error
         return admin
 
+    def unreadable(self, error: KafkaException, group: str = GROUP) -> OttlaError:
+        """Return the error for a failed request to Kafka. It names a missing permission, which Kafka's does not."""
+        needs = {
+            KafkaError.GROUP_AUTHORIZATION_FAILED: f" (the user needs Describe on the group {group})",
+            KafkaError.TOPIC_AUTHORIZATION_FAILED: " (the user needs Read and DescribeConfigs on the topics)",
+        }
+        return OttlaError(f"{self.servers} cannot be read: {error.args[0].str()}{needs.get(error.args[0].code(), '')}")
+
+    def divergence(self, partition: KafkaPartition) -> ConfigError:
+        """Return the error for a partition that ``diverged`` has found."""
+        message = "{}-{} has diverged: Kafka has other records at offsets that were copied.".format(*partition)
+        return ConfigError(message, hint=self.truncation_hint(partition[0]))
+
+    def truncation_hint(self, topic: str) -> str:
+        """Return the remedy for a topic of which Kafka has lost copied records."""
+        return (
+            "It was truncated or recreated, so the copy may have records that Kafka has lost. Save them, and delete "
+            f'{self.target_topic(topic)} here, so that it is copied again. Or add "!{topic}" to `patterns` to continue '
+            "with the other topics."
+        )
+
     async def open(self) -> None:
         await asyncio.to_thread(self.reader().close)  # checks the options
         self._admin = await self.admin()
@@ -120,7 +166,7 @@ class KafkaSource(Source):
                 async for item in items:
                     yield item
         except KafkaException as error:
-            raise OttlaError(f"{self.servers} cannot be read: {error.args[0].str()}") from error
+            raise self.unreadable(error) from error
         finally:
             await asyncio.to_thread(consumer.close)
 
@@ -135,8 +181,13 @@ class KafkaSource(Source):
         """Return whether a topic of the Kafka cluster is to be copied."""
         return self._is_selected(topic) and self.target_topic(topic) not in self.connect_topics
 
+    def excludes(self, topic: str) -> bool:
+        """Return whether a pattern that begins with ``!`` matches a topic."""
+        return any(fnmatchcase(topic, pattern[1:]) for pattern in self.patterns if pattern.startswith("!"))
+
     def _is_selected(self, topic: str) -> bool:
-        return not topic.startswith("__") and any(fnmatchcase(topic, pattern) for pattern in self.patterns)
+        is_named = any(fnmatchcase(topic, pattern) for pattern in self.patterns)
+        return is_named and not topic.startswith("__") and not self.excludes(topic)
 
     def target_topic(self, topic: str) -> str:
         """Return the name of a topic's copy."""
@@ -153,11 +204,6 @@ class KafkaSource(Source):
         return {name: len(about.partitions) for name, about in topics.items() if self.matches(name)}
 
 
-def is_recreated(position: Mapping[str, Any], topic: KafkaTopic) -> bool:
-    """Return whether the offsets in a topic's position are those of an earlier topic with its name."""
-    return topic.id != NO_ID and position.get(ID, NO_ID) not in (NO_ID, topic.id)
-
-
 class _Reading:
     """The state of one consumer that reads all topics from a position."""
 
@@ -172,13 +218,16 @@ class _Reading:
         self._source, self._admin, self._client, self._consumer = source, admin, client, consumer
         self._positions = positions  # is replaced and never changed, because positions refer to it
         self._assigned: dict[str, int] = {}  # the number of partitions of each topic
-        self._behind: set[KafkaPartition] = set()
+        self._configs: dict[str, dict[str, str]] = {}  # of the topics in Kafka, at the last refresh
+        self._behind: set[KafkaPartition] = set()  # those with a record since their last end-of-partition event
+        self._ends: dict[KafkaPartition, float] = {}  # the stable offsets of those that were behind at ``_ends_s``
+        self._ends_s = -math.inf
         self._waits_for = ""
 
     async def items(self) -> AsyncGenerator[Items, None]:
         """Yield records and positions until the assignment is stale."""
         loop = asyncio.get_running_loop()
-        refresh_s, ping_s, yielded, state = 0.0, 0.0, self._positions, None
+        refresh_s, ping_s, note_s, yielded, state = 0.0, 0.0, 0.0, self._positions, None
         while True:
             if loop.time() >= refresh_s:
                 if not await self._refresh_assignment():
@@ -190,6 +239,10 @@ class _Reading:
             messages = self._consumer.consume(RECORDS_AT_ONCE, 0)
             if (records := await self._records(messages)) is None:
                 break
+            lagging = await self._lagging_topics()
+            if not self._waits_for and loop.time() >= note_s:
+                self._note_time(self._assigned.keys() - lagging)
+                note_s = loop.time() + REFRESH_S
             if records:
                 records[-1].position, state = self._positions, None
                 yield records
@@ -197,16 +250,41 @@ class _Reading:
                 state = None
                 yield Position(self._positions)
             yielded = self._positions
-            now = Waiting(self._waits_for) if self._waits_for or self._behind else CaughtUp(PING_S + RESPONSE_S)
+            now = Waiting(self._waits_for) if self._waits_for or lagging else CaughtUp(PING_S + RESPONSE_S)
             if now != state:
                 yield (state := now)
                 ping_s = loop.time() + PING_S
             await asyncio.sleep(WAIT_S if len(messages) < RECORDS_AT_ONCE else 0)
         yield Waiting("the metadata of a topic that has changed")
 
+    async def _lagging_topics(self) -> set[str]:
+        """Return the topics that lack records which Kafka had PING_S ago.
+
+        End-of-partition events do not suffice: with steady traffic, there is never one from all partitions at once.
+        """
+        now_s = asyncio.get_running_loop().time()
+        if self._behind and now_s >= self._ends_s + PING_S:
+            self._ends, self._ends_s = dict.fromkeys(self._behind, math.inf), now_s
+            self._ends.update(await offsets_of(self._admin, self._behind, "stable", PING_S))
+        return {at[0] for at in self._behind if self._positions[at[0]][str(at[1])] < self._ends.get(at, 0)}
+
+    def _note_time(self, names: set[str]) -> None:
+        """Note that topics have caught up. This costs a transaction, so it is done ten times in their retention."""
+        now_ms = round((time.time() - PING_S) * 1000)
+        self._positions = self._positions | {
+            name: self._positions[name] | {READ_MS: now_ms}
+            for name in names
+            if now_ms - self._positions[name].get(READ_MS, 0) > self._tombstones_ms(name) / 10
+        }
+
+    def _tombstones_ms(self, name: str) -> float:
+        """Return how long Kafka keeps the tombstones of a topic."""
+        config = self._configs.get(name, {})
+        return float(config.get("delete.retention.ms", math.inf)) if is_compacted(config) else math.inf
+
     async def _records(self, messages: list[Any]) -> list[Record] | None:
         """Return the records among messages, and advance the positions. Returns None if the assignment is stale."""
-        records, ends, at_end = [], {}, {}
+        records, ends, at_end, last = [], {}, {}, {}
         names = {topic: self._source.target_topic(topic) for topic in self._assigned} if messages else {}
         for message in messages:
             partition = topic, number = message.topic(), message.partition()
@@ -214,7 +292,7 @@ class _Reading:
                 kind, time_ms = message.timestamp()
                 headers, time_ms = tuple(message.headers() or ()), time_ms if kind and time_ms >= 0 else None
                 records.append(Record(names[topic], message.value(), message.key(), headers, time_ms, None, number))
-                ends[partition], at_end[partition] = message.offset() + 1, False
+                ends[partition], at_end[partition], last[partition] = message.offset() + 1, False, message
             elif error.code() == KafkaError._PARTITION_EOF:  # this offset is also past transaction markers
                 ends[partition], at_end[partition] = message.offset(), True
             elif error.code() in STALE:
@@ -226,9 +304,10 @@ class _Reading:
         read = {topic for topic, _ in ends}
         if not self._are_unchanged(read, await described(self._admin, read)):
             return None
-        self._positions = self._positions | {topic: dict(self._positions[topic]) for topic in read}
+        reached: defaultdict[str, dict[int, tuple[int, Any]]] = defaultdict(dict)
         for (topic, number), end in ends.items():
-            self._positions[topic][str(number)] = max(end, self._positions[topic][str(number)])
+            reached[topic][number] = end, last.get((topic, number))
+        self._positions = self._positions | {name: advanced(self._positions[name], reached[name]) for name in read}
         self._behind = {each for each in self._behind | at_end.keys() if not at_end.get(each)}
         return records
 
@@ -247,42 +326,91 @@ class _Reading:
             assert self._client is not None
             if await copy_id(self._client, self._source.target_topic(name)) != self._positions[name][COPY_ID]:
                 return False
+        await self._refresh_configs(topics)
+        topics = {name: topic for name, topic in topics.items() if name in self._configs}
         every = {(name, number) for name, topic in topics.items() for number in range(topic.partitions)}
         online = {(name, number) for name, number in every if number not in topics[name].offline}
         new = {(name, number) for name, number in online if number >= self._assigned.get(name, 0)}
         starts = await offsets_of(self._admin, new, "start", REACH_S)
         ends = await offsets_of(self._admin, online, "end", REACH_S)
         silent = (every - ends.keys()) | (new - starts.keys())
-        for name, topic in topics.items():
-            added = {number: (name, number) for number in range(self._assigned.get(name, 0), topic.partitions)}
-            if added and silent.isdisjoint(added.values()):
-                await self._assign(name, topic, {number: range(starts[at], ends[at]) for number, at in added.items()})
+        waiting = {name for name, number in silent if number >= self._assigned.get(name, 0)}
+        await self._assign(topics, {at: range(starts[at], ends[at]) for at in sorted(new) if at[0] not in waiting})
         self._waits_for = "the leader of {}-{}".format(*min(silent)) if silent else ""
         if not topics:
             self._waits_for = "a topic that matches the patterns"
         return True
 
-    async def _assign(self, name: str, topic: KafkaTopic, logs: dict[int, range]) -> None:
-        """Read further partitions of a topic, whose logs have these offsets, and create them here."""
+    async def _refresh_configs(self, topics: dict[str, KafkaTopic]) -> None:
+        """Read the settings in Kafka, and log those that have changed and that the copy does not have."""
+        before, self._configs = self._configs, await configs_of(self._admin, topics)
+        for name, config in self._configs.items():
+            if self._client is not None and name in self._assigned and config != before.get(name):
+                await log_differences(self._client, self._source.target_topic(name), config)
+
+    async def _assign(self, topics: dict[str, KafkaTopic], logs: dict[KafkaPartition, range]) -> None:
+        """Read further partitions, whose logs have these offsets, and create them here."""
+        if not logs:
+            return
+        if not self._positions and self._client is not None:
+            log.warning("%s", NOT_COPIED)
+        names = dict.fromkeys(name for name, _ in logs)
+        positions = {name: await self._valid_position(name, topics[name]) for name in names}
+        offsets = {at: self._first_offset(*at, positions[at[0]], logs[at]) for at in logs}
+        await self._check_history(positions, logs, offsets)
+        for name, position in positions.items():
+            here, position[ID] = self._source.target_topic(name), topics[name].id
+            if is_compacted(self._configs[name]):
+                position.setdefault(READ_MS, round(time.time() * 1000))
+            if self._client is not None:
+                await create_topic(self._client, here, topics[name].partitions, self._configs[name])
+                position[COPY_ID] = await copy_id(self._client, here)
+            self._assigned[name] = topics[name].partitions
+        for (name, number), offset in offsets.items():
+            positions[name][str(number)] = offset
+        self._consumer.incremental_assign([TopicPartition(*at, offset) for at, offset in offsets.items()])
+        self._positions = self._positions | positions
+        self._behind |= logs.keys()
+        self._ends_s = -math.inf
+
+    async def _check_history(
+        self, positions: PartitionPositions, logs: dict[KafkaPartition, range], offsets: dict[KafkaPartition, int]
+    ) -> None:
+        """Raise ConfigError if Kafka was truncated, or may have removed tombstones, while the source did not read."""
+        source, now_ms = self._source, time.time() * 1000
+        compacted = {name for name in positions if is_compacted(self._configs[name])}
+        if found := await asyncio.to_thread(diverged, source.reader, positions, logs, compacted):
+            raise source.divergence(found[0])
+        late = {name for name in compacted if now_ms - positions[name].get(READ_MS, now_ms) > self._tombstones_ms(name)}
+        unread = {
+            (name, number): range(offset, logs[name, number].stop)
+            for (name, number), offset in offsets.items()
+            if name in late and positions[name].get(str(number))
+        }
+        for name, number in await asyncio.to_thread(with_gaps, source.reader, unread):
+            gap = (
+                f"{name}-{number} was not copied for longer than its delete.retention.ms, and Kafka may have removed "
+                "tombstones, whose keys would stay in the copy"
+            )
+            if not source.skip_deleted:
+                again = f"Delete {source.target_topic(name)} here, so that it is copied again."
+                raise ConfigError(f"{gap}.", hint=f"{again} Or set skip_deleted = true to continue.")
+            log.warning("%s", gap)
+
+    async def _valid_position(self, name: str, topic: KafkaTopic) -> dict[str, Any]:
+        """Return a new object with the position of a topic, without the offsets if it or its copy was recreated."""
         position = self._positions.get(name, {})
         if is_recreated(position, topic):
             log.warning(
                 "%s was recreated in Kafka, and is copied from its start; the old one was at %s", name, position
             )
-            position = {key: value for key, value in position.items() if key == COPY_ID} | {ID: topic.id}
+            position = {key: value for key, value in position.items() if key == COPY_ID}
+            position |= {ID: topic.id, RECREATED: True}
         if self._client is not None and position and await self._has_lost_copy(self._client, name, position):
             message = "%s is copied again from its start into %s: its copy was deleted, or `topic` has changed"
             log.warning(message, name, self._source.target_topic(name))
-            position = {}
-        offsets = {number: self._first_offset(name, number, position, logs[number]) for number in logs}
-        if self._client is not None:
-            await create_topic(self._client, self._source.target_topic(name), topic.partitions, self._admin, name)
-            position = position | {COPY_ID: await copy_id(self._client, self._source.target_topic(name))}
-        self._consumer.incremental_assign([TopicPartition(name, *each) for each in offsets.items()])
-        position = position | {str(number): offset for number, offset in offsets.items()} | {ID: topic.id}
-        self._positions = self._positions | {name: position}
-        self._assigned[name] = topic.partitions
-        self._behind |= {(name, number) for number in logs}
+            return {}
+        return dict(position)
 
     async def _has_lost_copy(self, client: Client, name: str, position: dict[str, Any]) -> bool:
         """Return whether a topic's copy was deleted. Raises ConfigError if another one has records already."""
@@ -309,8 +437,7 @@ class _Reading:
         if offset > offsets.stop:
             raise ConfigError(
                 f"{name}-{number} ends at offset {offsets.stop} in Kafka, but was copied up to {offset}.",
-                hint="It was truncated or recreated, so the copies may have records that Kafka has lost. Keep them: "
-                f"set `topic` to new names, and {again}",
+                hint=self._source.truncation_hint(name),
             )
         if offset < offsets.start:
             gap = f"Kafka has deleted the offsets {offset} to {offsets.start - 1} of {name}-{number} before the copy"

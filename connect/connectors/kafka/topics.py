@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 from confluent_kafka import IsolationLevel, KafkaError, KafkaException, TopicCollection, TopicPartition, admin
@@ -49,7 +49,7 @@ async def described(kafka: admin.AdminClient, names: Iterable[str]) -> dict[str,
         return {}
     found = {}
     for name, response in (
-        await _all(kafka.describe_topics(TopicCollection(wanted), request_timeout=RESPONSE_TIMEOUT_S))
+        await results_of(kafka.describe_topics(TopicCollection(wanted), request_timeout=RESPONSE_TIMEOUT_S))
     ).items():
         if not isinstance(response, KafkaException):
             offline = frozenset(each.id for each in response.partitions if each.leader is None or each.leader.id < 0)
@@ -67,7 +67,7 @@ async def offsets_of(
     if not (request := {TopicPartition(*each): spec for each in partitions}):
         return {}
     isolation = IsolationLevel.READ_COMMITTED if which == "stable" else IsolationLevel.READ_UNCOMMITTED
-    responses = await _all(kafka.list_offsets(request, isolation_level=isolation, request_timeout=timeout_s))
+    responses = await results_of(kafka.list_offsets(request, isolation_level=isolation, request_timeout=timeout_s))
     return {
         (each.topic, each.partition): response.offset
         for each, response in responses.items()
@@ -75,7 +75,7 @@ async def offsets_of(
     }
 
 
-async def _all(futures: dict[Any, Any]) -> dict[Any, Any]:
+async def results_of(futures: dict[Any, Any]) -> dict[Any, Any]:
     """Return the result of each future, or its KafkaException."""
     responses = await asyncio.gather(*map(asyncio.wrap_future, futures.values()), return_exceptions=True)
     for response in responses:
@@ -84,18 +84,27 @@ async def _all(futures: dict[Any, Any]) -> dict[Any, Any]:
     return dict(zip(futures, responses, strict=True))
 
 
-async def config_of(kafka: admin.AdminClient, topic: str) -> dict[str, str]:
-    """Return a topic's own settings, and the effective values of ``INHERITED`` and of the timestamp type."""
-    request = kafka.describe_configs(
-        [exports.ConfigResource(exports.ConfigResource.Type.TOPIC, topic)], request_timeout=RESPONSE_TIMEOUT_S
-    )
-    found = await asyncio.wrap_future(next(iter(request.values())))
-    own = exports.ConfigSource.DYNAMIC_TOPIC_CONFIG.value
-    return {
-        each.name: each.value
-        for each in found.values()
-        if each.value is not None and (each.source == own or each.name in (*INHERITED, TIMESTAMP_TYPE))
-    }
+async def configs_of(kafka: admin.AdminClient, names: Iterable[str]) -> dict[str, dict[str, str]]:
+    """Return the own settings of those topics that exist, and the values of ``INHERITED`` and of the timestamp type."""
+    if not (request := [exports.ConfigResource(exports.ConfigResource.Type.TOPIC, name) for name in names]):
+        return {}
+    own, found = exports.ConfigSource.DYNAMIC_TOPIC_CONFIG.value, {}
+    responses = await results_of(kafka.describe_configs(request, request_timeout=RESPONSE_TIMEOUT_S))
+    for resource, response in responses.items():
+        if not isinstance(response, KafkaException):
+            found[resource.name] = {
+                each.name: each.value
+                for each in response.values()
+                if each.value is not None and (each.source == own or each.name in (*INHERITED, TIMESTAMP_TYPE))
+            }
+        elif response.args[0].code() != KafkaError.UNKNOWN_TOPIC_OR_PART:
+            raise response
+    return found
+
+
+def is_compacted(config: Mapping[str, str | None]) -> bool:
+    """Return whether a topic with these settings is compacted."""
+    return "compact" in (config.get("cleanup.policy") or "")
 
 
 def deferred(config: dict[str, str]) -> dict[str, str]:
@@ -109,6 +118,15 @@ def assignments(config: dict[str, str]) -> str:
     return " ".join(f"{name}={value}" for name, value in config.items())
 
 
+def differences(name: str, wanted: Mapping[str, str], here: Mapping[str, str | None]) -> list[str]:
+    """Return a line for each setting in which a copy differs. Each has its own command, since Ottla may refuse one."""
+    return [
+        f"{name} has {key}={here[key]}, and is no exact copy without: ottla topic set {name} {key}={value}"
+        for key, value in sorted(wanted.items())
+        if here.get(key, value) != value
+    ]
+
+
 async def copy_id(client: Client, name: str) -> str | None:
     """Return the id of a topic here, or None if it does not exist."""
     try:
@@ -117,16 +135,21 @@ async def copy_id(client: Client, name: str) -> str | None:
         return None
 
 
-async def create_topic(client: Client, name: str, partitions: int, kafka: admin.AdminClient, original: str) -> None:
-    """Create a topic like another one, or give an existing one as many partitions."""
-    config = await config_of(kafka, original)
+def _for_copy(config: dict[str, str]) -> dict[str, str]:
     later = deferred(config)
-    config = {key: value for key, value in config.items() if key not in later} | {TIMESTAMP_TYPE: "CreateTime"}
+    return {key: value for key, value in config.items() if key not in later} | {TIMESTAMP_TYPE: "CreateTime"}
+
+
+async def create_topic(client: Client, name: str, partitions: int, original: dict[str, str]) -> None:
+    """Create a topic like one with the settings ``original``, or give an existing one as many partitions."""
+    config, later = _for_copy(original), deferred(original)
     while True:
         try:
             await client.admin.create_topic(name, partitions=partitions, config=config)
         except TopicExists:
-            await _adopt(client, name, partitions, config)
+            if len((await client.admin.describe_topic(name)).partitions) < partitions:
+                await client.admin.grow_topic(name, partitions)
+            await log_differences(client, name, original)
             return
         except OttlaError as error:
             unknown = next((setting for setting in re.findall(r"\w+(?:\.\w+)+", str(error)) if setting in config), None)
@@ -139,11 +162,11 @@ async def create_topic(client: Client, name: str, partitions: int, kafka: admin.
             return
 
 
-async def _adopt(client: Client, name: str, partitions: int, config: dict[str, str]) -> None:
-    """Grow a topic that exists. Its settings may be an operator's, so differences are only logged."""
-    if len((await client.admin.describe_topic(name)).partitions) < partitions:
-        await client.admin.grow_topic(name, partitions)
+async def log_differences(client: Client, name: str, original: dict[str, str]) -> None:
+    """Log the settings in which a copy differs.
+
+    They are not changed: they may be an operator's, and a retention that is lowered in Kafka would delete records here.
+    """
     here = await config_if_allowed(client, name, "compare the settings") or {}
-    compared = (key for key in (*INHERITED, TIMESTAMP_TYPE) if key in config and key in here)
-    if different := {key: config[key] for key in compared if here[key] != config[key]}:
-        log.warning("%s is no exact copy without: ottla topic set %s %s", name, name, assignments(different))
+    for line in differences(name, _for_copy(original), here):
+        log.warning("%s", line)

@@ -182,6 +182,7 @@ async def test_a_position_of_an_earlier_release_continues(kafka):
     values, position = await read(kafka.source("released"), {"released": {"0": 1}})
     assert sorted(values) == [b"b", b"c"]
     assert position["released"].pop("id")
+    assert position["released"].pop("last").keys() == {"0", "1"}
     assert position == {"released": {"0": 2, "1": 2}}
     with pytest.raises(ConfigError, match="released-0 ends at offset 2 in Kafka, but was copied up to 7"):
         await read(kafka.source("released"), {"released": {"0": 7}})
