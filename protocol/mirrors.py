@@ -35,7 +35,7 @@ def writer_error(topic: str, present: str, writer: str) -> str | None:
 # --- origins ----------------------------------------------------------------------------------------------------------
 
 
-class Origin(Message, frozen=True):
+class Origin(msgspec.Struct, frozen=True, array_like=True):
     """The topic of which another one is a copy with equal offsets.
 
     Below its offset in ``forks``, a partition has the committed records of the origin, and is never truncated by a

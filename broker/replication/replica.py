@@ -27,7 +27,7 @@ from ottla.log.segment.txn_index import AbortedTransaction
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import AbortedRange, DivergingEpoch, FetchPartition, FetchResult
 from ottla.protocol.message import INTERNAL_TOPICS
-from ottla.protocol.mirrors import PROMOTING, writer_error
+from ottla.protocol.mirrors import writer_error
 from ottla.raft.metadata.image import MetadataImage, Partition
 
 from ..errors import ApiError
@@ -279,7 +279,7 @@ class Replica:
         return result
 
     def _until_writable(self) -> str:
-        if mirror := self.log.config.mirror_writer.removesuffix(PROMOTING):
+        if mirror := self.log.config.mirror_writer.partition("/")[0]:
             return f"while the mirror {mirror} writes its topic: see ottla mirror promote"
         return "until a backup is restored into its topic: see restore.backup"
 

@@ -60,7 +60,6 @@ from ..http.kafka_metrics import KafkaMetrics
 from ..http.sdk_handlers import Dial, LocalNode, Principal, SdkHandlers
 from ..metrics.kafka_names import QuorumGauges
 from ..metrics.logs import LogLevel
-from ..metrics.mirror_lag import MirrorLag
 from ..metrics.node_metrics import Metrics
 from ..metrics.topic_traffic import MetricsHistory, is_user_topic
 from ..network.node_connections import InternalStreams
@@ -79,6 +78,7 @@ from ..replication.directory_balance import DirectoryBalancer
 from ..replication.directory_moves import DirectoryMoves
 from ..replication.disk_monitor import DiskMonitor
 from ..replication.log_cleaner import LogCleaner, LogCleanerSettings
+from ..replication.mirror_lag import MirrorLag
 from ..replication.removed_replicas import RemovedReplicas
 from ..replication.replica_comparison import ReplicaComparison
 from ..replication.replica_fetcher import ReplicaFetcher, ReplicaFetcherManager, ReplicaLink

@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 
 from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL, REMOTE_STORAGE_LEVEL
+from ottla.protocol.mirrors import MIRROR_WRITER
 
 from .commands import AlterConfigs, AlterConfigs2, ConfigChange
 from .config_rules import ConfigRule, canonical, canonical_configs, elements, validation_error
@@ -96,6 +97,8 @@ def _alter_topic(image: MetadataImage, body: AlterConfigs | AlterConfigs2) -> De
         return refuse("UNKNOWN_TOPIC_ID", f"there is no topic with id {body.topic_id}")
     level = level_of(body)
     configs = altered(topic.configs, body.changes, tables_at(level).topic, "topic", replace=body.replace, level=level)
+    if topic.mirror_writer and all(change.key != MIRROR_WRITER for change in body.changes):
+        configs[MIRROR_WRITER] = topic.mirror_writer  # a tool that replaces all configs must not promote the topic
     defaults = image.broker_configs.get(ALL_BROKERS, {})
     if level >= REMOTE_STORAGE_LEVEL and (reason := remote_configs_error(image, topic, configs)) is not None:
         raise IllegalConfigs(reason)

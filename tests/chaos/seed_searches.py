@@ -42,6 +42,26 @@ TIERING_TESTS = {
 }
 """The directed tests for bugs in tiered storage, in tests/simulation/test_tiered_*.py."""
 
+MIRRORED_TESTS = {
+    "mirror_takes_markers": "topics.py::test_an_open_transaction_ends_without_a_marker_in_a_mirrored_log",
+    "mirror_expires": "topics.py::test_only_the_start_deletes_segments_until_the_promotion",
+    "compacts_above_fork": "topics.py::test_a_record_above_the_fork_replaces_no_older_one",
+    "uploads_above_fork": "topics.py::test_only_records_below_the_fork_are_uploaded_and_a_tiered_start_rises",
+    "empty_start_acked_early": "topics.py::test_a_result_waits_for_the_in_sync_replicas",
+    "empty_follower_stays_ahead": "topics.py::"
+    "test_a_replica_follows_a_new_leader_that_has_not_begun_at_the_high_offset",
+    "fenced_mirror_commits": "groups.py::test_only_the_present_writer_commits_offsets",
+    "only_last_truncation": "truncations.py::test_a_replica_that_has_missed_two_truncations_applies_both",
+    "absent_replica_not_truncated": "truncations.py::"
+    "test_an_eligible_replica_that_was_away_is_truncated_before_it_leads",
+    "truncation_keeps_checkpoints": "truncations.py::"
+    "test_after_a_reset_a_log_begins_lower_and_no_checkpoint_brings_back_its_old_offsets",
+    "truncation_repeated": "truncations.py::test_a_truncation_is_applied_once_even_if_the_log_has_no_records_since",
+    "truncation_of_later_epochs": "truncations.py::"
+    "test_a_lost_mark_costs_no_later_record_and_a_moved_log_keeps_its_mark",
+}
+"""The directed tests for bugs in mirrored topics, in tests/simulation/test_mirrored_*.py."""
+
 ABSENCE_TESTS = {
     "compaction_outruns_replica": "test_a_replica_that_was_down_too_long_starts_afresh",
     "tombstones_wait_for_nobody": "test_without_notices_tombstones_wait_for_every_replica",
@@ -250,6 +270,7 @@ SEARCHES: dict[str, SeedSearch] = {
         bug: SeedSearch("kill,member", remote=True, test=f"tests/simulation/operator/test_store_mistakes.py::{test}")
         for bug, test in STORE_TESTS.items()
     },
+    **{bug: SeedSearch("kill", test=f"tests/simulation/test_mirrored_{test}") for bug, test in MIRRORED_TESTS.items()},
     **TXN_SEARCHES,
     **QUEUE_SEARCHES,
     "permission_is_remembered": SeedSearch(

@@ -30,7 +30,7 @@ from ottla.raft.metadata.image import MetadataImage
 from .invariants import Invariants, check_equal_logs, check_producers
 from .world import CLIENT, Member, SimulatedCluster, simulate
 
-WRITER = "dr"
+WRITER, FENCING = "dr", "dr/promotion-1"
 SETTINGS = {
     "auto_leader_rebalance_enable": False,
     "log_cleaner_backoff_ms": 300,

@@ -13,7 +13,6 @@ from ottla.protocol.backups import QueueRestored
 from ottla.protocol.committed_offsets import CommitPartition, OffsetCommitResponse
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.mirrors import (
-    PROMOTING,
     STATE_PREFIX,
     MirrorOffsetsRequest,
     MirrorQueueRequest,
@@ -22,7 +21,7 @@ from ottla.protocol.mirrors import (
 )
 from ottla.protocol.share_groups import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
 
-from .mirrored import WRITER, Mirrored, batch, run_mirrored
+from .mirrored import FENCING, WRITER, Mirrored, batch, run_mirrored
 
 
 async def commit(t: Mirrored, writer: str, offset: int, topic: str = "t") -> ErrorCode:
@@ -70,12 +69,12 @@ def test_only_the_present_writer_commits_offsets() -> None:
         await t.client.admin.create_topic("plain")
         assert await commit(t, WRITER, 2) is ErrorCode.NONE
         assert await commit(t, "", 2, "plain") is ErrorCode.POLICY_VIOLATION
-        await t.set_origin(5, WRITER + PROMOTING)
-        assert await commit(t, WRITER + PROMOTING, 4) is ErrorCode.NONE
+        await t.set_origin(5, FENCING)
+        assert await commit(t, FENCING, 4) is ErrorCode.NONE
         assert await commit(t, WRITER, 3) is ErrorCode.POLICY_VIOLATION
         async with t.client.consumer("t", group="g") as consumer:
             assert (await anext(aiter(consumer))).offset == 4
-            assert await commit(t, WRITER + PROMOTING, 1) is ErrorCode.UNKNOWN_MEMBER_ID
+            assert await commit(t, FENCING, 1) is ErrorCode.UNKNOWN_MEMBER_ID
 
     run_mirrored(story, brokers=1)
 

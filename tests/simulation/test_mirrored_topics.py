@@ -10,7 +10,6 @@ from ottla.log.batch.rebuilding import PIECE_BATCHES
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.mirrors import (
     MIRROR_WRITER,
-    PROMOTING,
     DescribeOriginsRequest,
     MirrorAppendRequest,
     MirroredAppend,
@@ -19,7 +18,7 @@ from ottla.protocol.mirrors import (
     ReadQueuesRequest,
 )
 
-from .mirrored import WRITER, Mirrored, batch, batches, gap, records, run_mirrored
+from .mirrored import FENCING, WRITER, Mirrored, batch, batches, gap, records, run_mirrored
 
 NONE = ErrorCode.NONE
 COMPACTED = {"cleanup.policy": "compact", "segment.bytes": 300, "min.cleanable.dirty.ratio": 0.01}
@@ -56,7 +55,7 @@ def test_each_partition_of_a_request_succeeds_or_fails_alone() -> None:
 def test_other_writers_are_refused_with_the_name_of_the_mirror_until_the_promotion() -> None:
     async def story(t: Mirrored) -> None:
         await t.write(range(10, 13))
-        await t.set_origin(13, WRITER + PROMOTING)
+        await t.set_origin(13, FENCING)
         with pytest.raises(OttlaError, match="the mirror dr writes"):
             await t.client.admin.delete_records("t", {0: 11})
         async with t.client.producer(delivery_timeout_s=2) as producer:

@@ -3,7 +3,16 @@
 from msgspec.structs import replace
 
 from ottla.protocol.mirrors import MIRROR_WRITER, Origin, OriginChange, Truncation
-from ottla.raft.metadata.commands import AlterOrigins, CreateTopic5, DeleteTopic, OpenLevel, SetLevel, TruncateMirrored
+from ottla.raft.metadata.commands import (
+    AlterConfigs4,
+    AlterOrigins,
+    CreateTopic5,
+    DeleteTopic,
+    LongConfigChange,
+    OpenLevel,
+    SetLevel,
+    TruncateMirrored,
+)
 from ottla.raft.metadata.image import LogTruncation
 from ottla.raft.metadata.image_codec import decode_image, encode_image
 from ottla.raft.metadata.mirror_decisions import TRUNCATIONS_KEPT
@@ -52,6 +61,14 @@ def test_only_the_expected_writer_changes_a_topic_and_may_repeat_that() -> None:
     assert cluster(AlterOrigins((OriginChange(TOPIC, "m", "m", ORIGIN),))) == OriginsChanged((0,))
     assert cluster.image.origins == {TOPIC: later, PLAIN: ORIGIN}
     assert cluster.image.topics["t"].configs == {}
+
+
+def test_replacing_all_configs_keeps_the_writer_unless_it_is_named() -> None:
+    cluster = mirroring()
+    cluster(AlterConfigs4(TOPIC, "", (LongConfigChange("retention.ms", "set", "5"),), replace=True, level=5))
+    assert cluster.image.topics["t"].configs == {"retention.ms": "5", MIRROR_WRITER: "m"}
+    cluster(AlterConfigs4(TOPIC, "", (LongConfigChange(MIRROR_WRITER, "delete"),), level=5))
+    assert cluster.image.topics["t"].configs == {"retention.ms": "5"}
 
 
 def test_invalid_changes_are_refused_as_a_whole() -> None:

@@ -11,6 +11,7 @@ from .groups import GROUPS
 from .log import LOG
 from .membership import MEMBERSHIP
 from .metadata import METADATA
+from .mirrored_topics import MIRRORED_TOPICS
 from .moves import MOVES
 from .operations import OPERATIONS
 from .queues import QUEUES
@@ -33,5 +34,6 @@ BUGS: dict[str, Bug] = {
     **QUEUES,
     **SECURITY,
     **TIERING,
+    **MIRRORED_TOPICS,
 }
 PLANTED = {name: bug.plant for name, bug in BUGS.items()}

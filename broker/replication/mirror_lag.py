@@ -14,8 +14,8 @@ from ottla.log.errors import LogError
 from ottla.log.model import Offset
 from ottla.protocol.mirrors import STATE_PREFIX
 
-from ..replication.replica import Replica
-from ..replication.replica_manager import ReplicaManager
+from .replica import Replica
+from .replica_manager import ReplicaManager
 
 
 class MirrorLag:
