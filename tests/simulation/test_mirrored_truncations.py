@@ -196,6 +196,30 @@ def test_many_logs_share_the_writes_of_the_checkpoints() -> None:
     run_mirrored(story, brokers=1)
 
 
+@pytest.mark.quick_cases(seed=2)
+@pytest.mark.parametrize("seed", range(1, 41))  # the number of the change; a reset makes fewer than 40
+@pytest.mark.parametrize("is_reset", [False, True], ids=["truncation", "reset"])
+def test_the_power_fails_at_each_change_of_the_disk(is_reset: bool, seed: int) -> None:
+    async def story(t: Mirrored) -> None:
+        await t.write(range(100, 108), size=60)
+        await until_checkpointed()
+        request = TruncateMirroredRequest(WRITER, (Truncation(t.topic_id, 0, 103, is_reset),), "once")
+        await t.nodes(t.cluster.cut_power_at, "b1", seed)
+        asking = asyncio.create_task(t.ask(request))
+        await asyncio.sleep(1)
+        await t.nodes(t.cluster.power_loss, "b1")
+        await t.mend()
+        await asking
+        first = 20 if is_reset else 103
+        assert (await t.append(None)).end == (0 if is_reset else 103)
+        await t.write(range(first, first + 2), b"b")
+        await t.restart(t.cluster.kill)
+        assert await t.read() == records(range(100, first), size=60) | records(range(first, first + 2), b"b")
+
+    run_mirrored(story, seed, brokers=1, config=SMALL_SEGMENTS)
+
+
+@pytest.mark.quick_cases(seed=2)
 @pytest.mark.parametrize("seed", range(40))
 def test_truncations_amid_kills_and_power_losses(seed: int) -> None:
     """One node at a time fails, often in the middle of its truncation, and may stay away for the next ones."""

@@ -13,6 +13,7 @@ from ottla.broker.coordinator.transaction.hanging import (
 )
 from ottla.broker.errors import ApiError
 from ottla.broker.peers.coordinator_messages import KnownTransaction
+from ottla.log.config import LogConfig
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from ottla.log.partition.producer_state import OpenTransaction
 from ottla.protocol.error_codes import ErrorCode
@@ -25,6 +26,7 @@ class Log:
     """The log of a partition whose present leader began with epoch 3 at offset 10."""
 
     def __init__(self, first_offset: int) -> None:
+        self.config = LogConfig()
         self.open = [OpenTransaction(ProducerId(PRODUCER), ProducerEpoch(0), 0, Offset(first_offset), Offset(20))]
 
     def open_transactions(self) -> list[OpenTransaction]:
