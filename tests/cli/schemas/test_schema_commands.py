@@ -12,6 +12,7 @@ from ottla.cli.schemas import copy
 from ottla.client.administration.schemas import ask_registry
 from ottla.client.cluster.metadata import Cluster
 from ottla.client.testing import cluster
+from ottla.mirror import registries
 from tests.schemas.registry_requests import ask
 
 ORDER = {"type": "record", "name": "Order", "fields": [{"name": "number", "type": "long"}]}
@@ -117,7 +118,9 @@ def test_another_registry_is_taken_over(
         assert "Would copy 3 of 3 versions, and delete 1" in ottla(new, "copy", url, "--dry-run")
         assert ask(new, "GET", "/subjects?deleted=true") == []
         with monkeypatch.context() as patch:
-            patch.setattr(copy, "ask_registry", dying_after(1))
+            dying = dying_after(1)
+            for module in (copy, registries):
+                patch.setattr(module, "ask_registry", dying)
             with pytest.raises(Killed):
                 ottla(new, "copy", url)
         assert ask(new, "GET", "/mode") == {"mode": "IMPORT"}

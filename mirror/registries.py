@@ -1,0 +1,217 @@
+"""Reads another schema registry, and imports its ids, versions, deleted versions and settings."""
+
+import asyncio
+from base64 import b64encode
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from functools import partial
+from typing import Any, NamedTuple
+from urllib.parse import quote, unquote_to_bytes
+
+import aiohttp
+from yarl import URL
+
+from ottla.client.administration.schemas import SchemaRefused, ask_registry
+from ottla.client.cluster.metadata import Cluster
+from ottla.client.errors import ConnectFailed
+from ottla.protocol.message import pieces
+from ottla.protocol.schemas import context_of, in_context
+
+# --- The source registry ----------------------------------------------------------------------------------------------
+# Reads another schema registry over HTTP, with the requests that all of them know.
+
+AT_ONCE = 8
+TIMEOUT_S = 30.0
+
+
+class RegistryContent(NamedTuple):
+    """A registry's content: documents of all versions, and settings by subject or context.
+
+    The empty subject stands for all. ``modes`` is None if the registry refuses to show them.
+    """
+
+    versions: list[dict[str, Any]]
+    deleted: set[tuple[str, int]]
+    settings: dict[str, dict[str, Any]]
+    modes: Mapping[str, str] | None = {}
+
+
+async def read(url: str) -> RegistryContent:
+    """Return what the registry at an address has. Raises ConnectFailed or SchemaRefused.
+
+    The address may have a user and a password, which no error repeats.
+    """
+    address = URL(url.rstrip("/"))
+    headers = {}
+    if address.user is not None:
+        login = b64encode(unquote_to_bytes(f"{address.raw_user}:{address.raw_password or ''}")).decode()
+        headers["Authorization"] = f"Basic {login}"
+    url = str(address.with_user(None))
+    timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
+    connector = aiohttp.TCPConnector(limit=AT_ONCE)
+    async with aiohttp.ClientSession(timeout=timeout, connector=connector, headers=headers) as session:
+        try:
+            return await _Other(partial(_get_over_http, session, url)).read()
+        except (aiohttp.ClientError, TimeoutError) as error:
+            raise ConnectFailed([(url, str(error) or type(error).__name__)]) from error
+
+
+async def read_cluster(cluster: Cluster) -> RegistryContent:
+    """Return what the registry of an Ottla cluster has. Raises OttlaError."""
+
+    async def get(*path: str, deleted: bool = False) -> Any:
+        try:
+            return await ask_registry(cluster, "GET", *path, query={"deleted": "true"} if deleted else None)
+        except SchemaRefused as refused:
+            if refused.status != 404:
+                raise
+            return None
+
+    return await _Other(get).read()
+
+
+async def _get_over_http(session: aiohttp.ClientSession, url: str, *path: str, deleted: bool = False) -> Any:
+    address = "/".join([url, *(quote(part, safe="") for part in path)]) + "?deleted=true" * deleted
+    async with session.get(URL(address, encoded=True)) as response:
+        if response.status == 404:
+            return None
+        if response.status != 200:
+            text = (await response.text())[:300]
+            raise SchemaRefused(f"{address} answered {response.status}: {text}", "", response.status, 0)
+        return await response.json(content_type=None)
+
+
+class _Other:
+    """Reads a registry. ``get`` returns the document at a path, or None if it does not exist."""
+
+    def __init__(self, get: Callable[..., Awaitable[Any]]) -> None:
+        self._get = get
+
+    async def read(self) -> RegistryContent:
+        subjects = await self._get("subjects", deleted=True) or []
+        found = [each for subject in await self._all(map(self._subject, subjects)) for each in subject]
+        contexts = sorted({in_context(context_of(subject), "") for subject in subjects} - {""})
+        scopes = [*contexts, *subjects]
+        settings = await self._all(self._get("config", scope) for scope in scopes)
+        own = {scope: each for scope, each in zip(scopes, settings, strict=True) if each is not None}
+        own[""] = await self._get("config") or {}
+        deleted = {(each["subject"], each["version"]) for each, is_deleted in found if is_deleted}
+        return RegistryContent([each for each, _ in found], deleted, own, await self._modes(["", *scopes]))
+
+    async def _modes(self, scopes: list[str]) -> dict[str, str] | None:
+        """Return the modes that are set, or None if the registry refuses to show them."""
+        try:
+            found = [await self._get("mode"), *await self._all(self._get("mode", scope) for scope in scopes[1:])]
+        except SchemaRefused:
+            return None
+        return {scope: each["mode"] for scope, each in zip(scopes, found, strict=True) if each and "mode" in each}
+
+    async def _subject(self, subject: str) -> list[tuple[dict[str, Any], bool]]:
+        """Return all versions of a subject, and whether each is deleted."""
+        path = ("subjects", subject, "versions")
+        numbers = await self._get(*path, deleted=True) or []
+        existing = await self._get(*path) or []
+        versions = [await self._get(*path, str(number), deleted=True) for number in numbers]
+        return [(each, each["version"] not in existing) for each in versions if each is not None]
+
+    async def _all(self, coroutines: Iterable[Any]) -> list[Any]:
+        """Await a few at a time: the wait for a connection counts against the timeout of a request."""
+        return [result for some in pieces(coroutines, AT_ONCE) for result in await asyncio.gather(*some)]
+
+
+# --- Copying ----------------------------------------------------------------------------------------------------------
+
+PAGE = 1_000
+SubjectVersion = tuple[str, int]
+
+
+class Differences(NamedTuple):
+    """What this registry lacks of another one: versions in the order of their import, and soft deletions."""
+
+    missing: list[dict[str, Any]]
+    outdated: list[SubjectVersion]
+
+
+async def differences(cluster: Cluster, theirs: RegistryContent) -> Differences:
+    """Compare this cluster's registry with another one. Raises OttlaError."""
+    ours = await _ours(cluster)
+    versions = list(_in_order({(each["subject"], each["version"]): each for each in theirs.versions}))
+    missing = [
+        version
+        for subject_version, version in versions
+        if (
+            subject_version not in ours
+            if subject_version in theirs.deleted
+            else ours.get(subject_version) != (version["id"], False)
+        )
+    ]
+    outdated = [
+        subject_version
+        for subject_version, _ in reversed(versions)
+        if subject_version in theirs.deleted and not ours.get(subject_version, (0, False))[1]
+    ]
+    return Differences(missing, outdated)
+
+
+async def import_versions(cluster: Cluster, lacking: Differences) -> None:
+    """Add and delete versions in a registry that is in mode IMPORT. Raises OttlaError."""
+    for version in lacking.missing:
+        await ask_registry(cluster, "POST", "subjects", version["subject"], "versions", body=version)
+    for subject, number in lacking.outdated:
+        await ask_registry(cluster, "DELETE", "subjects", subject, "versions", str(number))
+
+
+def references(version: dict[str, Any]) -> list[SubjectVersion]:
+    """Return the versions that one refers to."""
+    context = context_of(version["subject"])
+    return [(in_context(context, each["subject"]), each["version"]) for each in version.get("references") or ()]
+
+
+async def _ours(cluster: Cluster) -> dict[SubjectVersion, tuple[int, bool]]:
+    """Return the id of each version here, and whether it is deleted."""
+    found: dict[SubjectVersion, tuple[int, bool]] = {}
+    while True:
+        query = {"deleted": "true", "offset": str(len(found)), "limit": str(PAGE)}
+        page: list[dict[str, Any]] = await ask_registry(cluster, "GET", "schemas", query=query)
+        found |= {(each["subject"], each["version"]): (each["id"], each.get("deleted", False)) for each in page}
+        if not page:  # the registry may return fewer than requested
+            return found
+
+
+def _in_order(versions: dict[SubjectVersion, dict[str, Any]]) -> Iterator[tuple[SubjectVersion, dict[str, Any]]]:
+    """Yield all versions, each after those that it refers to."""
+    done: set[SubjectVersion] = set()
+    pending = sorted(
+        versions, key=lambda subject_version: (versions[subject_version]["id"], subject_version), reverse=True
+    )
+    opened: set[SubjectVersion] = set()
+    while pending:
+        subject_version = pending[-1]
+        needed = references(versions[subject_version])
+        left = [each for each in needed if each in versions and each not in done and each not in opened]
+        opened.add(subject_version)
+        if left:
+            pending += left
+            continue
+        pending.pop()
+        if subject_version not in done:
+            done.add(subject_version)
+            yield subject_version, versions[subject_version]
+
+
+async def set_mode(cluster: Cluster, mode: str) -> None:
+    """Set the mode of the whole registry. Raises OttlaError."""
+    await ask_registry(cluster, "PUT", "mode", query={"force": "true"}, body={"mode": mode})
+
+
+async def set_config(cluster: Cluster, subject: str, settings: dict[str, Any], *, validate_only: bool = False) -> None:
+    """Give a subject the settings that it has in the other registry, unless it has them."""
+    path = ("config", *filter(None, (subject,)))
+    try:
+        ours = await ask_registry(cluster, "GET", *path)
+    except SchemaRefused as refused:
+        if refused.status != 404:
+            raise
+        ours = {}
+    if settings and settings != ours:
+        new = {("compatibility" if name == "compatibilityLevel" else name): value for name, value in settings.items()}
+        await ask_registry(cluster, "PUT", *path, body=new, validate_only=validate_only)
