@@ -23,6 +23,7 @@ from ottla.protocol.backups import (
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import PIECE, pieces
 from ottla.protocol.metadata import TopicMetadata
+from ottla.protocol.mirrors import MirrorRequest, MirrorResponse
 from ottla.protocol.requests import ErrorResponse
 from ottla.raft.metadata.image import MetadataImage
 
@@ -36,7 +37,7 @@ LEADER_REPORT_S = 3.0
 PAUSE_S = 0.1
 GONE = frozenset({ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION})
 
-ResponseT = TypeVar("ResponseT", bound=BackupResponse)
+ResponseT = TypeVar("ResponseT", bound=BackupResponse | MirrorResponse)
 
 
 class Nodes:
@@ -73,7 +74,7 @@ class Nodes:
         return [broker.broker_id for broker in self._client.cluster.brokers.values() if not broker.fenced]
 
     async def ask(
-        self, node: BrokerId, request: BackupRequest, kind: type[ResponseT], *, throttle_s: float = 0.0
+        self, node: BrokerId, request: BackupRequest | MirrorRequest, kind: type[ResponseT], *, throttle_s: float = 0.0
     ) -> tuple[ResponseT, memoryview]:
         """Return the response of a node, with the batches that follow it. Raises OttlaError.
 
@@ -87,7 +88,7 @@ class Nodes:
             raise RequestFailed(ErrorCode.UNKNOWN_SERVER_ERROR, f"n{node} sent an unexpected response.")
         return message, body
 
-    async def send_to_any(self, request: BackupRequest, kind: type[ResponseT]) -> ResponseT:
+    async def send_to_any(self, request: BackupRequest | MirrorRequest, kind: type[ResponseT]) -> ResponseT:
         """Return the response of any node. Raises OttlaError."""
         message = (await self._client.cluster.ask_any(request, attempt_s=TIMEOUT_S)).response
         if isinstance(message, ErrorResponse):
@@ -95,7 +96,9 @@ class Nodes:
         assert isinstance(message, kind)
         return message
 
-    async def send_to_all(self, request: BackupRequest, kind: type[ResponseT]) -> dict[BrokerId, ResponseT]:
+    async def send_to_all(
+        self, request: BackupRequest | MirrorRequest, kind: type[ResponseT]
+    ) -> dict[BrokerId, ResponseT]:
         """Return the responses of all active nodes. Raises OttlaError if one does not respond."""
         nodes = self.all
         responses = await asyncio.gather(*(self.ask(node, request, kind) for node in nodes))

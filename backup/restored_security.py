@@ -51,7 +51,7 @@ async def restore_security(client: Client, nodes: Nodes, image: MetadataImage, r
             raise error_for(problem.error, problem.message)
     new = security.users.keys() - present.security.users.keys()
     for names in _pieces(sorted(new)):
-        request = AlterUsersRequest(tuple(_user(name, security.users[name]) for name in names), new_id(rng))
+        request = AlterUsersRequest(tuple(user_change(name, security.users[name]) for name in names), new_id(rng))
         for failure in (await send_change(client, request, UsersAltered)).failed:
             raise error_for(failure.error, failure.message)
     for digest, token in sorted(security.tokens.items()):
@@ -104,7 +104,7 @@ def _acls_to_add(stored: Security, present: Security, topics: Collection[str]) -
         (limited, "a denial that limits them is not restored"),
     ):
         if entries:
-            eprint("\n  ".join((f"These ACLs are not restored, because {reason}:", *map(_shown, sorted(entries)))))
+            eprint("\n  ".join((f"These ACLs are not restored, because {reason}:", *map(shown_acl, sorted(entries)))))
     return sorted(wanted - limited, key=lambda entry: (entry.permission != "deny", entry))
 
 
@@ -129,7 +129,8 @@ def _limits(denial: AclEntry, entry: AclEntry) -> bool:
     )
 
 
-def _shown(entry: AclEntry) -> str:
+def shown_acl(entry: AclEntry | requests.AclEntry) -> str:
+    """Return an entry in the words of `ottla acl grant`."""
     resource = f"{entry.resource_type}:{entry.name}{'*' if entry.pattern_type == 'prefixed' else ''}"
     host = "" if entry.host == ANY else f" from {entry.host}"
     return f"{entry.permission} {entry.principal} {entry.operation} {resource}{host}"
@@ -151,7 +152,8 @@ def _quotas_to_add(stored: Quotas, present: Quotas, users: Collection[str]) -> l
     return added
 
 
-def _user(name: str, user: User) -> UserChange:
+def user_change(name: str, user: User) -> UserChange:
+    """Return the change that adds a user with these keys."""
     credentials = tuple(ScramCredential(**msgspec.structs.asdict(each)) for each in user.credentials)
     return UserChange(name, False, user.is_super, credentials)
 

@@ -197,7 +197,7 @@ async def restore_group_settings(
             configs[DEAD_LETTERS] = (DEAD_LETTERS_PREFIX + prefix + name)[:TOPIC_NAME_MAX]
             where = f"are in {prefix + old}" if prefix + old in topics else f"were in {old}, which was not restored"
             eprint(f"New dead letters of {prefix + group} go to {configs[DEAD_LETTERS]}. The old ones {where}.")
-        await _configure(client, configs, group=prefix + group)
+        await configure(client, configs, group=prefix + group)
         changed = [
             f"{name} from {before.get(name, 'the default')} to {configs.get(name, 'the default')}"
             for name in sorted(before.keys() | configs.keys())
@@ -238,7 +238,7 @@ async def restore_cluster_settings(
             applied[name] = value
     before = present.broker_configs.get(ALL_BROKERS, {})
     if changed := {name: value for name, value in applied.items() if before.get(name) != value}:
-        await _configure(client, changed)
+        await configure(client, changed)
         eprint(f"Changed cluster settings: {', '.join(f'{name}={value}' for name, value in changed.items())}.")
     return applied
 
@@ -257,7 +257,7 @@ def _inherited_values(image: MetadataImage, topic: Topic) -> dict[str, set[str]]
     return values
 
 
-async def _configure(client: Client, configs: Mapping[str, str], *, group: str | None = None) -> None:
+async def configure(client: Client, configs: Mapping[str, str], *, group: str | None = None) -> None:
     """Set configs of the cluster, or all configs of a group."""
     changes = tuple(ConfigOp(key, "set", value) for key, value in sorted(configs.items()))
     change_id = new_id(client.cluster.rng)

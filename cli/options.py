@@ -84,6 +84,10 @@ TlsKey = Annotated[str | None, typer.Option(metavar="FILE", help="Its key, unles
 TlsNames = Annotated[
     str | None, typer.Option(metavar="NAME,...", help="More names for the certificate that the cluster issues.")
 ]
+SecretFile = Annotated[
+    Path | None,
+    typer.Option("--secret-file", metavar="FILE", help="The cluster's secret, instead of a login as a super user."),
+]
 Watch = Annotated[bool, typer.Option("-w", "--watch", help="Repeat every second until Ctrl-C.")]
 Partitions = Annotated[int | None, typer.Option("-p", "--partitions", min=1, help="Number of partitions.")]
 DevDirectory = Annotated[
@@ -96,6 +100,18 @@ DevNumber = Annotated[int, typer.Argument(metavar="NODE", parser=node_number, he
 def examples(*commands: str) -> str:
     r"""Return the end of a help text: complete commands that work as printed. ``\b`` keeps their line breaks."""
     return "\n  ".join(("\b\nExamples:" if len(commands) > 1 else "\b\nExample:", *commands))
+
+
+def checked_pattern(pattern: str | None) -> str | None:
+    """Return the pattern. Raises UsageProblem if it is invalid."""
+    from ottla.common.command_errors import UsageProblem
+    from ottla.protocol.topic_patterns import BadPattern, check_pattern
+
+    try:
+        check_pattern(pattern or "")
+    except BadPattern as error:
+        raise UsageProblem(str(error)) from error
+    return pattern
 
 
 def confirm(question: str, yes: bool) -> None:

@@ -9,7 +9,18 @@ import typer
 from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.messages import counted, eprint
 
-from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, Yes, confirm, examples, size_in_bytes
+from ..options import (
+    DEFAULT_SERVERS,
+    DryRun,
+    OutputOption,
+    SecretFile,
+    Servers,
+    Yes,
+    checked_pattern,
+    confirm,
+    examples,
+    size_in_bytes,
+)
 from ..output import Output
 
 if TYPE_CHECKING:
@@ -34,10 +45,6 @@ Topics = Annotated[
 Name = Annotated[str | None, typer.Option("--backup", metavar="NAME", help="Name of a backup, as `ls` shows it.")]
 ClusterId = Annotated[
     str | None, typer.Option("--cluster", metavar="ID", help="In a remote store: the cluster whose backups are meant.")
-]
-Secret = Annotated[
-    Path | None,
-    typer.Option("--secret-file", metavar="FILE", help="The cluster's secret, instead of a login as a super user."),
 ]
 
 
@@ -103,17 +110,6 @@ async def _resolved(
     return await choose_location(store, cluster, name, target_id=None if target is None else target.cluster_id)
 
 
-def _checked(pattern: str | None) -> str | None:
-    """Return the pattern. Raises UsageProblem if it is invalid."""
-    from ottla.protocol.topic_patterns import BadPattern, check_pattern
-
-    try:
-        check_pattern(pattern or "")
-    except BadPattern as error:
-        raise UsageProblem(str(error)) from error
-    return pattern
-
-
 def _plain(configs: dict[str, str]) -> dict[str, str]:
     """Return settings with Kafka's plain numbers. Raises UsageProblem."""
     from ottla.common.units import plain_setting
@@ -139,7 +135,7 @@ def _create(
     endpoint: Endpoint = "",
     region: Region = "",
     key_file: KeyFile = None,
-    secret_file: Secret = None,
+    secret_file: SecretFile = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from ottla.backup.create import BackupSelection, create
@@ -147,7 +143,7 @@ def _create(
 
     from ..sdk import with_client
 
-    wanted = BackupSelection(_checked(topic), not metadata, rate or None)
+    wanted = BackupSelection(checked_pattern(topic), not metadata, rate or None)
     location = _location(where, endpoint, region, key_file)
 
     async def run(client: "Client") -> None:
@@ -188,7 +184,7 @@ def _restore(
     endpoint: Endpoint = "",
     region: Region = "",
     key_file: KeyFile = None,
-    secret_file: Secret = None,
+    secret_file: SecretFile = None,
     servers: Servers = DEFAULT_SERVERS,
     yes: Annotated[
         bool, typer.Option("-y", "--yes", help="Accepted for scripts. A restore replaces no topic, so it never asks.")
@@ -200,7 +196,7 @@ def _restore(
     from ..sdk import with_client
 
     wanted = RestoreSelection(
-        name, _checked(topic), prefix, _plain(parse_pairs(configs or [])), latest, take_over, skip_missing
+        name, checked_pattern(topic), prefix, _plain(parse_pairs(configs or [])), latest, take_over, skip_missing
     )
     location = _location(where, endpoint, region, key_file)
 

@@ -4,8 +4,7 @@ from typing import Annotated
 
 import typer
 
-from ..backup.commands import Secret
-from ..options import DEFAULT_SERVERS, OutputOption, Servers, Yes, examples
+from ..options import DEFAULT_SERVERS, OutputOption, SecretFile, Servers, Yes, examples
 from ..output import Output
 
 
@@ -52,7 +51,7 @@ def remote_app() -> typer.Typer:
 
 def _check(
     deep: Annotated[bool, typer.Option("--deep", help="Download every part, and check its checksums.")] = False,
-    secret_file: Secret = None,
+    secret_file: SecretFile = None,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
 ) -> int:
@@ -66,7 +65,7 @@ def _take_over(
     topics: Annotated[
         list[str] | None, typer.Argument(metavar="[TOPIC...]", help="Default: all that were restored from the store")
     ] = None,
-    secret_file: Secret = None,
+    secret_file: SecretFile = None,
     servers: Servers = DEFAULT_SERVERS,
     yes: Yes = False,
 ) -> None:
@@ -84,7 +83,7 @@ def _take_over(
 
 
 def _deleted(
-    secret_file: Secret = None, servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table
+    secret_file: SecretFile = None, servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table
 ) -> None:
     from ..sdk import with_client
     from .deleted import pending_deletions, show_deletions
@@ -97,7 +96,7 @@ def _undelete(
         str, typer.Argument(metavar="TOPIC", help="Its name or id, or the folder CLUSTER/TOPIC-ID of any topic")
     ],
     name: Annotated[str | None, typer.Option("--as", metavar="NAME", help="Give it another name.")] = None,
-    secret_file: Secret = None,
+    secret_file: SecretFile = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from ..sdk import with_client
@@ -109,7 +108,7 @@ def _undelete(
 def _purge(
     topics: Annotated[list[str], typer.Argument(metavar="TOPIC...", help="Their names or ids")],
     force: Annotated[bool, typer.Option("--force", help="Also delete parts that another cluster may use.")] = False,
-    secret_file: Secret = None,
+    secret_file: SecretFile = None,
     servers: Servers = DEFAULT_SERVERS,
     yes: Yes = False,
 ) -> None:
@@ -125,7 +124,7 @@ def _purge(
 
 def _resume(
     topics: Annotated[list[str], typer.Argument(metavar="TOPIC...", help="Those that `ottla doctor` names")],
-    secret_file: Secret = None,
+    secret_file: SecretFile = None,
     servers: Servers = DEFAULT_SERVERS,
     yes: Yes = False,
 ) -> None:

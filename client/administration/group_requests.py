@@ -3,9 +3,11 @@
 import asyncio
 from typing import TypeVar
 
+from ottla.protocol.backups import QueueRestored
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_admin import FindCoordinatorRequest, FindCoordinatorResponse
 from ottla.protocol.groups import GroupRequest, GroupResponse
+from ottla.protocol.mirrors import MirrorQueueRequest
 from ottla.protocol.requests import ErrorResponse
 
 from ..cluster.backoff import backoff_s
@@ -21,7 +23,7 @@ _TRY_AGAIN = frozenset(
     {ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS}
 )
 
-R = TypeVar("R", bound=GroupResponse)
+R = TypeVar("R", bound=GroupResponse | QueueRestored)
 
 
 def check_group(group: object) -> None:
@@ -31,7 +33,9 @@ def check_group(group: object) -> None:
     check_name("group", group, GROUP_NAME_MAX)
 
 
-async def send_to_coordinator(cluster: Cluster, group: str, request: GroupRequest, kind: type[R]) -> R:
+async def send_to_coordinator(
+    cluster: Cluster, group: str, request: GroupRequest | MirrorQueueRequest, kind: type[R]
+) -> R:
     """Send a request to the group's coordinator, and return the response.
 
     Retries for TIMEOUT_S if the coordinator is moving, loading or unreachable. Raises OttlaError.
@@ -56,7 +60,7 @@ async def send_to_coordinator(cluster: Cluster, group: str, request: GroupReques
         attempt += 1
 
 
-async def _send_once(cluster: Cluster, group: str, request: GroupRequest) -> GroupResponse:
+async def _send_once(cluster: Cluster, group: str, request: GroupRequest | MirrorQueueRequest) -> GroupResponse:
     found = (await cluster.ask_any(FindCoordinatorRequest((group,)), timeout_s=TIMEOUT_S)).response
     if not isinstance(found, FindCoordinatorResponse):
         assert isinstance(found, ErrorResponse)
