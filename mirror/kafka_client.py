@@ -209,7 +209,7 @@ def _request(api: str, version: int, values: Mapping[str, Any]) -> Any:
     return _entity(load_entity_schema(api, version, EntityType.request), values)
 
 
-class KafkaClient:
+class BrokerConnections:
     """The connections to the brokers of one cluster. Whoever reads its metadata sets ``brokers``."""
 
     def __init__(self, settings: MirrorSettings, rng: RandomSource) -> None:

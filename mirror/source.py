@@ -15,11 +15,11 @@ from ottla.common.randomness import RandomSource
 from ottla.protocol.addresses import Address
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import PIECE, SHARE, pieces
-from ottla.protocol.mirror_state import Progress
+from ottla.protocol.mirror_state import GroupPosition
 from ottla.protocol.primitives import topic_id_of
 from ottla.protocol.security.requests import AclEntry
 
-from .kafka_client import KafkaClient, NotSupported, SourceUnavailable, refusal
+from .kafka_client import BrokerConnections, NotSupported, SourceUnavailable, refusal
 from .settings import MirrorSettings
 
 Key = tuple[str, int]
@@ -61,18 +61,18 @@ class SourceGroup(NamedTuple):
     has_members: bool
 
 
-class Configs(NamedTuple):
+class ResourceConfigs(NamedTuple):
     """The effective configs of a resource, and the names of those that are set for it."""
 
     values: dict[str, str]
     own: frozenset[str]
 
 
-class Source:
+class SourceCluster:
     """The other cluster. All methods raise OttlaError, which is retriable if that cluster is only unavailable."""
 
     def __init__(self, settings: MirrorSettings, rng: RandomSource) -> None:
-        self.kafka = KafkaClient(settings, rng)
+        self.kafka = BrokerConnections(settings, rng)
         self.cluster_id = ""
         self.topics: dict[str, SourceTopic] = {}  # as ``refresh`` found them
         self._refreshing = asyncio.Lock()
@@ -181,9 +181,9 @@ class Source:
 
     async def progress(
         self, groups: Iterable[SourceGroup], coordinators: Mapping[str, int | OttlaError]
-    ) -> dict[str, list[Progress] | OttlaError]:
+    ) -> dict[str, list[GroupPosition] | OttlaError]:
         """Return the committed offsets of each group, or the error that lasts. A share group has its start offsets."""
-        found: dict[str, list[Progress] | OttlaError] = {}
+        found: dict[str, list[GroupPosition] | OttlaError] = {}
         requests: defaultdict[tuple[int, bool], list[str]] = defaultdict(list)
         for group in groups:
             if isinstance(coordinator := coordinators[group.group_id], OttlaError):
@@ -203,9 +203,9 @@ class Source:
 
     # --- settings ----------------------------------------------------------------------------------------------------
 
-    async def configs(self, kind: int, names: Collection[str]) -> dict[str, Configs | OttlaError]:
+    async def configs(self, kind: int, names: Collection[str]) -> dict[str, ResourceConfigs | OttlaError]:
         """Return the configs of each resource, or the error."""
-        found: dict[str, Configs | OttlaError] = {}
+        found: dict[str, ResourceConfigs | OttlaError] = {}
         for some in pieces(names, CONFIGS_AT_ONCE):
             wanted = [{"resource_type": kind, "resource_name": name, "configuration_keys": None} for name in some]
             if kind == BROKER:  # only the broker itself knows its static configs
@@ -218,7 +218,7 @@ class Source:
                 found[name] = (
                     refusal(each.error_code, f"the configs of {name}")
                     if each.error_code
-                    else Configs({config.name: config.value for config in known}, own)
+                    else ResourceConfigs({config.name: config.value for config in known}, own)
                 )
         return found
 
@@ -288,7 +288,7 @@ def _lasting(error: Any, what: str) -> OttlaError | None:
     return refusal(error, what) if error else None
 
 
-def _progress(group: Any, *, is_share: bool) -> list[Progress] | OttlaError:
+def _progress(group: Any, *, is_share: bool) -> list[GroupPosition] | OttlaError:
     what, found = f"the offsets of the group {group.group_id}", []
     if group.error_code == ErrorCode.GROUP_ID_NOT_FOUND:
         return []
@@ -301,9 +301,11 @@ def _progress(group: Any, *, is_share: bool) -> list[Progress] | OttlaError:
             if error := _lasting(each.error_code, what):
                 return error
             if is_share:
-                found.append(Progress(topic.topic_name, each.partition_index, each.start_offset))
+                found.append(GroupPosition(topic.topic_name, each.partition_index, each.start_offset))
             else:
-                found.append(Progress(topic.name, each.partition_index, each.committed_offset, each.metadata or ""))
+                found.append(
+                    GroupPosition(topic.name, each.partition_index, each.committed_offset, each.metadata or "")
+                )
     return [each for each in found if each.offset >= 0]
 
 

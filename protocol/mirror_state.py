@@ -4,6 +4,7 @@ The mirror's process and the commands change it by compare-and-set: an append na
 The record's timestamp is ``MirrorState.whole_ms``, from which the nodes compute the lag.
 """
 
+from collections.abc import Callable
 from typing import NamedTuple
 
 import msgspec
@@ -36,7 +37,9 @@ class PartitionStatus(msgspec.Struct, array_like=True, frozen=True):
     epochs: tuple[tuple[int, int], ...] = ()
     problem: str = ""  # why it makes no progress
     is_stopped: bool = False  # until `ottla mirror resync`
+    diverged_at: int | None = None  # the offset from which the source of a stopped partition lacks these records
     skipped: int = 0  # offsets that the source deleted before they were copied
+    complete_ms: int = 0  # the time of the last cut that it has reached
 
 
 class TopicStatus(msgspec.Struct, frozen=True):
@@ -46,7 +49,7 @@ class TopicStatus(msgspec.Struct, frozen=True):
     partitions: tuple[PartitionStatus, ...]
 
 
-class Progress(msgspec.Struct, array_like=True, frozen=True):
+class GroupPosition(msgspec.Struct, array_like=True, frozen=True):
     """A group's committed offset in a partition, or the start offset of a share group, perhaps with its whole state."""
 
     topic: str
@@ -83,9 +86,17 @@ class Cut(msgspec.Struct, frozen=True):
     time_ms: int
     is_exact: bool
     topics: dict[str, tuple[PartitionCut | None, ...]]
-    groups: dict[str, list[Progress]] = {}
-    queues: dict[str, list[Progress]] = {}
+    groups: dict[str, list[GroupPosition]] = {}
+    queues: dict[str, list[GroupPosition]] = {}
     rewound: tuple[str, ...] = ()
+
+    def without(self, is_dropped: Callable[[str, int], bool]) -> "Cut":
+        """Return the cut without the progress of groups in some partitions."""
+        groups, queues = (
+            {group: [e for e in progress if not is_dropped(e.topic, e.partition)] for group, progress in each.items()}
+            for each in (self.groups, self.queues)
+        )
+        return msgspec.structs.replace(self, groups=groups, queues=queues)
 
 
 class Check(msgspec.Struct, frozen=True):
@@ -100,7 +111,7 @@ class Check(msgspec.Struct, frozen=True):
 
 
 class Promotion(msgspec.Struct, frozen=True):
-    """A promotion that has begun. No cut is stored until it has ended. ``stamp`` names the topics of removed records."""
+    """A promotion that has begun. No cut is stored until it has ended. ``stamp`` names the topics that it creates."""
 
     topics: tuple[str, ...]
     is_forced: bool
@@ -128,11 +139,12 @@ class Rewind(msgspec.Struct, frozen=True):
     partitions: dict[int, Divergence]
 
 
-class Handover(msgspec.Struct, frozen=True):
+class KafkaReturn(msgspec.Struct, frozen=True):
     """The return of promoted topics to Apache Kafka. A repeated attempt is the same idempotent producer."""
 
     producer_id: int
     producer_epoch: int
+    is_done: bool = False
 
 
 class MirrorState(msgspec.Struct, frozen=True):
@@ -153,6 +165,7 @@ class MirrorState(msgspec.Struct, frozen=True):
     acls: frozenset[AclEntry] = frozenset()
     quotas: frozenset[tuple[tuple[str, str], ...]] = frozenset()
     users: frozenset[str] = frozenset()
+    tokens: frozenset[bytes] = frozenset()  # their digests
     has_schemas: bool = False  # the registry is in mode IMPORT
     # What commands have asked the process for, and its responses.
     check_wanted: str = ""
@@ -163,10 +176,10 @@ class MirrorState(msgspec.Struct, frozen=True):
     promotion: Promotion | None = None
     promoted: frozenset[str] = frozenset()
     ended_ms: int = 0  # when the last topic was promoted
-    handovers: dict[str, Handover] = {}
+    returns: dict[str, KafkaReturn] = {}
 
 
-class StoredState(NamedTuple):
+class LoggedState(NamedTuple):
     """A state, and the end of the log after its record."""
 
     state: MirrorState

@@ -17,7 +17,6 @@ from .error_codes import ErrorCode
 from .message import FetchOffset, GroupId, Int32, Many, Message, OfTopic
 
 MIRROR_WRITER = "mirror.writer"
-PROMOTING = "/promoting"
 STATE_PREFIX = "_mirror."
 """With a mirror's name, this is the name of the topic that has its state."""
 

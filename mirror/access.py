@@ -1,0 +1,227 @@
+"""Follows the source's ACLs, quotas, users and tokens, and the configs of its groups.
+
+The mirror removes and changes only what it has created here, or has found equal to the source. The state lists these
+entries before they are created. Everything else belongs to this cluster, and is named if it differs.
+"""
+
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from ottla.backup.restored_security import shown_acl, user_change
+from ottla.backup.restored_settings import configure, send_change
+from ottla.client.errors import OttlaError, error_for
+from ottla.common.messages import counted, some_of
+from ottla.protocol.admin import ConfigsAltered
+from ottla.protocol.message import pieces
+from ottla.protocol.mirror_state import Notice
+from ottla.protocol.security import requests
+from ottla.protocol.security.requests import AT_ONCE, AclEntry
+from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS
+from ottla.raft.metadata.image import MetadataImage, Security, User
+
+from .configs import accepted
+from .destination import Destination
+from .kafka_client import NotSupported
+from .settings import MirrorSettings
+from .source import GROUP, ResourceConfigs, SourceCluster
+from .stored import OwnedState, Replaced
+
+_PERMISSIONS = {"acls": "Describe", "quotas": "DescribeConfigs", "users": "Describe"}
+
+
+class AccessFollower:
+    """Brings these settings here. ``notices`` has those that do not arrive."""
+
+    def __init__(
+        self, settings: MirrorSettings, source: SourceCluster, destination: Destination, stored: OwnedState
+    ) -> None:
+        self.notices: list[Notice] = []
+        self._settings = settings
+        self._source = source
+        self._client = destination.client
+        self._new_id = destination.nodes.new_id
+        self._stored = stored
+        self._found: list[Notice] = []  # in the running round
+
+    async def follow(self, here: MetadataImage, there: MetadataImage | None, groups: Collection[str]) -> None:
+        """Follow everything once. ``there`` is the metadata of an Ottla source. Raises OttlaError to be repeated."""
+        self._found = []
+        parts: dict[str, Callable[[], Awaitable[None]]] = {
+            "acls": lambda: self._follow_acls(here.security, there),
+            "quotas": lambda: self._follow_quotas(here),
+            "users": lambda: self._name_users(here.security) if there is None else self._follow_users(here, there),
+        }
+        for part in (part for part in parts if part not in self._settings.skip):
+            try:
+                await parts[part]()
+            except OttlaError as error:
+                if error.retriable or isinstance(error, Replaced):
+                    raise
+                remedy = (
+                    f'Allow {_PERMISSIONS[part]} on the cluster in the source. Or leave them out: skip = ["{part}"]'
+                )
+                self._found.append(Notice(f"The {part} are not copied: {error}", remedy, blocks=True))
+        await self._follow_group_configs(here, there, groups)
+        self.notices = self._found
+
+    # --- ACLs --------------------------------------------------------------------------------------------------------
+
+    async def _follow_acls(self, here: Security, there: MetadataImage | None) -> None:
+        if (wanted := await self._source.acls()) is None:
+            return
+        present = {AclEntry(*msgspec.structs.astuple(each)) for each in here.acls}
+        owned = self._stored.state.acls
+        if not wanted <= owned:
+            await self._stored.update(lambda state: replace(state, acls=state.acls | wanted))
+        gone, new = (owned & present) - wanted, wanted - present
+        # In this order, no moment allows more than both the old and the new entries do.
+        await self._delete_acls(each for each in gone if each.permission == "allow")
+        refused = await self._create_acls(each for each in new if each.permission == "deny")
+        refused += await self._create_acls(each for each in new if each.permission == "allow")
+        await self._delete_acls(each for each in gone if each.permission == "deny")
+        if not owned <= wanted:
+            await self._stored.update(lambda state: replace(state, acls=frozenset(wanted)))
+        for entry, reason in refused:
+            problem = f"The ACL '{shown_acl(entry)}' is not copied: {reason}"
+            self._found.append(Notice(problem, "Replace it in the source.", blocks=entry.permission == "deny"))
+        if own := sorted(map(shown_acl, present - wanted - gone)):
+            problem = f"This cluster has {counted(len(own), 'ACL')} that the source lacks: {some_of(own)}."
+            self._found.append(Notice(problem, "They stay. To remove one: ottla acl revoke"))
+        is_checked = bool(wanted) if there is None else there.security.shown_mode == "on"
+        if is_checked and here.shown_mode != "on":
+            problem = "The source checks permissions, but this cluster is open: every client may do everything."
+            self._found.append(Notice(problem, "Secure it: ottla secure trial, then ottla secure on"))
+
+    async def _create_acls(self, entries: Iterable[AclEntry], at_once: int = AT_ONCE) -> list[tuple[AclEntry, str]]:
+        """Create entries, and return those that this cluster refuses, with the reason."""
+        refused = []
+        for some in pieces(sorted(entries), at_once):
+            try:
+                await send_change(self._client, requests.CreateAclsRequest(some, self._new_id()), ConfigsAltered)
+            except OttlaError as error:
+                if error.code not in ("OTTLA-INVALID-REQUEST", "OTTLA-INVALID-CONFIG"):
+                    raise
+                refused += [(some[0], str(error))] if len(some) == 1 else await self._create_acls(some, len(some) // 2)
+        return refused
+
+    async def _delete_acls(self, entries: Iterable[AclEntry]) -> None:
+        for some in pieces(sorted(entries), AT_ONCE):
+            filters = tuple(requests.AclFilter(*msgspec.structs.astuple(each)) for each in some)
+            await send_change(
+                self._client, requests.DeleteAclsRequest(filters, self._new_id()), requests.DeleteAclsResponse
+            )
+
+    # --- quotas ------------------------------------------------------------------------------------------------------
+
+    async def _follow_quotas(self, here: MetadataImage) -> None:
+        wanted, owned = await self._source.quotas(), self._stored.state.quotas
+        present: Mapping[Any, Mapping[str, float]] = here.quotas
+        if not wanted.keys() <= owned:
+            await self._stored.update(lambda state: replace(state, quotas=state.quotas.union(wanted)))
+        changes = [
+            requests.QuotaChange(entity, {name: limits.get(name) for name in (*present.get(entity, ()), *limits)})
+            for entity in sorted(owned.union(wanted))
+            if (limits := wanted.get(entity, {})) != dict(present.get(entity, {}))
+        ]
+        for some in pieces(changes, AT_ONCE):
+            request = requests.AlterQuotasRequest(some, self._new_id())
+            for failure in (await send_change(self._client, request, requests.QuotasAltered)).failed:
+                entity = " with ".join(f"{kind} {name or '*'}" for kind, name in some[failure.number].entity)
+                self._found.append(Notice(f"The quota of {entity} is not copied: {failure.message}."))
+        if not owned <= wanted.keys():
+            await self._stored.update(lambda state: replace(state, quotas=frozenset(wanted)))
+
+    # --- users -------------------------------------------------------------------------------------------------------
+
+    async def _name_users(self, here: Security) -> None:
+        """Name the users of Kafka that this cluster lacks: those with SCRAM credentials, and those in ACLs."""
+        names = {
+            each.principal.removeprefix("User:") for each in self._stored.state.acls if each.principal[:5] == "User:"
+        }
+        names |= await self._source.user_names()
+        if self._settings.login is not None:
+            names.discard(self._settings.login.user)
+        if missing := sorted(names - here.users.keys() - {"*", "ANONYMOUS"}):
+            problem = f"Kafka does not reveal passwords, so these users are missing here: {', '.join(missing)}."
+            self._found.append(Notice(problem, "Add those that log in with a password: ottla user add NAME"))
+
+    async def _follow_users(self, here: MetadataImage, there: MetadataImage) -> None:
+        theirs, ours, owned = there.security.users, here.security.users, self._stored.state.users
+        wanted = {name for name, user in theirs.items() if name in owned or _is_same(ours.get(name, user), user)}
+        if not wanted <= owned:
+            await self._stored.update(lambda state: replace(state, users=state.users | wanted))
+        changed = [name for name in sorted(wanted) if name not in ours or not _is_same(ours[name], theirs[name])]
+        for some in pieces(changed, AT_ONCE):
+            changes = tuple(_replacement(name, theirs[name], ours.get(name)) for name in some)
+            request = requests.AlterUsersRequest(changes, self._new_id())
+            for failure in (await send_change(self._client, request, requests.UsersAltered)).failed:
+                raise error_for(failure.error, failure.message)
+        for name in sorted((owned - wanted) & ours.keys()):
+            await send_change(self._client, requests.RemoveUserRequest(name, self._new_id()), ConfigsAltered)
+        if not owned <= wanted:
+            await self._stored.update(lambda state: replace(state, users=frozenset(wanted)))
+        await self._follow_tokens(here.security, there.security, wanted)
+        if others := sorted(theirs.keys() - wanted):
+            problem = f"These users keep the passwords and rights that they have here: {some_of(others)}."
+            self._found.append(Notice(problem, "To get one from the source, remove it here: ottla user rm NAME"))
+
+    async def _follow_tokens(self, here: Security, there: Security, users: Collection[str]) -> None:
+        now_ms = self._client.cluster.clock.now_ms()
+        for digest, token in sorted(there.tokens.items()):
+            if token.user in users and token.expires_at_ms > now_ms and digest not in here.tokens:
+                added = requests.AddTokenRequest(digest, token.user, token.expires_at_ms, self._new_id())
+                await send_change(self._client, added, ConfigsAltered)
+        owned = self._stored.state.tokens
+        for some in pieces(sorted((owned - there.tokens.keys()) & here.tokens.keys()), AT_ONCE):
+            await send_change(self._client, requests.RemoveTokensRequest(some, self._new_id()), ConfigsAltered)
+        if owned != there.tokens.keys():
+            await self._stored.update(lambda state: replace(state, tokens=frozenset(there.tokens)))
+
+    # --- configs of groups -------------------------------------------------------------------------------------------
+
+    async def _follow_group_configs(
+        self, here: MetadataImage, there: MetadataImage | None, groups: Collection[str]
+    ) -> None:
+        if there is None:
+            wanted = await self._kafka_group_configs(groups)
+        else:
+            wanted = {group: dict(there.group_configs.get(group, {})) for group in groups}
+        for group, values in sorted(wanted.items()):
+            followed = accepted(values, NEWEST_GROUP_CONFIGS)
+            try:
+                if followed.configs != dict(here.group_configs.get(group, {})):
+                    await configure(self._client, followed.configs, group=group)
+            except OttlaError as error:
+                if error.retriable:
+                    raise
+                followed.refused.append(f"its configs ({str(error).rstrip('.')})")
+            if followed.refused:
+                self._found.append(Notice(f"The group {group} is copied without {', '.join(followed.refused)}."))
+
+    async def _kafka_group_configs(self, groups: Collection[str]) -> dict[str, dict[str, str]]:
+        try:
+            found = await self._source.configs(GROUP, sorted(groups))
+        except NotSupported:
+            return {}
+        denied = [g for g, each in found.items() if isinstance(each, OttlaError) and "AUTHORIZATION" in each.code]
+        if denied:  # other errors come from releases in which groups have no configs
+            problem = f"The source does not show the configs of the groups {some_of(sorted(denied))}."
+            self._found.append(Notice(problem, "If they have any, allow DescribeConfigs on them in the source."))
+        return {
+            group: {name: each.values[name] for name in each.own}
+            for group, each in found.items()
+            if isinstance(each, ResourceConfigs) and each.own
+        }
+
+
+def _is_same(one: User, other: User) -> bool:
+    return (one.is_super, one.credentials) == (other.is_super, other.credentials)
+
+
+def _replacement(name: str, user: User, present: User | None) -> requests.UserChange:
+    kept = {each.mechanism for each in user.credentials}
+    without = tuple(each.mechanism for each in (present.credentials if present else ()) if each.mechanism not in kept)
+    return replace(user_change(name, user), known=None, without=without)

@@ -1,0 +1,105 @@
+"""Turns the batches of another log into those of a mirrored log: without producers, transactions and gaps."""
+
+from collections.abc import Iterable, Iterator
+
+from ottla.log.batch.batch_format import CRC_START, HEADER, HEADER_SIZE, MAGIC, PREFIX_SIZE
+from ottla.log.batch.checksum import crc32c
+from ottla.log.batch.rebuilding import restored
+from ottla.log.batch.records import CRC_POSITION, RecordBatch, whole_batches_in
+from ottla.log.errors import CorruptBatch
+from ottla.log.model import Buffer
+
+from .destination import REQUEST_BATCHES, REQUEST_BYTES
+
+MAGIC_POSITION = 16
+OFFSETS_MAX = 2**31
+"""The most offsets that one batch can span."""
+
+
+def empty_batches(start: int, end: int) -> Iterator[Buffer]:
+    """Yield batches without records for the offsets from ``start`` to ``end``, without it."""
+    for base in range(start, end, OFFSETS_MAX):
+        last_delta = min(end - base, OFFSETS_MAX) - 1
+        batch = bytearray(HEADER.pack(base, HEADER_SIZE - PREFIX_SIZE, -1, MAGIC, 0, 0, last_delta, *[-1] * 5, 0))
+        batch[CRC_POSITION:CRC_START] = crc32c(memoryview(batch)[CRC_START:]).to_bytes(4, "big")
+        yield batch
+
+
+def mirrored(batch: RecordBatch, *, keeps_records: bool) -> Buffer:
+    """Return a batch as a mirrored log stores it. Raises CorruptBatch."""
+    if batch.producer_id is not None or not keeps_records:  # it gets a new CRC, which would hide damage
+        batch.verify_crc()
+    return restored(batch, is_committed=keeps_records)
+
+
+def fetched_batches(data: Buffer, aborted: Iterable[tuple[int, int]]) -> Iterator[tuple[RecordBatch, bool]]:
+    """Yield the batches of a fetch, each with whether it has committed records. Raises CorruptBatch.
+
+    ``aborted`` has the first offset and the producer of each aborted transaction.
+    """
+    if len(data) > MAGIC_POSITION and data[MAGIC_POSITION] != MAGIC:
+        raise CorruptBatch("its records have the format of Kafka 0.10 or older, which only kafka-source copies")
+    later, aborting = sorted(aborted, reverse=True), set[int | None]()
+    for batch in whole_batches_in(data):
+        if batch.magic != MAGIC:
+            return  # the next fetch begins with it
+        while later and later[-1][0] <= batch.last_offset:
+            aborting.add(later.pop()[1])
+        if batch.is_control:
+            aborting.discard(batch.producer_id)
+        yield batch, not batch.is_control and not (batch.is_transactional and batch.producer_id in aborting)
+
+
+class Chunks:
+    """Collects the next batches of a log, in lists that each fit into a request."""
+
+    def __init__(self, end: int) -> None:
+        self.lists: list[list[Buffer]] = []
+        self.end = end  # after the batches so far
+        self._size = 0  # of the last list
+
+    def add(self, data: Buffer, base_offset: int, next_offset: int) -> None:
+        """Add a batch, after empty ones for the offsets before it."""
+        self.fill_to(base_offset)
+        self._add(data)
+        self.end = next_offset
+
+    def fill_to(self, offset: int) -> None:
+        """Add empty batches up to an offset."""
+        if offset > self.end:
+            for each in empty_batches(self.end, offset):
+                self._add(each)
+            self.end = offset
+
+    def _add(self, data: Buffer) -> None:
+        self._size += len(data)
+        if not self.lists or self._size > REQUEST_BYTES or len(self.lists[-1]) == REQUEST_BATCHES:
+            self.lists.append([])
+            self._size = len(data)
+        self.lists[-1].append(data)
+
+
+class HoleFinder:
+    """Finds the batches below ``end`` whose transactions have no marker below it.
+
+    It must see the batches in their order, from one below which no transaction is open. Repeating some does no harm.
+    """
+
+    def __init__(self, end: int) -> None:
+        self.end = end
+        self.has_missed = False  # some batches
+        self._batches: dict[int | None, set[int]] = {}  # base offsets by producer
+
+    def note(self, batch: RecordBatch, *, has_records: bool) -> None:
+        """Take the next batch into account."""
+        if batch.base_offset >= self.end or not batch.is_transactional:
+            return
+        if batch.is_control:
+            self._batches.pop(batch.producer_id, None)
+        elif has_records:
+            self._batches.setdefault(batch.producer_id, set()).add(batch.base_offset)
+
+    @property
+    def holes(self) -> tuple[int, ...]:
+        """The base offsets of those batches."""
+        return tuple(sorted(offset for offsets in self._batches.values() for offset in offsets))

@@ -1,0 +1,468 @@
+"""Copies the records: one fetch session for each broker of the source, whose batches go to the leaders here.
+
+A partition's only position is the end of its log here. Each append names the end that it expects, so a crash, a lost
+response or a second process repeats nothing. A partition is in one of three states:
+
+    waiting   it is new, has failed, or has another leader in the source; ``Copier.run`` gives it to a fetcher
+    fetched   it belongs to one fetcher, which alone changes it, and lets it go only between two rounds
+    stopped   its log here differs from that of the source, until `ottla mirror resync`
+
+Invariant: the source's leader epoch of a batch is in the stored state before the batch is appended. So every fetch can
+name the epoch at its position, and the source reports if it has lost these records (KIP-595).
+"""
+
+import asyncio
+import logging
+import math
+from collections.abc import Awaitable, Callable, Iterable
+from datetime import timedelta
+from typing import Any
+
+from ottla.backup.log_copier import ReadThrottle
+from ottla.client.errors import OttlaError
+from ottla.common.messages import counted, show_bytes
+from ottla.log.batch.records import RecordBatch
+from ottla.log.errors import CorruptBatch
+from ottla.log.model import TopicIdPartition
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.mirror_state import NO_EPOCH, PartitionStatus
+from ottla.protocol.mirrors import MirroredLog
+
+from .batches import Chunks, HoleFinder, fetched_batches, mirrored
+from .destination import Destination, LogAppend
+from .kafka_client import refusal
+from .source import Key, SourceCluster, SourceTopic
+
+log = logging.getLogger("ottla.mirror")
+
+WAIT = timedelta(milliseconds=500)
+ROUND_S = 0.05
+"""The least time of a round that finds little, so that slow producers do not cause a round for each record."""
+FETCH_BYTES, FETCH_BYTES_MIN, ALL_FETCH_BYTES = 8 << 20, 1 << 20, 24 << 20
+BATCH_BYTES_MAX = 30 << 20
+"""A larger batch does not fit into a request to a node with the default frame.bytes.max."""
+RETRY_S, RETRY_S_MAX, LASTING_RETRY_S = 0.25, 2.0, 5.0
+EPOCHS_KEPT = 4
+READ_COMMITTED = 1
+_SESSION_LOST = frozenset({"fetch_session_id_not_found", "invalid_fetch_session_epoch", "fetch_session_topic_id_error"})
+
+
+class Stopped(Exception):
+    """A partition cannot become equal to that of the source by appending to it."""
+
+    def __init__(self, problem: str, diverged_at: int | None = None) -> None:
+        super().__init__(problem)
+        self.diverged_at = diverged_at
+
+
+class PartitionCopy:
+    """The copy of one partition."""
+
+    def __init__(self, key: Key, target: TopicIdPartition, source_id: str, status: PartitionStatus) -> None:
+        self.key = key
+        self.target = target
+        self.source_id = source_id  # of the topic
+        self.start, self.end = 0, status.copied  # of the log here
+        self.is_end_known = False
+        self.source_start, self.source_end = 0, status.source_end
+        self.skip_to = 0  # the source's log start offset, if that is above ``end``
+        self.skipped = status.skipped
+        self.epochs = self.stored_epochs = status.epochs
+        self.problem = status.problem if status.is_stopped else ""
+        self.is_stopped, self.diverged_at = status.is_stopped, status.diverged_at
+        self.is_lasting = False  # whether the problem needs an operator
+        self.is_removed = False
+        self.retry_s = -math.inf
+        self.failures = 0  # in a row
+        self.is_verified = False  # since the last failure, the source has accepted a fetch at this position and epoch
+        self.tombstones_ms: int | None = None  # for how long the source keeps them, if it compacts the topic
+        self.complete_ms = status.complete_ms
+        self.pending: HoleFinder | None = None  # at the end of the cut that waits for this copy
+        self._seen_end = 0  # what another process appends beyond this does not pass through ``pending``
+
+    def __str__(self) -> str:
+        return f"{self.key[0]}-{self.key[1]}"
+
+    @property
+    def position(self) -> int:
+        """The offset of the next fetch."""
+        return max(self.end, self.skip_to)
+
+    @property
+    def last_epoch(self) -> int:
+        """The source's leader epoch of the batch before the position."""
+        if self.skip_to > self.end:
+            return NO_EPOCH
+        return next((epoch for epoch, first in reversed(self.epochs) if first < self.end), NO_EPOCH)
+
+    def status(self) -> PartitionStatus:
+        """Return what is stored of this copy."""
+        ends = self.end, max(self.source_end, 0 if self.is_stopped else self.end)
+        return PartitionStatus(
+            *ends, self.epochs, self.problem, self.is_stopped, self.diverged_at, self.skipped, self.complete_ms
+        )
+
+    def note_success(self) -> None:
+        """Note that a round has gone well."""
+        self.problem, self.failures, self.is_lasting, self.is_verified = "", 0, False, True
+
+    def note_log(self, found: MirroredLog) -> None:
+        """Take over the extent of the log here."""
+        if self.pending is not None and self._seen_end < min(found.end, self.pending.end):
+            self.pending.has_missed = True
+        self._seen_end = max(self._seen_end, found.end)
+        self.start, self.end, self.is_end_known = found.start, found.end, True
+
+    def converted(self, data: bytes, aborted: Iterable[tuple[int, int]], now_ms: int) -> Chunks:
+        """Return the batches of a fetch as they are appended, and note their epochs. Raises Stopped, CorruptBatch."""
+        chunks = Chunks(self.end or self.skip_to)  # a new log begins where that of the source does
+        epochs = [each for each in self.epochs if each[1] < self.end][-EPOCHS_KEPT:]
+        may_lack_tombstones = self.tombstones_ms is not None and 0 < self.complete_ms < now_ms - self.tombstones_ms
+        for batch, has_records in fetched_batches(data, aborted):
+            if batch.next_offset <= chunks.end:
+                continue
+            self._check(batch, chunks, may_lack_tombstones=may_lack_tombstones)
+            epoch = NO_EPOCH if batch.leader_epoch is None else batch.leader_epoch
+            if not epochs or epochs[-1][0] != epoch:
+                epochs.append((epoch, chunks.end))
+            if self.pending is not None:
+                self.pending.note(batch, has_records=has_records)
+            chunks.add(mirrored(batch, keeps_records=has_records), batch.base_offset, batch.next_offset)
+        if not chunks.lists and self.end < self.skip_to == self.source_end:
+            epochs.append((NO_EPOCH, self.end))
+            chunks.fill_to(self.skip_to)
+        self.epochs, self._seen_end = tuple(epochs), max(self._seen_end, chunks.end)
+        return chunks
+
+    def _check(self, batch: RecordBatch, chunks: Chunks, *, may_lack_tombstones: bool) -> None:
+        if batch.base_offset < chunks.end and (self.end or chunks.lists):
+            raise Stopped(f"the source has other batches at offset {chunks.end}", self.start)
+        if batch.size_bytes > BATCH_BYTES_MAX:
+            size = show_bytes(batch.size_bytes)
+            raise CorruptBatch(f"the batch at offset {batch.base_offset} has {size}, which is too large")
+        has_gap = batch.base_offset > max(chunks.end, self.skip_to) or batch.record_count <= batch.last_offset_delta
+        if may_lack_tombstones and has_gap:
+            raise Stopped("it was behind for longer than delete.retention.ms, so it may have missed tombstones")
+
+    def divergence(self, epoch: int, source_end: int) -> Stopped:
+        """Return the error for a source in which this leader epoch ends at that offset."""
+        common = min(source_end, next((first for later, first in self.epochs if later > epoch), self.end), self.end)
+        return Stopped(
+            f"the source has lost its records from offset {common} on, and this may be their only copy", common
+        )
+
+
+class Copier:
+    """Copies the partitions in ``copies``. ``store_status`` stores their status, and raises OttlaError."""
+
+    def __init__(
+        self,
+        source: SourceCluster,
+        destination: Destination,
+        writer: str,
+        bytes_per_s: int | None,
+        store_status: Callable[[], Awaitable[object]],
+    ) -> None:
+        self.source = source
+        self.destination = destination
+        self.writer = writer
+        self.clock = destination.clock
+        self.copies: dict[Key, PartitionCopy] = {}
+        self.grown_s: dict[str, float] = {}  # when each topic was last seen to get records in the source
+        self.added_s = -math.inf  # since then, no write to a copied partition can have been missed
+        self.throttle = ReadThrottle(self.clock, bytes_per_s)
+        self.store_status = store_status
+        self._bytes_per_s = bytes_per_s
+        self._waiting: dict[PartitionCopy, None] = {}
+        self._fetchers: dict[int, _Fetcher] = {}
+
+    @property
+    def fetch_bytes(self) -> int:
+        """The size of one fetch. All fetchers together stay within a bound."""
+        share = max(FETCH_BYTES_MIN, ALL_FETCH_BYTES // max(1, len(self.source.kafka.brokers)))
+        return min(FETCH_BYTES, share, self._bytes_per_s or share)
+
+    def add(self, copy: PartitionCopy) -> None:
+        """Begin to copy a partition."""
+        self.copies[copy.key] = copy
+        self.added_s = self.clock.monotonic()
+        if not copy.is_stopped:
+            self._waiting[copy] = None
+
+    def remove(self, is_removed: Callable[[PartitionCopy], bool]) -> None:
+        """Copy some partitions no more."""
+        for copy in list(filter(is_removed, self.copies.values())):
+            del self.copies[copy.key]
+            copy.is_removed = True
+            self._waiting.pop(copy, None)
+
+    def retry(self, copy: PartitionCopy, problem: str = "", *, is_lasting: bool = False) -> None:
+        """Let a partition that no fetcher has wait for its next attempt."""
+        if is_lasting and problem != copy.problem:
+            log.warning("%s is not copied: %s", copy, problem)
+        copy.problem, copy.is_lasting = problem.rstrip("."), is_lasting
+        copy.failures, copy.is_verified = copy.failures + bool(problem), False
+        pause_s = LASTING_RETRY_S if is_lasting else min(RETRY_S * copy.failures, RETRY_S_MAX)
+        copy.retry_s = self.clock.monotonic() + pause_s
+        if not copy.is_removed:
+            self._waiting[copy] = None
+
+    def retry_append(self, copy: PartitionCopy, result: MirroredLog) -> None:
+        """Do the same after a failed append, which may have changed the log."""
+        passes = result.error.retriable or result.error in (ErrorCode.OFFSET_OUT_OF_RANGE, ErrorCode.POLICY_VIOLATION)
+        copy.is_end_known = False
+        self.retry(copy, f"in this cluster: {result.message or result.error.name}", is_lasting=not passes)
+
+    async def run(self) -> None:
+        """Copy until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                now_s = self.clock.monotonic()
+                if due := [copy for copy in self._waiting if copy.retry_s <= now_s]:
+                    for copy in await self._prepared(due):
+                        leader = self.source.leader(copy.key)
+                        if leader not in self._fetchers:
+                            self._fetchers[leader] = _Fetcher(self, leader)
+                            tasks.create_task(self._fetchers[leader].run(), name="mirror-fetcher")
+                        self._fetchers[leader].add(copy)
+                await asyncio.sleep(RETRY_S / 2)
+
+    async def _prepared(self, due: list[PartitionCopy]) -> list[PartitionCopy]:
+        """Return those of these partitions that can be fetched now. The others keep waiting."""
+        for copy in due:
+            del self._waiting[copy]
+        try:
+            if any(copy.problem and copy.is_end_known for copy in due):
+                self.source.kafka.try_another()
+                await self.source.refresh()
+            if unknown := [copy for copy in due if not copy.is_end_known]:
+                await self.destination.refresh()
+        except OttlaError as error:
+            for copy in due:
+                self.retry(copy, str(error), is_lasting=not error.retriable)
+            return []
+        results = await self.destination.append(self.writer, (LogAppend(copy.target) for copy in unknown))
+        ready = []
+        for copy in due:
+            if (result := results.get(copy.target)) is not None and result.error:
+                self.retry_append(copy, result)
+                continue
+            if result is not None:
+                copy.note_log(result)
+            if problem := _why_not_fetched(copy, self.source.topics.get(copy.key[0])):
+                self.retry(copy, problem)
+            elif not copy.is_removed:
+                ready.append(copy)
+        return ready
+
+
+def _why_not_fetched(copy: PartitionCopy, topic: SourceTopic | None) -> str:
+    number = copy.key[1]
+    if topic is None or topic.topic_id != copy.source_id or number >= len(topic.leaders):
+        return "the source does not list it"
+    if topic.leaders[number] < 0:
+        return "it has no leader in the source"
+    if 0 <= topic.leader_epochs[number] < copy.last_epoch:
+        return f"its leader epoch in the source is below {copy.last_epoch}, as if the source had gone back in time"
+    return ""
+
+
+class _Fetcher:
+    """An incremental fetch session with one broker (KIP-227), so that a round costs only what has changed."""
+
+    def __init__(self, copier: Copier, broker: int) -> None:
+        self._copier = copier
+        self._broker = broker
+        self._owned: dict[tuple[Any, int], PartitionCopy] = {}  # by topic id and number; the last served comes last
+        self._topics: dict[PartitionCopy, SourceTopic] = {}  # as they were when the partition was added
+        self._added: dict[PartitionCopy, SourceTopic] = {}  # during the round
+        self._changed: dict[PartitionCopy, None] = {}
+        self._forgotten: dict[tuple[Any, int], None] = {}
+        self._session_id = self._session_epoch = 0
+        self._checked: object = None  # the source's topics with which the leaders were last compared
+        self._has_work = asyncio.Event()
+
+    def add(self, copy: PartitionCopy) -> None:
+        self._added[copy] = self._copier.source.topics[copy.key[0]]
+        self._has_work.set()
+
+    async def run(self) -> None:
+        copier = self._copier
+        while True:
+            self._take_changes()
+            if not self._owned:
+                self._session_epoch = 0
+                self._has_work.clear()
+                await self._has_work.wait()
+                continue
+            began_s = copier.clock.monotonic()
+            try:
+                size = await self._round()
+            except OttlaError as error:
+                self._session_epoch = 0
+                for copy in list(self._owned.values()):
+                    self._release(copy, str(error), is_lasting=not error.retriable)
+                continue
+            await copier.throttle.read(size)
+            if size < FETCH_BYTES_MIN:
+                await asyncio.sleep(max(0.0, began_s + ROUND_S - copier.clock.monotonic()))
+
+    def _take_changes(self) -> None:
+        source = self._copier.source
+        if self._checked is not source.topics or self._added:
+            self._checked = source.topics
+            for copy in list(self._owned.values()):
+                if copy.is_removed or source.leader(copy.key) != self._broker:
+                    self._release(copy)
+        for copy, topic in self._added.items():
+            if not copy.is_removed:
+                self._owned[topic.uuid, copy.key[1]], self._topics[copy] = copy, topic
+                self._changed[copy] = None
+                self._session_epoch = 0  # a session reports nothing about a partition that it believes unchanged
+        self._added = {}
+
+    def _release(self, copy: PartitionCopy, problem: str = "", *, is_lasting: bool = False) -> None:
+        self._forget(copy)
+        self._copier.retry(copy, problem, is_lasting=is_lasting)
+
+    def _forget(self, copy: PartitionCopy) -> None:
+        key = self._topics.pop(copy).uuid, copy.key[1]
+        del self._owned[key]
+        self._changed.pop(copy, None)
+        self._forgotten[key] = None
+
+    def _stop(self, copy: PartitionCopy, stopped: Stopped) -> None:
+        self._forget(copy)
+        copy.problem, copy.is_stopped, copy.diverged_at = str(stopped), True, stopped.diverged_at
+        log.error("%s is stopped: %s. See: ottla mirror show", copy, stopped)
+
+    async def _round(self) -> int:
+        """Fetch once, and append the batches. Returns their size."""
+        work: dict[PartitionCopy, Chunks] = {}
+        out_of_range: list[PartitionCopy] = []
+        size = 0
+        for topic in await self._fetch():
+            for found in topic.partitions:
+                if (copy := self._owned.get((topic.topic_id, found.partition_index))) is None or copy.is_removed:
+                    continue
+                size += len(found.records or b"")
+                if found.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
+                    out_of_range.append(copy)
+                elif (chunks := self._received(copy, found)) is not None:
+                    work[copy] = chunks
+        await self._write(work)
+        if out_of_range:
+            await self._find_starts(out_of_range)
+        return size
+
+    async def _fetch(self) -> Any:
+        is_full, size = not self._session_epoch, self._copier.fetch_bytes
+        named = list(self._owned.values() if is_full else self._changed)
+        topics: list[dict[str, Any]] = []
+        for copy in named:
+            topic, number = self._topics[copy], copy.key[1]
+            if not topics or topics[-1]["topic_id"] != topic.uuid:
+                topics.append({"topic_id": topic.uuid, "partitions": []})
+            topics[-1]["partitions"].append(
+                {
+                    "partition": number,
+                    "current_leader_epoch": topic.leader_epochs[number],
+                    "fetch_offset": copy.position,
+                    "last_fetched_epoch": copy.last_epoch,
+                    "partition_max_bytes": size // 2,
+                }
+            )
+        forgotten = [] if is_full else [{"topic_id": uuid, "partitions": (n,)} for uuid, n in self._forgotten]
+        self._changed, self._forgotten = {}, {}
+        response = await self._copier.source.kafka.ask(
+            self._broker,
+            "fetch",
+            13,
+            purpose="fetch",
+            max_wait=WAIT,
+            min_bytes=1,
+            max_bytes=size,
+            isolation_level=READ_COMMITTED,
+            session_id=self._session_id,
+            session_epoch=self._session_epoch,
+            topics=topics,
+            forgotten_topics_data=forgotten,
+        )
+        if response.error_code.name in _SESSION_LOST:
+            self._session_id = self._session_epoch = 0
+            return ()
+        if response.error_code:
+            raise refusal(response.error_code, "a fetch")
+        # A throttled fetch is empty, may lack the session's id, and does not count in the session.
+        is_throttled = response.throttle_time and not response.responses
+        self._session_id = response.session_id or (self._session_id if is_throttled else 0)
+        self._session_epoch = self._session_epoch % (2**31 - 1) + 1 if response.session_id and not is_throttled else 0
+        await asyncio.sleep(response.throttle_time.total_seconds())
+        return response.responses
+
+    def _received(self, copy: PartitionCopy, found: Any) -> Chunks | None:
+        """Return what the response for one partition gives to append, if anything."""
+        if found.error_code:
+            error = refusal(found.error_code, "a fetch")
+            self._release(copy, str(error), is_lasting=not error.retriable)
+            return None
+        if found.high_watermark > copy.source_end and copy.is_verified:
+            self._copier.grown_s[copy.key[0]] = self._copier.clock.monotonic()
+        copy.source_start, copy.source_end = max(0, found.log_start_offset), found.high_watermark
+        aborted = ((each.first_offset, each.producer_id) for each in found.aborted_transactions or ())
+        try:
+            if found.diverging_epoch.end_offset >= 0:
+                raise copy.divergence(found.diverging_epoch.epoch, found.diverging_epoch.end_offset)
+            chunks = copy.converted(found.records or b"", aborted, self._copier.clock.now_ms())
+        except Stopped as stopped:
+            self._stop(copy, stopped)
+        except CorruptBatch as error:
+            self._release(copy, str(error), is_lasting=True)
+        else:
+            if chunks.lists or chunks.end > copy.end == 0 < copy.skip_to == copy.source_end:
+                return chunks
+            copy.note_success()
+        return None
+
+    async def _write(self, work: dict[PartitionCopy, Chunks]) -> None:
+        copier = self._copier
+        if epochs := {copy: copy.epochs for copy in work if copy.epochs != copy.stored_epochs}:
+            await copier.store_status()
+            for copy, stored in epochs.items():
+                copy.stored_epochs = stored
+        left = {copy: chunks.lists[::-1] or [[]] for copy, chunks in work.items()}
+        while left:
+            appends = [
+                LogAppend(copy.target, copy.end, 0 if copy.end else copy.skip_to, lists.pop())
+                for copy, lists in left.items()
+            ]
+            results = await copier.destination.append(copier.writer, appends)
+            for copy in left:
+                self._appended(copy, results[copy.target])
+            left = {copy: lists for copy, lists in left.items() if lists and copy in self._topics}
+
+    def _appended(self, copy: PartitionCopy, result: MirroredLog) -> None:
+        if result.error:
+            self._forget(copy)
+            self._copier.retry_append(copy, result)
+            return
+        copy.note_log(result)
+        copy.note_success()
+        self._changed[copy] = None
+        key = self._topics[copy].uuid, copy.key[1]
+        self._owned[key] = self._owned.pop(key)  # a full fetch serves the partitions in its order
+
+    async def _find_starts(self, copies: list[PartitionCopy]) -> None:
+        """Continue at the source's log start offset, if that is above the position."""
+        starts = await self._copier.source.offsets((copy.key for copy in copies), "start")
+        for copy in (copy for copy in copies if copy in self._topics):
+            if (start := starts.get(copy.key, 0)) <= copy.position:
+                self._release(copy, f"the source's log does not reach offset {copy.position}")
+                continue
+            if copy.end:
+                count = counted(start - copy.position, "offset")
+                log.warning(
+                    "%s: the source has deleted %s from %d on before they were copied", copy, count, copy.position
+                )
+                copy.skipped += start - copy.position
+            copy.skip_to, self._session_epoch = start, 0

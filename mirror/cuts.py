@@ -1,0 +1,203 @@
+"""Takes cuts: points in the source's history to which groups, trims and a forced promotion may go.
+
+A cut reads the source in this order: the log start offsets, the progress of the groups, and the high watermarks. It is
+stored once the copy has reached those. Only then are the groups written and the logs trimmed here. So:
+
+* No group is ahead of its data, or of the records that it has produced.
+* No log here begins after the position of a group that was not behind the start in the source.
+
+An Ottla source commits no transaction meanwhile. Records below the high watermarks whose transactions are still open
+are the cut's holes. Kafka cannot pause its commits, so its cut may contain a part of a transaction that commits later.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from contextlib import nullcontext
+from typing import NamedTuple
+
+from ottla.client.errors import OttlaError
+from ottla.common.messages import some_of
+from ottla.protocol.message import CLASSIC, SHARE
+from ottla.protocol.mirror_state import Cut, GroupPosition, Notice, PartitionCut
+
+from .batches import HoleFinder
+from .copier import Copier, PartitionCopy
+from .groups import within
+from .ottla_source import NotHeld, OttlaSource
+from .settings import MirrorSettings
+from .source import Key, SourceGroup
+
+PATIENCE_S = 60.0
+"""After this time, cuts leave out the partitions that are unavailable. Until then the last complete cut stays."""
+POLL_S = 0.05
+REPORT_S = 2.0
+
+
+class IncompleteCut(OttlaError):
+    """Some partitions keep a cut from being complete."""
+
+    retriable = True
+
+
+class SourceView(NamedTuple):
+    """What was read for a cut. ``ends`` lacks the partitions that are left out."""
+
+    time_ms: int
+    is_exact: bool
+    starts: dict[PartitionCopy, int]
+    ends: dict[PartitionCopy, int]
+    groups: dict[str, SourceGroup]
+    progress: dict[str, list[GroupPosition]]
+    notices: list[Notice]
+
+
+class CutTaker:
+    """Takes the cuts of one mirror. Methods raise OttlaError."""
+
+    def __init__(self, settings: MirrorSettings, copier: Copier, ottla: OttlaSource | None) -> None:
+        self._settings = settings
+        self._copier = copier
+        self._source = copier.source
+        self._ottla = ottla
+        self._clock = copier.clock
+        self._incomplete_since_s: float | None = None
+
+    @property
+    def _is_impatient(self) -> bool:
+        return self._incomplete_since_s is not None and self._clock.monotonic() - self._incomplete_since_s > PATIENCE_S
+
+    def _note_incomplete(self) -> None:
+        if self._incomplete_since_s is None:
+            self._incomplete_since_s = self._clock.monotonic()
+
+    def _is_left_out(self, copy: PartitionCopy) -> bool:
+        return copy.is_removed or copy.is_stopped or bool(copy.problem and (copy.is_lasting or self._is_impatient))
+
+    async def read(self, previous: Cut | None) -> SourceView:
+        """Read the source for the next cut."""
+        try:
+            try:
+                return await self._read(previous, is_exact=self._ottla is not None)
+            except NotHeld:
+                self._note_incomplete()
+                if not self._is_impatient:
+                    raise
+                return await self._read(previous, is_exact=False)
+        except OttlaError as error:
+            if not isinstance(error, NotHeld | IncompleteCut):  # all of the source may be away, and return in parts
+                self._incomplete_since_s = None
+            raise
+
+    async def _read(self, previous: Cut | None, *, is_exact: bool) -> SourceView:
+        time_ms, copies = self._clock.now_ms(), dict(self._copier.copies)
+        starts = {copy: copy.source_start for copy in copies.values()}
+        groups = await self._groups(previous)
+        coordinators = await self._source.coordinators(groups)
+        async with self._ottla.without_commits() if self._ottla and is_exact else nullcontext():
+            queues = None if self._ottla is None else await self._ottla.queues()
+            listed = [each for each in groups.values() if queues is None or each.group_type != SHARE]
+            found = await self._source.progress(listed, coordinators)
+            offsets = await self._source.offsets(copies, "end")
+            # Before commits resume, since the copier may then pass these ends.
+            for key, copy in copies.items():
+                copy.pending = HoleFinder(offsets[key]) if is_exact and key in offsets else None
+        excluded = self._settings.excluded_groups(queues or ())
+        for group in sorted((queues or {}).keys() - excluded):
+            groups.setdefault(group, SourceGroup(group, SHARE, has_members=False))
+            found[group] = (queues or {})[group]
+        progress = {group: each for group, each in found.items() if not isinstance(each, OttlaError)}
+        ends = self._ends(copies, offsets)
+        return SourceView(time_ms, is_exact, starts, ends, groups, progress, _unread(found))
+
+    async def _groups(self, previous: Cut | None) -> dict[str, SourceGroup]:
+        """Return the source's groups. Its list omits those whose coordinator is moving, so earlier ones are added."""
+        groups: dict[str, SourceGroup] = {}
+        if previous is not None:
+            groups |= {group: SourceGroup(group, CLASSIC, has_members=False) for group in previous.groups}
+            groups |= {group: SourceGroup(group, SHARE, has_members=False) for group in previous.queues}
+        groups |= {each.group_id: each for each in await self._source.groups()}
+        excluded = self._settings.excluded_groups(groups)
+        return {group: each for group, each in groups.items() if group not in excluded}
+
+    def _ends(self, copies: Mapping[Key, PartitionCopy], offsets: Mapping[Key, int]) -> dict[PartitionCopy, int]:
+        wanted = {key: copy for key, copy in copies.items() if not self._is_left_out(copy)}
+        if (missing := [str(copy) for key, copy in wanted.items() if key not in offsets]) and not self._is_impatient:
+            self._note_incomplete()
+            self._source.kafka.try_another()
+            raise IncompleteCut(f"the source does not give the ends of {some_of(missing)}.")
+        return {copy: offsets[key] for key, copy in wanted.items() if key in offsets}
+
+    async def complete(self, view: SourceView, report: Callable[[str], Awaitable[None]]) -> dict[PartitionCopy, int]:
+        """Wait until the copy has reached a view's ends, and return those of the partitions that are not left out.
+
+        ``report`` is called from time to time with the reason for the wait.
+        """
+        behind, report_s = list(view.ends), self._clock.monotonic() + REPORT_S
+        while behind := [each for each in behind if not self._has_reached(each, view) and not self._is_left_out(each)]:
+            if failing := [copy for copy in behind if copy.problem]:
+                self._note_incomplete()
+            if self._clock.monotonic() >= report_s:
+                cause = f" ({failing[0]}: {failing[0].problem})" if failing else ""
+                await report(f"the next cut waits for the copy of {some_of([str(each) for each in behind])}{cause}")
+                report_s = self._clock.monotonic() + REPORT_S
+            await asyncio.sleep(POLL_S)
+        return self._reached(view)
+
+    def _reached(self, view: SourceView) -> dict[PartitionCopy, int]:
+        reached = {
+            copy: end for copy, end in view.ends.items() if self._has_reached(copy, view) and not copy.is_stopped
+        }
+        if any(copy.pending is not None and copy.pending.has_missed for copy in reached):
+            raise IncompleteCut("another process has appended batches, whose transactions this one does not know.")
+        for copy in reached:
+            copy.complete_ms = view.time_ms
+        is_exact = view.is_exact or self._ottla is None
+        if is_exact and all(copy in reached or copy.is_stopped or copy.is_lasting for copy in view.starts):
+            self._incomplete_since_s = None
+        return reached
+
+    @staticmethod
+    def _has_reached(copy: PartitionCopy, view: SourceView) -> bool:
+        # A copy that is beyond the end counts only once a fetch has shown that the source has not lost its records.
+        return copy.is_end_known and copy.end >= view.ends[copy] and copy.is_verified
+
+
+def _unread(found: Mapping[str, list[GroupPosition] | OttlaError]) -> list[Notice]:
+    by_error: dict[str, list[str]] = {}
+    for group, error in sorted(found.items()):
+        if isinstance(error, OttlaError):
+            by_error.setdefault(error.code, []).append(group)
+    remedy = "Allow Describe on them in the source, or leave them out with the setting exclude_groups."
+    return [
+        Notice(f"The source does not show the offsets of the groups {some_of(groups)} ({code}).", remedy, blocks=True)
+        for code, groups in by_error.items()
+    ]
+
+
+def cut_of(
+    view: SourceView, reached: Mapping[PartitionCopy, int], previous: Cut | None, unwritten: Iterable[str]
+) -> Cut:
+    """Return the cut for a view. ``unwritten`` has the groups of ``previous.rewound`` that were not written yet."""
+    topics: dict[str, list[PartitionCut | None]] = {}
+    for copy, start in view.starts.items():
+        holes = () if copy.pending is None else copy.pending.holes
+        cut = PartitionCut(min(start, reached[copy], *holes[:1]), reached[copy], holes) if copy in reached else None
+        topics.setdefault(copy.key[0], []).append(cut)
+    ends = {
+        copy.key: reached.get(copy, copy.end if copy.diverged_at is None else copy.diverged_at) for copy in view.starts
+    }
+    groups: dict[str, list[GroupPosition]] = {}
+    queues: dict[str, list[GroupPosition]] = {}
+    for group, progress in view.progress.items():
+        if kept := within(progress, ends):
+            (queues if view.groups[group].group_type == SHARE else groups)[group] = kept
+    before = {} if previous is None else previous.groups | previous.queues
+    rewound = {group for group, now in (groups | queues).items() if _has_moved_back(before.get(group, ()), now)}
+    partitions = {name: tuple(cuts) for name, cuts in topics.items()}
+    return Cut(view.time_ms, view.is_exact, partitions, groups, queues, tuple(sorted(rewound.union(unwritten))))
+
+
+def _has_moved_back(before: Collection[GroupPosition], now: Iterable[GroupPosition]) -> bool:
+    """Return whether an offset is lower, or is new and so must replace what the group has here."""
+    offsets = {(each.topic, each.partition): each.offset for each in before}
+    return any(each.offset < offsets.get((each.topic, each.partition), each.offset + 1) for each in now)

@@ -1,0 +1,312 @@
+"""The cluster that a mirror writes: its mirrored logs, the origins of its topics, and the mirror's stored state."""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from typing import NamedTuple, TypeVar
+
+from ottla.backup.nodes import Nodes
+from ottla.backup.restored_settings import send_change
+from ottla.client.administration.mirrors import read_state
+from ottla.client.client import Client
+from ottla.client.errors import OttlaError, error_for
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.batch.compression import Compression
+from ottla.log.model import BrokerId, Buffer, Offset, TopicId, TopicIdPartition
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.message import PIECE, pieces
+from ottla.protocol.metadata import TopicMetadata
+from ottla.protocol.mirror_state import MirrorState, encode_state
+from ottla.protocol.mirrors import (
+    MIRROR_WRITER,
+    STATE_PREFIX,
+    AlterOriginsRequest,
+    DescribeOriginsRequest,
+    MirrorAppended,
+    MirrorAppendRequest,
+    MirroredAppend,
+    MirroredLog,
+    MirroredTruncated,
+    Origin,
+    OriginChange,
+    OriginsAltered,
+    OriginsDescribed,
+    TruncateMirroredRequest,
+    Truncation,
+)
+from ottla.protocol.requests import ErrorResponse
+
+T = TypeVar("T")
+
+COMMIT_MS = 5_000
+TIMEOUT_S = 60.0
+PAUSE_S = 0.1
+REQUEST_BYTES, REQUEST_BATCHES = 4 << 20, 2_000
+"""The leader checks each batch in its event loop, so a request has about this much."""
+PARTITIONS_AT_ONCE = 250
+COMMAND_PARTITIONS = 15_000
+"""The origins of so many partitions fit into one command of the quorum."""
+
+
+class LogAppend(NamedTuple):
+    """Batches for a log that must end at ``offset``; see ``MirroredAppend``."""
+
+    target: TopicIdPartition
+    offset: int | None = None
+    start: int = 0
+    batches: Sequence[Buffer] = ()
+
+    @property
+    def size(self) -> int:
+        """The bytes of all batches."""
+        return sum(map(len, self.batches))
+
+
+def writer_of(topic: TopicMetadata) -> str:
+    """Return who may write a mirrored topic, or "" if it is not mirrored."""
+    return topic.configs.get(MIRROR_WRITER, "")
+
+
+def mirror_of(topic: TopicMetadata) -> str:
+    """Return the name of the mirror to which a topic belongs, or ""."""
+    return writer_of(topic).partition("/")[0]
+
+
+def id_of(topic: TopicMetadata) -> TopicId:
+    """Return the id of a topic that exists."""
+    assert topic.topic_id is not None
+    return topic.topic_id
+
+
+def partitions_of(topic: TopicMetadata) -> list[TopicIdPartition]:
+    """Return all partitions of a topic."""
+    return [TopicIdPartition(id_of(topic), number) for number in range(len(topic.partitions))]
+
+
+async def origins_of(client: Client, topic_ids: Iterable[TopicId]) -> dict[TopicId, Origin | None]:
+    """Return the origins of topics. Raises OttlaError."""
+    found: dict[TopicId, Origin | None] = {}
+    for some in pieces(topic_ids, PIECE):
+        found.update(
+            zip(some, (await send_change(client, DescribeOriginsRequest(some), OriginsDescribed)).origins, strict=True)
+        )
+    return found
+
+
+def _within(items: Iterable[T], *limits: tuple[Callable[[T], int], int]) -> Iterator[list[T]]:
+    """Yield the items in lists, each of which stays within all limits or has only one item."""
+    some: list[T] = []
+    totals = [0] * len(limits)
+    for item in items:
+        amounts = [measure(item) for measure, _ in limits]
+        totals = [total + amount for total, amount in zip(totals, amounts, strict=True)]
+        if some and any(total > limit for total, (_, limit) in zip(totals, limits, strict=True)):
+            yield some
+            some, totals = [], amounts
+        some.append(item)
+    if some:
+        yield some
+
+
+class Destination:
+    """The requests of a mirror to its own cluster. Unless stated otherwise, methods raise OttlaError."""
+
+    def __init__(self, client: Client) -> None:
+        self.client = client
+        self.nodes = Nodes(client)
+        self.clock = client.cluster.clock
+        self.topics: dict[str, TopicMetadata] = {}  # by name, as ``refresh`` found them
+        self._refreshing = asyncio.Lock()
+
+    @property
+    def cluster_id(self) -> str:
+        """The id of this cluster."""
+        assert self.client.cluster.latest is not None
+        return self.client.cluster.latest.cluster_id
+
+    async def refresh(self) -> None:
+        """Get the newest list of topics."""
+        async with self._refreshing:
+            await self.nodes.refresh()
+            self.topics = {topic.name: topic for topic in self.nodes.topics.values()}
+
+    async def retrying(self, attempt: Callable[[], Awaitable[T]]) -> T:
+        """Repeat an attempt with newer metadata while it fails with a retriable error, for up to TIMEOUT_S."""
+        until_s, is_first = self.clock.monotonic() + TIMEOUT_S, True
+        while True:
+            try:
+                if not is_first:
+                    await self.refresh()
+                return await attempt()
+            except OttlaError as error:
+                if not error.retriable or self.clock.monotonic() > until_s:
+                    raise
+            is_first = False
+            await asyncio.sleep(PAUSE_S)
+
+    # --- logs --------------------------------------------------------------------------------------------------------
+
+    async def append(self, writer: str, appends: Iterable[LogAppend]) -> dict[TopicIdPartition, MirroredLog]:
+        """Send appends to different logs once, and return their results. Raises nothing."""
+        by_leader: defaultdict[BrokerId | None, list[LogAppend]] = defaultdict(list)
+        for each in appends:
+            by_leader[self.nodes.leader(each.target)].append(each)
+        results: dict[TopicIdPartition, MirroredLog] = {}
+
+        async def send(leader: BrokerId | None) -> None:
+            failure: MirroredLog | None = None  # the others would wait as long in vain
+            for some in _within(
+                by_leader[leader],
+                (lambda each: each.size, REQUEST_BYTES),
+                (lambda each: len(each.batches), REQUEST_BATCHES),
+                (lambda each: 1, PARTITIONS_AT_ONCE),
+            ):
+                try:
+                    logs = [failure] * len(some) if failure else await self._append(leader, writer, some)
+                except OttlaError as error:
+                    code = ErrorCode.BROKER_NOT_AVAILABLE if error.retriable else ErrorCode.UNKNOWN_SERVER_ERROR
+                    logs = [failure := MirroredLog(code, str(error))] * len(some)
+                results.update(zip((each.target for each in some), logs, strict=True))
+
+        await asyncio.gather(*map(send, by_leader))
+        return results
+
+    async def _append(self, leader: BrokerId | None, writer: str, appends: list[LogAppend]) -> Sequence[MirroredLog]:
+        if leader is None:
+            raise error_for(ErrorCode.LEADER_NOT_AVAILABLE, "the partition has no leader here")
+        entries = tuple(MirroredAppend(*each.target, each.offset, each.start, each.size) for each in appends)
+        body = b"".join([batch for each in appends for batch in each.batches])
+        connection = await self.client.cluster.connection(leader, "fetch")
+        request = MirrorAppendRequest(writer, COMMIT_MS, entries)
+        response = (await connection.request(request, [body], timeout_s=3 * COMMIT_MS / 1000)).message
+        if isinstance(response, ErrorResponse):
+            raise error_for(response.error, response.message)
+        assert isinstance(response, MirrorAppended)
+        return response.logs
+
+    async def logs(self, writer: str, targets: Iterable[TopicIdPartition]) -> dict[TopicIdPartition, MirroredLog]:
+        """Return the extent of mirrored logs, once their leaders accept only this writer and have committed all."""
+        missing, found = list(targets), dict[TopicIdPartition, MirroredLog]()
+
+        async def attempt() -> None:
+            results = await self.append(writer, (LogAppend(each) for each in missing if each not in found))
+            found.update((target, log) for target, log in results.items() if not log.error)
+            for target, log in results.items():
+                if log.error:
+                    raise self._failure(writer, target, log)
+
+        await self.retrying(attempt)
+        return found
+
+    async def write(self, writer: str, append: LogAppend) -> int:
+        """Send one append, and return the end of its log. After a retriable error that end is unknown."""
+        log = (await self.append(writer, [append]))[append.target]
+        if log.error:
+            raise self._failure(writer, append.target, log)
+        return log.end
+
+    def _failure(self, writer: str, target: TopicIdPartition, log: MirroredLog) -> OttlaError:
+        topic = self.nodes.topics.get(target.topic_id)
+        if topic is None:
+            return OttlaError("a mirrored topic was deleted meanwhile.", code="OTTLA-UNKNOWN-TOPIC-ID")
+        # The leader's metadata may be older than this client's.
+        may_pass = log.error is ErrorCode.POLICY_VIOLATION and writer_of(topic) == writer
+        is_retriable = log.error.retriable or may_pass or log.error is ErrorCode.OFFSET_OUT_OF_RANGE
+        problem = f"{topic.name}-{target.partition}: {log.message.rstrip('.') or log.error.name}."
+        return OttlaError(problem, code=log.error.stable_code, retriable=is_retriable)
+
+    async def truncate(self, writer: str, truncations: Iterable[Truncation]) -> dict[TopicIdPartition, MirroredLog]:
+        """Truncate logs, and return their extent once their leaders have done so."""
+        wanted = {TopicIdPartition(each.topic_id, each.partition): each for each in truncations}
+        for some in pieces(wanted.values(), PARTITIONS_AT_ONCE):
+            request = TruncateMirroredRequest(writer, some, self.nodes.new_id())
+            await send_change(self.client, request, MirroredTruncated)
+        if wanted:
+            await self.refresh()
+
+        async def attempt() -> dict[TopicIdPartition, MirroredLog]:
+            logs = await self.logs(writer, wanted)
+            if any(logs[key].end > (0 if each.is_reset else each.offset) for key, each in wanted.items()):
+                raise OttlaError("a leader has not truncated its log yet.", retriable=True)
+            return logs
+
+        return await self.retrying(attempt)
+
+    # --- origins -----------------------------------------------------------------------------------------------------
+
+    async def alter_origins(self, changes: Iterable[OriginChange]) -> set[TopicId]:
+        """Set writers and origins. Returns the topics that do not exist or have another writer than expected."""
+        refused: set[TopicId] = set()
+        for some in _within(
+            changes,
+            (lambda each: len(each.origin.forks) if each.origin else 0, COMMAND_PARTITIONS),
+            (lambda _: 1, PIECE),
+        ):
+            response = await send_change(self.client, AlterOriginsRequest(tuple(some)), OriginsAltered)
+            self.client.cluster.saw_index(response.metadata_index)
+            refused.update(response.refused)
+        return refused
+
+    async def fence(self, names: Iterable[str], writer: str) -> None:
+        """Give topics another writer. Their origins stay."""
+        topics = [self.topics[name] for name in names]
+        origins = await origins_of(self.client, map(id_of, topics))
+        changes = [OriginChange(id_of(each), writer_of(each), writer, origins[id_of(each)]) for each in topics]
+        refused = await self.alter_origins(changes)
+        await self.refresh()
+        if refused:
+            raise OttlaError("another command or process has changed the same topics meanwhile.", retriable=True)
+
+
+# --- the stored state -------------------------------------------------------------------------------------------------
+
+STATES_KEPT = 20
+STATE_CONFIGS = {
+    "cleanup.policy": "delete",
+    "segment.bytes": 16 << 20,
+    "flush": "ack",
+    "remote.storage.enable": "false",
+}
+
+
+class StateStore:
+    """The state of one mirror, which several processes change by compare-and-set. Methods raise OttlaError."""
+
+    def __init__(self, destination: Destination, name: str) -> None:
+        self.state = MirrorState(name)
+        self._destination = destination
+        self._name = name
+        self._end: int | None = None  # of the log with ``state``; None: it must be read again
+        self._turn = asyncio.Lock()
+
+    @property
+    def _target(self) -> TopicIdPartition:
+        if (topic := self._destination.topics.get(STATE_PREFIX + self._name)) is None:
+            raise OttlaError(f"the topic {STATE_PREFIX}{self._name} was deleted.", code="OTTLA-NOT-FOUND")
+        return TopicIdPartition(id_of(topic), 0)
+
+    async def refresh(self) -> MirrorState:
+        """Return the newest state."""
+        async with self._turn:
+            target = self._target
+            if (await self._destination.logs(self._name, [target]))[target].end != self._end:
+                self.state, self._end = await read_state(self._destination.client, self._name)
+            return self.state
+
+    async def update(self, change: Callable[[MirrorState], MirrorState]) -> MirrorState:
+        """Store ``change(state)``, and return it. The function may be called again, also with its own result."""
+
+        async def attempt() -> MirrorState:
+            if self._end is None:
+                self.state, self._end = await read_state(self._destination.client, self._name)
+            state = change(self.state)
+            end, self._end = self._end, None
+            builder = BatchBuilder(Compression.ZSTD)
+            builder.append(None, encode_state(state), timestamp_ms=-1 if state.ended_ms else state.whole_ms)
+            append = LogAppend(self._target, end, max(0, end - STATES_KEPT), [builder.build(base_offset=Offset(end))])
+            self._end = await self._destination.write(self._name, append)
+            self.state = state
+            return state
+
+        async with self._turn:
+            return await self._destination.retrying(attempt)

@@ -1,0 +1,192 @@
+"""Writes the progress of the source's groups here, and keeps local groups from being ahead of their data.
+
+A group moves back only if it has done so in the source. So one whose consumers have moved here early repeats nothing.
+"""
+
+from collections.abc import Collection, Iterable, Mapping
+from functools import partial
+from typing import NamedTuple
+
+from ottla.backup.nodes import Nodes, bounded_gather
+from ottla.client.administration.group_requests import check_response, send_to_coordinator
+from ottla.client.client import Client
+from ottla.client.cluster.metadata import Cluster
+from ottla.client.errors import OttlaError
+from ottla.protocol.backups import QueueRestored
+from ottla.protocol.committed_offsets import (
+    CommitPartition,
+    OffsetCommitResponse,
+    OffsetFetchRequest,
+    OffsetFetchResponse,
+)
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.group_admin import ListedGroup
+from ottla.protocol.message import PIECE, SHARE, pieces
+from ottla.protocol.mirror_state import Cut, GroupPosition
+from ottla.protocol.mirrors import (
+    MirrorOffsetsRequest,
+    MirrorQueueRequest,
+    QueueProgress,
+    QueuesRead,
+    ReadQueuesRequest,
+)
+
+from .destination import Destination, id_of
+from .source import Key
+
+CONCURRENCY = 16
+QUEUES_AT_ONCE = 100
+QUEUE_STATES = "__share_group_state"
+_HAS_MEMBERS = frozenset({ErrorCode.UNKNOWN_MEMBER_ID.stable_code, ErrorCode.NON_EMPTY_GROUP.stable_code})
+
+
+class Unwritten(NamedTuple):
+    """The groups that were not changed: those with members here, and those that were refused, with the reason."""
+
+    with_members: list[str]
+    refused: dict[str, str]
+
+
+async def queue_states(nodes: Nodes) -> dict[str, list[GroupPosition]]:
+    """Return the exact progress of all share groups of an Ottla cluster. Raises OttlaError."""
+    count = sum(len(topic.partitions) for topic in nodes.topics.values() if topic.name == QUEUE_STATES)
+    responses = (await nodes.send_to_all(ReadQueuesRequest(), QueuesRead)).values() if count else ()
+    if sorted(shard for response in responses for shard in response.shards) != list(range(count)):
+        raise OttlaError("a share coordinator is moving or loading.", retriable=True)
+    found: dict[str, list[GroupPosition]] = {}
+    for each in (each for response in responses for each in response.progress):
+        if (topic := nodes.topics.get(each.topic_id)) is not None:
+            progress = GroupPosition(topic.name, each.partition, each.start_offset, snapshot=each.snapshot)
+            found.setdefault(each.group_id, []).append(progress)
+    return found
+
+
+async def _listed(client: Client) -> tuple[ListedGroup, ...]:
+    listed = await client.admin.list_groups()
+    for node, problem in listed.unanswered.items():
+        raise OttlaError(f"n{node} did not list its groups: {problem}", retriable=True)
+    return listed.groups
+
+
+async def _committed(cluster: Cluster, group: str) -> list[GroupPosition]:
+    response = await send_to_coordinator(cluster, group, OffsetFetchRequest(group, None), OffsetFetchResponse)
+    check_response(response.error, response.message)
+    return [
+        GroupPosition(e.topic, e.partition, e.offset, e.metadata) for e in response.partitions if e.offset is not None
+    ]
+
+
+async def local_progress(destination: Destination) -> list[tuple[ListedGroup, list[GroupPosition]]]:
+    """Return all groups of this cluster with their progress. Raises OttlaError."""
+    listed, queues = await _listed(destination.client), await queue_states(destination.nodes)
+    others = [each for each in listed if each.group_type != SHARE]
+    calls = (partial(_committed, destination.client.cluster, each.group_id) for each in others)
+    committed = zip(others, await bounded_gather(CONCURRENCY, calls), strict=True)
+    return [*committed, *((each, queues.get(each.group_id, [])) for each in listed if each.group_type == SHARE)]
+
+
+def within(progress: Iterable[GroupPosition], ends: Mapping[Key, int]) -> list[GroupPosition]:
+    """Return the progress in the partitions of ``ends``, none of it beyond these offsets."""
+    return [
+        each if each.offset <= end else GroupPosition(each.topic, each.partition, end)
+        for each in progress
+        if (end := ends.get((each.topic, each.partition))) is not None
+    ]
+
+
+def _merged(wanted: list[GroupPosition], present: list[GroupPosition], ends: Mapping[Key, int]) -> list[GroupPosition]:
+    """Return the entries to write: the wanted ones unless the group is further here, and those beyond their ends."""
+    here = {(each.topic, each.partition): each.offset for each in present}
+    ahead = [each for each in present if each.offset > ends.get((each.topic, each.partition), each.offset)]
+    forward = [each for each in wanted if each.offset >= here.get((each.topic, each.partition), 0)]
+    return list({(each.topic, each.partition): each for each in (*forward, *within(ahead, ends))}.values())
+
+
+class GroupWriter:
+    """Changes the groups of topics whose writer is ``writer``. Methods raise OttlaError if they should be repeated."""
+
+    def __init__(self, destination: Destination, writer: str) -> None:
+        self._destination = destination
+        self._cluster = destination.client.cluster
+        self._writer = writer
+        self._written: dict[tuple[str, bool], set[GroupPosition]] = {}  # by group, and by whether it is a share group
+
+    async def follow(self, cut: Cut, ends: Mapping[Key, int], rewound: Collection[str]) -> Unwritten:
+        """Write what has changed since the last call. ``ends`` has the partitions, and ``rewound`` may move back."""
+        wanted = self._wanted(cut, ends)
+        written = {group: progress for group, progress in self._written.items() if group[0] not in rewound}
+        changed = {
+            group: missing
+            for group, progress in wanted.items()
+            if (missing := [each for each in progress if each not in written.get(group, ())])
+        }
+        unknown = [group for group in changed if group not in written and group[0] not in rewound]
+        unwritten = await self._write(changed, ends, compared=unknown)
+        failed = {*unwritten.with_members, *unwritten.refused}
+        self._written = {group: set(progress) for group, progress in wanted.items() if group[0] not in failed}
+        return unwritten
+
+    async def settle(self, cut: Cut | None, ends: Mapping[Key, int]) -> Unwritten:
+        """Write all progress of a cut, and move every group here back to ``ends`` if it is beyond."""
+        listed = await _listed(self._destination.client)
+        wanted = {(each.group_id, each.group_type == SHARE): list[GroupPosition]() for each in listed}
+        wanted |= {} if cut is None else self._wanted(cut, ends)
+        return await self._write(wanted, ends, compared=list(wanted), rewound=() if cut is None else set(cut.rewound))
+
+    @staticmethod
+    def _wanted(cut: Cut, ends: Mapping[Key, int]) -> dict[tuple[str, bool], list[GroupPosition]]:
+        return {
+            (group, groups is cut.queues): within(progress, ends)
+            for groups in (cut.groups, cut.queues)
+            for group, progress in groups.items()
+        }
+
+    async def _write(
+        self,
+        wanted: Mapping[tuple[str, bool], list[GroupPosition]],
+        ends: Mapping[Key, int],
+        compared: Collection[tuple[str, bool]],
+        rewound: Collection[str] = (),
+    ) -> Unwritten:
+        """Write progress. That of the groups in ``compared`` is merged with what they have here."""
+        unwritten, to_compare = Unwritten([], {}), set(compared)
+        queues = await queue_states(self._destination.nodes) if any(is_share for _, is_share in compared) else {}
+
+        async def write(group: str, is_share: bool) -> None:
+            progress = wanted[group, is_share]
+            try:
+                if (group, is_share) in to_compare:
+                    present = queues.get(group, []) if is_share else await _committed(self._cluster, group)
+                    replaced = {(each.topic, each.partition) for each in progress if group in rewound}
+                    present = [each for each in present if (each.topic, each.partition) not in replaced]
+                    progress = _merged(progress, present, ends)
+                await (self._write_queue if is_share else self._commit)(group, progress)
+            except OttlaError as error:
+                if error.retriable or error.code == ErrorCode.POLICY_VIOLATION.stable_code:
+                    error.retriable = True  # the coordinator may not know this writer yet
+                    raise
+                if error.code in _HAS_MEMBERS:
+                    unwritten.with_members.append(group)
+                else:
+                    unwritten.refused[group] = str(error)
+
+        await bounded_gather(CONCURRENCY, (partial(write, *group) for group in wanted))
+        return unwritten
+
+    async def _commit(self, group: str, progress: list[GroupPosition]) -> None:
+        for some in pieces(progress, PIECE):
+            partitions = tuple(CommitPartition(e.topic, e.partition, e.offset, metadata=e.metadata) for e in some)
+            request = MirrorOffsetsRequest(group, None, "", partitions, writer=self._writer)
+            response = await send_to_coordinator(self._cluster, group, request, OffsetCommitResponse)
+            check_response(response.error, response.message)
+            for result in response.partitions:
+                check_response(result.error, f"{result.topic}-{result.partition}: {result.error.name}")
+
+    async def _write_queue(self, group: str, progress: list[GroupPosition]) -> None:
+        topics = self._destination.topics
+        for some in pieces(progress, QUEUES_AT_ONCE):
+            entries = tuple(
+                QueueProgress(group, id_of(topics[e.topic]), e.partition, e.offset, e.snapshot) for e in some
+            )
+            request = MirrorQueueRequest(self._writer, group, entries)
+            await send_to_coordinator(self._cluster, group, request, QueueRestored)

@@ -1,0 +1,146 @@
+"""What only an Ottla source gives, through its HTTP port: exact cuts, users, queue states, schemas and origins."""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager, suppress
+
+from ottla.backup.create import COMMITS_MS, TRANSACTIONS
+from ottla.backup.nodes import Nodes
+from ottla.client.administration.permissions import check_permission
+from ottla.client.client import Client
+from ottla.client.cluster.connect_options import parse_servers
+from ottla.client.cluster.login import Credentials, Login
+from ottla.client.cluster.metadata import Cluster
+from ottla.client.cluster.tls import scheme_of
+from ottla.client.errors import ConnectFailed, NotAuthorized, OttlaError
+from ottla.log.model import TopicId
+from ottla.protocol.addresses import Address
+from ottla.protocol.backups import HeldForBackup, HoldForBackupRequest
+from ottla.protocol.mirror_state import GroupPosition
+from ottla.protocol.mirrors import Origin
+
+from .destination import origins_of, writer_of
+from .groups import queue_states
+from .settings import MirrorSettings
+from .source import BROKER, ResourceConfigs, SourceCluster
+
+_BELOW_LEVEL = frozenset({"OTTLA-UNSUPPORTED-VERSION", "OTTLA-INVALID-REQUEST"})
+
+
+class NotHeld(OttlaError):
+    """A transaction may have been committed while the cut was taken."""
+
+    retriable = True
+
+
+class OttlaSource:
+    """The SDK's view of the source. Methods raise OttlaError."""
+
+    def __init__(self, client: Client) -> None:
+        self.client = client
+        self.nodes = Nodes(client)
+        self.knows_mirrors = True  # it is at feature level 5, as far as ``check_level`` found
+        self._holder = self.nodes.new_id()
+        self._failures = 0  # of holds, in a row
+
+    async def check_level(self) -> None:
+        """Find out whether the source has origins, and can give the states of its queues."""
+        try:
+            await origins_of(self.client, map(TopicId, [*self.nodes.topics][:1]))
+            self.knows_mirrors = True
+        except OttlaError as error:
+            if error.code not in _BELOW_LEVEL:
+                raise
+            self.knows_mirrors = False
+
+    async def origins(self, topic_ids: Iterable[str]) -> dict[str, tuple[Origin, bool]]:
+        """Return the origins of those topics that have one, each with whether the topic is still mirrored."""
+        if not self.knows_mirrors or not (wanted := [TopicId(each) for each in topic_ids]):
+            return {}
+        await self.nodes.refresh()  # first, so that the origin of a promoted topic is the final one
+        topics = self.nodes.topics
+        found = await origins_of(self.client, (each for each in wanted if each in topics))
+        return {each: (origin, bool(writer_of(topics[each]))) for each, origin in found.items() if origin is not None}
+
+    async def queues(self) -> dict[str, list[GroupPosition]] | None:
+        """Return the exact progress of all share groups, or None if the source's release cannot give it."""
+        return await queue_states(self.nodes) if self.knows_mirrors else None
+
+    @asynccontextmanager
+    async def without_commits(self) -> AsyncIterator[None]:
+        """Let the source commit no transaction within the block. Raises NotHeld at its end if it may have."""
+        await self.nodes.refresh()
+        coordinators = self._coordinators()
+        self._failures += 1
+        try:
+            held = await self._hold(COMMITS_MS[min(self._failures, len(COMMITS_MS)) - 1]) if coordinators else []
+            if not all(each.knows_all and not each.ending for each in held):
+                raise NotHeld("the source has not written the markers of all committed transactions.")
+            yield
+        except BaseException:
+            with suppress(OttlaError, TimeoutError):
+                async with asyncio.timeout(1):  # it expires by itself
+                    await self._hold(0)
+            raise
+        held = await self._hold(0) if coordinators else []
+        await self.nodes.refresh()
+        if not all(each.commits_waited and each.knows_all for each in held) or self._coordinators() != coordinators:
+            raise NotHeld("the source's transaction coordinators did not pause for the cut.")
+        self._failures = 0
+
+    def _coordinators(self) -> list[tuple[int | None, int]]:
+        found = (topic for topic in self.nodes.topics.values() if topic.name == TRANSACTIONS)
+        return [(each.leader, each.leader_epoch) for topic in found for each in topic.partitions]
+
+    async def _hold(self, commits_ms: int) -> list[HeldForBackup]:
+        request = HoldForBackupRequest(0, commits_ms, self._holder)
+        return list((await self.nodes.send_to_all(request, HeldForBackup)).values())
+
+
+async def ottla_source(source: SourceCluster, settings: MirrorSettings, like: Cluster) -> OttlaSource | None:
+    """Connect to the source's HTTP ports, or return None if it is no Ottla cluster. Raises OttlaError.
+
+    The client has the clock and the random numbers of ``like``, but nothing of that cluster's login.
+    """
+    addresses = parse_servers(settings.http) if settings.http else await _http_addresses(source)
+    if not addresses:
+        return None
+    tls, login = None if settings.tls is None else settings.tls.context(), None
+    if (known := settings.login) is not None:
+        credentials = (
+            Credentials(new_token=known.secret) if known.token_file else Credentials(known.user, known.secret())
+        )
+        login = Login(credentials, scheme_of(tls))
+    found = OttlaSource(Client(Cluster(addresses, clock=like.clock, rng=like.rng, login=login, tls=tls)))
+    try:
+        await _check(found, source.cluster_id)
+    except BaseException:
+        await found.client.close()
+        raise
+    return found
+
+
+async def _check(found: OttlaSource, cluster_id: str) -> None:
+    try:
+        await found.nodes.refresh()
+        await check_permission(found.client.cluster, "cluster-action", "cluster", "*")
+    except ConnectFailed as error:
+        error.hint = "The mirror also needs the HTTP ports of an Ottla source. Name them with the setting http."
+        raise
+    except NotAuthorized as error:
+        raise OttlaError(f"in the source: {error}", code=error.code, hint="Log in there as a super user.") from error
+    if found.client.cluster.latest is None or found.client.cluster.latest.cluster_id != cluster_id:
+        raise OttlaError("another cluster than the source responds at its HTTP ports.", hint="Check the setting http.")
+    await found.check_level()
+
+
+async def _http_addresses(source: SourceCluster) -> tuple[Address, ...]:
+    """Return the HTTP port of a broker if its configs show that it is an Ottla node."""
+    broker, address = next(iter(source.kafka.brokers.items()))
+    configs = (await source.configs(BROKER, [str(broker)]))[str(broker)]
+    if not isinstance(configs, ResourceConfigs) or "raft.snapshot.entries" not in configs.values:
+        return ()
+    external = configs.values.get("http.external.advertise", "")
+    port = int(configs.values["http"].rpartition(":")[2])
+    is_external = configs.values.get("kafka.external.advertise", "").rpartition(":")[0] == address.host
+    return parse_servers(external) if is_external and external else (Address(address.host, port),)

@@ -1,0 +1,372 @@
+"""`ottla mirror run`: the process of a mirror.
+
+The copier runs all the time. Beside it, one loop takes a cut every few seconds, follows the source's topics and
+settings, and executes what commands have asked for in the stored state. docs/internals/mirrors.md has the design.
+"""
+
+import asyncio
+import logging
+import math
+from collections.abc import Mapping
+from contextlib import AsyncExitStack, suppress
+from functools import partial
+
+from msgspec.structs import replace
+
+from ottla.client.administration.permissions import check_permission
+from ottla.client.client import Client
+from ottla.client.errors import OttlaError, TopicExists
+from ottla.common.messages import counted, some_of
+from ottla.protocol.mirror_state import Check, Cut, MirrorState, Notice
+from ottla.protocol.mirrors import MIRROR_WRITER, STATE_PREFIX, OriginChange
+from ottla.raft.metadata.config_tables import NEWEST_TABLES
+
+from .access import AccessFollower
+from .copier import Copier, PartitionCopy
+from .cuts import CutTaker, SourceView, cut_of
+from .destination import STATE_CONFIGS, Destination, LogAppend, id_of, origins_of, writer_of
+from .groups import GroupWriter, Unwritten
+from .ottla_source import OttlaSource, ottla_source
+from .schemas import SchemaFollower
+from .settings import MirrorSettings
+from .source import SourceCluster
+from .stored import OwnedState, Replaced
+from .topics import MirrorLoop, TopicFollower
+
+log = logging.getLogger("ottla.mirror")
+
+CUT_S = 5.0
+SETTINGS_S = 30.0
+FORKS_S = 60.0
+"""Compaction and uploads here reach only the fork offsets in the metadata, which follow the cuts this often."""
+REWRITE_S = 3_600.0
+"""All offsets are committed again this often, or those of idle groups would expire here."""
+QUIET_S, QUIET_S_MIN = 5.0, 1.0
+"""A planned promotion needs a source without writes for so long, of which the shorter time is after its request."""
+WATCH_S = 0.25
+RETRY_S = 1.0
+
+
+async def run(client: Client, settings: MirrorSettings) -> None:
+    """Run a mirror until it is cancelled. Raises OttlaError if it cannot start, or is replaced by another process."""
+    destination, source = Destination(client), SourceCluster(settings, client.cluster.rng)
+    async with AsyncExitStack() as opened:
+        opened.callback(source.close)
+        await check_permission(client.cluster, "cluster-action", "cluster", "*")
+        await destination.refresh()
+        await origins_of(client, map(id_of, [*destination.topics.values()][:1]))  # it is refused below level 5
+        ottla = await _connect(source, settings, destination)
+        if ottla is not None:
+            opened.push_async_callback(ottla.client.close)
+        await MirrorProcess(settings, source, ottla, destination).run()
+
+
+async def _connect(source: SourceCluster, settings: MirrorSettings, destination: Destination) -> OttlaSource | None:
+    """Reach the source. A mirror that has run before waits for it, and a new one fails, since it may be mistyped."""
+    logged = ""
+    while True:
+        try:
+            await source.refresh()
+            if source.cluster_id == destination.cluster_id:
+                hint = "Name the source with --from, and the cluster that gets the copy with --servers."
+                raise MirrorLoop("the source is this cluster itself.", hint=hint)
+            return await ottla_source(source, settings, destination.client.cluster)
+        except OttlaError as error:
+            if not error.retriable or STATE_PREFIX + settings.name not in destination.topics:
+                raise
+            if logged != error.code:
+                log.warning("Waiting for the source: %s", error)
+            logged = error.code
+        await asyncio.sleep(RETRY_S)
+
+
+class MirrorProcess:
+    """The parts of one running mirror."""
+
+    def __init__(
+        self, settings: MirrorSettings, source: SourceCluster, ottla: OttlaSource | None, destination: Destination
+    ) -> None:
+        self._settings = settings
+        self._source = source
+        self._ottla = ottla
+        self._destination = destination
+        self._clock = destination.clock
+        self._stored = stored = OwnedState(destination, settings.name)
+        self._copier = Copier(source, destination, settings.name, settings.bytes_per_s, stored.update)
+        stored.copies = self._copier.copies
+        self._topics = TopicFollower(settings, self._copier, ottla, stored)
+        self._cuts = CutTaker(settings, self._copier, ottla)
+        self._schemas = SchemaFollower(settings, source, ottla, destination.client, stored)
+        self._access = AccessFollower(settings, source, destination, stored)
+        self._groups = GroupWriter(destination, settings.name)
+        self._unwritten: set[str] = set()  # the groups that must still move back
+        self._notices: dict[str, list[Notice]] = {}  # those that this class finds, by their cause
+        self._logged: set[Notice] = set()
+        self._problem = ""
+        self._last_s = dict.fromkeys(("settings", "forks", "rewrite"), -math.inf)
+
+    async def run(self) -> None:
+        """Take the mirror over, and run it."""
+        await self._take_over()
+        copying = asyncio.create_task(self._copier.run(), name="mirror-copier")
+        cutting = asyncio.create_task(self._cycle(), name="mirror-cuts")
+        try:
+            for task in (await asyncio.wait([copying, cutting], return_when=asyncio.FIRST_COMPLETED))[0]:
+                task.result()
+        finally:
+            copying.cancel()
+            cutting.cancel()
+            await asyncio.gather(copying, cutting, return_exceptions=True)
+
+    async def _take_over(self) -> None:
+        name, destination, source_id = self._settings.name, self._destination, self._source.cluster_id
+        if (topic := STATE_PREFIX + name) not in destination.topics:
+            with suppress(TopicExists):
+                await destination.client.admin.create_topic(topic, 1, config={**STATE_CONFIGS, MIRROR_WRITER: name})
+            await destination.refresh()
+        if writer_of(destination.topics[topic]) != name:
+            raise OttlaError(
+                f"the topic {topic} is not the state of a mirror.", hint="Choose another name: --name NAME"
+            )
+
+        def begin(state: MirrorState) -> MirrorState:
+            is_unused = not (state.topics or state.promoted or state.rewinds)
+            if state.source_id not in ("", source_id) and not is_unused:
+                problem = f"the mirror {name} copies the cluster {state.source_id} at {state.source}, not {source_id}."
+                raise OttlaError(problem, hint="Give a mirror of another cluster its own name: --name NAME")
+            addresses = ",".join(map(str, self._settings.servers))
+            return replace(state, source_id=source_id, source=addresses, is_from_ottla=self._ottla is not None)
+
+        state = await self._stored.take_over(begin)
+        self._unwritten = set(() if state.cut is None else state.cut.rewound)
+        kind = "Kafka" if self._ottla is None else "Ottla"
+        log.info("The mirror %s copies the %s cluster %s. See: ottla mirror show", name, kind, source_id)
+
+    # --- the loop ----------------------------------------------------------------------------------------------------
+
+    async def _cycle(self) -> None:
+        failures = 0
+        while True:
+            next_s = self._clock.monotonic() + CUT_S
+            try:
+                await self._round()
+                failures = 0
+                await self._watch(next_s)
+            except (Replaced, MirrorLoop):
+                raise
+            except OttlaError as error:
+                failures += 1
+                if failures > 1 or not error.retriable:
+                    await self._report(str(error))
+                await asyncio.sleep(min(failures * WATCH_S, RETRY_S) if error.retriable else CUT_S)
+
+    async def _refresh(self) -> MirrorState:
+        state = await self._stored.refresh()
+        if not state.promoted.isdisjoint(self._topics.copied):
+            self._copier.remove(lambda copy: copy.key[0] in state.promoted)
+        return state
+
+    async def _watch(self, until_s: float) -> None:
+        """Wait until the next cut is due, or a command has asked for something."""
+        while (left_s := until_s - self._clock.monotonic()) > 0:
+            state = await self._refresh()
+            if state.promotion is None and (state.resync_wanted or _is_check_due(state)):
+                return
+            await asyncio.sleep(min(WATCH_S, left_s))
+
+    async def _report(self, problem: str) -> None:
+        """Store why there is no new cut. Raises only Replaced, since this cluster may be the cause."""
+        if problem.partition(" (")[0] != self._problem.partition(" (")[0] and not problem.startswith("the next cut"):
+            log.warning("No cut is taken: %s", problem)
+        self._problem = problem
+        try:
+            await self._stored.update(lambda state: replace(state, problem=problem, notices=self._all_notices(state)))
+        except Replaced:
+            raise
+        except OttlaError as error:
+            log.warning("The mirror's state is not stored: %s", error)
+
+    def _is_due(self, what: str, interval_s: float) -> bool:
+        return self._clock.monotonic() - self._last_s[what] >= interval_s
+
+    async def _round(self) -> None:
+        state = await self._refresh()
+        if state.promotion is not None:
+            await self._stored.update()
+            await asyncio.sleep(RETRY_S)
+            raise OttlaError("a promotion has begun. If it was interrupted, repeat its command.", retriable=True)
+        request_id = state.check_wanted if _is_check_due(state) else ""
+        began_s = self._clock.monotonic()
+        if request_id or state.resync_wanted or self._is_due("settings", SETTINGS_S):
+            await self._follow_settings()
+        if self._stored.state.ended_ms:
+            await self._topics.follow(with_configs=False)
+            await self._stored.update(lambda state: replace(state, problem="", notices=self._all_notices(state)))
+            return
+        view = await self._cut()
+        if request_id:
+            await self._check(request_id, view, began_s)
+
+    async def _follow_settings(self) -> None:
+        """Follow the configs of topics, and everything that is not a topic."""
+        began_s, topics = self._clock.monotonic(), self._topics
+        _, here = await self._destination.nodes.read_metadata()
+        entries = {each.name: each.value for each in await self._destination.client.admin.broker_config(None)}
+        topics.defaults = {name: entries[each] for each, name in NEWEST_TABLES.defaults.items() if each in entries}
+        topics.has_store = bool(here.remote.store_id)
+        if self._ottla is not None:
+            await self._ottla.nodes.refresh()
+            await self._ottla.check_level()
+        await topics.follow(with_configs=True)
+        if not self._stored.state.ended_ms:
+            await self._schemas.follow(is_due=True)
+            there = None if self._ottla is None else (await self._ottla.nodes.read_metadata())[1]
+            listed = {each.group_id for each in await self._source.groups()} | set(there.group_configs if there else ())
+            await self._access.follow(here, there, self._followed_groups(listed))
+            self._notices["source"] = await self._limits_of_source()
+        self._last_s["settings"] = began_s
+
+    def _followed_groups(self, groups: set[str]) -> set[str]:
+        """Return the groups whose configs follow the source: after a partial promotion, those of mirrored topics."""
+        state = self._stored.state
+        if state.promoted:
+            groups &= set(() if state.cut is None else (*state.cut.groups, *state.cut.queues))
+        return groups - self._settings.excluded_groups(groups)
+
+    async def _limits_of_source(self) -> list[Notice]:
+        sees_topics, sees_groups = await self._source.may_describe_all()
+        notices = []
+        if not sees_topics:
+            problem = "The mirror's user may describe only some topics of the source. Others are not copied."
+            notices.append(Notice(problem, "To copy all, allow Read and DescribeConfigs on the topic *."))
+        if not sees_groups:
+            problem = "The source lists only the groups that the mirror's user may describe. Others stay behind."
+            notices.append(Notice(problem, "Allow Describe on the cluster in the source."))
+        if self._ottla is not None and not self._ottla.knows_mirrors:
+            problem = "The source is below feature level 5, so queues repeat all jobs after their first unfinished one."
+            notices.append(Notice(problem, "Upgrade the source, and run there: ottla upgrade finalize"))
+        return notices
+
+    # --- cuts --------------------------------------------------------------------------------------------------------
+
+    async def _cut(self) -> SourceView:
+        """Take a cut, store it, and bring the groups and the log start offsets to it."""
+        while True:
+            view = await self._cuts.read(self._stored.state.cut)
+            if not await self._topics.follow(with_configs=False):  # otherwise the view lacks partitions
+                break
+        await self._schemas.follow(is_due=False)  # after the ends, so that each record of the cut can be decoded
+        reached = await self._cuts.complete(view, self._wait_for_copy)
+        self._notices["cut"] = view.notices
+        cut = cut_of(view, reached, self._stored.state.cut, self._unwritten)
+        is_whole = len(reached) == len(view.starts) and (view.is_exact or self._ottla is None)
+        is_whole &= not any(notice.blocks for notice in self._all_notices(self._stored.state))
+
+        def store(state: MirrorState) -> MirrorState:
+            if state.promotion is not None or not state.promoted.isdisjoint(cut.topics):
+                raise OttlaError("a promotion has begun.", retriable=True)
+            # A topic that is not copied any more keeps all its records at a promotion.
+            others = {name: (None,) * len(each.partitions) for name, each in state.topics.items()}
+            stored, whole_ms = replace(cut, topics=others | cut.topics), cut.time_ms if is_whole else state.whole_ms
+            return replace(state, cut=stored, whole_ms=whole_ms, problem="", notices=self._all_notices(state))
+
+        await self._stored.update(store)
+        self._unwritten, was_failing, self._problem = set(cut.rewound), self._problem, ""
+        if was_failing:
+            log.info("A cut is complete.")
+        await self._apply(cut, view)
+        return view
+
+    async def _wait_for_copy(self, problem: str) -> None:
+        """Keep the state and the settings current while a cut waits, which takes hours for a large first copy."""
+        await self._report(problem)
+        if self._stored.state.promotion is not None:
+            raise OttlaError("a promotion has begun.", retriable=True)
+        if self._stored.state.resync_wanted or self._is_due("settings", SETTINGS_S):
+            await self._follow_settings()
+
+    async def _apply(self, cut: Cut, view: SourceView) -> None:
+        if self._is_due("rewrite", REWRITE_S):
+            self._groups, self._last_s["rewrite"] = (
+                GroupWriter(self._destination, self._settings.name),
+                self._clock.monotonic(),
+            )
+        copies = {copy.key: copy for copy in view.starts if not copy.is_removed}
+        ends = {key: copy.end for key, copy in copies.items() if not copy.is_stopped}
+        unwritten = await self._destination.retrying(partial(self._groups.follow, cut, ends, self._unwritten))
+        self._unwritten = set()
+        self._notices["groups"] = _notices_of(unwritten)
+        starts = {copy: each.start for copy in copies.values() if (each := cut.topics[copy.key[0]][copy.key[1]])}
+        await self._trim({copy: start for copy, start in starts.items() if start > copy.start})
+        if self._is_due("forks", FORKS_S):
+            await self._store_forks(cut)
+            self._last_s["forks"] = self._clock.monotonic()
+
+    async def _trim(self, starts: Mapping[PartitionCopy, int]) -> None:
+        appends = (LogAppend(copy.target, None, start) for copy, start in starts.items())
+        results = await self._destination.append(self._settings.name, appends)
+        for copy in starts:
+            if not results[copy.target].error:  # otherwise the next cut tries again
+                copy.start = results[copy.target].start
+
+    async def _store_forks(self, cut: Cut) -> None:
+        writer, copied, changes = self._settings.name, self._topics.copied, {}
+        for name, origin in copied.items():
+            cuts = enumerate(cut.topics.get(name, ()))
+            forks = tuple(origin.fork(number) if each is None else each.fork for number, each in cuts)
+            if forks and forks != origin.forks:
+                changes[name] = replace(origin, forks=forks)
+        targets = {name: self._copier.copies[name, 0].target.topic_id for name in changes}
+        await self._destination.alter_origins(OriginChange(targets[n], writer, writer, changes[n]) for n in changes)
+        copied.update(changes)
+
+    def _all_notices(self, state: MirrorState) -> tuple[Notice, ...]:
+        notices = [*self._topics.notices]
+        if not state.ended_ms:
+            notices += (*self._schemas.notices, *self._access.notices)
+            notices += (notice for some in self._notices.values() for notice in some)
+        for notice in notices:
+            if notice not in self._logged:
+                log.warning("%s %s", notice.problem, notice.remedy)
+        self._logged = set(notices)
+        return tuple(notices)
+
+    # --- the check before a planned promotion ------------------------------------------------------------------------
+
+    async def _check(self, request_id: str, first: SourceView, began_s: float) -> None:
+        """Take a second cut after a quiet period, and store what has changed in the source since the first."""
+        grown_s = self._copier.grown_s
+        quiet_since_s = max(self._copier.added_s, min(max(grown_s.values(), default=-math.inf), began_s))
+        await asyncio.sleep(max(QUIET_S_MIN, quiet_since_s + QUIET_S - self._clock.monotonic()))
+        last = await self._cut()
+        written = {copy.key[0] for copy, end in last.ends.items() if first.ends.get(copy) != end}
+        written.update(name for name, at_s in grown_s.items() if at_s > began_s)
+        active = {
+            name: tuple(sorted({each.topic for each in last.progress.get(name, ())}))
+            for name, group in last.groups.items()
+            if group.has_members or _offsets(first, name) != _offsets(last, name)
+        }
+        check = Check(request_id, tuple(sorted(written)), active)
+        await self._stored.update(lambda state: replace(state, check=check, notices=self._all_notices(state)))
+        log.info("Checked the source for a promotion: %s in use.", counted(len(active), "group"))
+
+
+def _is_check_due(state: MirrorState) -> bool:
+    return bool(state.check_wanted) and (state.check is None or state.check.request_id != state.check_wanted)
+
+
+def _offsets(view: SourceView, group: str) -> set[tuple[str, int, int]]:
+    return {(each.topic, each.partition, each.offset) for each in view.progress.get(group, ())}
+
+
+def _notices_of(unwritten: Unwritten) -> list[Notice]:
+    notices = [
+        Notice(f"The group {group} is not copied: {reason}", "Leave it out with exclude_groups.", blocks=True)
+        for group, reason in sorted(unwritten.refused.items())
+    ]
+    if unwritten.with_members:
+        problem = (
+            f"These groups have members here, and keep their own offsets: {some_of(sorted(unwritten.with_members))}."
+        )
+        notices.append(Notice(problem, "If they have members in the source too, both get the same records."))
+    return notices

@@ -1,0 +1,312 @@
+"""`ottla mirror promote`: makes mirrored topics ordinary ones.
+
+A planned promotion first has the mirror's process check that the source is quiet and completely copied. A forced one
+needs neither the source nor the process, and goes back to the last cut. Then both take these steps:
+
+1. Store the promotion in the state. No later cut can be stored after that.
+2. Fence the process, and any other attempt at this promotion, by giving the topics a writer of this attempt.
+3. If it is forced: save what is beyond the cut, note that in the state, and truncate.
+4. Write the groups, and let the registry give out ids again if no mirrored topic is left.
+5. Remove the writer and store the fork offsets, in one command for many topics. Producers succeed from then on.
+6. Remove the promotion from the state.
+
+Each step can be repeated, so the same command finishes one that was interrupted.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from ottla.client.errors import OttlaError
+from ottla.common.command_errors import NotFound
+from ottla.common.messages import some_of
+from ottla.log.model import TopicIdPartition
+from ottla.protocol.metadata import TopicMetadata
+from ottla.protocol.mirror_state import NO_EPOCH, MirrorState, PartitionCut, Promotion
+from ottla.protocol.mirrors import STATE_PREFIX, MirroredLog, Origin, OriginChange
+from ottla.protocol.topic_patterns import matching
+
+from .destination import Destination, StateStore, id_of, mirror_of, origins_of, partitions_of, writer_of
+from .groups import GroupWriter, Unwritten
+from .registries import set_mode
+from .removal import Removal, stamp_of
+
+POLL_S = 0.1
+SILENT_S = 15.0
+"""A process that has not stored the state for so long does not run."""
+WAIT_S = 120.0
+FORCE = "If the source is lost: ottla mirror promote --force"
+
+
+class NotReady(OttlaError):
+    """A planned promotion would leave something behind."""
+
+    code = "OTTLA-MIRROR-NOT-READY"
+
+
+class Promoted(NamedTuple):
+    """The result of a promotion. ``uncut`` has the partitions that are not at the cut of a forced one."""
+
+    topics: tuple[str, ...]
+    state: MirrorState  # before it
+    saved: list[str]
+    uncut: list[str]
+    groups: Unwritten
+
+
+def mirrored_topics(destination: Destination, state: MirrorState) -> list[str]:
+    """Return the topics that a mirror can promote."""
+    found = []
+    for name, topic in destination.topics.items():
+        is_own = writer_of(topic) == state.name or name in state.rewinds
+        if mirror_of(topic) == state.name and is_own and not name.startswith(STATE_PREFIX):
+            found.append(name)
+    return sorted(found)
+
+
+def chosen_topics(destination: Destination, state: MirrorState, pattern: str | None) -> tuple[str, ...]:
+    """Return the mirrored topics that match. Raises NotFound if the pattern matches no topic of the mirror."""
+    names = mirrored_topics(destination, state)
+    if pattern is not None and not matching(pattern, (*names, *state.promoted)):
+        raise NotFound(f"no topic of the mirror {state.name} matches {pattern}.", hint="List them: ottla mirror show")
+    return tuple(names) if pattern is None else matching(pattern, names)
+
+
+# --- requests to the mirror's process ---------------------------------------------------------------------------------
+
+
+async def _await_process(
+    destination: Destination, store: StateStore, is_done: Callable[[MirrorState], bool], what: str
+) -> MirrorState:
+    """Wait for the mirror's process. Raises NotReady if it does not run, or has a problem."""
+    clock, state = destination.clock, store.state
+    began_s = heard_s = clock.monotonic()
+    while not is_done(state):
+        await asyncio.sleep(POLL_S)
+        seen_ms, state, now_s = state.seen_ms, await store.refresh(), clock.monotonic()
+        if state.seen_ms != seen_ms:
+            heard_s = now_s
+        if state.promotion is not None:
+            raise NotReady("a promotion has begun meanwhile.", hint="See: ottla mirror show")
+        if now_s - heard_s > SILENT_S and not state.rewinds:
+            problem = f"{what}: the process of the mirror does not run, or waits for the source."
+            raise NotReady(problem, hint=f"Start it with ottla mirror run, and try again. {FORCE}")
+        if now_s - began_s > (SILENT_S if state.problem else WAIT_S):
+            problem = state.problem.rstrip(".") or "the mirror's process has not finished yet"
+            raise NotReady(f"{what}: {problem}.", hint=f"See: ottla mirror show. {FORCE}")
+    return state
+
+
+async def check(destination: Destination, store: StateStore, pattern: str | None) -> tuple[str, ...]:
+    """Have the mirror's process check the source, and return the topics to promote. Raises NotReady."""
+    request_id = destination.nodes.new_id()
+    await store.update(lambda state: replace(state, check_wanted=request_id))
+
+    def is_checked(state: MirrorState) -> bool:
+        if state.check_wanted != request_id:
+            raise NotReady("another promotion has begun meanwhile.", hint="See: ottla mirror show")
+        return state.check is not None and state.check.request_id == request_id
+
+    state = await _await_process(destination, store, is_checked, "nothing was promoted")
+    await destination.refresh()  # the check may have found new topics
+    topics = chosen_topics(destination, state, pattern)
+    is_last = len(topics) == len(mirrored_topics(destination, state))
+    if found := _obstacles(state, topics, pattern, is_last=is_last):
+        raise NotReady("\n  ".join(("nothing was promoted.", *found)))
+    return topics
+
+
+async def resync(destination: Destination, store: StateStore, topics: tuple[str, ...]) -> list[str]:
+    """Have the mirror's process rewind these topics. Returns the new topics with removed records. Raises OttlaError."""
+    before = await store.update(lambda state: replace(state, resync_wanted=(*state.resync_wanted, *topics)))
+
+    def is_done(state: MirrorState) -> bool:
+        return not {*state.resync_wanted, *state.rewinds}.intersection(topics)
+
+    try:
+        state = await _await_process(destination, store, is_done, "the topics are not copied again yet")
+    except BaseException:  # or a later process would execute it unexpectedly
+        await store.update(lambda s: replace(s, resync_wanted=tuple(n for n in s.resync_wanted if n not in topics)))
+        raise
+    if left := [name for name in topics if name in state.promoted]:
+        raise NotReady(f"{some_of(left)} is still promoted: the source lacks the topic from which it was copied.")
+    return [name for name in state.saved if name not in before.saved]
+
+
+def _obstacles(state: MirrorState, topics: Collection[str], pattern: str | None, *, is_last: bool) -> list[str]:
+    """Return why these topics cannot be promoted after the state's check. ``is_last``: no mirrored topic is left."""
+    assert state.check is not None
+    assert state.cut is not None
+    found, chosen = [], set(topics)
+    if written := [name for name in state.check.written if name in chosen]:
+        found.append(f"The source still gets records in {some_of(written)}. Stop the producers there.")
+    if active := sorted(
+        g for g, read in state.check.active.items() if chosen.intersection(read) or (is_last and not read)
+    ):
+        found.append(f"These groups are still in use in the source: {some_of(active)}. Stop their consumers there.")
+    found += _uncopied(state, topics)
+    for notice in state.notices:
+        concerned = not notice.topics or pattern is None or matching(pattern, notice.topics)
+        if notice.blocks and concerned:
+            found.append(f"{notice.problem} {notice.remedy}".rstrip())
+    return found
+
+
+def _uncopied(state: MirrorState, topics: Collection[str]) -> list[str]:
+    assert state.cut is not None
+    found: dict[str, list[str]] = {}
+    orphans = {name for notice in state.notices for name in notice.topics}
+    for name in topics:
+        statuses = state.topics[name].partitions if name in state.topics else ()
+        if name not in state.cut.topics or name in state.rewinds:
+            found.setdefault("its copy has not begun", []).append(name)
+        for number, cut in enumerate(state.cut.topics.get(name, ())):
+            problem = statuses[number].problem if number < len(statuses) else ""
+            if cut is None and (problem or name not in orphans):
+                found.setdefault(problem or "the source does not give its end", []).append(f"{name}-{number}")
+    return [f"{some_of(names)} is not copied completely: {problem}." for problem, names in found.items()]
+
+
+# --- the promotion ----------------------------------------------------------------------------------------------------
+
+
+async def begin(destination: Destination, store: StateStore, topics: tuple[str, ...], *, is_forced: bool) -> None:
+    """Store a promotion, unless one has begun. Raises OttlaError."""
+    promotion = Promotion(topics, is_forced, stamp_of(destination.clock.now_ms()))
+
+    def change(state: MirrorState) -> MirrorState:
+        if state.promotion is not None or not state.promoted.isdisjoint(topics):
+            return state
+        if unfinished := sorted(state.rewinds.keys() & set(topics)):
+            problem = f"{some_of(unfinished)} still has records that the source lacks, so nothing was promoted."
+            raise NotReady(problem, hint="Let ottla mirror run remove them, or choose other topics with --topic.")
+        return replace(state, promotion=promotion, check_wanted="")
+
+    await store.update(change)
+
+
+async def finish(destination: Destination, store: StateStore) -> Promoted | None:
+    """Execute the promotion in the state. Returns None if there is none. Raises OttlaError."""
+    state = await store.refresh()
+    if (promotion := state.promotion) is None:
+        return None
+    await destination.refresh()
+    writer = f"{state.name}/{destination.nodes.new_id()}"
+    names = [n for n in promotion.topics if n in destination.topics and mirror_of(destination.topics[n]) == state.name]
+    await destination.fence(names, writer)
+    removal = Removal(destination, writer, promotion.stamp)
+    targets = {(name, each.partition): each for name in names for each in partitions_of(destination.topics[name])}
+    logs = await destination.logs(writer, targets.values())
+    cuts = {name: _cuts_of(state, destination.topics[name]) for name in names}
+    if promotion.is_forced:
+        beyond = {name: _beyond(cuts[name], name, targets, logs) for name in names}
+        await _cut_back(destination, store, removal, {name: each for name, each in beyond.items() if each}, logs)
+        logs = await destination.logs(writer, targets.values())
+    ends: dict[tuple[str, int], int] = {key: logs[target].end for key, target in targets.items()}
+    groups = await destination.retrying(partial(GroupWriter(destination, writer).settle, state.cut, ends))
+    is_last = not set(mirrored_topics(destination, state)).difference(promotion.topics)
+    if is_last and state.has_schemas:
+        await set_mode(destination.client.cluster, "READWRITE")
+    await _open(destination, state, writer, cuts, ends)
+    await removal.delete_kept(promotion.topics)
+    saved = removal.saved_topics(promotion.topics)
+    await store.update(partial(_after, promotion, saved, destination.clock.now_ms() if is_last else 0))
+    return Promoted(promotion.topics, state, saved, _uncut(cuts, ends) if promotion.is_forced else [], groups)
+
+
+def _uncut(cuts: Mapping[str, Mapping[int, PartitionCut]], ends: Mapping[tuple[str, int], int]) -> list[str]:
+    return [f"{name}-{n}" for (name, n), end in ends.items() if n not in cuts[name] or cuts[name][n].end != end]
+
+
+def _cuts_of(state: MirrorState, topic: TopicMetadata) -> dict[int, PartitionCut]:
+    """Return to where the state's promotion takes partitions back, if at all. One that did not exist yet is emptied."""
+    if state.cut is None or state.promotion is None or not state.promotion.is_forced:
+        return {}
+    known = state.cut.topics.get(topic.name, ())
+    cuts = (*known, *[PartitionCut(0, 0)] * (len(topic.partitions) - len(known)))
+    return {number: cut for number, cut in enumerate(cuts) if cut is not None}
+
+
+def _beyond(
+    cuts: Mapping[int, PartitionCut],
+    name: str,
+    targets: Mapping[tuple[str, int], TopicIdPartition],
+    logs: Mapping[TopicIdPartition, MirroredLog],
+) -> dict[int, PartitionCut]:
+    return {number: cut for number, cut in cuts.items() if cut.holes or logs[targets[name, number]].end > cut.end}
+
+
+async def _cut_back(
+    destination: Destination,
+    store: StateStore,
+    removal: Removal,
+    cuts: Mapping[str, Mapping[int, PartitionCut]],
+    logs: Mapping[TopicIdPartition, MirroredLog],
+) -> None:
+    # Read after the fence: an earlier attempt truncates only once it has stored that everything is saved.
+    promotion = (await store.refresh()).promotion
+    if promotion is not None and not promotion.is_saved:
+        for name, partitions in cuts.items():
+            await removal.save_beyond(destination.topics[name], partitions, logs)
+        saved = replace(promotion, is_saved=True)
+        await store.update(lambda state: replace(state, promotion=saved) if state.promotion == promotion else state)
+    await destination.refresh()
+    await removal.cut_back(cuts, logs)
+
+
+async def _open(
+    destination: Destination,
+    state: MirrorState,
+    writer: str,
+    cuts: Mapping[str, Mapping[int, PartitionCut]],
+    ends: Mapping[tuple[str, int], int],
+) -> None:
+    """Let topics take records, and store where each partition leaves its origin."""
+    topics = [destination.topics[name] for name in cuts]
+    origins = await origins_of(destination.client, map(id_of, topics))
+    changes = []
+    for topic in topics:
+        partition_ends = [ends[topic.name, number] for number in range(len(topic.partitions))]
+        origin = origins[id_of(topic)]
+        final = None if origin is None else _final(origin, state, topic.name, cuts[topic.name], partition_ends)
+        changes.append(OriginChange(id_of(topic), writer, "", final))
+    if await destination.alter_origins(changes):
+        raise OttlaError("another attempt has taken this promotion over.", hint="See: ottla mirror show")
+    await destination.refresh()
+
+
+def _final(origin: Origin, state: MirrorState, name: str, cuts: Mapping[int, PartitionCut], ends: list[int]) -> Origin:
+    statuses = dict(enumerate(state.topics[name].partitions if name in state.topics else ()))
+    forks, epochs = [], []
+    for number, end in enumerate(ends):
+        known = statuses[number].epochs if number in statuses else ()
+        epochs.append(next((epoch for epoch, first in reversed(known) if first < end), NO_EPOCH))
+        forks.append(min(end, cuts[number].fork) if number in cuts else end)
+    time_ms = state.whole_ms if state.cut is None else state.cut.time_ms
+    return replace(
+        origin, forks=tuple(forks), ends=() if forks == ends else tuple(ends), epochs=tuple(epochs), time_ms=time_ms
+    )
+
+
+def _after(promotion: Promotion, saved: list[str], ended_ms: int, state: MirrorState) -> MirrorState:
+    if state.promotion is None or state.promotion.stamp != promotion.stamp:
+        return state
+    names, cut = set(promotion.topics), state.cut
+    if cut is not None:
+        cut = cut.without(lambda topic, _: topic in names)
+        cut = replace(cut, topics={name: each for name, each in cut.topics.items() if name not in names})
+    return replace(
+        state,
+        promotion=None,
+        promoted=state.promoted | names,
+        topics={name: each for name, each in state.topics.items() if name not in names},
+        cut=None if ended_ms else cut,
+        saved=tuple(dict.fromkeys((*state.saved, *saved))),
+        ended_ms=ended_ms,
+        has_schemas=state.has_schemas and not ended_ms,
+        notices=() if ended_ms else state.notices,
+        problem="",
+    )

@@ -1,0 +1,80 @@
+"""Follows the source's schema registry. The one here stays in mode IMPORT, so that it gives out no id of its own."""
+
+from msgspec.structs import replace
+
+from ottla.client.client import Client
+from ottla.client.errors import OttlaError
+from ottla.protocol.message import SCHEMA_TOPIC
+from ottla.protocol.mirror_state import Notice
+
+from . import registries
+from .ottla_source import OttlaSource
+from .settings import MirrorSettings
+from .source import SourceCluster
+from .stored import OwnedState, Replaced
+
+CONFLUENT_TOPIC = "_schemas"
+SKIP = 'Or leave the schemas out: skip = ["schemas"]'
+
+
+class SchemaFollower:
+    """Imports the source's schemas. ``notices`` has what keeps it from doing so."""
+
+    def __init__(
+        self,
+        settings: MirrorSettings,
+        source: SourceCluster,
+        ottla: OttlaSource | None,
+        client: Client,
+        stored: OwnedState,
+    ) -> None:
+        self.notices: list[Notice] = []
+        self._settings = settings
+        self._source = source
+        self._ottla = ottla
+        self._cluster = client.cluster
+        self._stored = stored
+        self._imported_end: int | None = None  # of the registry's topic in the source
+
+    async def follow(self, *, is_due: bool) -> None:
+        """Import what is new. Raises OttlaError if it should be repeated.
+
+        If the registry's topic is visible, its end shows each change at once. Otherwise it is read if ``is_due``.
+        """
+        topic = next((name for name in (SCHEMA_TOPIC, CONFLUENT_TOPIC) if name in self._source.topics), None)
+        if "schemas" in self._settings.skip:
+            return
+        if not self._settings.registry and (self._ottla is None or topic != SCHEMA_TOPIC):
+            problem = f"The source has the topic {topic} of a schema registry, whose schemas are not copied."
+            remedy = f'Name it in the file of the mirror: registry = "http://HOST:8081". {SKIP}'
+            is_copy = self._ottla is not None and topic == CONFLUENT_TOPIC  # that cluster has come from Kafka
+            self.notices = [Notice(problem, remedy, blocks=True)] if topic and not is_copy else []
+            return
+        end = None if topic is None else (await self._source.offsets([(topic, 0)], "end")).get((topic, 0))
+        is_changed = end is not None and end != self._imported_end
+        if not is_changed and not (is_due and (end is None or self.notices)):
+            return
+        try:
+            await self._import()
+            self.notices = []
+        except OttlaError as error:
+            if isinstance(error, Replaced) or (error.retriable and not self._settings.registry):
+                raise
+            remedy = f"Records with these ids cannot be decoded here. Correct that. {SKIP}"
+            self.notices = [Notice(f"The schemas are not copied: {error}", remedy, blocks=True)]
+        self._imported_end = end
+
+    async def _import(self) -> None:
+        if self._settings.registry or self._ottla is None:
+            theirs = await registries.read(self._settings.registry)
+        else:
+            theirs = await registries.read_cluster(self._ottla.client.cluster)
+        lacking = await registries.differences(self._cluster, theirs)
+        # The update also shows that this process still runs the mirror, and that no promotion has ended the mode.
+        state = await self._stored.update(lambda state: replace(state, has_schemas=not state.ended_ms))
+        if state.ended_ms or state.promotion is not None:
+            raise OttlaError("a promotion is running.", retriable=True)
+        await registries.set_mode(self._cluster, "IMPORT")
+        await registries.import_versions(self._cluster, lacking)
+        for subject, settings in theirs.settings.items():
+            await registries.set_config(self._cluster, subject, settings)

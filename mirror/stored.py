@@ -1,0 +1,68 @@
+"""The stored state as the mirror's process changes it: only while no newer process has taken the mirror over."""
+
+from collections.abc import Callable, Mapping
+
+from msgspec.structs import replace
+
+from ottla.client.errors import OttlaError
+from ottla.protocol.mirror_state import MirrorState, PartitionStatus, TopicStatus
+
+from .copier import PartitionCopy
+from .destination import Destination, StateStore, mirror_of
+from .source import Key
+
+
+class Replaced(OttlaError):
+    """Another process runs this mirror now."""
+
+    code = "OTTLA-MIRROR-REPLACED"
+
+
+class OwnedState:
+    """The state of a mirror that this process runs. Each change also stores the status of ``copies``."""
+
+    def __init__(self, destination: Destination, name: str) -> None:
+        self.owner = destination.nodes.new_id()
+        self.copies: Mapping[Key, PartitionCopy] = {}
+        self._destination = destination
+        self._store = StateStore(destination, name)
+
+    @property
+    def state(self) -> MirrorState:
+        """The newest state that this process knows."""
+        return self._store.state
+
+    async def take_over(self, change: Callable[[MirrorState], MirrorState]) -> MirrorState:
+        """Become the owner, with a first change. Raises OttlaError."""
+        now_ms = self._destination.clock.now_ms()
+        return await self._store.update(
+            lambda state: change(replace(state, owner=self.owner, seen_ms=now_ms, whole_ms=state.whole_ms or now_ms))
+        )
+
+    async def refresh(self) -> MirrorState:
+        """Return the state with the changes of commands. Raises Replaced or another OttlaError."""
+        return self._checked(await self._store.refresh())
+
+    async def update(self, change: Callable[[MirrorState], MirrorState] = lambda state: state) -> MirrorState:
+        """Store a change; see ``StateStore.update``. Raises Replaced or another OttlaError."""
+        return await self._store.update(lambda state: change(self._with_status(self._checked(state))))
+
+    def _checked(self, state: MirrorState) -> MirrorState:
+        if state.owner != self.owner:
+            raise Replaced(f"another process has taken over the mirror {state.name}, so this one ends.")
+        return state
+
+    def _with_status(self, state: MirrorState) -> MirrorState:
+        here = self._destination.topics
+        topics = {
+            name: status
+            for name, status in state.topics.items()
+            if name in here and here[name].topic_id == status.topic_id and mirror_of(here[name]) == state.name
+        }
+        partitions: dict[str, list[PartitionStatus]] = {}
+        for (name, _), copy in self.copies.items():  # each topic's partitions are added in their order
+            partitions.setdefault(name, []).append(copy.status())
+        for name, statuses in partitions.items():
+            if name not in state.promoted:
+                topics[name] = TopicStatus(self.copies[name, 0].target.topic_id, tuple(statuses))
+        return replace(state, topics=topics, seen_ms=self._destination.clock.now_ms())

@@ -1,0 +1,430 @@
+"""Decides for each topic of the source what the mirror does with it, and creates, grows and rewinds topics here.
+
+| the topic here                                         | what happens                                          |
+|--------------------------------------------------------|-------------------------------------------------------|
+| is missing                                             | it is created, unless it was promoted and deleted     |
+| is mirrored, and its origin is the source's topic      | it is copied                                          |
+| is mirrored, and the source's topic is another one     | it stays as it is                                     |
+| was promoted after the source's topic                  | it stays, and later records of the source are named   |
+| is the origin of the source's topic, promoted later    | failback: once unused, it is rewound and then copied  |
+| is the origin of the source's topic, still mirrored    | a loop, which is refused                              |
+| is empty                                               | it becomes mirrored                                   |
+| has other records                                      | it stays, and promotions are refused                  |
+"""
+
+import logging
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from ottla.backup.nodes import bounded_gather
+from ottla.backup.restored_topics import CONCURRENCY, count_machines
+from ottla.client.errors import OttlaError, TopicExists
+from ottla.common.messages import counted, some_of
+from ottla.log.model import TopicIdPartition
+from ottla.protocol.metadata import TopicMetadata
+from ottla.protocol.mirror_state import NO_EPOCH, Divergence, MirrorState, Notice, PartitionStatus, Rewind, TopicStatus
+from ottla.protocol.mirrors import MIRROR_WRITER, Origin, OriginChange
+from ottla.raft.metadata.config_rules import elements
+from ottla.raft.metadata.config_tables import NEWEST_TABLES
+from ottla.raft.metadata.topic_decisions import DEFAULT_REPLICATION_FACTOR
+
+from . import configs as topic_rules
+from .copier import Copier, PartitionCopy
+from .destination import Destination, id_of, mirror_of, origins_of, partitions_of, writer_of
+from .groups import GroupWriter, local_progress
+from .ottla_source import OttlaSource
+from .removal import Removal, stamp_of
+from .settings import MirrorSettings
+from .source import TOPIC, ResourceConfigs, SourceCluster, SourceTopic
+from .stored import OwnedState
+
+log = logging.getLogger("ottla.mirror")
+
+EXCLUDE = "Or leave it out with the setting exclude."
+_EVERYTHING = 2**62
+
+
+class MirrorLoop(OttlaError):
+    """The source is a mirror of this cluster."""
+
+    code = "OTTLA-MIRROR-LOOP"
+
+
+class _Pair(NamedTuple):
+    """A topic of the source, its origin, and the origin of the topic with the same name here."""
+
+    topic: SourceTopic
+    their: Origin | None
+    own: Origin | None
+    source_id: str
+
+    @property
+    def is_copy(self) -> bool:
+        """Whether the topic here has come from that of the source."""
+        return self.own is not None and (self.own.cluster_id, self.own.topic_id) == (
+            self.source_id,
+            self.topic.topic_id,
+        )
+
+    @property
+    def new_origin(self) -> Origin:
+        """The origin with which a copy of the source's topic begins."""
+        return Origin(self.source_id, self.topic.topic_id, generation=self.their.generation + 1 if self.their else 1)
+
+    def is_failback(self, cluster_id: str, topic_id: str) -> bool:
+        """Return whether the source's topic has come from this one, later than this one has come from it."""
+        if self.their is None or (self.their.cluster_id, self.their.topic_id) != (cluster_id, topic_id):
+            return False
+        return self.own is None or not self.is_copy or self.own.generation < self.their.generation
+
+
+@dataclass
+class _Decisions:
+    """The topics of one round by what happens to them."""
+
+    copied: dict[str, Origin]
+    rewinds: dict[str, dict[int, Divergence]] = field(default_factory=dict)  # before they are copied
+    promoted: dict[str, Origin] = field(default_factory=dict)
+    loops: list[str] = field(default_factory=list)
+    in_use: set[str] | None = None  # the topics that groups with members read here; None: not needed so far
+
+    def rewind(self, pair: _Pair, partitions: dict[int, Divergence]) -> None:
+        self.copied[pair.topic.name], self.rewinds[pair.topic.name] = pair.new_origin, partitions
+
+
+class TopicFollower:
+    """Keeps the topics here, and the partitions of the copier, in step with the source. Methods raise OttlaError."""
+
+    def __init__(self, settings: MirrorSettings, copier: Copier, ottla: OttlaSource | None, stored: OwnedState) -> None:
+        self.notices: list[Notice] = []
+        self.defaults: dict[str, str] = {}  # what topics inherit here
+        self.has_store = False
+        self.copied: dict[str, Origin] = {}  # the topics whose partitions the copier has
+        self._settings = settings
+        self._copier = copier
+        self._source: SourceCluster = copier.source
+        self._destination: Destination = copier.destination
+        self._ottla = ottla
+        self._stored = stored
+        self._configs: dict[str, ResourceConfigs] = {}  # of the source's topics
+        self._problems: defaultdict[tuple[str, str, bool], list[str]] = defaultdict(list)  # of the running round
+        self._seen: object = None  # both clusters' topics in the last round
+
+    def _name(self, topic: str, problem: str, remedy: str, *, blocks: bool = True) -> None:
+        self._problems[problem, remedy, blocks].append(topic)
+
+    def _shape(self) -> object:
+        state = self._stored.state
+        theirs = {name: (topic.uuid, len(topic.leaders)) for name, topic in self._source.topics.items()}
+        ours = {name: (topic.topic_id, writer_of(topic)) for name, topic in self._destination.topics.items()}
+        return theirs, ours, state.resync_wanted, state.promotion, state.promoted
+
+    async def follow(self, *, with_configs: bool) -> bool:
+        """Read the topics of both clusters, and act on what has changed. Returns whether the copier got partitions."""
+        await self._source.refresh()
+        await self._destination.refresh()
+        if (shape := self._shape()) == self._seen and not with_configs:
+            return False
+        self._seen, self._problems, before = None, defaultdict(list), set(self._copier.copies.values())
+        names = [name for name, topic in self._source.topics.items() if not topic.is_internal]
+        selected = {name: self._source.topics[name] for name in sorted(self._settings.selected(names))}
+        await self._read_configs([name for name in selected if with_configs or name not in self._configs])
+        wanted = await self._decide({name: topic for name, topic in selected.items() if name in self._configs})
+        await bounded_gather(CONCURRENCY, (partial(self._match, selected[name]) for name in wanted))
+        await self._destination.refresh()
+        await self._copy(selected, [name for name in wanted if name in self._destination.topics], wanted)
+        for name in sorted(self._stored.state.topics.keys() - selected.keys()):
+            problem = "is not in the source any more, or not selected, or not visible to the mirror's user"
+            self._name(name, problem, "Its records stay here. To remove them: ottla topic rm TOPIC", blocks=False)
+        self.notices = [
+            Notice(f"{some_of(sorted(topics))} {problem}.", remedy, blocks, tuple(sorted(topics)))
+            for (problem, remedy, blocks), topics in self._problems.items()
+        ]
+        self._seen = shape
+        return not before.issuperset(self._copier.copies.values())
+
+    async def _read_configs(self, names: list[str]) -> None:
+        needed = {*NEWEST_TABLES.defaults.values(), *topic_rules.INHERITED, "retention.groups"}
+        for name, found in (await self._source.configs(TOPIC, names)).items():
+            if isinstance(found, ResourceConfigs):
+                values = {key: value for key, value in found.values.items() if key in found.own or key in needed}
+                self._configs[name] = found._replace(values=values)
+            elif found.retriable:
+                raise found
+            else:
+                problem = f"has configs that the source does not show ({found.code})"
+                self._name(name, problem, f"Allow DescribeConfigs on it in the source. {EXCLUDE}")
+
+    # --- decisions ---------------------------------------------------------------------------------------------------
+
+    async def _decide(self, selected: Mapping[str, SourceTopic]) -> dict[str, Origin]:
+        """Return the topics to copy with their origins, after rewinding those that need it."""
+        here = self._destination.topics
+        found = _Decisions({name: self.copied[name] for name, topic in selected.items() if self._is_unchanged(topic)})
+        others = [topic for name, topic in selected.items() if name not in found.copied]
+        ours = await origins_of(self._destination.client, (id_of(here[t.name]) for t in others if t.name in here))
+        theirs = {} if self._ottla is None else await self._ottla.origins(topic.topic_id for topic in others)
+        for topic in others:
+            local, (their, is_mirrored) = here.get(topic.name), theirs.get(topic.topic_id, (None, False))
+            pair = _Pair(topic, their, None if local is None else ours[id_of(local)], self._source.cluster_id)
+            if is_mirrored and their is not None and their.cluster_id == self._destination.cluster_id:
+                found.loops.append(topic.name)
+                self._name(topic.name, "is mirrored from this cluster to the source", "", blocks=False)
+            else:
+                await self._decide_one(pair, local, found)
+        if found.loops and not found.copied and not self._stored.state.promoted:
+            problem = f"the source mirrors {some_of(found.loops)} from this cluster, so this would be a loop."
+            raise MirrorLoop(problem, hint="To go back, first promote the topics there: ottla mirror promote")
+        await self._name_late_records(found.promoted)
+        for name in await self._rewind(found.rewinds, found.copied):
+            del found.copied[name]
+        return found.copied
+
+    def _is_unchanged(self, topic: SourceTopic) -> bool:
+        local, copy = self._destination.topics.get(topic.name), self._copier.copies.get((topic.name, 0))
+        if local is None or copy is None or topic.name in self._stored.state.resync_wanted:
+            return False
+        is_same = (copy.source_id, copy.target.topic_id) == (topic.topic_id, local.topic_id)
+        return is_same and writer_of(local) == self._settings.name
+
+    async def _decide_one(self, pair: _Pair, local: TopicMetadata | None, found: _Decisions) -> None:
+        """Apply the table in the module's docstring to one topic."""
+        name, state = pair.topic.name, self._stored.state
+        if name in state.rewinds:
+            found.copied[name] = pair.new_origin
+        elif local is not None and mirror_of(local):
+            self._decide_mirrored(pair, local, found)
+        elif local is not None and pair.is_failback(self._destination.cluster_id, id_of(local)):
+            await self._decide_failback(pair, local, found)
+        elif local is not None and (own := pair.own) is not None and pair.is_copy:
+            if name in state.resync_wanted:
+                found.rewind(pair, {n: Divergence(own.fork(n), own.end(n)) for n in range(len(local.partitions))})
+            else:
+                found.promoted[name] = own
+        elif name in state.promoted:
+            pass  # it was deleted on one side
+        elif state.ended_ms:
+            self._name(name, "is in the source, but was not copied before the promotion", "", blocks=False)
+        elif local is None:
+            found.copied[name] = pair.new_origin
+        elif await self._is_empty(local):
+            found.rewind(pair, dict.fromkeys(range(len(local.partitions)), Divergence(0, 0)))
+        else:
+            remedy = f"Delete it here if they are not needed: ottla topic rm TOPIC. {EXCLUDE}"
+            self._name(name, "is not copied, because a topic of that name has other records here", remedy)
+
+    async def _decide_failback(self, pair: _Pair, local: TopicMetadata, found: _Decisions) -> None:
+        """Make an old primary's topic a copy, unless the promotion in the source may have been only a drill."""
+        name, state = local.name, self._stored.state
+        if found.in_use is None:
+            progress = await local_progress(self._destination)
+            found.in_use = {each.topic for group, some in progress if group.members for each in some}
+        if name in state.promoted and name not in state.resync_wanted:
+            remedy = "To make it a copy of the source again: ottla mirror resync --promoted"
+            self._name(name, "was promoted in the source after its promotion here", remedy, blocks=False)
+        elif name in found.in_use:
+            remedy = "If the source is the primary now, stop them. They are listed by: ottla group ls"
+            self._name(name, "is not copied, because groups still read it here", remedy)
+        else:
+            assert pair.their is not None
+            found.rewind(pair, self._failback(local, pair.their))
+
+    def _decide_mirrored(self, pair: _Pair, local: TopicMetadata, found: _Decisions) -> None:
+        name = local.name
+        if mirror_of(local) != self._settings.name:
+            self._name(name, f"is not copied, because the mirror {mirror_of(local)} has a topic of that name", EXCLUDE)
+        elif writer_of(local) != self._settings.name:
+            pass  # a command has fenced this process
+        elif pair.own is not None and not pair.is_copy:
+            remedy = f"To copy the new one, delete the old one here: ottla topic rm TOPIC. {EXCLUDE}"
+            self._name(name, "was deleted and created again in the source, and is not copied", remedy)
+        else:
+            found.copied[name] = pair.own or pair.new_origin
+            copies = self._copier.copies.values() if name in self._stored.state.resync_wanted else ()
+            if stopped := [copy for copy in copies if copy.key[0] == name and copy.is_stopped]:
+                found.rewind(pair, {copy.key[1]: _divergence_of(copy) for copy in stopped})
+
+    def _failback(self, local: TopicMetadata, their: Origin) -> dict[int, Divergence]:
+        tombstones_ms = self._tombstones_ms(local.name)
+        is_reset = tombstones_ms is not None and self._destination.clock.now_ms() - their.time_ms > tombstones_ms
+        epochs = dict(enumerate(their.epochs))
+        return {
+            number: Divergence(their.fork(number), their.end(number), epochs.get(number, NO_EPOCH), is_reset)
+            for number in range(len(local.partitions))
+        }
+
+    def _tombstones_ms(self, name: str) -> int | None:
+        """Return for how long the source keeps a topic's tombstones, or None if it does not compact it."""
+        values = self._configs[name].values
+        return int(values["delete.retention.ms"]) if "compact" in elements(values.get("cleanup.policy", "")) else None
+
+    async def _is_empty(self, local: TopicMetadata) -> bool:
+        logs = await self._destination.nodes.describe_logs(partitions_of(local))
+        return not any(each.log_end for each in logs.values())
+
+    async def _name_late_records(self, promoted: Mapping[str, Origin]) -> None:
+        keys = [(name, number) for name in promoted for number in range(len(self._source.topics[name].leaders))]
+        ends = await self._source.offsets(keys, "end")
+        for name in sorted({name for (name, number), end in ends.items() if end > promoted[name].end(number)}):
+            remedy = "Move its producers here. To get these records, read them there, or mirror this cluster back."
+            self._name(name, "is promoted, but has later records in the source", remedy, blocks=False)
+
+    # --- rewinds -----------------------------------------------------------------------------------------------------
+
+    async def _rewind(self, new: Mapping[str, dict[int, Divergence]], wanted: Mapping[str, Origin]) -> list[str]:
+        """Execute these rewinds, and those that an earlier process has left. Returns the topics where one failed."""
+        stamp, asked = stamp_of(self._destination.clock.now_ms()), self._stored.state.resync_wanted
+
+        def begin(state: MirrorState) -> MirrorState:
+            if state.promotion is not None:
+                raise OttlaError("a promotion is running.", retriable=True)
+            state = replace(state, resync_wanted=tuple(name for name in state.resync_wanted if name not in asked))
+            if not new:
+                return state
+            rewinds = {name: Rewind(stamp, partitions) for name, partitions in new.items()} | state.rewinds
+            return replace(state, rewinds=rewinds, promoted=state.promoted - new.keys(), ended_ms=0)
+
+        if new or asked:
+            await self._stored.update(begin)
+        pending = {name: each for name, each in self._stored.state.rewinds.items() if name in wanted}
+        if not (pending := {name: each for name, each in pending.items() if name in self._destination.topics}):
+            return []
+        writer = f"{self._settings.name}/{self._stored.owner}"
+        await self._stored.update(partial(_without_cuts, {name: each.partitions for name, each in pending.items()}))
+        self._copier.remove(lambda copy: copy.key[0] in pending)
+        await self._destination.fence(pending, writer)
+        return await self._execute(pending, writer, wanted)
+
+    async def _execute(self, rewinds: Mapping[str, Rewind], writer: str, wanted: Mapping[str, Origin]) -> list[str]:
+        destination, ends, saved = self._destination, dict[tuple[str, int], int](), list[str]()
+
+        async def rewind(name: str) -> bool:
+            removal = Removal(destination, writer, rewinds[name].stamp)
+            try:
+                common = await removal.rewind(destination.topics[name], rewinds[name])
+            except OttlaError as error:
+                if error.retriable:
+                    raise
+                self._name(name, f"cannot be truncated to what the source has: {str(error).rstrip('.')}", "")
+                return False
+            ends.update(((name, number), end) for number, end in common.items())
+            saved.extend(removal.saved_topics([name]))
+            return True
+
+        results = await bounded_gather(CONCURRENCY, (partial(rewind, name) for name in rewinds))
+        done = [name for name, is_done in zip(rewinds, results, strict=True) if is_done]
+        for name in saved:
+            log.warning("Records that the source lacks were moved to the topic %s.", name)
+        unwritten = await destination.retrying(partial(GroupWriter(destination, writer).settle, None, ends))
+        if groups := [*unwritten.with_members, *unwritten.refused]:
+            problem = f"stop the members of {some_of(groups)} here: they have read records that were removed."
+            raise OttlaError(problem, retriable=True)
+        changes = [OriginChange(id_of(destination.topics[n]), writer, self._settings.name, wanted[n]) for n in done]
+        if await destination.alter_origins(changes):
+            raise OttlaError("another process has changed the same topics meanwhile.", retriable=True)
+        await self._stored.update(partial(_after_rewinds, done, saved))
+        await destination.refresh()
+        return [name for name in rewinds if name not in done]
+
+    # --- copied topics -----------------------------------------------------------------------------------------------
+
+    async def _match(self, topic: SourceTopic) -> None:
+        """Create a topic like that of the source, or give it the same configs and partitions."""
+        name, admin = topic.name, self._destination.client.admin
+        local, count = self._destination.topics.get(name), len(topic.leaders)
+        present = {} if local is None else local.configs
+        followed = topic_rules.topic_configs(self._configs[name], present, self.defaults, has_store=self.has_store)
+        for config in followed.refused:
+            self._name(name, f"is copied without {config}, which Ottla does not accept", "", blocks=False)
+        try:
+            if local is None:
+                configs = {**followed.configs, MIRROR_WRITER: self._settings.name}
+                await self._create(name, count, topic.replication_factor, configs)
+                return
+            if len(local.partitions) < count:
+                await admin.grow_topic(name, count)
+            elif len(local.partitions) > count:
+                remedy = f"Add partitions in the source, or delete it here: ottla topic rm TOPIC. {EXCLUDE}"
+                self._name(name, "has more partitions here than in the source, so keys would move", remedy)
+            if changes := topic_rules.changes(present, followed.configs):
+                await admin.alter_topic_config(name, changes)
+        except OttlaError as error:
+            if error.retriable:
+                raise
+            self._name(name, f"cannot follow the source: {str(error).rstrip('.')}", EXCLUDE)
+
+    async def _create(self, name: str, count: int, factor: int, configs: Mapping[str, str]) -> None:
+        """Create a topic with this cluster's default number of replicas, or with the source's if that is higher."""
+        client = self._destination.client
+        replicas = min(factor, count_machines(client)) if factor > DEFAULT_REPLICATION_FACTOR else None
+        with suppress(TopicExists):  # the next round decides about it
+            await client.admin.create_topic(name, count, replicas, configs)
+            log.info("Created %s with %s.", name, counted(count, "partition"))
+
+    async def _copy(
+        self, selected: Mapping[str, SourceTopic], names: Iterable[str], wanted: Mapping[str, Origin]
+    ) -> None:
+        """Give the copier exactly the partitions of these topics."""
+        here, writer = self._destination.topics, self._settings.name
+        origins = {name: wanted[name] for name in names if writer_of(here[name]) == writer}
+        ids = {name: id_of(here[name]) for name in origins}
+        stored = await origins_of(
+            self._destination.client, (ids[name] for name in origins if not self._is_unchanged(selected[name]))
+        )
+        changes = [
+            OriginChange(ids[name], writer, writer, origin)
+            for name, origin in origins.items()
+            if stored.get(ids[name], origin) is None
+        ]
+        refused = await self._destination.alter_origins(changes)
+        self.copied = {name: origin for name, origin in origins.items() if ids[name] not in refused}
+        self._copier.remove(lambda copy: copy.key[0] not in self.copied or copy.target.topic_id != ids[copy.key[0]])
+        for name in self.copied:
+            self._add_partitions(selected[name], here[name])
+
+    def _add_partitions(self, topic: SourceTopic, local: TopicMetadata) -> None:
+        state, tombstones_ms = self._stored.state, self._tombstones_ms(topic.name)
+        known = state.topics.get(topic.name)
+        statuses = known.partitions if known is not None and known.topic_id == local.topic_id else ()
+        for number in range(min(len(topic.leaders), len(local.partitions))):
+            if (copy := self._copier.copies.get(key := (topic.name, number))) is None:
+                status = statuses[number] if number < len(statuses) else PartitionStatus()
+                copy = PartitionCopy(key, TopicIdPartition(id_of(local), number), topic.topic_id, status)
+                self._copier.add(copy)
+            copy.tombstones_ms = tombstones_ms
+
+
+def _divergence_of(copy: PartitionCopy) -> Divergence:
+    if copy.diverged_at is None:  # it has no records of its own
+        return Divergence(_EVERYTHING, _EVERYTHING, is_reset=True)
+    return Divergence(copy.diverged_at, copy.diverged_at)
+
+
+def _without_cuts(partitions: Mapping[str, Collection[int]], state: MirrorState) -> MirrorState:
+    """Return the state in which no promotion goes back to an earlier cut of these partitions, nor empties them."""
+    if state.cut is None:
+        return state
+    topics = dict(state.cut.topics)
+    for name, numbers in partitions.items():
+        before = dict(enumerate(topics.get(name, ())))
+        topics[name] = tuple(None if n in numbers else before.get(n) for n in range(max(len(before), max(numbers) + 1)))
+    cut = state.cut.without(lambda topic, number: number in partitions.get(topic, ()))
+    return replace(state, cut=replace(cut, topics=topics))
+
+
+def _after_rewinds(names: Collection[str], saved: Collection[str], state: MirrorState) -> MirrorState:
+    topics = dict(state.topics)
+    for name in (name for name in names if name in topics and name in state.rewinds):
+        partitions = tuple(
+            PartitionStatus(epochs=each.epochs) if number in state.rewinds[name].partitions else each
+            for number, each in enumerate(topics[name].partitions)
+        )
+        topics[name] = TopicStatus(topics[name].topic_id, partitions)
+    rewinds = {name: each for name, each in state.rewinds.items() if name not in names}
+    return replace(state, topics=topics, rewinds=rewinds, saved=tuple(dict.fromkeys((*state.saved, *saved))))

@@ -1,0 +1,310 @@
+"""`ottla mirror return`: sends the records since a promotion back to Apache Kafka, and moves the groups there.
+
+Kafka accepts no given offsets. So each of its logs must still end at the fork, and the later records get the next
+offsets there, without the gaps that transactions and compaction have left here. The groups' offsets are translated.
+
+The topics here become read-only first, which also stops their compaction. So every attempt finds the same records,
+and skips as many as Kafka has beyond the fork. All attempts are one idempotent producer, whose sequence numbers count
+these records: Kafka refuses a batch that an earlier attempt has delivered late.
+"""
+
+from bisect import bisect_left
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping
+from datetime import timedelta
+from functools import partial
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from ottla.backup.nodes import bounded_gather
+from ottla.client.errors import OttlaError
+from ottla.common.messages import some_of
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.batch.batch_format import SEQUENCE_COUNT, Record
+from ottla.log.batch.compression import Compression
+from ottla.log.model import ProducerEpoch, ProducerId, TopicIdPartition
+from ottla.protocol.backups import DescribedLog
+from ottla.protocol.message import SHARE
+from ottla.protocol.mirror_state import GroupPosition, KafkaReturn, MirrorState
+from ottla.protocol.mirrors import STATE_PREFIX, Origin
+from ottla.protocol.topic_patterns import matching
+
+from .destination import Destination, StateStore, id_of, origins_of, partitions_of, writer_of
+from .groups import local_progress
+from .kafka_client import SourceUnavailable, refusal
+from .promotion import NotReady
+from .removal import REMOVED, AbortedBatches, read_batches
+from .source import Key, SourceCluster
+
+BATCH_BYTES = 256 << 10
+RECORD_OVERHEAD = 32
+CONCURRENCY = 8
+PRODUCE_TIMEOUT = timedelta(seconds=10)
+_ALREADY_SENT = frozenset({"out_of_order_sequence_number", "duplicate_sequence_number"})
+
+
+class Plan(NamedTuple):
+    """The topics to send, each with its origin, and those that stay here because Kafka has no place for them."""
+
+    topics: dict[str, Origin]
+    staying: list[str]
+
+
+class Returned(NamedTuple):
+    """What was sent."""
+
+    records: int
+    groups: int
+
+
+class WayBack:
+    """The return of one mirror's promoted topics. Methods raise OttlaError."""
+
+    def __init__(self, destination: Destination, store: StateStore, kafka: SourceCluster) -> None:
+        self._destination = destination
+        self._store = store
+        self._kafka = kafka
+        self._writer = f"{store.state.name}/returned"
+
+    async def plan(self, pattern: str | None) -> Plan:
+        """Choose the topics, and refuse if Kafka cannot take them."""
+        state, here = await self._store.refresh(), self._destination.topics
+        await self._kafka.refresh()
+        if self._kafka.cluster_id != state.source_id:
+            raise NotReady(
+                f"the topics were promoted from the cluster {state.source_id}, not {self._kafka.cluster_id}."
+            )
+        names = [name for name in matching(pattern or ".*", here) if self._is_candidate(state, name)]
+        origins = await origins_of(self._destination.client, (id_of(here[name]) for name in names))
+        plan = Plan({}, [])
+        for name in names:
+            theirs, origin = self._kafka.topics.get(name), origins[id_of(here[name])]
+            if theirs is None:
+                plan.staying.append(name)
+            else:
+                is_copy = origin is not None and origin.topic_id == theirs.topic_id
+                plan.topics[name] = origin if origin and is_copy else Origin(state.source_id, theirs.topic_id)
+        await self._check({name: origin for name, origin in plan.topics.items() if name not in state.returns})
+        await self._progress(plan.topics)
+        return plan
+
+    def _is_candidate(self, state: MirrorState, name: str) -> bool:
+        if name in state.returns:
+            return not state.returns[name].is_done
+        return not writer_of(self._destination.topics[name]) and not name.startswith((STATE_PREFIX, f"{REMOVED}."))
+
+    async def _check(self, topics: Mapping[str, Origin]) -> None:
+        here = self._destination.topics
+        if fewer := [name for name in topics if len(self._kafka.topics[name].leaders) != len(here[name].partitions)]:
+            raise NotReady(f"{some_of(fewer)} has another number of partitions in Kafka.", hint="Add the missing ones.")
+        keys = [(name, number) for name in topics for number in range(len(here[name].partitions))]
+        ends = await self._kafka.offsets(keys, "end")
+        if missing := [f"{name}-{number}" for name, number in keys if (name, number) not in ends]:
+            raise SourceUnavailable(f"Kafka does not give the ends of {some_of(missing)}.")
+        if other := [f"{name}-{number}" for (name, number), end in ends.items() if end != topics[name].fork(number)]:
+            hint = "Leave these topics out with --topic, or create them anew in Kafka, so that all records are sent."
+            raise NotReady(f"in Kafka, {some_of(other)} does not end where the promotion has left it.", hint=hint)
+        logs = await self._destination.nodes.describe_logs(
+            [each for name in topics for each in partitions_of(here[name])]
+        )
+        self._refuse_open(
+            target for target, log in logs.items() if any(last >= log.end for *_, last in log.uncommitted)
+        )
+
+    def _refuse_open(self, targets: Iterable[TopicIdPartition]) -> None:
+        if names := sorted({self._destination.nodes.topics[each.topic_id].name for each in targets}):
+            raise NotReady(f"{some_of(names)} has an open transaction here.", hint="Stop its producers, and try again.")
+
+    async def _progress(self, topics: Collection[str]) -> dict[tuple[str, str], list[GroupPosition]]:
+        """Return the progress in these topics, by group and type. Refuses if one of the groups has members."""
+        found, active = {}, []
+        for group, progress in await local_progress(self._destination):
+            if kept := [each for each in progress if each.topic in topics]:
+                found[group.group_id, group.group_type] = kept
+                active += [group.group_id] * bool(group.members)
+        names = {group for group, _ in found}
+        active += [each.group_id for each in await self._kafka.groups() if each.has_members and each.group_id in names]
+        if active:
+            raise NotReady(f"these groups have members here or in Kafka: {some_of(sorted(active))}.", hint="Stop them.")
+        return found
+
+    async def execute(self, plan: Plan) -> Returned:
+        """Make the topics read-only, send their records, and commit the groups in Kafka."""
+        destination, topics = self._destination, plan.topics
+        await self._begin(topics)
+        targets = {(name, each.partition): each for name in topics for each in partitions_of(destination.topics[name])}
+        progress = await self._progress(topics)
+        described = await destination.nodes.describe_logs(list(targets.values()))
+        offsets: dict[Key, set[int]] = {key: set() for key in targets}
+        for each in (each for some in progress.values() for each in some):
+            offsets[each.topic, each.partition].add(each.offset)
+        senders = {
+            key: _Sender(destination, self._kafka, key, self._store.state.returns[key[0]], topics[key[0]].fork(key[1]))
+            for key in targets
+        }
+        sends = (partial(each.send, described[targets[key]], sorted(offsets[key])) for key, each in senders.items())
+        await bounded_gather(CONCURRENCY, sends)
+        for (group, group_type), some in progress.items():
+            translated = [replace(e, offset=senders[e.topic, e.partition].translated[e.offset]) for e in some]
+            await _with_kafka(destination, self._kafka, partial(_commit, self._kafka, group, group_type, translated))
+        done = {name: replace(self._store.state.returns[name], is_done=True) for name in topics}
+        await self._store.update(lambda state: replace(state, returns=state.returns | done))
+        return Returned(sum(each.count for each in senders.values()), len(progress))
+
+    async def _begin(self, topics: Collection[str]) -> None:
+        destination = self._destination
+        new = [name for name in topics if name not in self._store.state.returns]
+        given = await self._kafka.kafka.ask_any(
+            "init_producer_id", 1, transactional_id=None, transaction_timeout=timedelta(0)
+        )
+        if given.error_code:
+            raise refusal(given.error_code, "a producer id")
+        returns = dict.fromkeys(new, KafkaReturn(given.producer_id, given.producer_epoch))
+        await self._store.update(lambda state: replace(state, returns=returns | state.returns))
+        await destination.fence(topics, self._writer)
+        targets = [each for name in topics for each in partitions_of(destination.topics[name])]
+        logs = await destination.logs(self._writer, targets)
+        if unfinished := [target for target, log in logs.items() if log.open_from is not None]:
+            await destination.fence(new, "")  # nothing of these was sent
+            await self._store.update(lambda s: replace(s, returns={n: h for n, h in s.returns.items() if n not in new}))
+            self._refuse_open(unfinished)
+
+
+async def _with_kafka(destination: Destination, kafka: SourceCluster, attempt: Any) -> None:
+    """Repeat an attempt with newer metadata of Kafka while it fails with a retriable error."""
+
+    async def refreshing() -> None:
+        try:
+            await attempt()
+        except OttlaError as error:
+            if error.retriable:
+                kafka.kafka.try_another()
+                await kafka.refresh()
+            raise
+
+    await destination.retrying(refreshing)
+
+
+class _Sender:
+    """Sends one partition. ``count`` is the number of its records since the fork that were read so far."""
+
+    def __init__(
+        self, destination: Destination, kafka: SourceCluster, key: Key, producer: KafkaReturn, fork: int
+    ) -> None:
+        self.count = 0
+        self.translated: dict[int, int] = {}
+        self._destination = destination
+        self._kafka = kafka
+        self._key = key
+        self._producer = producer
+        self._fork = fork
+        self._sent: int | None = None  # the records that Kafka has; None: unknown
+
+    async def send(self, log: DescribedLog, offsets: list[int]) -> None:
+        """Send the records, and translate these ascending offsets."""
+        self.translated = {offset: offset for offset in offsets if offset <= self._fork}
+        waiting = offsets[len(self.translated) :]
+        async for records, codec in self._pieces(log):
+            numbers = [record.offset for record in records]
+            while waiting and waiting[0] <= numbers[-1]:
+                offset = waiting.pop(0)
+                self.translated[offset] = self._fork + self.count + bisect_left(numbers, offset)
+            await _with_kafka(self._destination, self._kafka, partial(self._produce, records, codec))
+            self.count += len(records)
+        self.translated |= dict.fromkeys(waiting, self._fork + self.count)
+
+    async def _pieces(self, log: DescribedLog) -> AsyncIterator[tuple[list[Record], Compression]]:
+        """Yield the committed records since the fork, as many at a time as fit into a batch."""
+        aborted, start = AbortedBatches(log), max(self._fork, log.start)
+        records, size, codec = list[Record](), 0, Compression.NONE
+        target = TopicIdPartition(log.topic_id, log.partition)
+        async for batches in read_batches(self._destination, target, range(start, log.end)):
+            for batch in (batch for batch in batches if aborted.has_records(batch)):
+                for record in (record for record in batch.records() if record.offset >= start):
+                    length = RECORD_OVERHEAD + len(record.key or b"") + len(record.value or b"")
+                    length += sum(len(name) + len(value or b"") + 4 for name, value in record.headers)
+                    if records and size + length > BATCH_BYTES:
+                        yield records, codec
+                        records, size = [], 0
+                    records.append(record)
+                    size, codec = size + length, batch.compression
+        if records:
+            yield records, codec
+
+    async def _produce(self, records: list[Record], codec: Compression) -> None:
+        sent, self._sent = await self._count_sent() if self._sent is None else self._sent, None
+        if missing := records[sent - self.count :]:
+            builder, (name, number) = BatchBuilder(codec), self._key
+            for record in missing:
+                builder.append(record.key, record.value, record.headers, timestamp_ms=record.timestamp_ms)
+            producer = ProducerId(self._producer.producer_id), ProducerEpoch(self._producer.producer_epoch)
+            partitions = [{"index": number, "records": builder.build(*producer, sent % SEQUENCE_COUNT)}]
+            response = await self._kafka.kafka.ask(
+                self._kafka.leader(self._key),
+                "produce",
+                9,
+                purpose=f"produce-{number % CONCURRENCY}",
+                acks=-1,
+                timeout=PRODUCE_TIMEOUT,
+                topic_data=[{"name": name, "partition_data": partitions}],
+            )
+            result = response.responses[0].partition_responses[0]
+            if result.error_code:
+                error = refusal(result.error_code, f"the records of {name}-{number}", result.error_message)
+                error.retriable |= result.error_code.name in _ALREADY_SENT
+                raise error
+            if result.base_offset != self._fork + sent:
+                raise self._foreign_records()
+        self._sent = sent + len(missing)
+
+    async def _count_sent(self) -> int:
+        name, number = self._key
+        if (end := (await self._kafka.offsets([self._key], "end")).get(self._key)) is None:
+            raise SourceUnavailable(f"Kafka does not give the end of {name}-{number}.")
+        topics = [{"name": name, "partition_indexes": (number,)}]
+        response = await self._kafka.kafka.ask(self._kafka.leader(self._key), "describe_producers", 0, topics=topics)
+        if (found := response.topics[0].partitions[0]).error_code:
+            raise refusal(found.error_code, f"the producers of {name}-{number}")
+        own = (each for each in found.active_producers if each.producer_id == self._producer.producer_id)
+        appended, sent = next((each.last_sequence + 1 for each in own), 0), end - self._fork
+        if appended % SEQUENCE_COUNT == sent % SEQUENCE_COUNT and sent >= self.count:
+            return sent
+        if appended > sent:
+            raise SourceUnavailable(f"Kafka has not committed the last records of {name}-{number} yet.")
+        raise self._foreign_records()
+
+    def _foreign_records(self) -> OttlaError:
+        problem = f"in Kafka, {self._key[0]}-{self._key[1]} has other records than those that were sent."
+        return NotReady(problem, hint="Another producer has written there. The groups were not moved.")
+
+
+async def _commit(kafka: SourceCluster, group: str, group_type: str, progress: list[GroupPosition]) -> None:
+    if isinstance(coordinator := (await kafka.coordinators([group]))[group], OttlaError):
+        raise coordinator
+    by_topic: dict[str, list[GroupPosition]] = {}
+    for each in progress:
+        by_topic.setdefault(each.topic, []).append(each)
+    if group_type == SHARE:
+        topics = [
+            {
+                "topic_name": name,
+                "partitions": [{"partition_index": e.partition, "start_offset": e.offset} for e in some],
+            }
+            for name, some in by_topic.items()
+        ]
+        response = await kafka.kafka.ask(coordinator, "alter_share_group_offsets", 0, group_id=group, topics=topics)
+        errors = [response.error_code, *(each.error_code for topic in response.responses for each in topic.partitions)]
+    else:
+        topics = [{"name": name, "partitions": list(map(_committed, some))} for name, some in by_topic.items()]
+        response = await kafka.kafka.ask(coordinator, "offset_commit", 8, group_id=group, member_id="", topics=topics)
+        errors = [each.error_code for topic in response.topics for each in topic.partitions]
+    for error in filter(None, errors):
+        raise refusal(error, f"the offsets of the group {group}")
+
+
+def _committed(progress: GroupPosition) -> dict[str, Any]:
+    return {
+        "partition_index": progress.partition,
+        "committed_offset": progress.offset,
+        "committed_metadata": progress.metadata,
+    }
