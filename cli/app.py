@@ -30,6 +30,7 @@ from .manage.queue_commands import queue_app
 from .manage.quorum_commands import quorum_app
 from .manage.topic_commands import topic_app
 from .manage.transaction_commands import transaction_app
+from .mirror.commands import mirror_app
 from .options import DEFAULT_SERVERS, OutputOption, Servers, Watch, examples, interval, seconds
 from .output import Output
 from .records.commands import bench_app, consume_command, produce_command
@@ -116,6 +117,7 @@ def _add_nodes(app: typer.Typer) -> None:
     )(_doctor)
     app.add_typer(upgrade_app(), name="upgrade")
     app.add_typer(backup_app(), name="backup")
+    app.add_typer(mirror_app(), name="mirror")
     app.add_typer(remote_app(), name="remote")
     app.add_typer(node_app(), name="node")
     app.add_typer(quorum_app(), name="quorum")

@@ -14,7 +14,7 @@ TASKS = {
     "Build applications": ("group", "queue", "txn", "schema", "streams", "connect"),
     "Monitor a cluster": ("status", "health", "doctor", "top", "bench"),
     "Run a cluster": ("start", "node", "config", "partition", "rebalance", "quota", "upgrade", "generate"),
-    "Back up and recover": ("backup", "remote", "quorum", "log"),
+    "Back up and recover": ("backup", "mirror", "remote", "quorum", "log"),
     "Control access": ("secure", "login", "logout", "user", "acl", "token", "cert", "audit"),
 }
 """The sections of `ottla --help`, with all commands in the order in which they are shown."""

@@ -94,7 +94,10 @@ class Member:
 
 
 class SimulatedCluster:
-    """Brokers ``b1`` ... ``bn``, which form a cluster of so many voters, and observers after them."""
+    """Brokers ``b1`` ... ``bn``, which form a cluster of so many voters, and observers after them.
+
+    A further cluster in the same world has another ``site``: the brokers of site 1 are ``c1`` ... ``cn``.
+    """
 
     def __init__(
         self,
@@ -107,6 +110,7 @@ class SimulatedCluster:
         kafka: bool = False,
         secured: bool = False,
         remote: bool = False,
+        site: int = 0,
     ) -> None:
         self.store = SimulatedStore(seed) if remote else None  # the remote store of all nodes
         self._kafka = kafka
@@ -114,8 +118,9 @@ class SimulatedCluster:
         self.loop = loop
         self.seed = seed
         self.faults = 0  # those that changed something
+        letter = chr(ord("b") + site)
         self.members = {
-            f"b{n}": Member(f"b{n}", f"10.0.0.{n}:{PORT}", CrashingStorage(seed * 100 + n))
+            f"{letter}{n}": Member(f"{letter}{n}", f"10.0.{site}.{n}:{PORT}", CrashingStorage(seed * 100 + n))
             for n in range(1, brokers + observers + 1)
         }
         self._voters = self.servers[:brokers]

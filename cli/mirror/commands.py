@@ -1,0 +1,159 @@
+"""The options of `ottla mirror`."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from ..options import DEFAULT_SERVERS, OutputOption, SecretFile, Servers, Yes, checked_pattern, examples
+from ..output import Output
+
+File = Annotated[Path | None, typer.Argument(metavar="[FILE]", help="TOML file with the settings.", show_default=False)]
+Name = Annotated[str | None, typer.Option("--name", metavar="NAME", help="Name of the mirror. Default: the only one")]
+Topics = Annotated[
+    str | None, typer.Option("--topic", metavar="RE", help="Only topics whose whole name matches. Default: all")
+]
+SETTINGS = """\b
+Settings in FILE:
+  from = "kafka1:9092,kafka2:9092"
+  name = "main"
+  topics = ["shop.*"]
+  exclude = [".*-test"]
+  exclude_groups = ["console-consumer-.*"]
+  skip = ["acls", "quotas", "users", "schemas"]
+  registry = "http://registry:8081"
+  http = "old1:7080"
+  rate = "50MB"
+  [login]   mechanism, user, password_file, token_file
+  [tls]     ca, cert, key
+"""
+
+
+def mirror_app() -> typer.Typer:
+    """Build the command group `ottla mirror`."""
+    app = typer.Typer(
+        help="Copy a Kafka or Ottla cluster at equal offsets, to move or as a standby.",
+        epilog=examples("ottla mirror run --from kafka1:9092", "ottla mirror show", "ottla mirror promote"),
+        no_args_is_help=True,
+        rich_markup_mode=None,
+    )
+    app.command(
+        "run",
+        help="Copy topics, groups, schemas and permissions until Ctrl-C. The copies are read-only until promoted.",
+        epilog=SETTINGS + "\n" + examples("ottla mirror run --from kafka1:9092", "ottla mirror run mirror.toml"),
+    )(_run)
+    app.command(
+        "show",
+        help="Show the lag, and everything that does not arrive. It needs neither the source nor the mirror's process.",
+        epilog=examples("ottla mirror show", "ottla mirror show -o json"),
+    )(_show)
+    app.command(
+        "promote",
+        help="Let mirrored topics take records. It is refused while the source is in use, or something is not copied.",
+        epilog=examples(
+            "ottla mirror promote", "ottla mirror promote --topic 'shop.*'", "ottla mirror promote --force"
+        ),
+    )(_promote)
+    app.command(
+        "resync",
+        help="Make stopped partitions equal to the source again. Records that only this cluster has are saved.",
+        epilog=examples("ottla mirror resync", "ottla mirror resync --promoted"),
+    )(_resync)
+    app.command(
+        "return",
+        help="Go back to Apache Kafka: send the records since the promotion, and move the groups there.",
+        epilog=examples("ottla mirror return --to kafka1:9092", "ottla mirror return mirror.toml"),
+    )(_return)
+    return app
+
+
+def _run(
+    file: File = None,
+    source: Annotated[
+        str | None, typer.Option("--from", metavar="HOST:PORT,...", help="Kafka ports of the cluster to copy.")
+    ] = None,
+    name: Annotated[
+        str | None, typer.Option("--name", metavar="NAME", help="Name of the mirror. Default: main")
+    ] = None,
+    secret_file: SecretFile = None,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    import logging
+
+    from ottla.mirror.process import run
+    from ottla.mirror.settings import read_settings
+
+    from ..sdk import with_client
+
+    settings = read_settings(file, source, name)
+    logging.basicConfig(format="%(asctime)s %(message)s", level=logging.INFO)
+    logging.getLogger("ottla.client").setLevel(logging.ERROR)  # the mirror reports what fails
+    with_client(servers, lambda client: run(client, settings), secret_file=secret_file)
+
+
+def _show(
+    name: Name = None,
+    output: OutputOption = Output.table,
+    secret_file: SecretFile = None,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    from ..sdk import with_client
+    from .show import show
+
+    with_client(servers, lambda client: show(client, name, output), secret_file=secret_file)
+
+
+def _promote(
+    topic: Topics = None,
+    force: Annotated[
+        bool, typer.Option("--force", help="The source is lost: go back to the last cut, and save the later records.")
+    ] = False,
+    name: Name = None,
+    yes: Yes = False,
+    secret_file: SecretFile = None,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    from ..sdk import with_client
+    from .changes import promote
+
+    pattern = checked_pattern(topic)
+    with_client(
+        servers, lambda client: promote(client, name, pattern, is_forced=force, yes=yes), secret_file=secret_file
+    )
+
+
+def _resync(
+    topic: Topics = None,
+    promoted: Annotated[
+        bool, typer.Option("--promoted", help="Also make promoted topics copies of the source again, as after a drill.")
+    ] = False,
+    name: Name = None,
+    yes: Yes = False,
+    secret_file: SecretFile = None,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    from ..sdk import with_client
+    from .changes import resync
+
+    pattern = checked_pattern(topic)
+    with_client(
+        servers, lambda client: resync(client, name, pattern, with_promoted=promoted, yes=yes), secret_file=secret_file
+    )
+
+
+def _return(
+    file: File = None,
+    to: Annotated[
+        str | None, typer.Option("--to", metavar="HOST:PORT,...", help="Brokers of Kafka. Default: the mirror's source")
+    ] = None,
+    topic: Topics = None,
+    name: Name = None,
+    yes: Yes = False,
+    secret_file: SecretFile = None,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    from ..sdk import with_client
+    from .changes import go_back
+
+    pattern = checked_pattern(topic)
+    with_client(servers, lambda client: go_back(client, name, file, to, pattern, yes=yes), secret_file=secret_file)

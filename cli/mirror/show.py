@@ -1,0 +1,74 @@
+"""`ottla mirror show`."""
+
+import sys
+from collections.abc import Iterable
+from typing import Any
+
+import msgspec
+
+from ottla.client.administration.mirrors import MirrorReport, describe_mirrors
+from ottla.client.client import Client
+from ottla.common.command_errors import NotFound
+from ottla.common.messages import counted, some_of, visible
+from ottla.protocol.mirror_state import Notice
+
+from ..output import Output, show_document, show_table
+
+START = "Start one: ottla mirror run --from HOST:PORT"
+
+
+async def show(client: Client, name: str | None, output: Output) -> None:
+    """Print the report of one mirror, or of all. Raises NotFound if there is none."""
+    reports = [each for each in await describe_mirrors(client) if name in (None, each.name)]
+    if not reports:
+        raise NotFound("this cluster has no mirror." if name is None else f"there is no mirror {name}.", hint=START)
+    if output is not Output.table:
+        show_document([_document(each) for each in reports], output)
+        return
+    for number, report in enumerate(reports):
+        _print("\n" * bool(number) + _summary(report))
+        if report.topics:
+            _print("")
+            rows = [each._asdict() | {"problem": each.problem or None} for each in report.topics]
+            show_table(rows, ("topic", "partitions", "behind", "problem"))
+        if report.promoted:
+            _print(f"\nPromoted: {some_of(report.promoted)}")
+        if report.notices:
+            _print("\n" + notices_text(report.notices))
+
+
+def _print(text: str) -> None:
+    sys.stdout.write("".join(f"{visible(line)}\n" for line in text.split("\n")))
+
+
+def _document(report: MirrorReport) -> dict[str, Any]:
+    topics = [each._asdict() for each in report.topics]
+    return report._asdict() | {"topics": topics, "notices": msgspec.to_builtins(report.notices)}
+
+
+def show_age(seconds: float) -> str:
+    """Return a time span in its largest unit that gives at least two of it."""
+    for unit, length in (("days", 86_400), ("hours", 3_600), ("minutes", 60)):
+        if seconds >= 2 * length:
+            return f"{seconds / length:.0f} {unit}"
+    return f"{seconds:.0f} s"
+
+
+def _summary(report: MirrorReport) -> str:
+    summary = f"The mirror {report.name} of {report.source} is {report.state}."
+    if report.lag_s is None:
+        return summary
+    if report.cut_age_s is None:
+        return f"{summary} It has no cut yet."
+    summary += f" Its last cut is {show_age(report.cut_age_s)} old, and has {counted(report.groups, 'group')}."
+    return summary + (
+        f" It has been incomplete for {show_age(report.lag_s)}." if report.lag_s > report.cut_age_s else ""
+    )
+
+
+def notices_text(notices: Iterable[Notice]) -> str:
+    """Return a line for each notice, those that prevent a planned promotion first, each with its remedy below."""
+    return "\n".join(
+        f"{'Problem' if each.blocks else 'Note'}: {each.problem}" + (f"\n  {each.remedy}" if each.remedy else "")
+        for each in sorted(notices, key=lambda each: not each.blocks)
+    )

@@ -1,0 +1,230 @@
+"""Promotions, planned and forced, and the way back to the old primary."""
+
+import asyncio
+
+import pytest
+
+from ottla.client import OttlaError
+from ottla.mirror import promotion, removal
+
+from .sites import Site, Sites, two_sites
+
+
+async def saved(site: Site) -> list[bytes | None]:
+    return [value for name in await site.topics() if name.startswith("removed.") for value in await site.values(name)]
+
+
+async def is_mirrored(site: Site, topic: str) -> bool:
+    return topic in [each.topic for each in (await site.report()).topics]
+
+
+def test_a_planned_promotion_names_what_still_uses_the_source() -> None:
+    async def story(s: Sites) -> None:
+        for name in ("shop", "payroll"):
+            await s.a.admin.create_topic(name, 1)
+            await s.a.send(name, b"1", b"2")
+        running = s.mirror()
+        await s.b.next_cut()
+
+        async def produce() -> None:
+            while True:
+                await s.a.send("payroll", b"more")
+                await asyncio.sleep(3)
+
+        producing = asyncio.create_task(produce())
+        async with s.a.client.consumer("shop", group="shippers", start="earliest") as consumer:
+            await anext(aiter(consumer))
+            await consumer.commit()
+            refusal = await s.b.refusal()
+            assert "still gets records in payroll." in refusal
+            assert "still in use in the source: shippers." in refusal
+            assert "shippers" not in await s.b.refusal("payroll")
+        await s.b.promote("shop")
+        assert await s.b.offsets("shippers") == await s.a.offsets("shippers")
+        await s.b.send("shop", b"here")
+        await s.a.send("shop", b"forgotten")
+        await s.b.until_named("shop is promoted, but has later records in the source")
+        assert await s.b.values("shop") == [b"1", b"2", b"here"]
+        producing.cancel()
+        running.kill()
+        assert "does not run" in await s.b.refusal()
+        s.mirror()
+        await s.b.promote()
+        await s.b.promote()
+        assert await s.b.records("payroll") == await s.a.records("payroll")
+        assert (await s.b.report()).state == "promoted"
+
+    two_sites(story)
+
+
+def test_a_group_that_has_moved_early_is_not_set_back() -> None:
+    async def story(s: Sites) -> None:
+        await s.a.admin.create_topic("t", 1)
+        await s.a.send("t", b"1", b"2", b"3")
+        await s.a.admin.set_offsets("early", {("t", 0): 1})
+        s.mirror()
+        await s.b.next_cut()
+        await s.b.next_cut()
+        await s.b.admin.set_offsets("early", {("t", 0): 3})
+        await s.b.promote()
+        assert await s.b.offsets("early") == {("t", 0): 3}
+
+    two_sites(story)
+
+
+async def lose_the_source_within_transactions(s: Sites) -> None:
+    """Leave a cut with one whole transaction between the records of an open one, and records after the cut."""
+    for name in ("in", "out"):
+        await s.a.admin.create_topic(name, 1)
+    await s.a.send("in", b"i0", b"i1")
+    s.mirror()
+    await s.b.next_cut()
+    async with s.a.client.transaction("slow") as slow:
+        await slow.send("out", b"slow 1")
+        await slow.flush()
+        async with s.a.client.transaction("fast") as fast:
+            await fast.send("out", b"fast")
+            await fast.commit_offsets({("in", 0): 1}, "g")
+        await s.b.until_named("waits for the copy of out-0")
+        await slow.send("out", b"slow 2")
+        await slow.commit_offsets({("in", 0): 2}, "g")
+        s.processes[0].pause()  # the next cut is due already
+    await s.a.admin.create_topic("late", 1)
+    await s.a.send("late", b"late")
+    await s.a.send("in", b"i2")
+    s.processes[0].resume()
+
+
+@pytest.fixture
+def slow_cuts(monkeypatch) -> None:
+    from ottla.mirror.process import MirrorProcess
+
+    watch = MirrorProcess._watch
+
+    async def late(process, until_s: float) -> None:
+        await watch(process, max(until_s, process._clock.monotonic() + 5))
+
+    monkeypatch.setattr(MirrorProcess, "_watch", late)
+
+
+@pytest.mark.usefixtures("slow_cuts")
+@pytest.mark.parametrize("dies_in", [None, "_open_saved", "_refill", "delete_kept"])
+def test_a_forced_promotion_goes_back_to_whole_transactions(dies_in, monkeypatch) -> None:
+    async def story(s: Sites) -> None:
+        await lose_the_source_within_transactions(s)
+        await asyncio.sleep(2)
+        s.a.kill()
+        assert await s.b.values("out") == [b"slow 1", b"fast", b"slow 2"]
+        if dies_in is not None:
+            with monkeypatch.context() as patch, pytest.raises(TypeError):  # noqa: PT012
+                patch.setattr(removal.Removal, dies_in, None)
+                await s.b.promote(force=True)
+        await s.b.promote(force=True)
+        assert [each[:3:2] for each in (await s.b.records("out"))[0]] == [(1, b"fast")]
+        assert (await s.b.values("in"), await s.b.offsets("g")) == ([b"i0", b"i1"], {("in", 0): 1})
+        assert sorted(await saved(s.b)) == [b"i2", b"slow 1", b"slow 2"]
+        assert not [name for name in await s.b.topics() if name.startswith("kept.")]
+        await s.b.send("out", b"new")
+        # The old primary returns, and takes one more record before it becomes the mirror.
+        await s.a.start()
+        await s.a.send("in", b"forgotten")
+        async with s.a.client.consumer("in", group="g") as consumer:
+            await anext(aiter(consumer))
+            s.mirror(s.b, exclude="removed.*")
+            await s.a.until_named("in is not copied, because groups still read it here")
+        await s.a.until(lambda: is_mirrored(s.a, "in"), "mirrored")
+        await s.a.next_cut()
+        for name in ("in", "out"):
+            assert await s.a.records(name) == await s.b.records(name)
+        assert sorted(await saved(s.a)) == [b"forgotten", b"i2", b"slow 1", b"slow 2"]
+        assert await s.a.offsets("g") == {("in", 0): 1}
+        await s.a.promote()
+        await s.a.send("out", b"home")
+        await s.b.until_named("in, out was promoted in the source after its promotion here")
+        await s.b.resync(promoted=True)
+        await s.b.next_cut()
+        assert await s.b.values("out") == [b"fast", b"new", b"home"]
+
+    two_sites(story)
+
+
+def test_a_failback_copies_only_what_came_after_the_fork(monkeypatch) -> None:
+    async def story(s: Sites) -> None:
+        await s.a.admin.create_topic("t", 1)
+        await s.a.send("t", *[bytes(1_000)] * 50)
+        first = s.mirror()
+        await s.b.next_cut()
+        await s.b.promote()
+        first.kill()
+        await s.b.send("t", b"new")
+        traffic = s.b.cluster.members["c1"].node.components.manager.traffic["t"]
+        before = traffic.bytes_out
+        s.mirror(s.b)
+        await s.a.next_cut()
+        assert 0 < traffic.bytes_out - before < 1_000
+        assert await s.a.records("t") == await s.b.records("t")
+        assert await s.a.topics() == ["t"]
+
+    two_sites(story)
+
+
+@pytest.mark.usefixtures("rare_syncs")
+def test_an_old_primary_that_has_lost_its_end_saves_what_it_got_instead() -> None:
+    async def story(s: Sites) -> None:
+        await s.a.admin.create_topic("t", 1)
+        await s.a.send("t", b"kept")
+        await s.a.cluster.stop("b1")
+        await s.a.start()
+        await s.a.send("t", *[b"copied" * 2_000] * 30)
+        first = s.mirror()
+        await s.b.next_cut()
+        s.a.lose_unsynced_data()
+        first.kill()
+        await s.b.promote(force=True)
+        await s.a.start()
+        assert len(await s.a.values("t")) < 31
+        await s.a.send("t", b"forgotten")
+        s.mirror(s.b)
+        await s.a.next_cut()
+        assert await s.a.records("t") == await s.b.records("t")
+        assert await saved(s.a) == [b"forgotten"]
+
+    two_sites(story)
+
+
+def test_a_drill_ends_with_a_standby_again() -> None:
+    async def story(s: Sites) -> None:
+        await s.a.admin.create_topic("t", 1)
+        await s.a.send("t", b"1")
+        await s.a.admin.set_offsets("g", {("t", 0): 0})
+        s.mirror()
+        await s.b.next_cut()
+        await s.b.promote(force=True)
+        await s.b.send("t", b"drill")
+        for group in ("g", "of the drill"):
+            await s.b.admin.set_offsets(group, "latest", topics="t")
+        await s.a.send("t", b"2", b"3")
+        await s.b.resync()
+        assert await s.b.values("t") == [b"1", b"drill"], "promoted topics need --promoted"
+        await s.b.resync(promoted=True)
+        await s.b.next_cut()
+        assert (await s.b.values("t"), await saved(s.b)) == ([b"1", b"2", b"3"], [b"drill"])
+        assert [await s.b.offsets(group) for group in ("g", "of the drill")] == [{("t", 0): 0}, {("t", 0): 1}]
+
+    two_sites(story)
+
+
+def test_a_forced_promotion_without_a_cut_says_so(monkeypatch) -> None:
+    monkeypatch.setattr(promotion, "SILENT_S", 3.0)
+
+    async def story(s: Sites) -> None:
+        await s.a.admin.create_topic("t", 1)
+        await s.a.send("t", *[bytes(10_000)] * 50)
+        s.mirror(rate="20KB")
+        await s.b.until_named("waits for the copy of t-0")
+        assert "waits for the copy of t-0" in await s.b.refusal()
+        with pytest.raises(OttlaError, match="t-0 is not at the cut"):
+            await s.b.promote(force=True)
+        assert 0 < len(await s.b.values("t")) < 50
+
+    two_sites(story)

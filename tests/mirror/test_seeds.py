@@ -1,0 +1,11 @@
+"""Some histories of failovers.py."""
+
+import pytest
+
+from .failovers import run
+
+
+@pytest.mark.quick_cases(seed=1)
+@pytest.mark.parametrize("seed", range(12))
+def test_a_failover_and_a_failback_lose_no_acknowledged_record(seed: int) -> None:
+    assert run(seed) > 20
