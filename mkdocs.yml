@@ -59,6 +59,7 @@ nav:
       - guides/operations.md
       - guides/security.md
       - guides/backups.md
+      - guides/standby.md
       - guides/tiered-storage.md
       - guides/console.md
       - guides/alerts.md
@@ -70,6 +71,7 @@ nav:
       - reference/cluster.md
       - reference/security.md
       - reference/backups.md
+      - reference/mirrors.md
       - reference/remote-store.md
       - reference/monitoring.md
       - reference/console.md

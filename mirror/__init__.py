@@ -1,1 +1,1 @@
-"""Mirrors: copies of the topics of another cluster at equal offsets. docs/internals/mirrors.md has the design."""
+"""Mirrors: copies of the topics of another cluster at equal offsets. Decision 38 has the design."""

@@ -1,7 +1,7 @@
 """`ottla mirror run`: the process of a mirror.
 
 The copier runs all the time. Beside it, one loop takes a cut every few seconds, follows the source's topics and
-settings, and executes what commands have asked for in the stored state. docs/internals/mirrors.md has the design.
+settings, and executes what commands have asked for in the stored state. Decision 38 has the design.
 """
 
 import asyncio
