@@ -73,17 +73,17 @@ def test_a_group_that_has_moved_early_is_not_set_back() -> None:
 
 
 async def lose_the_source_within_transactions(s: Sites) -> None:
-    """Leave a cut with one whole transaction between the records of an open one, and records after the cut."""
+    """Leave a cut with a whole transaction that overlaps an open one, and records after the cut."""
     for name in ("in", "out"):
         await s.a.admin.create_topic(name, 1)
     await s.a.send("in", b"i0", b"i1")
     s.mirror()
     await s.b.next_cut()
     async with s.a.client.transaction("slow") as slow:
-        await slow.send("out", b"slow 1")
-        await slow.flush()
         async with s.a.client.transaction("fast") as fast:
-            await fast.send("out", b"fast")
+            for transaction, value in ((fast, b"fast 1"), (slow, b"slow 1"), (fast, b"fast 2")):
+                await transaction.send("out", value)
+                await transaction.flush()
             await fast.commit_offsets({("in", 0): 1}, "g")
         await s.b.until_named("waits for the copy of out-0")
         await slow.send("out", b"slow 2")
@@ -114,13 +114,13 @@ def test_a_forced_promotion_goes_back_to_whole_transactions(dies_in, monkeypatch
         await lose_the_source_within_transactions(s)
         await asyncio.sleep(2)
         s.a.kill()
-        assert await s.b.values("out") == [b"slow 1", b"fast", b"slow 2"]
+        assert await s.b.values("out") == [b"fast 1", b"slow 1", b"fast 2", b"slow 2"]
         if dies_in is not None:
             with monkeypatch.context() as patch, pytest.raises(TypeError):  # noqa: PT012
                 patch.setattr(removal.Removal, dies_in, None)
                 await s.b.promote(force=True)
         await s.b.promote(force=True)
-        assert [each[:3:2] for each in (await s.b.records("out"))[0]] == [(1, b"fast")]
+        assert [each[:3:2] for each in (await s.b.records("out"))[0]] == [(0, b"fast 1"), (2, b"fast 2")]
         assert (await s.b.values("in"), await s.b.offsets("g")) == ([b"i0", b"i1"], {("in", 0): 1})
         assert sorted(await saved(s.b)) == [b"i2", b"slow 1", b"slow 2"]
         assert not [name for name in await s.b.topics() if name.startswith("kept.")]
@@ -143,7 +143,7 @@ def test_a_forced_promotion_goes_back_to_whole_transactions(dies_in, monkeypatch
         await s.b.until_named("in, out was promoted in the source after its promotion here")
         await s.b.resync(promoted=True)
         await s.b.next_cut()
-        assert await s.b.values("out") == [b"fast", b"new", b"home"]
+        assert await s.b.values("out") == [b"fast 1", b"fast 2", b"new", b"home"]
 
     two_sites(story)
 
