@@ -52,6 +52,7 @@ class Origin(msgspec.Struct, frozen=True, array_like=True):
     generation: Int32 = 1  # that of the origin's own origin plus one, which shows the newer side after a failback
     epochs: Annotated[tuple[int, ...], OfTopic] = ()
     time_ms: int = 0  # of the cut
+    is_planned: bool = False  # at its promotion, the origin had no record beyond the fork offsets
 
     def fork(self, partition: int) -> int:
         """Return the fork offset of a partition."""
