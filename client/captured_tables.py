@@ -12,6 +12,7 @@ import msgspec
 
 from .cluster.metadata import Cluster
 from .errors import TopicNotFound
+from .origins import origin_of
 from .table_headers import TableHeader
 
 TABLES_TOPIC = "connect-tables"
@@ -50,6 +51,17 @@ def parse_captured(values: Iterable[bytes | None]) -> Iterator[CapturedTable]:
     for value in values:
         with suppress(msgspec.MsgspecError, UnicodeError):
             yield msgspec.json.decode(value or b"", type=CapturedTable)
+
+
+async def inherited_id(cluster: Cluster, tables: Iterable[CapturedTable], topic_id: str) -> str:
+    """Return the id of a topic's origin if some of these descriptions may have it, or nothing. Raises OttlaError.
+
+    The tables of the origin are those of a restored or promoted topic, too.
+    """
+    if not topic_id or all(table.topic_id in ("", topic_id) for table in tables):
+        return ""
+    origin = await origin_of(cluster, topic_id)
+    return "" if origin is None else origin.topic_id
 
 
 async def current_topic_id(cluster: Cluster, topic: str) -> str:

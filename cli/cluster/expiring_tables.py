@@ -21,7 +21,7 @@ async def expiring_tables(client: Client, topics: Sequence[TopicMetadata]) -> li
     try:
         async with asyncio.timeout(TIMEOUT_S):
             await registry.refresh()
-            described = {topic.name: registry.tables(topic.name, topic.topic_id or "") for topic in readable}
+            described = {it.name: await registry.current_tables(it.name, it.topic_id or "") for it in readable}
             for name in sorted(described, key=lambda name: not described[name]):  # sampling the others takes longer
                 if tables := described[name] or ([] if RESERVED.search(name) else await sampled_tables(client, name)):
                     config = {entry.name: entry.value for entry in await client.admin.topic_config(name)}

@@ -496,7 +496,7 @@ class Cluster:
                     problems.append((str(address), str(error)))
                     unsure = unsure or not isinstance(error, _NotConnected)
                     continue
-                if isinstance(response, ErrorResponse) and _is_unknown(response):
+                if isinstance(response, ErrorResponse) and is_unknown_request(response):
                     too_old = response  # during an upgrade, others may know this request
                     continue
                 if not isinstance(response, ErrorResponse) or not _is_worth_retrying(response.error):
@@ -658,7 +658,7 @@ class _OtherCluster(ConnectionLost):
     """The node belongs to another cluster."""
 
 
-def _is_unknown(response: ErrorResponse) -> bool:
+def is_unknown_request(response: ErrorResponse) -> bool:
     """Return whether a node could not read the request, because its release is older than this program."""
     return response.error is ErrorCode.INVALID_REQUEST and response.message.startswith("the frame's header is not a")
 

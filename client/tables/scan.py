@@ -17,6 +17,7 @@ from ..consume.offsets import look_up, offsets_for_time
 from ..consume.options import ConsumerOptions, FetchedBatch, PartitionState
 from ..consume.reader import Decoding, RecordReader
 from ..errors import ConfigError, OttlaError, TopicNotFound
+from ..origins import continues, origin_of
 from ..records import RecordColumns
 
 CHUNK_RECORDS = 8192
@@ -74,6 +75,21 @@ def parse_bound(name: str, given: Any, now_ms: int) -> int | str | Mapping[int, 
     raise ConfigError(f"{name} is {given!r:.100}.", hint=_BOUND_HINT)
 
 
+async def _check_inherited(cluster: Cluster, topic: str, topic_id: TopicId, ends: TableEnds) -> None:
+    """Raise TopicNotFound unless the ends of another topic hold in this one."""
+    origin = await origin_of(cluster, topic_id)
+    if origin is None or origin.topic_id != ends.topic_id:
+        message = f"the offsets belong to another topic than {topic}, or it was deleted and created again."
+        hint = "Read it from its beginning."
+    elif beyond := [number for number, end in ends.items() if not continues(origin, origin.topic_id, number, end)]:
+        ranges = ", ".join(f"{origin.fork(number)} to {ends[number] - 1} of {topic}-{number}" for number in beyond)
+        message = f"{topic} was restored or promoted, and no longer has the same records at the offsets {ranges}."
+        hint = f"Discard those rows, and give the offsets { {n: min(end, origin.fork(n)) for n, end in ends.items()} }."
+    else:
+        return
+    raise TopicNotFound(message, code=ErrorCode.UNKNOWN_TOPIC_ID.stable_code, hint=hint)
+
+
 async def find_ranges(
     cluster: Cluster,
     topic: str,
@@ -88,11 +104,8 @@ async def find_ranges(
     assert topic_id is not None
     numbers = sorted(range(count) if partitions is None else set(partitions))
     for bound in (since, until):
-        if getattr(bound, "topic_id", None) not in (None, topic_id):
-            message = f"the offsets belong to another topic than {topic}, or it was deleted and created again."
-            raise TopicNotFound(
-                message, code=ErrorCode.UNKNOWN_TOPIC_ID.stable_code, hint="Read it from its beginning."
-            )
+        if isinstance(bound, TableEnds) and bound.topic_id not in (None, topic_id):
+            await _check_inherited(cluster, topic, topic_id, bound)
     for number in (*numbers, *(each for bound in (since, until) if isinstance(bound, Mapping) for each in bound)):
         if not 0 <= number < count:
             raise TopicNotFound(f"{topic} has partitions 0 to {count - 1}, not {number}.")

@@ -18,7 +18,7 @@ import pyarrow as pa
 from ottla.protocol.offsets import EARLIEST
 
 from ..administration.schemas import SchemaNotFound
-from ..captured_tables import TABLES_TOPIC, CapturedTable, current_topic_id, parse_captured
+from ..captured_tables import TABLES_TOPIC, CapturedTable, current_topic_id, inherited_id, parse_captured
 from ..cluster.metadata import Cluster
 from ..consume.arguments import check_whole, chosen_partitions
 from ..consume.reader import Decoding, OnError
@@ -277,15 +277,16 @@ class Table:
 
     async def _captured(self, ranges: TopicRanges) -> list[CapturedTable]:
         """Return the tables that sources have described for the topic. The records of Singer taps have no headers."""
-        newest: dict[tuple[str, str, str], CapturedTable] = {}
+        newest: dict[tuple[str, ...], CapturedTable] = {}
         with suppress(NotAuthorized):
             if await current_topic_id(self._cluster, TABLES_TOPIC):
                 registry = await find_ranges(self._cluster, TABLES_TOPIC, [0], None, None)
                 async with aclosing(read_range(self._cluster, registry, 0, registry.ranges[0])) as chunks:
                     async for chunk in chunks:
                         tables = parse_captured(chunk.values)
-                        newest |= {table.origin: table for table in tables if table.topic_id == ranges.topic_id}
-        return list(newest.values())
+                        newest |= {(it.topic_id, *it.origin): it for it in tables if it.topic == ranges.topic}
+        ids = ranges.topic_id, await inherited_id(self._cluster, newest.values(), ranges.topic_id)
+        return list({it.origin: it for it in newest.values() if it.topic_id and it.topic_id in ids}.values())
 
     async def _sampled(self, ranges: TopicRanges) -> AsyncGenerator[Chunk, None]:
         """Iterate over the first records of each partition, and over those at its last offsets."""

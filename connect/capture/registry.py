@@ -6,9 +6,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 import msgspec
+from msgspec.structs import replace
 
 from ottla.client import Client, NotAuthorized, TopicExists
-from ottla.client.captured_tables import TABLES_TOPIC, CapturedTable, current_topic_id, parse_captured
+from ottla.client.captured_tables import TABLES_TOPIC, CapturedTable, current_topic_id, inherited_id, parse_captured
 from ottla.client.table_headers import KEY, TABLE, header, parse_names, parse_table
 
 log = logging.getLogger("ottla.connect")
@@ -22,12 +23,21 @@ class TableRegistry:
         self._is_allowed = True
         self._topic_id, self._next_offset = "", 0
         self._by_topic: defaultdict[str, dict[tuple[str, str, str], CapturedTable]] = defaultdict(dict)
+        self._inherited_ids: dict[str, str] = {}  # by the id of a topic
         self.origins: set[tuple[str, str, str]] = set()  # of all tables that were ever described
         self.written_ms: dict[tuple[str, ...], int] = {}  # the timestamp of each description, by topic and origin
 
     def tables(self, topic: str, topic_id: str) -> list[CapturedTable]:
         """Return the tables of a topic, in the order in which they have claimed it."""
-        return [table for table in self._by_topic.get(topic, {}).values() if topic_id and table.topic_id == topic_id]
+        ids = {topic_id, self._inherited_ids.get(topic_id, "")} - {""}
+        return [replace(it, topic_id=topic_id) for it in self._by_topic.get(topic, {}).values() if it.topic_id in ids]
+
+    async def current_tables(self, topic: str, topic_id: str) -> list[CapturedTable]:
+        """Return ``tables``, which from now on include those of the topic from which it was restored or promoted."""
+        tables = self._by_topic.get(topic, {}).values()
+        if topic_id not in self._inherited_ids and any(table.topic_id not in ("", topic_id) for table in tables):
+            self._inherited_ids[topic_id] = await inherited_id(self._client.cluster, tables, topic_id)
+        return self.tables(topic, topic_id)
 
     async def refresh(self, *, creates: bool = False) -> None:
         """Read the new descriptions. With ``creates``, the topic is created if it is missing."""

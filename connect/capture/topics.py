@@ -144,7 +144,7 @@ class CaptureTopics:
     async def _claim(self, table: CapturedTable) -> CapturedTable:
         """Store the description of a table, and return it. Raises ConfigError if its topic has another table."""
         registry = self._registry
-        claims = registry.tables(table.topic, table.topic_id)
+        claims = await registry.current_tables(table.topic, table.topic_id)
         before = next((claim for claim in claims if claim.origin == table.origin), None)
         is_upgraded = table.origin in self._resumed and table.origin not in registry.origins
         if before is None and not is_upgraded and not self._may_share:

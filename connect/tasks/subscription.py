@@ -49,7 +49,7 @@ class SinkSubscription:
         await self._registry.refresh()
         empty = []
         for topic in filter(None, map(self._client.cluster.known_topic, self._topics)):
-            for table in self._registry.tables(topic.name, topic.topic_id or ""):
+            for table in await self._registry.current_tables(topic.name, topic.topic_id or ""):
                 if self._handled.get((table.topic, *table.origin)) == table:
                     continue
                 if table.header.columns and await self._is_empty(table.topic):

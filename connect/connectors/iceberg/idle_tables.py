@@ -25,7 +25,7 @@ class IdleTables:
         """Run a round. ``batches`` counts the batches that the sink has got for each topic."""
         await self._registry.refresh()
         for topic, topic_id in topic_ids.items():
-            for table in self._registry.tables(topic, topic_id)[-1:]:
+            for table in (await self._registry.current_tables(topic, topic_id))[-1:]:
                 previous, current = self._previous.pop(topic, None), (table, batches[topic])
                 # After a failure ``_previous`` lacks the topic, so the next round reaches the topics behind it.
                 if previous == current != self._followed.get(topic):

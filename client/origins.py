@@ -1,0 +1,66 @@
+"""Whether a position that was stored for one topic holds in another, which was restored or promoted from it.
+
+Such a copy has a new id and the offsets of its origin. In each partition, the two have the same committed records
+below the fork offset. From there on, the copy lacks the origin's records, or has others at their offsets. So whoever
+has read the origin up to the fork offset, or less, continues exactly there. Whoever has read further cannot.
+
+With the fork offset 100, a sink at offset 90 continues at 90. One at 120 has written 20 offsets that are used again.
+"""
+
+import asyncio
+
+from ottla.log.model import TopicId
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.mirrors import MIRROR_WRITER, DescribeOriginsRequest, Origin, OriginsDescribed
+from ottla.protocol.requests import ErrorResponse
+
+from .cluster.metadata import Cluster, is_unknown_request
+from .errors import ConfigError, error_for
+
+RESTORE_BACKUP = "restore.backup"
+PAUSE_S, LAG_S = 0.1, 5.0
+"""A node may learn of a new topic so much later than another."""
+
+
+def continues(origin: Origin | None, topic_id: str, partition: int, offset: int) -> bool:
+    """Whether a position that was stored for the topic ``topic_id`` holds in a topic with this origin."""
+    return origin is not None and origin.topic_id == topic_id and offset <= origin.fork(partition)
+
+
+def lacks_origins(response: ErrorResponse) -> bool:
+    """Whether a request about origins was refused because of the cluster's release or feature level."""
+    return response.error is ErrorCode.UNSUPPORTED_VERSION or is_unknown_request(response)
+
+
+async def origin_of(cluster: Cluster, topic_id: str) -> Origin | None:
+    """Return the origin of a topic, if it has one. It needs the permission to describe it. Raises OttlaError."""
+    described = await _described(cluster, topic_id)
+    return None if described is None else described.origins[0]
+
+
+async def final_origin(cluster: Cluster, topic: str, topic_id: str) -> Origin | None:
+    """Return what ``origin_of`` does. Raises ConfigError while the topic is being copied, since that may change."""
+    configs = (await cluster.current_topic(topic)).configs  # first, because a copy ends after its origin is stored
+    if (described := await _described(cluster, topic_id)) is None:
+        return None
+    if configs.get(MIRROR_WRITER) or configs.get(RESTORE_BACKUP):
+        state, end = ("mirrored", "its promotion") if configs.get(MIRROR_WRITER) else ("being restored", "the restore")
+        raise ConfigError(
+            f"the destination has offsets of another topic than {topic}, which is {state}.",
+            hint=f"Start the sink again after {end}.",
+        )
+    return described.origins[0]
+
+
+async def _described(cluster: Cluster, topic_id: str) -> OriginsDescribed | None:
+    until_s = cluster.clock.monotonic() + LAG_S
+    while True:
+        response = (await cluster.ask_any(DescribeOriginsRequest((TopicId(topic_id),)))).response
+        if isinstance(response, OriginsDescribed):
+            return response
+        assert isinstance(response, ErrorResponse)
+        if lacks_origins(response):
+            return None
+        if response.error is not ErrorCode.UNKNOWN_TOPIC_ID or cluster.clock.monotonic() > until_s:
+            raise error_for(response.error, response.message)
+        await asyncio.sleep(PAUSE_S)

@@ -1,0 +1,7 @@
+"""The origin of a restored or promoted topic, and the rule for the positions that were stored for it."""
+
+from ottla.protocol.mirrors import Origin as TopicOrigin
+
+from ..origins import continues, final_origin, origin_of
+
+__all__ = ["TopicOrigin", "continues", "final_origin", "origin_of"]
