@@ -15,22 +15,26 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.common.messages import counted, eprint, some_of
 from ottla.common.progress import progress
 from ottla.log.batch.batch_format import CRC_START
 from ottla.log.batch.records import batches_in
-from ottla.log.model import Offset, TopicIdPartition
+from ottla.log.model import Offset, TopicId, TopicIdPartition
 from ottla.log.remote.part import partition_folder
 from ottla.protocol.backups import DescribedLog, LogRead, ReadLogRequest
 from ottla.protocol.features import REPEATED_RESTORE_LEVEL
+from ottla.protocol.mirrors import Origin
 from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from ottla.raft.metadata.image import MetadataImage
 
 from .contents import LogManifest
 from .locations import BackupLocation, read_stored
 from .nodes import Nodes, bounded_gather
+from .restored_origins import store_origins
 from .restored_parts import restore_pointers
 from .restored_topics import CONCURRENCY, REPEATED, LogRestorer, RestoreTarget, chunks, finish_topics, pause_topics
 
@@ -94,6 +98,7 @@ async def add_later_parts(
         with suppress(OttlaError):  # the first error is the one to report
             await finish_topics(client, backup + REPEATED, names)
         raise
+    await store_origins(client, _advanced_origins(cluster, topics, partitions))
     if configs:
         await bounded_gather(CONCURRENCY, (partial(client.admin.alter_topic_config, n, dict(configs)) for n in names))
     await finish_topics(client, backup + REPEATED, names)
@@ -131,6 +136,23 @@ async def _partitions(
         end = pointer.restored_end if pointer.origins and pointer.origins[-1].folder == source else None
         partitions.append(_Partition(each.name, key, log, described[key], end))
     return partitions
+
+
+def _advanced_origins(
+    cluster: MetadataImage, topics: Sequence[RestoreTarget], partitions: Sequence[_Partition]
+) -> dict[TopicId, Origin]:
+    """Return the origins whose fork offsets rise to the ends of later parts, also those of an interrupted attempt."""
+    ends = {each.key: each.log.log_end if each.gain else each.restored_end or 0 for each in partitions}
+    changed = {}
+    for each in topics:
+        topic_id = cluster.topics[each.name].topic_id
+        if (origin := cluster.origins.get(topic_id)) is None or origin.topic_id != each.topic.topic_id:
+            continue  # it was restored below level 5, so its sinks have started again
+        forks = tuple(max(fork, ends.get(TopicIdPartition(topic_id, n), 0)) for n, fork in enumerate(origin.forks))
+        if forks != origin.forks:
+            higher = tuple(max(fork, origin.end(number)) for number, fork in enumerate(forks))
+            changed[topic_id] = replace(origin, forks=forks, ends=() if higher == forks else higher)
+    return changed
 
 
 async def _is_unchanged(nodes: Nodes, location: BackupLocation, partition: _Partition) -> bool:

@@ -14,6 +14,7 @@ from ottla.common.messages import counted, eprint, show_bytes, some_of
 from ottla.common.progress import progress
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.protocol.message import INTERNAL_TOPICS, SCHEMA_TOPIC
+from ottla.protocol.mirrors import STATE_PREFIX
 from ottla.protocol.topic_patterns import matching
 from ottla.raft.metadata.config_tables import REMOTE_ENABLE, RETENTION_GROUPS, groups_of
 from ottla.raft.metadata.image import MetadataImage, Topic
@@ -24,6 +25,7 @@ from .locations import BackupLocation, newest_complete, newest_with_records, rea
 from .nodes import Nodes, bounded_gather
 from .repeated_restore import add_later_parts
 from .restored_groups import read_progress, restore_offsets, restore_queues
+from .restored_origins import origin_in_backup, store_origins
 from .restored_parts import (
     PartsPlan,
     check_cluster,
@@ -114,6 +116,7 @@ async def _restore(
     started_s = client.cluster.clock.monotonic()
     image = image_in(await read_stored(location, backup.metadata), backup.cluster_id)
     await _warn_if_partial(location, name, backup, image, wanted)
+    _name_mirror_states(backup, image, wanted)
     chosen = _chosen(backup, image, wanted)
     registry = registry_in(backup, image)
     await _check_files(location, backup, chosen)
@@ -142,6 +145,7 @@ async def _restore(
         if isinstance(location, StoreLocation):
             chosen = await restore_pointers(nodes, image, chosen, ids)
         restorer = await _restore_records(nodes, location, chosen, ids)
+        await _restore_origins(client, backup, image, chosen, ids)
         await warn_of_retention(restorer, chosen, effective, client.cluster.clock.now_ms())
         await _restore_groups(client, nodes, location, backup, image, chosen, ids, wanted)
         if wanted.is_whole:
@@ -270,11 +274,21 @@ async def _security_mode(client: "Client") -> str:
         return "on"
 
 
+def _matching(backup: Backup, image: MetadataImage, wanted: RestoreSelection) -> Sequence[str]:
+    present = [topic.name for topic in backup.topics] if backup.has_records else image.topics
+    names = [name for name in present if name not in INTERNAL_TOPICS]
+    return sorted(names) if wanted.pattern is None else matching(wanted.pattern, names)
+
+
+def _name_mirror_states(backup: Backup, image: MetadataImage, wanted: RestoreSelection) -> None:
+    if states := [name for name in _matching(backup, image, wanted) if name.startswith(STATE_PREFIX)]:
+        eprint(f"The state of mirrors is not restored: {some_of(states)}. Their topics become ordinary ones.")
+
+
 def _chosen(backup: Backup, image: MetadataImage, wanted: RestoreSelection) -> list[RestoreTarget]:
     """Return the topics to restore, without the registry. Raises NotFound if none matches."""
     copies = {topic.name: topic.logs for topic in backup.topics}
-    names = [name for name in (copies if backup.has_records else image.topics) if name not in INTERNAL_TOPICS]
-    chosen = sorted(names) if wanted.pattern is None else matching(wanted.pattern, names)
+    chosen = [name for name in _matching(backup, image, wanted) if not name.startswith(STATE_PREFIX)]
     if wanted.pattern is not None and not chosen:
         raise NotFound(f"the backup has no topic that matches {wanted.pattern}.")
     return [RestoreTarget(image.topics[name], wanted.prefix + name, copies.get(name, ())) for name in chosen]
@@ -302,6 +316,13 @@ async def _restore_records(
         await bounded_gather(CONCURRENCY, (partial(restorer.restore, partition, log) for partition, log in logs))
     await restorer.until_whole(logs)
     return restorer
+
+
+async def _restore_origins(
+    client: "Client", backup: Backup, image: MetadataImage, topics: Iterable[RestoreTarget], ids: Mapping[str, TopicId]
+) -> None:
+    origins = {ids[it.name]: origin_in_backup(image, it.topic.topic_id, it.logs, backup.made_ms) for it in topics}
+    await store_origins(client, origins)
 
 
 async def _restore_groups(

@@ -21,6 +21,7 @@ from ottla.log.errors import CorruptBatch
 from ottla.log.model import Offset, TopicId, TopicIdPartition
 from ottla.protocol.backups import DescribedLog, LogRestored, RestoreLogRequest
 from ottla.protocol.message import SCHEMA_TOPIC
+from ottla.protocol.mirrors import MIRROR_WRITER
 from ottla.raft.metadata.config_tables import RESTORE_BACKUP, RETENTION_GROUPS, groups_of
 from ottla.raft.metadata.image import Topic
 
@@ -33,6 +34,8 @@ REPEATED = "-add"
 """Follows the backup's name in these marks while a repeated restore adds later parts. Marks have only hex digits."""
 OF_OLD_NODES = ("follower.replication.throttled.replicas", "leader.replication.throttled.replicas")
 """Configs that name nodes of the cluster that was backed up."""
+NOT_RESTORED = (*OF_OLD_NODES, MIRROR_WRITER)
+"""A restored topic is no mirror's, even if its original was."""
 CONCURRENCY = 8
 
 
@@ -73,7 +76,7 @@ async def begin_topics(
     machines = count_machines(client)
 
     async def make(each: RestoreTarget) -> None:
-        kept = {name: value for name, value in each.topic.configs.items() if name not in OF_OLD_NODES}
+        kept = {name: value for name, value in each.topic.configs.items() if name not in NOT_RESTORED}
         if prefix and RETENTION_GROUPS in kept:
             kept[RETENTION_GROUPS] = ",".join(prefix + group for group in groups_of(kept[RETENTION_GROUPS]))
         await client.admin.create_topic(

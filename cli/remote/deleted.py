@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING
 
 from ottla.backup.nodes import PAUSE_S, Nodes, ResponseT, bounded_gather
 from ottla.backup.remote_parts import PartitionParts
+from ottla.backup.restored_origins import new_origin, store_origins
 from ottla.backup.restored_parts import CONCURRENCY, latest_parts
 from ottla.backup.restored_settings import BY_AGE, BY_SIZE, POLICY
-from ottla.backup.restored_topics import OF_OLD_NODES, RESTORED, RESTORING, count_machines, finish_topics
+from ottla.backup.restored_topics import NOT_RESTORED, RESTORED, RESTORING, count_machines, finish_topics
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.common.command_errors import NotFound, UsageProblem, incomplete
 from ottla.common.messages import counted, eprint, show_bytes, some_of
@@ -230,7 +231,7 @@ async def undelete(client: "Client", topic: str, new_name: str | None = None) ->
         )
     count, pointers, problems = await _plan(nodes, image, notes)
     if present is None:
-        left_out = {*OF_OLD_NODES, REMOTE_ENABLE, DELETE_ON_DISABLE, POLICY}
+        left_out = {*NOT_RESTORED, REMOTE_ENABLE, DELETE_ON_DISABLE, POLICY}
         configs = {key: value for key, value in note.configs.items() if key not in left_out}
         configs |= {} if note.topic else dict.fromkeys((BY_AGE, BY_SIZE), "-1")
         await client.admin.create_topic(
@@ -241,6 +242,10 @@ async def undelete(client: "Client", topic: str, new_name: str | None = None) ->
         )
     topic_id = (await nodes.read_metadata())[1].topics[name].topic_id
     await _attach(nodes, topic_id, pointers)
+    if note.reason != "replaced":  # otherwise the topic with that id has had other records at these offsets, too
+        ends = [pointers[number].end_offset if number in pointers else 0 for number in range(count)]
+        origin = new_origin(image, note.folder.partition("/")[0], _id_of(note), ends, ends, note.noted_ms)
+        await store_origins(client, {topic_id: origin})
     if takes_over:
         await nodes.send_to_any(TakeOverRequest(topic_id), TakenOver)
     await finish_topics(client, mark, [name])

@@ -88,6 +88,7 @@ def test_a_deleted_topic_is_listed_and_comes_back_after_a_restart_of_all_nodes(c
     async def story(t: Tiered) -> None:
         t.written = await fill(t)
         parts = parts_in(t.store.objects, folder_of(t))
+        original, end = t.image().topics["t"].topic_id, t.pointer.end_offset
         await t.client.admin.delete_topic("t")
         await restart_all(t)
         await asyncio.sleep(GRACE_S / 2)
@@ -98,6 +99,8 @@ def test_a_deleted_topic_is_listed_and_comes_back_after_a_restart_of_all_nodes(c
         assert not (await check_store(t.client, False)).findings
         await undelete(t.client, "t")
         assert t.image().topics["t"].configs["retention.ms"] == "-1"
+        origin = t.image().origins[t.image().topics["t"].topic_id]
+        assert (origin.cluster_id, origin.topic_id, origin.forks) == (t.image().cluster_id, original, (end,))
         await fill(t)
         await asyncio.sleep(2 * GRACE_S)
         assert await t.read() == t.written
@@ -306,6 +309,7 @@ def test_a_cluster_that_was_rolled_back_goes_on_when_the_operator_says_so_and_th
         await resume(t.client, ["t"])
         await fill(t, 70)
         await undelete(t.client, "t", "other")
+        assert not t.image().origins, "positions with the id of t may be of either history"
         await asyncio.sleep(GRACE_S + DAY_S)
         assert (await t.read(), await t.read(topic="other"), await problems(t)) == (t.written, other, [])
         await t.client.admin.delete_topic("other")

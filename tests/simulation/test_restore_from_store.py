@@ -289,9 +289,11 @@ def test_a_restore_counts_what_it_leaves_out_and_latest_adds_it_in_place(uploads
             await consumer.commit()
         await t.client.admin.delete_records("t", {0: 3})
         topic_id = t.image().topics["t"].topic_id
+        assert t.image().origins[topic_id].end(0) == old.end
         for said in (f"Added up to {left_out} records to t-0", "no later records"):
             await restore_into(t, is_latest=True, takes_over=True)
             assert said in capsys.readouterr().err
+            assert t.image().origins[topic_id].forks == (old.end + left_out,)
         t.written = {offset: value for offset, value in old.uploaded.items() if offset >= 3}
         assert (await t.read(), t.image().topics["t"].topic_id) == (t.written, topic_id)
         assert (await t.client.admin.describe_group("readers")).partitions[0].committed == 2

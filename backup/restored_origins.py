@@ -1,0 +1,79 @@
+"""Stores the origin of restored topics, by which sinks and Streams continue where they were: see client/origins.py.
+
+An origin is stored while its topic takes no other records, so a finished restore has it.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+from ottla.client.client import Client
+from ottla.client.errors import OttlaError, error_for
+from ottla.client.origins import lacks_origins
+from ottla.common.messages import eprint
+from ottla.log.model import TopicId
+from ottla.protocol.message import PIECE
+from ottla.protocol.mirrors import AlterOriginsRequest, Origin, OriginChange, OriginsAltered
+from ottla.protocol.requests import ErrorResponse
+from ottla.raft.metadata.image import MetadataImage
+
+from .contents import LogManifest
+from .nodes import TIMEOUT_S
+
+COMMAND_PARTITIONS = 20_000
+"""The origins of so many partitions fit into a command of the quorum."""
+WITHOUT_ORIGINS = (
+    "Warning: below feature level 5, restored topics do not remember their origin. Sinks take them for new topics: "
+    "they write all records again, or stop. To avoid that, run `ottla upgrade finalize` before a restore."
+)
+
+
+def fork_offset(log: LogManifest) -> int:
+    """Return the offset below which a restored log has exactly the committed records of its original.
+
+    A transaction that was open at the backup is restored as aborted, but may have been committed since. Parts in the
+    remote store have only transactions whose outcome is known.
+    """
+    first_open = min((first for _, first, last in log.uncommitted if last >= log.end), default=log.end)
+    return max(first_open, 0 if log.remote is None else log.remote.end_offset)
+
+
+def new_origin(
+    image: MetadataImage, cluster_id: str, topic_id: str, forks: Sequence[int], ends: Sequence[int], time_ms: int
+) -> Origin:
+    """Return the origin of a copy of this topic. ``image`` has the topic's own origin, if that is known."""
+    own = image.origins.get(TopicId(topic_id))
+    generation = 1 if own is None else own.generation + 1
+    return Origin(cluster_id, topic_id, tuple(forks), () if forks == ends else tuple(ends), generation, time_ms=time_ms)
+
+
+def origin_in_backup(image: MetadataImage, topic_id: TopicId, logs: Iterable[LogManifest], made_ms: int) -> Origin:
+    """Return the origin of a topic that is restored from these logs."""
+    ordered = sorted(logs, key=lambda log: log.partition)
+    forks, ends = [fork_offset(log) for log in ordered], [log.log_end for log in ordered]
+    return new_origin(image, image.cluster_id or "", topic_id, forks, ends, made_ms)
+
+
+async def store_origins(client: Client, origins: Mapping[TopicId, Origin]) -> None:
+    """Give topics their origins, or warn that the cluster cannot store them. Raises OttlaError."""
+    for changes in _commands(origins):
+        response = (await client.cluster.ask_any(AlterOriginsRequest(changes), attempt_s=TIMEOUT_S)).response
+        if isinstance(response, ErrorResponse):
+            if not lacks_origins(response):
+                raise error_for(response.error, response.message)
+            eprint(WITHOUT_ORIGINS)
+            return
+        assert isinstance(response, OriginsAltered)
+        if response.refused:
+            raise OttlaError("a topic was deleted, or has got a mirror, while it was restored.")
+
+
+def _commands(origins: Mapping[TopicId, Origin]) -> Iterator[tuple[OriginChange, ...]]:
+    changes: list[OriginChange] = []
+    partitions = 0
+    for topic_id, origin in origins.items():
+        if changes and (len(changes) == PIECE or partitions + len(origin.forks) > COMMAND_PARTITIONS):
+            yield tuple(changes)
+            changes, partitions = [], 0
+        changes.append(OriginChange(topic_id, "", "", origin))
+        partitions += len(origin.forks)
+    if changes:
+        yield tuple(changes)
