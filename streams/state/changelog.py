@@ -4,7 +4,10 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from typing import Protocol
 
+from msgspec.structs import replace
+
 from ottla.client import Client
+from ottla.client.spi.origins import TopicOrigin, origin_of
 
 from .storage import ChangelogBounds, TaskStorage
 from .store import EntryChange, StoreSpec
@@ -30,12 +33,20 @@ class ClusterChangelogs:
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        self._topic_ids: dict[str, str] = {}
+        self._histories: dict[str, tuple[str, TopicOrigin | None]] = {}
 
-    async def _topic_id(self, topic: str) -> str:
-        if topic not in self._topic_ids:
-            self._topic_ids[topic] = str((await self._client.admin.describe_topic(topic)).topic_id)
-        return self._topic_ids[topic]
+    async def _history(self, topic: str) -> tuple[str, TopicOrigin | None]:
+        """Return the id that stores note for a changelog, and its origin.
+
+        After a failback, a topic has its old id but other records. So the id of a copy includes its generation.
+        """
+        if topic not in self._histories:
+            topic_id = str((await self._client.admin.describe_topic(topic)).topic_id)
+            if (origin := await origin_of(self._client.cluster, topic_id)) is not None:
+                topic_id = _with_generation(topic_id, origin.generation)
+                origin = replace(origin, topic_id=_with_generation(origin.topic_id, origin.generation - 1))
+            self._histories[topic] = topic_id, origin
+        return self._histories[topic]
 
     async def bounds(self, topic: str, partition: int) -> ChangelogBounds:
         only, at_end = [partition], "latest"  # so that nothing is fetched
@@ -45,15 +56,18 @@ class ClusterChangelogs:
         async with self._client.consumer(topic, partitions=only, start=at_end) as consumer:
             while (await consumer.end_offsets())[partition] < end:  # noqa: ASYNC110 - the cluster tells nobody
                 await asyncio.sleep(PAUSE_S)
-        return ChangelogBounds(await self._topic_id(topic), start, end)
+        topic_id, origin = await self._history(topic)
+        return ChangelogBounds(topic_id, start, end, partition, origin)
 
     async def ends(self, topic: str) -> Mapping[int, ChangelogBounds]:
         """Return the present offsets of all partitions, without records of open transactions. Raises OttlaError."""
-        topic_id = await self._topic_id(topic)
+        topic_id, origin = await self._history(topic)
         async with self._client.consumer(topic, start="latest") as consumer:
             starts, ends = await consumer.beginning_offsets(), await consumer.end_offsets()
         return {
-            number: ChangelogBounds(topic_id, starts[number], end) for number, end in ends.items() if number in starts
+            number: ChangelogBounds(topic_id, starts[number], end, number, origin)
+            for number, end in ends.items()
+            if number in starts
         }
 
     async def read(
@@ -68,6 +82,10 @@ class ClusterChangelogs:
                         yield record.offset + 1, some
                         some = []
         yield end, some
+
+
+def _with_generation(topic_id: str, generation: int) -> str:
+    return f"{topic_id}/{generation}" if generation else topic_id
 
 
 # --- restoration ------------------------------------------------------------------------------------------------------

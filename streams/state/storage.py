@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
 from ottla.client import OttlaError
+from ottla.client.spi.origins import TopicOrigin, continues
 
 from .store import CommittedEntries, MemoryEntries, StoreSpec
 
@@ -14,6 +15,13 @@ class ChangelogBounds(NamedTuple):
     topic_id: str
     start: int
     end: int
+    partition: int = 0
+    origin: TopicOrigin | None = None  # its ``topic_id`` has the same form
+
+    def has_position(self, topic_id: str, position: int) -> bool:
+        """Whether a store that has applied the changelog ``topic_id`` up to a position can continue with this one."""
+        is_same = topic_id == self.topic_id or continues(self.origin, topic_id, self.partition, position)
+        return is_same and self.start <= position <= self.end
 
 
 class TaskStorage(Protocol):

@@ -372,7 +372,7 @@ class TaskFile:
             "SELECT id, position, noted_ms FROM changelogs WHERE topic = ?", (topic,)
         ):
             has_seen_all = position == bounds.end or self._now_ms() - noted_ms < TOMBSTONES_MS
-            if topic_id == bounds.topic_id and bounds.start <= position <= bounds.end and has_seen_all:
+            if bounds.has_position(topic_id, position) and has_seen_all:
                 return int(position)
         self.run("DELETE FROM changelogs WHERE topic = ?", (topic,))
         self.run(f"DROP TABLE IF EXISTS {_table(topic)}")
