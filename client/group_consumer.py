@@ -712,10 +712,12 @@ async def fetch_commits(
     }
 
 
-async def fetch_topic_metadata(consumer: GroupConsumer[Any, Any], topic: str, partitions: int) -> list[str]:
-    """Return the metadata of the group's commits in a topic, also for the partitions of other members."""
+async def fetch_topic_commits(
+    consumer: GroupConsumer[Any, Any], topic: str, partitions: int
+) -> dict[int, tuple[int, str]]:
+    """Return the offset and metadata of the group's commits in a topic, also for the partitions of other members."""
     found = await consumer._assigned.commits.fetch(pair((topic, number)) for number in range(partitions))
-    return [commit.metadata for commit in found.values() if commit.offset is not None]
+    return {key[1]: (commit.offset, commit.metadata) for key, commit in found.items() if commit.offset is not None}
 
 
 def stable_offsets(consumer: GroupConsumer[Any, Any]) -> dict[tuple[str, int], int | None]:

@@ -138,5 +138,13 @@ def make_task(
     selection = TopicSelection(each.name, each.topics, each.topics_regex, internal)
     copies_empty_tables = connector.copies_empty_tables() and not each.transforms
     subscription = SinkSubscription(client, each.name, selection, copies_empty_tables=copies_empty_tables)
-    join = partial(group_inputs, client, each.name, subscription, offsets=offset_store.offsets, progress=progress)
+    join = partial(
+        group_inputs,
+        client,
+        each.name,
+        subscription,
+        offsets=offset_store.offsets,
+        progress=progress,
+        has_transforms=bool(each.transforms),
+    )
     return SinkTask(connector, join, partial(write_dead_letters, client, each.name), transform, progress)

@@ -6,7 +6,7 @@ from ..group.assignors import TopicPartition
 from ..group_consumer import (
     commit_with_metadata,
     fetch_commits,
-    fetch_topic_metadata,
+    fetch_topic_commits,
     finished_offsets,
     hand_records_on,
     has_backlog,
@@ -23,7 +23,7 @@ __all__ = [
     "check_permission",
     "commit_with_metadata",
     "fetch_commits",
-    "fetch_topic_metadata",
+    "fetch_topic_commits",
     "finished_offsets",
     "hand_records_on",
     "has_backlog",

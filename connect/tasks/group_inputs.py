@@ -220,11 +220,13 @@ async def group_inputs(
     sink: Sink,
     offsets: str = OFFSETS,
     progress: TaskProgress | None = None,
+    *,
+    has_transforms: bool = False,
 ) -> AsyncIterator[SinkInputs]:
     """Join the sink's group for the topics that exist, or wait for the first."""
     progress = progress or TaskProgress(name)
     present = await subscription.renew(sink, progress, CHECK_INTERVAL_S / 4)
-    ids = TopicIds(client, name, sink, offsets)
+    ids = TopicIds(client, name, sink, offsets, may_route=has_transforms)
     with progress.calling(f"open transactions in {offsets} to end"):
         await ids.load()
     positions = SinkPositions(client, name, sink, ids, partial(_write_dead_letters, client, name, progress))

@@ -3,7 +3,8 @@
 A sink has the commit of its group, which names the topic's id, and perhaps an offset in its destination. The commit
 also passes transaction markers, dead letters and dropped records, so it may be ahead. Its metadata is a
 ``CommitMetadata`` that relates the two. A commit disappears with its topic, so the ids of the topics of a sink that
-depends on offsets are stored like the positions of a source.
+depends on offsets are stored like the positions of a source. A restored or promoted topic has a new id, but
+continues the positions of its origin: see ``inherited_positions``.
 
 Invariant: a sink never begins after a record that is neither written nor a dead letter, unless its group was moved.
 """
@@ -18,10 +19,11 @@ from ottla.client import Client, ConfigError, GroupConsumer, OttlaError, TopicNo
 from ottla.client.spi.cluster import (
     commit_with_metadata,
     fetch_commits,
-    fetch_topic_metadata,
+    fetch_topic_commits,
     finished_offsets,
     topic_id_of,
 )
+from ottla.client.spi.origins import final_origin
 from ottla.client.spi.records import TopicPartitionKey
 
 from ..connector import Sink
@@ -29,6 +31,15 @@ from ..model import Bad, Record
 from ..typed_sink import TypedSink
 from .calls import call
 from .encoding import position_value, unit_key
+from .inherited_positions import (
+    AdoptsPositions,
+    ForkConflict,
+    GroupCommit,
+    adopted_offsets,
+    find_conflict,
+    former_id,
+    refusal,
+)
 from .offset_store import OFFSETS, OFFSETS_PARTITIONS, create_compacted, read_positions
 from .sink_task import stops_at_recreated_topic, stores_offsets
 
@@ -113,11 +124,14 @@ def first_offset(
 class TopicIds:
     """The ids of the topics to which the offsets in a sink's destination belong."""
 
-    def __init__(self, client: Client, name: str, sink: Sink, offsets: str = OFFSETS) -> None:
+    def __init__(
+        self, client: Client, name: str, sink: Sink, offsets: str = OFFSETS, *, may_route: bool = False
+    ) -> None:
         self._client = client
         self._name = name
         self._sink = sink
         self._offsets = offsets
+        self._may_route = may_route
         self._is_needed = stops_at_recreated_topic(sink)
         self._known: dict[str, str] = {}
 
@@ -146,11 +160,10 @@ class TopicIds:
         """Store the ids of topics. Raises ConfigError if the destination has offsets that belong to another id."""
         if any(self._known.get(topic, topic_id) != topic_id for topic, topic_id in ids.items()):
             await self.load()  # another task may have accepted the new id
+            await self._check_others(ids)
         for topic, topic_id in ids.items():
             if not self._is_needed or self._known.get(topic) == topic_id:
                 continue
-            if topic in self._known:
-                await self._check_unused(topic)
             try:
                 async with self._client.producer() as producer:
                     key = unit_key(self._name, {"topic": topic})
@@ -158,6 +171,24 @@ class TopicIds:
             except OttlaError as error:
                 self._ignore_denial(error)
             self._known[topic] = topic_id
+
+    async def _check_others(self, ids: Mapping[str, str]) -> None:
+        """Raise ConfigError unless the sink can continue in those topics that have a new id."""
+        conflicts = {}
+        for topic, topic_id in sorted(ids.items()):
+            if not self._is_needed or (known := self._known.get(topic, topic_id)) == topic_id:
+                continue
+            origin = await final_origin(self._client.cluster, topic, topic_id)
+            if origin is None or origin.topic_id != known:
+                await self._check_unused(topic)
+                continue
+            count = len((await self._client.cluster.topic(topic)).partitions)
+            if found := await find_conflict(self._sink, self._name, topic, count, origin, may_route=self._may_route):
+                conflicts[topic] = found
+        if conflicts:
+            await self.load()  # another task may have accepted a new id meanwhile, and written new records
+        if left := [found for topic, found in conflicts.items() if self._known.get(topic) != ids[topic]]:
+            raise refusal(left)
 
     async def _check_unused(self, topic: str) -> None:
         if self._sink.identifies_by_offset:
@@ -216,6 +247,10 @@ class SinkPositions:
             )
         sink.topic_ids = {**sink.topic_ids, **ids}
         await self._ids.check(ids)
+        if isinstance(sink, AdoptsPositions):
+            outcomes = [await self._adopt(consumer, sink, topic, ids[topic]) for topic in sorted(ids)]
+            if conflicts := [each for each in outcomes if each is not None]:
+                raise refusal(conflicts)
         if isinstance(sink, TypedSink):
             sink.reassigned()
         stored = await call(sink.offsets, list(topic_partitions))
@@ -247,6 +282,31 @@ class SinkPositions:
                 self._written[topic_partition] = known.stored
         self._partitions.update(counts)
 
+    async def _adopt(
+        self, consumer: GroupConsumer[bytes, bytes], sink: AdoptsPositions, topic: str, topic_id: str
+    ) -> ForkConflict | None:
+        """Give the positions that the destination has for a topic's origin to the topic, or return why not."""
+        client = self._client
+        if not await call(sink.foreign_positions, topic):
+            return None
+        if (origin := await final_origin(client.cluster, topic, topic_id)) is None:
+            return None
+        found = await fetch_topic_commits(consumer, topic, len((await client.cluster.topic(topic)).partitions))
+        commits = {
+            number: GroupCommit(offset, not metadata, _note(metadata).written is not None)
+            for number, (offset, metadata) in found.items()
+        }
+        # Again, since another task may have adopted them, and then replaced the commits that confirmed this.
+        foreign = await call(sink.foreign_positions, topic)
+        if (former := former_id(origin, foreign, commits)) is None:
+            return None
+        outcome = await adopted_offsets(client, self._name, topic, origin, (former, foreign[former]), commits)
+        if isinstance(outcome, ForkConflict):
+            return outcome
+        await call(sink.adopt_positions, topic, former, outcome)
+        log.info("%s continues in %s, which was restored or promoted.", self._name, topic)
+        return None
+
     def _warn_if_incomplete(self, topic: str, known: PartitionOffsets, offset: int) -> None:
         """Warn if a new destination begins after deleted records. No record may be left to show if they were rows."""
         is_new = known.stored is None and (known.committed is None or known.note.written is not None)
@@ -266,7 +326,8 @@ class SinkPositions:
         count: int,
     ) -> PartitionOffsets:
         """Return the positions of a trimmed partition without a commit. One that was added begins at offset 0."""
-        notes = [_note(each) for each in await fetch_topic_metadata(consumer, topic_partition[0], count)]
+        commits = await fetch_topic_commits(consumer, topic_partition[0], count)
+        notes = [_note(metadata) for _, metadata in commits.values()]
         if any(note.partitions is not None and note.partitions <= topic_partition[1] for note in notes):
             return known._replace(committed=0)
         if notes:  # the records may have been deleted before the sink's first start

@@ -138,6 +138,25 @@ class FileSink(Sink):
                 found[topic_partition] = self._complete[name][1]
         return found
 
+    def foreign_positions(self, topic: str) -> dict[str, dict[int, int]]:
+        """See AdoptsPositions."""
+        found: dict[str, dict[int, int]] = {}
+        with self._locked():
+            for name, (_, end, *ids) in self._complete.items():
+                number = name.removesuffix(f".{self.suffix}").rpartition("-")[2]
+                is_foreign = ids not in ([], [NO_OFFSET], [None], [self.topic_ids[topic]])
+                if is_foreign and number.isdecimal() and name == self._name(topic, int(number)):
+                    found.setdefault(ids[0], {})[int(number)] = end
+        return found
+
+    def adopt_positions(self, topic: str, former_id: str, offsets: Mapping[int, int]) -> None:
+        """See AdoptsPositions."""
+        with self._locked():
+            for partition, end in offsets.items():
+                if (state := self._complete.get(self._name(topic, partition), []))[2:] == [former_id]:
+                    state[1:] = end, self.topic_ids[topic]
+            self._note()
+
     def write(self, batch: Batch) -> None:  # type: ignore[override]
         with self._locked():
             stored = self._stored(batch.ends)  # the previous owner of a partition may have written after ``offsets``

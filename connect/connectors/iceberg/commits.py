@@ -7,6 +7,7 @@ pyiceberg only produces the snapshot here, and the commit is sent once.
 
 from collections.abc import Callable, Sequence
 
+import msgspec
 from pyiceberg.manifest import ManifestFile
 from pyiceberg.table import Table, Transaction, update
 from pyiceberg.table.metadata import TableMetadata
@@ -84,6 +85,17 @@ def commit(
         update.AssertCurrentSchemaId.model_validate({"current-schema-id": table.metadata.current_schema_id}),
     )
     table._do_commit(updates, requirements)
+
+
+def commit_position(table: Table, position: TablePosition) -> None:
+    """Commit a snapshot that has another position, and the same rows. Raises what ``commit`` raises."""
+    properties = {POSITION: msgspec.json.encode(position).decode()}
+    staged = _UnchangedTransaction(Table(table.name(), table.metadata, "", table.io, table.catalog))
+    updates, requirements = _FileReplacement(
+        Operation.APPEND, staged, table.io, marked_uuid(table), properties
+    )._commit()
+    requirements += (update.AssertTableUUID(uuid=table.metadata.table_uuid),)
+    table._do_commit((*updates, update.SetPropertiesUpdate(updates=properties)), requirements)
 
 
 def _schema_updates(files: DataFiles) -> list[update.TableUpdate]:

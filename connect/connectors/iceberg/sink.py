@@ -44,13 +44,13 @@ from ..parquet.evolution import warnings_about
 from . import maintenance
 from .catalog import CatalogAccess, CatalogMissing, destination_errors, open_catalog
 from .changes import TopicRows, convert_topic
-from .commits import commit
+from .commits import commit, commit_position
 from .data_files import FILE_PROPERTIES, DataFiles
 from .idle_tables import IdleTables
 from .migrations import needs_no_records, without_outgoing
 from .schemas import SchemaPlan, conformed, partition_spec, plan_schema, unapplied_terms
 from .settings import IcebergSettings, table_identifier
-from .state import CREATED, TablePosition, as_properties, name_of, stored_columns, stored_position
+from .state import CREATED, TablePosition, as_properties, name_of, position_by_name, stored_columns, stored_position
 from .time_columns import implied_time_columns
 from .upserts import Upsert
 
@@ -163,6 +163,27 @@ class IcebergWriter(TypedSink):
         self._seen |= dict.fromkeys(wanted, 0) | stored
         return stored
 
+    async def foreign_positions(self, topic: str) -> dict[str, dict[int, int]]:
+        """See AdoptsPositions."""
+        position = position_by_name(await call(self._load, topic), topic)
+        is_foreign = position.offsets and position.topic_id != self.topic_ids[topic]
+        return {position.topic_id: position.offsets} if is_foreign else {}
+
+    async def adopt_positions(self, topic: str, former_id: str, offsets: Mapping[int, int]) -> None:
+        """See AdoptsPositions."""
+        async with self._committing:
+            await call(self._adopt, topic, former_id, offsets)
+
+    def _adopt(self, topic: str, former_id: str, offsets: Mapping[int, int]) -> None:
+        for _ in range(ATTEMPTS):
+            table = self._load(topic)
+            if table is None or (position := position_by_name(table, topic)).topic_id != former_id:
+                return
+            with destination_errors(f"the table {self._name(topic)} cannot be written"), suppress(*_CONFLICTS):
+                commit_position(table, replace(position, topic_id=self.topic_ids[topic], offsets=dict(offsets)))
+                return
+        raise DestinationError(f"{ATTEMPTS} commits to the table {self._name(topic)} have failed")
+
     # --- batches ------------------------------------------------------------------------------------------------------
 
     async def write(self, batch: Batch) -> Mapping[TopicPartitionKey, int]:
@@ -230,7 +251,7 @@ class IcebergWriter(TypedSink):
     async def copy_empty_table(self, table: CapturedTable) -> None:
         async with self._committing:
             stored = await call(self._load, table.topic)
-            if not stored_position(stored, table.topic, table.topic_id).offsets:
+            if not position_by_name(stored, table.topic).offsets:  # their id is checked at the assignment
                 await self._define(stored, table)
 
     async def follow_definition(self, table: CapturedTable, written_ms: int) -> None:

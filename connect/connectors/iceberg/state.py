@@ -70,17 +70,23 @@ def as_properties(position: TablePosition, state: ColumnState) -> dict[str, str]
     return {POSITION: msgspec.json.encode(position).decode(), DEFINITION: msgspec.json.encode(state).decode()}
 
 
-def stored_position(table: Table | None, topic: str, topic_id: str) -> TablePosition:
-    """Return how much of a topic its table has. Raises ConfigError if the table belongs to another topic."""
+def position_by_name(table: Table | None, topic: str) -> TablePosition:
+    """Return a table's position with the id that it was stored for. Raises ConfigError if it has another name."""
     if table is None or (text := _position_text(table)) is None:
-        return TablePosition(topic, topic_id)
+        return TablePosition(topic, "")
     position = msgspec.json.decode(text, type=TablePosition)
     if position.topic != topic:
         raise ConfigError(
             f"the topics {position.topic} and {topic} both have the table {name_of(table)}.",
             hint="Change the setting table, or use a sink for each, so that each topic has its own.",
         )
-    if position.offsets and topic_id not in ("", position.topic_id):
+    return position
+
+
+def stored_position(table: Table | None, topic: str, topic_id: str) -> TablePosition:
+    """Return how much of a topic its table has. Raises ConfigError if the table belongs to another topic."""
+    position = position_by_name(table, topic)
+    if table is not None and position.offsets and topic_id not in ("", position.topic_id):
         raise ConfigError(
             f"the topic {topic} was deleted and created again, or is in another cluster. The table {name_of(table)} "
             "has offsets of the old one, so new records would count as written.",

@@ -17,6 +17,11 @@ def store_failure(what: str, bucket: Bucket, error: Exception) -> DestinationErr
     return DestinationError(f"{what}: {failure}", destination_code=failure.code)
 
 
+async def names_in(bucket: Bucket, folder: str) -> list[str]:
+    """Return the names of all objects below a folder. Raises one of LIBRARY_ERRORS."""
+    return [each["path"] async for found in obstore.list(bucket.client(), folder or None) for each in found]
+
+
 class ObjectFolder:
     """A Folder in a store with conditional writes."""
 
@@ -51,9 +56,7 @@ class ObjectFolder:
     async def names(self, folder: str) -> list[str]:
         """See Folder."""
         with self._failing(f"{folder or 'the folder'} cannot be listed"):
-            return [
-                each["path"] async for found in obstore.list(self._bucket.client(), folder or None) for each in found
-            ]
+            return await names_in(self._bucket, folder)
 
     @contextmanager
     def _failing(self, what: str) -> Iterator[None]:

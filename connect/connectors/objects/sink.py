@@ -5,9 +5,10 @@ import gzip
 import logging
 import re
 from bisect import bisect_left
-from collections.abc import Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any, Literal
 from urllib.parse import quote
 
@@ -26,9 +27,18 @@ from ...model import Bad, Batch, Columns, DestinationError, Record
 from ...secrets import Secret
 from ..credentials import parse_credentials
 from ..days import TIMES_MS, end_of_day
-from ..parquet.options import COLUMN_SETTINGS, NAME, Headers, Keys, ParquetOptions, Values, refuse_settings
+from ..parquet.options import (
+    COLUMN_SETTINGS,
+    NAME,
+    Headers,
+    Keys,
+    ParquetOptions,
+    Values,
+    names_from_last,
+    refuse_settings,
+)
 from ..rows import line_of
-from .folder import ObjectFolder, store_failure
+from .folder import ObjectFolder, names_in, store_failure
 
 log = logging.getLogger("ottla.connect")
 
@@ -150,7 +160,7 @@ class ObjectSink(Sink):
         written: dict[TopicPartitionKey, int] = {}
         prepared = [(columns, self._lines(batch, columns)) for columns in batch.columns]  # Bad comes before any write
         for (topic, partition, offsets, times_ms, *_), lines in prepared:
-            topic_partition, origin = (topic, partition), f"{quote(topic, safe='')}/{partition}"
+            topic_partition, origin = (topic, partition), _origin(topic, partition)
             if batch.read is not None and topic_partition not in self._ends and offsets[0]:
                 self._ends[topic_partition] = await self._end_before(topic_partition, origin, offsets[0], times_ms[0])
             while (begin := bisect_left(offsets, self._ends.get(topic_partition, 0))) < len(offsets):
@@ -186,6 +196,16 @@ class ObjectSink(Sink):
         if end > offset:
             log.info("%s: %s already has the offsets %d to %d.", self.connector_name, last, offset, end - 1)
         return end
+
+    async def files_from_last(self, topic: str, partition: int) -> AsyncIterator[tuple[str, int]]:
+        """See WritesFiles."""
+        try:
+            for name in await names_from_last(self.name, topic, partition, partial(names_in, self._bucket)):
+                yield name, await self._end_of(name, _origin(topic, partition))
+        except LIBRARY_ERRORS as error:
+            if isinstance(failure := self._bucket.failure(error), AccessDenied):
+                raise PermissionError(str(failure)) from error
+            raise store_failure(f"the objects of {topic} cannot be looked up", self._bucket, error) from error
 
     def _lines(self, batch: Batch, columns: Columns) -> list[bytes]:
         """Return the lines of one partition. Raises Bad for a record that has no line, or whose object has no name."""
@@ -270,6 +290,10 @@ class ObjectSink(Sink):
         for record in batch:
             name = self._name(record.topic, record.partition or 0, record.offset or 0, record.timestamp_ms or 0)
             yield f"{name} {self._line(record).decode('utf-8', 'backslashreplace').rstrip()}"
+
+
+def _origin(topic: str, partition: int) -> str:
+    return f"{quote(topic, safe='')}/{partition}"
 
 
 def _text(name: str, data: bytes | None) -> dict[str, Any]:

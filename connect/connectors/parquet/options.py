@@ -1,7 +1,7 @@
 """The settings of a Parquet sink, and the names of its files."""
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Any, Literal, NamedTuple
 from urllib.parse import quote
@@ -73,12 +73,9 @@ class FileNames:
             hint = f"Give a relative path without . or .., of at most {bytes_max} bytes."
             raise ConfigError(f"name is {template!r:.100}.", hint=hint)
 
-    def _filled(self, topic: str, partition: int) -> str:
-        return self._template.replace("{topic}", quote(topic, safe="")).replace("{partition}", str(partition))
-
     def name(self, topic: str, partition: int, offset: int, time_ms: int) -> str:
         """Return the name of the file whose range begins at an offset, and whose first record has this timestamp."""
-        name = self._filled(topic, partition).replace("{offset}", f"{offset:019}")
+        name = _filled(self._template, topic, partition).replace("{offset}", f"{offset:019}")
         if self.has_date:
             return name.replace("{date}", datetime.fromtimestamp(time_ms // 1000, UTC).date().isoformat())
         return name
@@ -91,22 +88,25 @@ class FileNames:
             part not in ("", ".", "..") and len(part.encode()) <= PART_BYTES_MAX for part in parts
         )
 
-    def folder(self, topic: str, partition: int) -> str:
-        """Return the innermost folder that has all files of a partition."""
-        return _fixed_folder(self._filled(topic, partition))
-
-    def last(self, topic: str, partition: int, names: Iterable[str]) -> str | None:
-        """Return that of the names of a partition's files which has the highest offset."""
-        patterns = {"{offset}": "([0-9]{19})", "{date}": "[0-9]{4}-[0-9]{2}-[0-9]{2}"}
-        parts = _VARIABLE.split(self._filled(topic, partition))
-        pattern = re.compile("".join(patterns.get(part) or re.escape(part) for part in parts))
-        found = max(filter(None, map(pattern.fullmatch, names)), key=lambda match: match[1], default=None)
-        return None if found is None else found[0]
-
     def schema_name(self, topic: str, number: int) -> str:
         """Return the name of a schema object. It is outside the topic's folder, which so has only Parquet files."""
         name = f"{OWN_FOLDER}/schemas/{quote(topic, safe='')}/{number:010}.json"
         return f"{root}/{name}" if (root := _fixed_folder(self._template)) else name
+
+
+async def names_from_last(
+    template: str, topic: str, partition: int, names_in: Callable[[str], Awaitable[list[str]]]
+) -> list[str]:
+    """Return the names of a partition's files by descending offsets. ``names_in`` lists a folder."""
+    filled = _filled(template, topic, partition)
+    patterns = {"{offset}": "([0-9]{19})", "{date}": "[0-9]{4}-[0-9]{2}-[0-9]{2}"}
+    pattern = re.compile("".join(patterns.get(part) or re.escape(part) for part in _VARIABLE.split(filled)))
+    matches = filter(None, map(pattern.fullmatch, await names_in(_fixed_folder(filled))))
+    return [match[0] for match in sorted(matches, key=lambda match: match[1], reverse=True)]
+
+
+def _filled(template: str, topic: str, partition: int) -> str:
+    return template.replace("{topic}", quote(topic, safe="")).replace("{partition}", str(partition))
 
 
 def _fixed_folder(template: str) -> str:

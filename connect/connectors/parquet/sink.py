@@ -15,23 +15,25 @@ import logging
 import time
 from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
 from ottla.client import Client, ConfigError
+from ottla.client.spi.origins import continues, final_origin
 from ottla.client.spi.records import TopicPartitionKey
 from ottla.client.spi.tables import ConvertedBatch, schema_ids
 
 from ...model import Bad, Batch, Columns
 from ...tasks.calls import call
+from ...tasks.inherited_positions import files_beyond_fork, refusal
 from ...typed_sink import BadRecords, TypedSink
 from ..days import TIMES_MS, end_of_day
 from .evolution import warnings_about
 from .folder import Folder
 from .footer import CoveredRange, encode_file, read_range
 from .layouts import ConvertedTopic, SchemaObjects, StoredLayout, TopicConverter, misfits
-from .options import FileNames, ParquetOptions
+from .options import FileNames, ParquetOptions, names_from_last
 
 log = logging.getLogger("ottla.connect")
 
@@ -149,7 +151,7 @@ class ParquetSink(TypedSink):
             data = await call(encode_file, converted.rows.slice(begin, stop - begin), replace(origin, end=end))
             if await self._folder.create(name, data):
                 self._report(name, topic, [names for at, names in misfits(converted).items() if start <= at < end])
-            elif (end := await self._end_of(name, origin)) <= start:
+            elif (end := await self._end_of(name, origin, start)) <= start:
                 raise ConfigError(f"{name} ends at offset {end}, before its start.", hint="Restore its original name.")
             start = end
         self._ends[topic, partition] = start
@@ -157,16 +159,21 @@ class ParquetSink(TypedSink):
     async def _find_end(self, records: Columns, origin: CoveredRange) -> int:
         """Return the end of a partition's last file. Without files, the chain starts at the first record."""
         topic, partition, first = records.topic, records.partition, records.offsets[0]
-        last = self._names.last(topic, partition, await self._folder.names(self._names.folder(topic, partition)))
+        last = next(iter(await names_from_last(self._options.name, topic, partition, self._folder.names)), None)
         if last is None:
             log.info("%s: %s-%d has no files. They begin at offset %d.", self.connector_name, topic, partition, first)
             return first
-        end = await self._end_of(last, origin)
+        end = await self._end_of(last, origin, first)
         if end > first:
             await self._check_log_end(last, origin, end)
             text = "%s: the files of %s-%d end at offset %d. Earlier records are not written again."
             log.info(text, self.connector_name, topic, partition, end)
         return end
+
+    async def files_from_last(self, topic: str, partition: int) -> AsyncIterator[tuple[str, int]]:
+        """See WritesFiles."""
+        for name in await names_from_last(self._options.name, topic, partition, self._folder.names):
+            yield name, (await read_range(self._folder, name)).end
 
     async def _check_log_end(self, name: str, origin: CoveredRange, end: int) -> None:
         """Raise ConfigError if a file ends after its partition, as it does after the restore of an older backup."""
@@ -179,8 +186,11 @@ class ParquetSink(TypedSink):
                 hint="Move the files with the lost offsets away, or give the sink another folder.",
             )
 
-    async def _end_of(self, name: str, origin: CoveredRange) -> int:
-        """Return the end of a file. Raises ConfigError if its offsets are those of another partition."""
+    async def _end_of(self, name: str, origin: CoveredRange, first: int) -> int:
+        """Return the end of a file, before records from ``first`` on are written.
+
+        Raises ConfigError if its offsets are those of another partition.
+        """
         found = await read_range(self._folder, name)
         if (found.topic, found.partition) != (origin.topic, origin.partition):
             raise ConfigError(
@@ -188,12 +198,22 @@ class ParquetSink(TypedSink):
                 hint="Route each topic to a name of its own, and separate the parts of name.",
             )
         if found.topic_id != origin.topic_id:
+            await self._check_inherited(name, found, origin.topic_id, first)
+        return found.end
+
+    async def _check_inherited(self, name: str, found: CoveredRange, topic_id: str, first: int) -> None:
+        """Raise ConfigError unless the topic continues a file that has another id."""
+        origin = await final_origin(self._client.cluster, found.topic, topic_id)
+        # Files never change, so the last one of an idle partition may have the id of the origin's own origin. It is
+        # passed only if none of the records to write would count as written.
+        if origin is None or (found.topic_id != origin.topic_id and found.end > first):
             raise ConfigError(
-                f"the topic {origin.topic} was deleted and created again, or is in another cluster. {name} has offsets "
+                f"the topic {found.topic} was deleted and created again, or is in another cluster. {name} has offsets "
                 "of the old one, so new records would count as written.",
                 hint="Move the files of the topic away, or give the sink another folder.",
             )
-        return found.end
+        if not continues(origin, origin.topic_id, found.partition, found.end):
+            raise refusal([files_beyond_fork(found.topic, origin, {found.partition: found.end}, [name])])
 
     def _warn_of_columns(self, topic: str, converted: ConvertedTopic) -> None:
         for warning in warnings_about(converted.layout.columns):

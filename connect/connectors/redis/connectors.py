@@ -195,6 +195,10 @@ class RedisSink(Sink):
 
     only_appends = refills_destination = True
     merges_partitions = False
+    rewind_hint = (
+        "The id of an entry begins with its offset plus 1. Save these entries and remove them with XDEL. Then set each "
+        "stream to the id of its last remaining entry with XSETID, and start the sink again."
+    )
 
     async def open(self) -> None:
         if "{partition}" not in self.stream:

@@ -521,6 +521,14 @@ class SqliteSink(TableSink):
     def offsets(self, partitions: Iterable[tuple[str, int]]) -> Mapping[tuple[str, int], int]:  # type: ignore[override]
         return _finished(self._writer.offsets(partitions))
 
+    def foreign_positions(self, topic: str) -> dict[str, dict[int, int]]:
+        """See AdoptsPositions."""
+        return _finished(self._writer.foreign_positions(topic))
+
+    def adopt_positions(self, topic: str, former_id: str, offsets: Mapping[int, int]) -> None:
+        """See AdoptsPositions."""
+        _finished(self._writer.adopt_positions(topic, former_id, offsets))
+
     def copy_empty_table(self, table: CapturedTable) -> None:  # type: ignore[override]
         _finished(self._writer.copy_empty_table(table))
 

@@ -150,11 +150,24 @@ class StoredOffsets:
         await database.query(adopt, self._sink(topic_id), self.owner[1], topic)
         return dict(await database.query(select, self._sink(topic_id), topic))
 
-    async def has_other(self, database: Database, topic: str, topic_id: str) -> bool:
-        """Whether there are offsets for an earlier topic of this name."""
-        sinks = await database.query(f"SELECT DISTINCT sink FROM {OFFSETS} WHERE topic = ?", topic)
+    async def foreign(self, database: Database, topic: str, topic_id: str) -> dict[str, dict[int, int]]:
+        """Return the offsets of earlier topics of this name by their ids, unless this topic has its own."""
         prefix = self._sink("").removesuffix('""]')
-        return any(sink.startswith(prefix) and sink != self._sink(topic_id) for (sink,) in sinks)
+        found: dict[str, dict[int, int]] = {}
+        for sink, partition, end in await database.query(
+            f"SELECT sink, number, next FROM {OFFSETS} WHERE topic = ?", topic
+        ):
+            if sink.startswith(prefix):
+                found.setdefault(msgspec.json.decode(sink)[-1], {})[partition] = end
+        return {} if topic_id in found else found
+
+    async def adopt(
+        self, database: Database, topic: str, topic_id: str, former_id: str, offsets: Mapping[int, int]
+    ) -> None:
+        """Replace the offsets of a former id by these of a topic. No row stays, since a failback uses that id again."""
+        statement = f"UPDATE {OFFSETS} SET sink = ?, next = ? WHERE sink = ? AND topic = ? AND number = ?"
+        for partition, end in sorted(offsets.items()):
+            await database.query(statement, self._sink(topic_id), end, self._sink(former_id), topic, partition)
 
     async def rewind(self, database: Database, topic: str, topic_id: str) -> None:
         """Let all partitions of a topic start from their beginning."""

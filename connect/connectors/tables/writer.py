@@ -177,13 +177,23 @@ class DatabaseWriter:
                         await pending.store({})
                         await facts.store(self.database)
                 stored = await self.positions.load(self.database, topic, topic_id)
-                if not stored and await self.positions.has_other(self.database, topic, topic_id):
+                if not stored and await self.positions.foreign(self.database, topic, topic_id):
                     self.warn(f"{topic} was created again. Records of the old one that it had not read are lost")
             for partition in (number for each, number in wanted if each == topic):
                 self.positions.seen[topic_id, topic, partition] = stored.get(partition, 0)
                 if partition in stored:
                     found[topic, partition] = stored[partition]
         return found
+
+    async def foreign_positions(self, topic: str) -> dict[str, dict[int, int]]:
+        """See AdoptsPositions."""
+        async with self.database.transaction():
+            return await self.positions.foreign(self.database, topic, self.sink.topic_ids[topic])
+
+    async def adopt_positions(self, topic: str, former_id: str, offsets: Mapping[int, int]) -> None:
+        """See AdoptsPositions."""
+        async with self.database.transaction():
+            await self.positions.adopt(self.database, topic, self.sink.topic_ids[topic], former_id, offsets)
 
     async def write(self, batch: Batch) -> None:
         try:

@@ -1,0 +1,205 @@
+"""What a sink does with the positions that it has stored for the origin of a restored or promoted topic.
+
+A position up to the fork offset continues: see ``client/origins.py``. A later one stops the sink, until the user has
+dealt with what it wrote beyond the fork. How that ends depends on the destination:
+
+* One that stores the topic's id with each position is an ``AdoptsPositions``. The user confirms with
+  ``ottla group seek`` to the fork offset, and the sink then moves its position there.
+* In one that recognizes records by their offsets, the user removes those records. The topic's id is in the offset
+  store (``sink_positions.TopicIds``). The sink finds its last offsets with ``Sink.offsets``, or as a ``WritesFiles``.
+* If the sink cannot find them, it continues only after a planned promotion, or after the user has reset the stored id.
+
+Invariants:
+
+* All partitions of a topic are checked together, before the sink writes to any of them.
+* After that, the positions have the topic's own id. So they also hold in a later copy of this topic.
+"""
+
+import logging
+from collections.abc import AsyncIterator, Mapping, Sequence
+from itertools import count
+from typing import NamedTuple, Protocol, runtime_checkable
+
+from ottla.client import Client, ConfigError
+from ottla.client.spi.origins import TopicOrigin, continues
+
+from ..connector import Sink
+from .calls import call
+from .sink_task import stores_offsets
+
+log = logging.getLogger("ottla.connect")
+
+BEYOND_FORK = (
+    "the destination has the offsets {}, which were written before a restore or promotion. The topic now lacks records "
+    "among them, or has others at their offsets."
+)
+OTHER_COPY = (
+    "the destination is at the offsets {}, but in another copy than the one from which the topic was restored or "
+    "promoted. It is not known up to where the two have the same records."
+)
+NOT_KNOWN = (
+    "after a restore or promotion, new records get the offsets from {} on. The sink cannot find out whether the "
+    "destination has these offsets already, in which case the new records would count as written."
+)
+SEEK = (
+    "The sink does not remove what it has written. Remove those records from the destination if they must not stay. "
+    "Then stop the sink, confirm where it continues, and start it again:"
+)
+MOVE_FILES = (
+    "The following files may be the last copy of those records. Move them out of the destination, and start the sink "
+    "again. It then continues where the other files end. The files: {}"
+)
+REWIND = "Remove those records from the destination, and move its position back to the first of them."
+RESET = (
+    "Remove what the destination has from these offsets on, if anything. Then let the sink continue at the offsets of "
+    "its group:"
+)
+
+Offsets = Mapping[int, int]
+"""The offset after the last written record of each partition of a topic."""
+
+
+@runtime_checkable
+class AdoptsPositions(Protocol):
+    """A sink whose destination has the topic's id with each position. Both methods may also block instead."""
+
+    async def foreign_positions(self, topic: str) -> Mapping[str, Offsets]:
+        """Return, by id, the positions for this name that have another id than that in ``topic_ids``."""
+
+    async def adopt_positions(self, topic: str, former_id: str, offsets: Offsets) -> None:
+        """Replace the positions that still have the former id by these, with the id in ``topic_ids``."""
+
+
+@runtime_checkable
+class WritesFiles(Protocol):
+    """A sink that writes each partition as a sequence of immutable files."""
+
+    def files_from_last(self, topic: str, partition: int) -> AsyncIterator[tuple[str, int]]:
+        """Yield the name and the end offset of each file, backwards. Raises PermissionError if it may not list them."""
+
+
+class GroupCommit(NamedTuple):
+    """A commit of the sink's group. It ``is_seek`` if the sink has not made it."""
+
+    offset: int
+    is_seek: bool
+    has_written: bool  # the destination had a position of this topic, or of one from which it was copied
+
+
+class ForkConflict(NamedTuple):
+    """Why a sink cannot continue in a topic. ``problem`` and ``remedy`` have ``{}`` for their lists."""
+
+    problem: str
+    places: Sequence[str]
+    remedy: str
+    arguments: Sequence[str] = ()
+
+
+def refusal(conflicts: Sequence[ForkConflict]) -> ConfigError:
+    """Return one error for the conflicts of all topics, so that one command resolves them."""
+    problems: dict[str, list[str]] = {}
+    remedies: dict[str, list[str]] = {}
+    for each in conflicts:
+        problems.setdefault(each.problem, []).extend(each.places)
+        remedies.setdefault(each.remedy, []).extend(each.arguments)
+    return ConfigError(
+        " Also, ".join(text.replace("{}", ", ".join(places)) for text, places in problems.items()),
+        hint=" ".join(text.replace("{}", " ".join(arguments)) for text, arguments in remedies.items()),
+    )
+
+
+def _ranges(topic: str, origin: TopicOrigin, ends: Offsets) -> list[str]:
+    return [f"{origin.fork(number)} to {end - 1} of {topic}-{number}" for number, end in sorted(ends.items())]
+
+
+def _beyond(origin: TopicOrigin, topic_id: str, offsets: Offsets) -> dict[int, int]:
+    return {number: end for number, end in offsets.items() if not continues(origin, topic_id, number, end)}
+
+
+# --- destinations that store the topic's id ---------------------------------------------------------------------------
+
+
+def former_id(origin: TopicOrigin, foreign: Mapping[str, Offsets], commits: Mapping[int, GroupCommit]) -> str | None:
+    """Return the id whose positions are those of this topic's records. None: all are those of a recreated topic.
+
+    Positions with another id than the origin's are those of an earlier restore of the same backup, or of the origin's
+    own origin, if the group shows that the sink has written the topic.
+    """
+    if origin.topic_id in foreign:
+        return origin.topic_id
+    written = {number for number, commit in commits.items() if commit.has_written or commit.is_seek}
+    related = (topic_id for topic_id, offsets in foreign.items() if written & offsets.keys())
+    return max(related, key=lambda topic_id: sum(foreign[topic_id].values()), default=None)
+
+
+async def adopted_offsets(
+    client: Client,
+    name: str,
+    topic: str,
+    origin: TopicOrigin,
+    former: tuple[str, Offsets],
+    commits: Mapping[int, GroupCommit],
+) -> Offsets | ForkConflict:
+    """Return where a sink continues, given its former id and positions, or the conflict until the user confirms."""
+    topic_id, offsets = former
+    if not (beyond := _beyond(origin, topic_id, offsets)):
+        return offsets
+    starts = dict(enumerate(each.start_offset or 0 for each in (await client.admin.describe_topic(topic)).partitions))
+    moved = {number: max(min(end, origin.fork(number)), starts.get(number, 0)) for number, end in beyond.items()}
+    confirmed = {number for number, commit in commits.items() if commit.is_seek and commit.offset == moved.get(number)}
+    # A partition that the topic lacks has no commit, and nothing that could be skipped.
+    targets = [f"--to {topic}:{number}:{moved[number]}" for number in sorted(moved.keys() & starts.keys() - confirmed)]
+    problem, places = BEYOND_FORK, _ranges(topic, origin, beyond)
+    if topic_id != origin.topic_id:
+        problem, places = OTHER_COPY, [f"{end} of {topic}-{number}" for number, end in sorted(beyond.items())]
+    if targets:
+        return ForkConflict(problem, places, f"{SEEK} ottla group seek connect-{name} {{}}", targets)
+    log.warning("%s continues, although %s", name, problem.format(", ".join(places)))
+    return {**offsets, **moved}
+
+
+# --- destinations that recognize records by their offsets -------------------------------------------------------------
+
+
+def files_beyond_fork(topic: str, origin: TopicOrigin, ends: Offsets, names: Sequence[str]) -> ForkConflict:
+    """Return the conflict of files that end after the fork offsets."""
+    return ForkConflict(BEYOND_FORK, _ranges(topic, origin, ends), MOVE_FILES, sorted(names))
+
+
+async def find_conflict(
+    sink: Sink, name: str, topic: str, partitions: int, origin: TopicOrigin, *, may_route: bool
+) -> ForkConflict | None:
+    """Return a conflict unless a destination with offsets of the origin has none beyond the fork.
+
+    If transforms ``may_route`` records, the destination has them under names that are not known here.
+    """
+    if origin.is_planned:
+        return None
+    if isinstance(sink, WritesFiles) and not may_route:
+        try:
+            return await _conflict_of_files(sink, topic, partitions, origin)
+        except PermissionError as error:
+            log.warning("%s cannot look for files beyond the fork offsets: %s", name, error)
+    elif stores_offsets(sink) and (sink.merges_partitions or not may_route):
+        stored = await call(sink.offsets, [(topic, number) for number in range(partitions)])
+        beyond = _beyond(origin, origin.topic_id, {number: end for (_, number), end in stored.items()})
+        remedy = getattr(sink, "rewind_hint", REWIND)
+        return ForkConflict(BEYOND_FORK, _ranges(topic, origin, beyond), remedy) if beyond else None
+    forks = [f"{origin.fork(number)} of {topic}-{number}" for number in range(partitions)]
+    return ForkConflict(NOT_KNOWN, forks, f"{RESET} ottla connect offsets {name} --reset")
+
+
+async def _conflict_of_files(
+    sink: WritesFiles, topic: str, partitions: int, origin: TopicOrigin
+) -> ForkConflict | None:
+    ends: dict[int, int] = {}
+    names: list[str] = []
+    for number in count():
+        async for name, end in sink.files_from_last(topic, number):
+            if continues(origin, origin.topic_id, number, end):
+                break
+            ends.setdefault(number, end)
+            names.append(name)
+        if number >= partitions and number not in ends:  # the origin may have got more partitions after the cut
+            break
+    return files_beyond_fork(topic, origin, ends, names) if names else None

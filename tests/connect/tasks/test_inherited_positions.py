@@ -1,0 +1,320 @@
+"""Sinks continue in a restored or promoted topic, and stop if they have written beyond its fork offsets."""
+
+import json
+import re
+import sqlite3
+from collections.abc import Callable
+from contextlib import closing
+from typing import NamedTuple
+
+import pytest
+from msgspec.structs import replace
+
+from ottla.client import ConfigError, TopicNotFound, origins
+from ottla.client.captured_tables import CapturedTable
+from ottla.client.table_headers import TableHeader
+from ottla.connect.capture.registry import TableRegistry
+from ottla.connect.configuration import check_connector
+from tests.client.time_limit import limited
+from tests.connect import servers as real
+from tests.connect.connectors.objects.object_store import endpoint, objects, settings, store
+from tests.connect.lake import lake
+
+from .harness import Appending, client, drain, grow, name, of, send, servers
+from .restores import back_up, bring_back, follow, id_of, origin, set_origin
+
+__all__ = ["client", "endpoint", "lake", "name", "servers", "settings", "store"]  # fixtures
+pytestmark = pytest.mark.long
+
+
+class Destination(NamedTuple):
+    """The settings of a sink, and a function that returns the ids in its destination."""
+
+    settings: dict
+    ids: Callable
+
+
+def ids_in(lines):
+    return sorted(json.loads(line)["id"] for line in lines)
+
+
+@pytest.fixture
+def files(tmp_path):
+    def ids():
+        return ids_in(line for path in tmp_path.glob("out/*.jsonl") for line in path.read_text().splitlines())
+
+    return Destination({"use": "files-sink", "directory": str(tmp_path / "out")}, ids)
+
+
+@pytest.fixture
+def sqlite(tmp_path):
+    """The table has each write, since an upsert would hide a repetition."""
+    with closing(sqlite3.connect(tmp_path / "db", isolation_level=None)) as database:
+        database.execute("CREATE TABLE t (id INTEGER PRIMARY KEY)")
+        database.execute("CREATE TABLE writes (id INTEGER)")
+        database.execute("CREATE TRIGGER counted BEFORE INSERT ON t BEGIN INSERT INTO writes VALUES (new.id); END")
+        given = {"use": "sqlite-sink", "file": str(tmp_path / "db"), "table": "t", "key_columns": ["id"]}
+        yield Destination(given, lambda: sorted(row[0] for row in database.execute("SELECT id FROM writes")))
+
+
+@pytest.fixture
+def postgres(url):
+    import psycopg
+
+    with psycopg.connect(url, autocommit=True) as database:
+        database.execute("CREATE TABLE t (id int PRIMARY KEY)")
+        given = {"use": "postgres-sink", "url": url, "table": "t", "key_columns": ["id"]}
+        yield Destination(given, lambda: sorted(row[0] for row in database.execute("SELECT id FROM t")))
+        database.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
+
+
+@pytest.fixture
+def parquet(tmp_path):
+    pq = pytest.importorskip("pyarrow.parquet")
+
+    def ids():
+        return sorted(n for path in tmp_path.glob("out/**/*.parquet") for n in pq.read_table(path)["id"].to_pylist())
+
+    given = {"use": "files-sink", "directory": str(tmp_path / "out"), "format": "parquet", "every_s": 0.02}
+    return Destination(given, ids)
+
+
+@pytest.fixture
+def iceberg(lake, name):
+    given = {"use": "iceberg-sink", "warehouse": str(lake.directory), "mode": "append", "every_s": 0.02}
+    return Destination(given, lambda: lake.ids(f"default.{name}"))
+
+
+@pytest.fixture
+def destination(request):
+    return request.getfixturevalue(request.param)
+
+
+POSTGRES = pytest.param("postgres", marks=pytest.mark.real_system)
+
+
+def sink(name, destination, *topics):
+    return check_connector(name, {"topics": list(topics or [name]), **destination.settings})
+
+
+async def put(client, topic, *ids, partition=0):
+    async with client.producer() as producer:
+        for number in ids:
+            await producer.send(topic, b'{"id":%d}' % number, partition=partition)
+
+
+async def refused(client, configured, match):
+    with pytest.raises(ConfigError, match=match) as caught:
+        await drain(client, configured)
+    return caught.value
+
+
+async def write_beyond_the_backup(client, name, configured, directory):
+    """The sink writes 0 and 1 before the backup, and then 2, which the backup has, together with 3 and 4."""
+    await put(client, name, 0, 1)
+    await drain(client, configured)
+    await put(client, name, 2)
+    await back_up(client, directory, name)
+    await put(client, name, 3, 4)
+    await drain(client, configured)
+    await bring_back(client, directory, name)
+    await put(client, name, 13, 14, 15)
+
+
+@pytest.mark.parametrize("destination", ["files", "sqlite", "parquet", "iceberg"], indirect=True)
+@limited
+async def test_a_sink_is_exact_after_a_restore_and_after_the_restore_of_that(client, name, tmp_path, destination):
+    configured = sink(name, destination)
+    await client.admin.create_topic(name, partitions=2)
+    await put(client, name, 0, 1)
+    await put(client, name, 10, partition=1)
+    await drain(client, configured)
+    await put(client, name, 2)
+    await back_up(client, tmp_path, name)
+    await drain(client, configured)  # the destination is ahead of the group in the backup
+    await bring_back(client, tmp_path, name)
+    await put(client, name, 3)
+    await drain(client, configured)
+    assert destination.ids() == [0, 1, 2, 3, 10]
+
+    await back_up(client, tmp_path, name)
+    await bring_back(client, tmp_path, name)
+    await put(client, name, 11, partition=1)  # it was idle in the first copy
+    await drain(client, configured)
+    assert destination.ids() == [0, 1, 2, 3, 10, 11]
+    assert (await origin(client, name)).generation == 2
+
+
+@pytest.mark.parametrize("destination", ["files", "sqlite", POSTGRES, "iceberg"], indirect=True)
+@limited
+async def test_beyond_the_fork_a_sink_stops_until_its_group_is_moved_there(
+    client, servers, name, tmp_path, destination
+):
+    configured = sink(name, destination)
+    await write_beyond_the_backup(client, name, configured, tmp_path)
+    await refused(client, configured, f"offsets 3 to 4 of {name}-0")
+    await client.admin.set_offsets(f"connect-{name}", {(name, 0): 1})
+    error = await refused(client, configured, f"offsets 3 to 4 of {name}-0")
+    assert destination.ids() == [0, 1, 2, 3, 4]
+    await follow(error, servers)
+    await drain(client, configured)
+    assert destination.ids() == [0, 1, 2, 3, 4, 13, 14, 15]
+
+
+@limited
+async def test_an_iceberg_table_that_is_rolled_back_to_the_fork_is_exact(client, name, tmp_path, iceberg, lake):
+    await write_beyond_the_backup(client, name, sink(name, iceberg), tmp_path)
+    table = lake.table(f"default.{name}")
+    table.manage_snapshots().rollback_to_snapshot(table.snapshots()[0].snapshot_id).commit()
+    await drain(client, sink(name, iceberg))
+    assert iceberg.ids() == [0, 1, 2, 13, 14, 15]
+
+
+@limited
+async def test_parquet_files_beyond_the_fork_stop_the_sink_until_they_are_moved(
+    client, servers, name, tmp_path, parquet
+):
+    configured = sink(name, parquet)
+    await write_beyond_the_backup(client, name, configured, tmp_path)
+    error = await refused(client, configured, f"offsets 3 to 4 of {name}-0")
+    await follow(ConfigError("", hint=f": ottla connect offsets {name} --reset"), servers)  # the files still tell
+    assert (await refused(client, configured, f"offsets 3 to 4 of {name}-0")).hint == error.hint
+    (tmp_path / "out" / error.hint.rpartition(" ")[2]).unlink()
+    await drain(client, configured)
+    assert parquet.ids() == [0, 1, 2, 13, 14, 15]
+
+
+@limited
+async def test_objects_beyond_the_fork_stop_the_sink_also_in_a_partition_that_the_backup_lacks(
+    client, name, tmp_path, store, settings
+):
+    configured = sink(name, Destination({"use": "objects-sink", **settings, "every_s": 0.02}, list))
+    await put(client, name, 0, 1)
+    await drain(client, configured)
+    await back_up(client, tmp_path, name)
+    await grow(client, name, 2)
+    await put(client, name, 2)
+    await put(client, name, 3, partition=1)
+    await drain(client, configured)
+    await bring_back(client, tmp_path, name)
+    await put(client, name, 12)
+    error = await refused(client, configured, f"offsets 2 to 2 of {name}-0, 0 to 0 of {name}-1")
+    for path in error.hint.rpartition(": ")[2].split():
+        store.delete_object(Bucket="archive", Key=f"all/{path}")
+    await drain(client, configured)
+    assert ids_in(line for data in (await objects(store)).values() for line in data.splitlines()) == [0, 1, 12]
+
+
+@pytest.mark.real_system
+@limited
+async def test_redis_continues_once_its_streams_end_at_the_fork(client, name, tmp_path):
+    from redis import Redis
+
+    with real.redis() as url, Redis.from_url(url) as server:
+        configured, stream = sink(name, Destination({"use": "redis-sink", "url": url}, list)), f"{name}-0"
+        await write_beyond_the_backup(client, name, configured, tmp_path)
+        assert "XSETID" in (await refused(client, configured, f"offsets 3 to 4 of {name}-0")).hint
+        server.xdel(stream, "4-0", "5-0")
+        server.execute_command("XSETID", stream, "3-0")
+        await drain(client, configured)
+        assert ids_in(fields[b"value"] for _, fields in server.xrange(stream)) == [0, 1, 2, 13, 14, 15]
+
+
+@pytest.mark.parametrize("is_planned", [False, True])
+@limited
+async def test_a_sink_that_cannot_look_into_its_destination_stops_unless_nothing_was_lost(
+    client, servers, name, tmp_path, is_planned
+):
+    blind = Appending()
+    blind.identifies_by_offset = True
+    await send(client, name, b"a")
+    await drain(client, of(name, blind))
+    await back_up(client, tmp_path, name)
+    await bring_back(client, tmp_path, name)
+    await send(client, name, b"b")
+    if is_planned:
+        await set_origin(client, name, is_planned=True)
+    else:
+        await follow(await refused(client, of(name, blind), f"offsets from 1 of {name}-0 on"), servers)
+    await drain(client, of(name, blind))
+    assert blind.values == [b"a", b"b"]
+
+
+@limited
+async def test_files_with_transforms_may_have_other_names_so_the_sink_stops(client, name, tmp_path, parquet):
+    configured = sink(name, parquet)._replace(transforms=[lambda record: record])
+    await put(client, name, 0)
+    await drain(client, configured)
+    await back_up(client, tmp_path, name)
+    await bring_back(client, tmp_path, name)
+    await refused(client, configured, "cannot find out")
+
+
+@limited
+async def test_one_command_confirms_all_topics_and_a_second_restore_repeats_nothing(
+    client, servers, name, tmp_path, files
+):
+    topics = f"{name}.a", f"{name}.b"
+    configured = sink(name, files, *topics)
+    for number, topic in enumerate(topics):
+        await put(client, topic, number)
+    await drain(client, configured)
+    await back_up(client, tmp_path, f"{name}[.].")
+    for number, topic in enumerate(topics):
+        await put(client, topic, 2 + number)
+    await drain(client, configured)
+    for problem in (f"1 to 1 of {name}.a-0, 1 to 1 of {name}.b-0", "in another copy"):
+        await bring_back(client, tmp_path, *topics)
+        await follow(await refused(client, configured, re.escape(problem)), servers)
+        await drain(client, configured)
+        assert files.ids() == [0, 1, 2, 3]
+
+
+@pytest.mark.parametrize("destination", ["files", "sqlite"], indirect=True)
+@limited
+async def test_a_copy_with_a_prefix_is_another_topic_and_equal_ids_cost_no_request(
+    client, name, tmp_path, destination, monkeypatch
+):
+    await put(client, name, 0, 1)
+    await drain(client, sink(name, destination))
+    await back_up(client, tmp_path, name)
+    await bring_back(client, tmp_path, prefix="old.")
+    await put(client, name, 2)
+    monkeypatch.delattr(origins, "_described")
+    await drain(client, sink(name, destination, name, f"old.{name}"))
+    assert destination.ids() == [0, 0, 1, 1, 2]
+
+
+@limited
+async def test_a_sink_stops_at_a_topic_that_is_still_mirrored(client, name, tmp_path, files):
+    await put(client, name, 0)
+    await drain(client, sink(name, files))
+    await back_up(client, tmp_path, name)
+    await bring_back(client, tmp_path, name)
+    await set_origin(client, name, writers=("", "standby"))
+    await refused(client, sink(name, files), "is mirrored")
+    await set_origin(client, name, writers=("standby", ""))
+    await put(client, name, 1)
+    await drain(client, sink(name, files))
+    assert files.ids() == [0, 1]
+
+
+@limited
+async def test_captured_tables_and_the_ends_of_a_table_hold_in_a_restored_topic(client, name, tmp_path):
+    await put(client, name, 0, 1)
+    described = CapturedTable(name, "db", TableHeader("shop", "public", "t", 1, False, {}), ("id",))
+    registry = TableRegistry(client)
+    await registry.refresh(creates=True)
+    await registry.put(replace(described, topic_id=await id_of(client, name)))
+    before = (await client.table(name)).ends
+    await put(client, name, 2)
+    await back_up(client, tmp_path, name)
+    await put(client, name, 3)
+    beyond = (await client.table(name)).ends
+    await bring_back(client, tmp_path, name)
+    new_id = await id_of(client, name)
+    assert await registry.current_tables(name, new_id) == [replace(described, topic_id=new_id)]
+    assert (await client.table(name, since=before).to_arrow())["id"].to_pylist() == [2]
+    await put(client, name, 13, 14)
+    with pytest.raises(TopicNotFound, match=f"offsets 3 to 3 of {name}-0"):
+        await client.table(name, since=beyond).to_arrow()
