@@ -286,6 +286,7 @@ def _final(origin: Origin, state: MirrorState, name: str, cuts: Mapping[int, Par
         epochs.append(next((epoch for epoch, first in reversed(known) if first < end), NO_EPOCH))
         forks.append(min(end, cuts[number].fork) if number in cuts else end)
     time_ms = state.whole_ms if state.cut is None else state.cut.time_ms
+    origin = replace(origin, is_planned=state.promotion is not None and not state.promotion.is_forced)
     return replace(
         origin, forks=tuple(forks), ends=() if forks == ends else tuple(ends), epochs=tuple(epochs), time_ms=time_ms
     )

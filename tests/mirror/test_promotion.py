@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from ottla.client import OttlaError
+from ottla.client.origins import origin_of
 from ottla.mirror import promotion, removal
 
 from .sites import Site, Sites, two_sites
@@ -16,6 +17,12 @@ async def saved(site: Site) -> list[bytes | None]:
 
 async def is_mirrored(site: Site, topic: str) -> bool:
     return topic in [each.topic for each in (await site.report()).topics]
+
+
+async def is_planned(site: Site, topic: str) -> bool:
+    origin = await origin_of(site.client.cluster, (await site.client.cluster.current_topic(topic)).topic_id or "")
+    assert origin is not None
+    return origin.is_planned
 
 
 def test_a_planned_promotion_names_what_still_uses_the_source() -> None:
@@ -40,6 +47,7 @@ def test_a_planned_promotion_names_what_still_uses_the_source() -> None:
             assert "still in use in the source: shippers." in refusal
             assert "shippers" not in await s.b.refusal("payroll")
         await s.b.promote("shop")
+        assert await is_planned(s.b, "shop")
         assert await s.b.offsets("shippers") == await s.a.offsets("shippers")
         await s.b.send("shop", b"here")
         await s.a.send("shop", b"forgotten")
@@ -124,6 +132,7 @@ def test_a_forced_promotion_goes_back_to_whole_transactions(dies_in, monkeypatch
         assert (await s.b.values("in"), await s.b.offsets("g")) == ([b"i0", b"i1"], {("in", 0): 1})
         assert sorted(await saved(s.b)) == [b"i2", b"slow 1", b"slow 2"]
         assert not [name for name in await s.b.topics() if name.startswith("kept.")]
+        assert not await is_planned(s.b, "out")
         await s.b.send("out", b"new")
         # The old primary returns, and takes one more record before it becomes the mirror.
         await s.a.start()
