@@ -36,6 +36,7 @@ from ottla.protocol.backups import (
     TakenOver,
     TakeOverRequest,
 )
+from ottla.protocol.mirrors import Origin
 from ottla.raft.metadata.commands import MAX_PARTITIONS_AT_ONCE
 from ottla.raft.metadata.config_tables import DELETE_ON_DISABLE, REMOTE_ENABLE, RESTORE_BACKUP
 from ottla.raft.metadata.image import MetadataImage
@@ -243,15 +244,18 @@ async def undelete(client: "Client", topic: str, new_name: str | None = None) ->
     topic_id = (await nodes.read_metadata())[1].topics[name].topic_id
     await _attach(nodes, topic_id, pointers)
     if note.reason != "replaced":  # otherwise the topic with that id has had other records at these offsets, too
-        ends = [pointers[number].end_offset if number in pointers else 0 for number in range(count)]
-        origin = new_origin(image, note.folder.partition("/")[0], _id_of(note), ends, ends, note.noted_ms)
-        await store_origins(client, {topic_id: origin})
+        await store_origins(client, {topic_id: _origin(image, note, count, pointers)})
     if takes_over:
         await nodes.send_to_any(TakeOverRequest(topic_id), TakenOver)
     await finish_topics(client, mark, [name])
     _report(name, note, pointers, takes_over=takes_over)
     if problems:
         raise incomplete(" ".join(problems[:3]))
+
+
+def _origin(image: MetadataImage, note: DeletionNote, count: int, pointers: Mapping[int, RemotePointer]) -> Origin:
+    ends = [pointers[number].end_offset if number in pointers else 0 for number in range(count)]
+    return new_origin(image, note.folder.partition("/")[0], _id_of(note), ends, ends, note.noted_ms)
 
 
 async def _finish_interrupted(client: "Client", image: MetadataImage, topic: str, name: str) -> bool:

@@ -75,8 +75,10 @@ def parse_bound(name: str, given: Any, now_ms: int) -> int | str | Mapping[int, 
     raise ConfigError(f"{name} is {given!r:.100}.", hint=_BOUND_HINT)
 
 
-async def _check_inherited(cluster: Cluster, topic: str, topic_id: TopicId, ends: TableEnds) -> None:
-    """Raise TopicNotFound unless the ends of another topic hold in this one."""
+async def _check_topic(cluster: Cluster, topic: str, topic_id: TopicId, ends: TableEnds) -> None:
+    """Raise TopicNotFound unless the ends of an earlier table hold in this topic."""
+    if ends.topic_id in (None, topic_id):
+        return
     origin = await origin_of(cluster, topic_id)
     if origin is None or origin.topic_id != ends.topic_id:
         message = f"the offsets belong to another topic than {topic}, or it was deleted and created again."
@@ -104,8 +106,8 @@ async def find_ranges(
     assert topic_id is not None
     numbers = sorted(range(count) if partitions is None else set(partitions))
     for bound in (since, until):
-        if isinstance(bound, TableEnds) and bound.topic_id not in (None, topic_id):
-            await _check_inherited(cluster, topic, topic_id, bound)
+        if isinstance(bound, TableEnds):
+            await _check_topic(cluster, topic, topic_id, bound)
     for number in (*numbers, *(each for bound in (since, until) if isinstance(bound, Mapping) for each in bound)):
         if not 0 <= number < count:
             raise TopicNotFound(f"{topic} has partitions 0 to {count - 1}, not {number}.")

@@ -248,9 +248,7 @@ class SinkPositions:
         sink.topic_ids = {**sink.topic_ids, **ids}
         await self._ids.check(ids)
         if isinstance(sink, AdoptsPositions):
-            outcomes = [await self._adopt(consumer, sink, topic, ids[topic]) for topic in sorted(ids)]
-            if conflicts := [each for each in outcomes if each is not None]:
-                raise refusal(conflicts)
+            await self._adopt_all(consumer, sink, ids)
         if isinstance(sink, TypedSink):
             sink.reassigned()
         stored = await call(sink.offsets, list(topic_partitions))
@@ -281,6 +279,13 @@ class SinkPositions:
             if known.stored is not None:
                 self._written[topic_partition] = known.stored
         self._partitions.update(counts)
+
+    async def _adopt_all(
+        self, consumer: GroupConsumer[bytes, bytes], sink: AdoptsPositions, ids: Mapping[str, str]
+    ) -> None:
+        outcomes = [await self._adopt(consumer, sink, topic, ids[topic]) for topic in sorted(ids)]
+        if conflicts := [each for each in outcomes if each is not None]:
+            raise refusal(conflicts)
 
     async def _adopt(
         self, consumer: GroupConsumer[bytes, bytes], sink: AdoptsPositions, topic: str, topic_id: str
