@@ -78,7 +78,7 @@ class WritesFiles(Protocol):
         """Yield the name and the end offset of each file, backwards. Raises PermissionError if it may not list them."""
 
 
-class GroupCommit(NamedTuple):
+class SinkCommit(NamedTuple):
     """A commit of the sink's group. It ``is_seek`` if the sink has not made it."""
 
     offset: int
@@ -119,7 +119,7 @@ def _beyond(origin: TopicOrigin, topic_id: str, offsets: Offsets) -> dict[int, i
 # --- destinations that store the topic's id ---------------------------------------------------------------------------
 
 
-def former_id(origin: TopicOrigin, foreign: Mapping[str, Offsets], commits: Mapping[int, GroupCommit]) -> str | None:
+def former_id(origin: TopicOrigin, foreign: Mapping[str, Offsets], commits: Mapping[int, SinkCommit]) -> str | None:
     """Return the id whose positions are those of this topic's records. None: all are those of a recreated topic.
 
     Positions with another id than the origin's are those of an earlier restore of the same backup, or of the origin's
@@ -138,7 +138,7 @@ async def adopted_offsets(
     topic: str,
     origin: TopicOrigin,
     former: tuple[str, Offsets],
-    commits: Mapping[int, GroupCommit],
+    commits: Mapping[int, SinkCommit],
 ) -> Offsets | ForkConflict:
     """Return where a sink continues, given its former id and positions, or the conflict until the user confirms."""
     topic_id, offsets = former

@@ -34,7 +34,7 @@ from .encoding import position_value, unit_key
 from .inherited_positions import (
     AdoptsPositions,
     ForkConflict,
-    GroupCommit,
+    SinkCommit,
     adopted_offsets,
     find_conflict,
     former_id,
@@ -298,7 +298,7 @@ class SinkPositions:
             return None
         found = await fetch_topic_commits(consumer, topic, len((await client.cluster.topic(topic)).partitions))
         commits = {
-            number: GroupCommit(offset, not metadata, _note(metadata).written is not None)
+            number: SinkCommit(offset, not metadata, _note(metadata).written is not None)
             for number, (offset, metadata) in found.items()
         }
         # Again, since another task may have adopted them, and then replaced the commits that confirmed this.
