@@ -27,7 +27,7 @@ from ottla.log.model import Offset, TopicId, TopicIdPartition
 from ottla.log.remote.part import partition_folder
 from ottla.protocol.backups import DescribedLog, LogRead, ReadLogRequest
 from ottla.protocol.features import REPEATED_RESTORE_LEVEL
-from ottla.protocol.mirrors import Origin
+from ottla.protocol.mirrors import TopicOrigin
 from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from ottla.raft.metadata.image import MetadataImage
 
@@ -140,7 +140,7 @@ async def _partitions(
 
 def _advanced_origins(
     cluster: MetadataImage, topics: Sequence[RestoreTarget], partitions: Sequence[_Partition]
-) -> dict[TopicId, Origin]:
+) -> dict[TopicId, TopicOrigin]:
     """Return the origins whose fork offsets rise to the ends of later parts, also those of an interrupted attempt."""
     ends = {each.key: each.log.log_end if each.gain else each.restored_end or 0 for each in partitions}
     changed = {}

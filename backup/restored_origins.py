@@ -11,7 +11,7 @@ from ottla.client.origins import lacks_origins
 from ottla.common.messages import eprint
 from ottla.log.model import TopicId
 from ottla.protocol.message import PIECE
-from ottla.protocol.mirrors import AlterOriginsRequest, Origin, OriginChange, OriginsAltered
+from ottla.protocol.mirrors import AlterOriginsRequest, OriginChange, OriginsAltered, TopicOrigin
 from ottla.protocol.requests import ErrorResponse
 from ottla.raft.metadata.image import MetadataImage
 
@@ -38,21 +38,23 @@ def fork_offset(log: LogManifest) -> int:
 
 def new_origin(
     image: MetadataImage, cluster_id: str, topic_id: str, forks: Sequence[int], ends: Sequence[int], time_ms: int
-) -> Origin:
+) -> TopicOrigin:
     """Return the origin of a copy of this topic. ``image`` has the topic's own origin, if that is known."""
     own = image.origins.get(TopicId(topic_id))
     generation = 1 if own is None else own.generation + 1
-    return Origin(cluster_id, topic_id, tuple(forks), () if forks == ends else tuple(ends), generation, time_ms=time_ms)
+    return TopicOrigin(
+        cluster_id, topic_id, tuple(forks), () if forks == ends else tuple(ends), generation, time_ms=time_ms
+    )
 
 
-def origin_in_backup(image: MetadataImage, topic_id: TopicId, logs: Iterable[LogManifest], made_ms: int) -> Origin:
+def origin_in_backup(image: MetadataImage, topic_id: TopicId, logs: Iterable[LogManifest], made_ms: int) -> TopicOrigin:
     """Return the origin of a topic that is restored from these logs."""
     ordered = sorted(logs, key=lambda log: log.partition)
     forks, ends = [fork_offset(log) for log in ordered], [log.log_end for log in ordered]
     return new_origin(image, image.cluster_id or "", topic_id, forks, ends, made_ms)
 
 
-async def store_origins(client: Client, origins: Mapping[TopicId, Origin]) -> None:
+async def store_origins(client: Client, origins: Mapping[TopicId, TopicOrigin]) -> None:
     """Give topics their origins, or warn that the cluster cannot store them. Raises OttlaError."""
     for changes in _commands(origins):
         response = (await client.cluster.ask_any(AlterOriginsRequest(changes), attempt_s=TIMEOUT_S)).response
@@ -66,7 +68,7 @@ async def store_origins(client: Client, origins: Mapping[TopicId, Origin]) -> No
             raise OttlaError("a topic was deleted, or has got a mirror, while it was restored.")
 
 
-def _commands(origins: Mapping[TopicId, Origin]) -> Iterator[tuple[OriginChange, ...]]:
+def _commands(origins: Mapping[TopicId, TopicOrigin]) -> Iterator[tuple[OriginChange, ...]]:
     changes: list[OriginChange] = []
     partitions = 0
     for topic_id, origin in origins.items():

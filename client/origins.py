@@ -11,7 +11,7 @@ import asyncio
 
 from ottla.log.model import TopicId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.mirrors import MIRROR_WRITER, DescribeOriginsRequest, Origin, OriginsDescribed
+from ottla.protocol.mirrors import MIRROR_WRITER, DescribeOriginsRequest, OriginsDescribed, TopicOrigin
 from ottla.protocol.requests import ErrorResponse
 
 from .cluster.metadata import Cluster, is_unknown_request
@@ -22,7 +22,7 @@ PAUSE_S, LAG_S = 0.1, 5.0
 """A node may learn of a new topic so much later than another."""
 
 
-def continues(origin: Origin | None, topic_id: str, partition: int, offset: int) -> bool:
+def continues(origin: TopicOrigin | None, topic_id: str, partition: int, offset: int) -> bool:
     """Whether a position that was stored for the topic ``topic_id`` holds in a topic with this origin."""
     return origin is not None and origin.topic_id == topic_id and offset <= origin.fork(partition)
 
@@ -32,13 +32,13 @@ def lacks_origins(response: ErrorResponse) -> bool:
     return response.error is ErrorCode.UNSUPPORTED_VERSION or is_unknown_request(response)
 
 
-async def origin_of(cluster: Cluster, topic_id: str) -> Origin | None:
+async def origin_of(cluster: Cluster, topic_id: str) -> TopicOrigin | None:
     """Return the origin of a topic, if it has one. It needs the permission to describe it. Raises OttlaError."""
     described = await _described(cluster, topic_id)
     return None if described is None else described.origins[0]
 
 
-async def final_origin(cluster: Cluster, topic: str, topic_id: str) -> Origin | None:
+async def final_origin(cluster: Cluster, topic: str, topic_id: str) -> TopicOrigin | None:
     """Return what ``origin_of`` does. Raises ConfigError while the topic is being copied, since that may change."""
     configs = (await cluster.current_topic(topic)).configs  # first, because a copy ends after its origin is stored
     if (described := await _described(cluster, topic_id)) is None:

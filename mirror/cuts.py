@@ -27,7 +27,7 @@ from .ottla_source import NotHeld, OttlaSource
 from .settings import MirrorSettings
 from .source import Key, SourceGroup
 
-PATIENCE_S = 60.0
+UNAVAILABLE_TIMEOUT_S = 60.0
 """After this time, cuts leave out the partitions that are unavailable. Until then the last complete cut stays."""
 POLL_S = 0.05
 REPORT_S = 2.0
@@ -64,7 +64,10 @@ class CutTaker:
 
     @property
     def _is_impatient(self) -> bool:
-        return self._incomplete_since_s is not None and self._clock.monotonic() - self._incomplete_since_s > PATIENCE_S
+        return (
+            self._incomplete_since_s is not None
+            and self._clock.monotonic() - self._incomplete_since_s > UNAVAILABLE_TIMEOUT_S
+        )
 
     def _note_incomplete(self) -> None:
         if self._incomplete_since_s is None:

@@ -27,10 +27,10 @@ from ottla.protocol.mirrors import (
     MirroredAppend,
     MirroredLog,
     MirroredTruncated,
-    Origin,
     OriginChange,
     OriginsAltered,
     OriginsDescribed,
+    TopicOrigin,
     TruncateMirroredRequest,
     Truncation,
 )
@@ -83,9 +83,9 @@ def partitions_of(topic: TopicMetadata) -> list[TopicIdPartition]:
     return [TopicIdPartition(id_of(topic), number) for number in range(len(topic.partitions))]
 
 
-async def origins_of(client: Client, topic_ids: Iterable[TopicId]) -> dict[TopicId, Origin | None]:
+async def origins_of(client: Client, topic_ids: Iterable[TopicId]) -> dict[TopicId, TopicOrigin | None]:
     """Return the origins of topics. Raises OttlaError."""
-    found: dict[TopicId, Origin | None] = {}
+    found: dict[TopicId, TopicOrigin | None] = {}
     for some in pieces(topic_ids, PIECE):
         found.update(
             zip(some, (await send_change(client, DescribeOriginsRequest(some), OriginsDescribed)).origins, strict=True)

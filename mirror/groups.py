@@ -3,6 +3,7 @@
 A group moves back only if it has done so in the source. So one whose consumers have moved here early repeats nothing.
 """
 
+import logging
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from typing import NamedTuple
@@ -12,6 +13,7 @@ from ottla.client.administration.group_requests import check_response, send_to_c
 from ottla.client.client import Client
 from ottla.client.cluster.metadata import Cluster
 from ottla.client.errors import OttlaError
+from ottla.common.messages import some_of
 from ottla.protocol.backups import QueueRestored
 from ottla.protocol.committed_offsets import (
     CommitPartition,
@@ -33,6 +35,8 @@ from ottla.protocol.mirrors import (
 
 from .destination import Destination, id_of
 from .source import Key
+
+log = logging.getLogger("ottla.mirror")
 
 CONCURRENCY = 16
 QUEUES_AT_ONCE = 100
@@ -94,12 +98,26 @@ def within(progress: Iterable[GroupPosition], ends: Mapping[Key, int]) -> list[G
     ]
 
 
+def _ahead(progress: Iterable[GroupPosition], ends: Mapping[Key, int]) -> list[GroupPosition]:
+    return [each for each in progress if each.offset > ends.get((each.topic, each.partition), each.offset)]
+
+
+def _warn_of_removed(group: str, ahead: list[GroupPosition], ends: Mapping[Key, int]) -> None:
+    ranges = [f"{ends[e.topic, e.partition]} to {e.offset - 1} of {e.topic}-{e.partition}" for e in ahead]
+    log.warning(
+        "The group %s had read the removed offsets %s, and was moved back. If it also stores its position elsewhere, "
+        "as most sinks do, move that back too. Otherwise it skips the records that get these offsets.",
+        *(group, some_of(ranges)),
+    )
+
+
 def _merged(wanted: list[GroupPosition], present: list[GroupPosition], ends: Mapping[Key, int]) -> list[GroupPosition]:
     """Return the entries to write: the wanted ones unless the group is further here, and those beyond their ends."""
     here = {(each.topic, each.partition): each.offset for each in present}
-    ahead = [each for each in present if each.offset > ends.get((each.topic, each.partition), each.offset)]
     forward = [each for each in wanted if each.offset >= here.get((each.topic, each.partition), 0)]
-    return list({(each.topic, each.partition): each for each in (*forward, *within(ahead, ends))}.values())
+    return list(
+        {(each.topic, each.partition): each for each in (*forward, *within(_ahead(present, ends), ends))}.values()
+    )
 
 
 class GroupWriter:
@@ -153,14 +171,17 @@ class GroupWriter:
         queues = await queue_states(self._destination.nodes) if any(is_share for _, is_share in compared) else {}
 
         async def write(group: str, is_share: bool) -> None:
-            progress = wanted[group, is_share]
+            progress, ahead = wanted[group, is_share], []
             try:
                 if (group, is_share) in to_compare:
                     present = queues.get(group, []) if is_share else await _committed(self._cluster, group)
+                    ahead = _ahead(present, ends)
                     replaced = {(each.topic, each.partition) for each in progress if group in rewound}
                     present = [each for each in present if (each.topic, each.partition) not in replaced]
                     progress = _merged(progress, present, ends)
                 await (self._write_queue if is_share else self._commit)(group, progress)
+                if ahead:
+                    _warn_of_removed(group, ahead, ends)
             except OttlaError as error:
                 if error.retriable or error.code == ErrorCode.POLICY_VIOLATION.stable_code:
                     error.retriable = True  # the coordinator may not know this writer yet

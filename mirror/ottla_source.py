@@ -17,7 +17,7 @@ from ottla.log.model import TopicId
 from ottla.protocol.addresses import Address
 from ottla.protocol.backups import HeldForBackup, HoldForBackupRequest
 from ottla.protocol.mirror_state import GroupPosition
-from ottla.protocol.mirrors import Origin
+from ottla.protocol.mirrors import TopicOrigin
 
 from .destination import origins_of, writer_of
 from .groups import queue_states
@@ -53,7 +53,7 @@ class OttlaSource:
                 raise
             self.knows_mirrors = False
 
-    async def origins(self, topic_ids: Iterable[str]) -> dict[str, tuple[Origin, bool]]:
+    async def origins(self, topic_ids: Iterable[str]) -> dict[str, tuple[TopicOrigin, bool]]:
         """Return the origins of those topics that have one, each with whether the topic is still mirrored."""
         if not self.knows_mirrors or not (wanted := [TopicId(each) for each in topic_ids]):
             return {}

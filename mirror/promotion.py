@@ -26,7 +26,7 @@ from ottla.common.messages import some_of
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.mirror_state import NO_EPOCH, MirrorState, PartitionCut, Promotion
-from ottla.protocol.mirrors import STATE_PREFIX, MirroredLog, Origin, OriginChange
+from ottla.protocol.mirrors import STATE_PREFIX, MirroredLog, OriginChange, TopicOrigin
 from ottla.protocol.topic_patterns import matching
 
 from .destination import Destination, StateStore, id_of, mirror_of, origins_of, partitions_of, writer_of
@@ -278,7 +278,9 @@ async def _open(
     await destination.refresh()
 
 
-def _final(origin: Origin, state: MirrorState, name: str, cuts: Mapping[int, PartitionCut], ends: list[int]) -> Origin:
+def _final(
+    origin: TopicOrigin, state: MirrorState, name: str, cuts: Mapping[int, PartitionCut], ends: list[int]
+) -> TopicOrigin:
     statuses = dict(enumerate(state.topics[name].partitions if name in state.topics else ()))
     forks, epochs = [], []
     for number, end in enumerate(ends):

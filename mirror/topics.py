@@ -29,7 +29,7 @@ from ottla.common.messages import counted, some_of
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.mirror_state import NO_EPOCH, Divergence, MirrorState, Notice, PartitionStatus, Rewind, TopicStatus
-from ottla.protocol.mirrors import MIRROR_WRITER, Origin, OriginChange
+from ottla.protocol.mirrors import MIRROR_WRITER, OriginChange, TopicOrigin
 from ottla.raft.metadata.config_rules import elements
 from ottla.raft.metadata.config_tables import NEWEST_TABLES
 from ottla.raft.metadata.topic_decisions import DEFAULT_REPLICATION_FACTOR
@@ -60,8 +60,8 @@ class _Pair(NamedTuple):
     """A topic of the source, its origin, and the origin of the topic with the same name here."""
 
     topic: SourceTopic
-    their: Origin | None
-    own: Origin | None
+    their: TopicOrigin | None
+    own: TopicOrigin | None
     source_id: str
 
     @property
@@ -73,9 +73,11 @@ class _Pair(NamedTuple):
         )
 
     @property
-    def new_origin(self) -> Origin:
+    def new_origin(self) -> TopicOrigin:
         """The origin with which a copy of the source's topic begins."""
-        return Origin(self.source_id, self.topic.topic_id, generation=self.their.generation + 1 if self.their else 1)
+        return TopicOrigin(
+            self.source_id, self.topic.topic_id, generation=self.their.generation + 1 if self.their else 1
+        )
 
     def is_failback(self, cluster_id: str, topic_id: str) -> bool:
         """Return whether the source's topic has come from this one, later than this one has come from it."""
@@ -88,9 +90,9 @@ class _Pair(NamedTuple):
 class _Decisions:
     """The topics of one round by what happens to them."""
 
-    copied: dict[str, Origin]
+    copied: dict[str, TopicOrigin]
     rewinds: dict[str, dict[int, Divergence]] = field(default_factory=dict)  # before they are copied
-    promoted: dict[str, Origin] = field(default_factory=dict)
+    promoted: dict[str, TopicOrigin] = field(default_factory=dict)
     loops: list[str] = field(default_factory=list)
     in_use: set[str] | None = None  # the topics that groups with members read here; None: not needed so far
 
@@ -105,7 +107,7 @@ class TopicFollower:
         self.notices: list[Notice] = []
         self.defaults: dict[str, str] = {}  # what topics inherit here
         self.has_store = False
-        self.copied: dict[str, Origin] = {}  # the topics whose partitions the copier has
+        self.copied: dict[str, TopicOrigin] = {}  # the topics whose partitions the copier has
         self._settings = settings
         self._copier = copier
         self._source: SourceCluster = copier.source
@@ -163,7 +165,7 @@ class TopicFollower:
 
     # --- decisions ---------------------------------------------------------------------------------------------------
 
-    async def _decide(self, selected: Mapping[str, SourceTopic]) -> dict[str, Origin]:
+    async def _decide(self, selected: Mapping[str, SourceTopic]) -> dict[str, TopicOrigin]:
         """Return the topics to copy with their origins, after rewinding those that need it."""
         here = self._destination.topics
         found = _Decisions({name: self.copied[name] for name, topic in selected.items() if self._is_unchanged(topic)})
@@ -250,7 +252,7 @@ class TopicFollower:
             if stopped := [copy for copy in copies if copy.key[0] == name and copy.is_stopped]:
                 found.rewind(pair, {copy.key[1]: _divergence_of(copy) for copy in stopped})
 
-    def _failback(self, local: TopicMetadata, their: Origin) -> dict[int, Divergence]:
+    def _failback(self, local: TopicMetadata, their: TopicOrigin) -> dict[int, Divergence]:
         tombstones_ms = self._tombstones_ms(local.name)
         is_reset = tombstones_ms is not None and self._destination.clock.now_ms() - their.time_ms > tombstones_ms
         epochs = dict(enumerate(their.epochs))
@@ -268,7 +270,7 @@ class TopicFollower:
         logs = await self._destination.nodes.describe_logs(partitions_of(local))
         return not any(each.log_end for each in logs.values())
 
-    async def _name_late_records(self, promoted: Mapping[str, Origin]) -> None:
+    async def _name_late_records(self, promoted: Mapping[str, TopicOrigin]) -> None:
         keys = [(name, number) for name in promoted for number in range(len(self._source.topics[name].leaders))]
         ends = await self._source.offsets(keys, "end")
         for name in sorted({name for (name, number), end in ends.items() if end > promoted[name].end(number)}):
@@ -277,7 +279,7 @@ class TopicFollower:
 
     # --- rewinds -----------------------------------------------------------------------------------------------------
 
-    async def _rewind(self, new: Mapping[str, dict[int, Divergence]], wanted: Mapping[str, Origin]) -> list[str]:
+    async def _rewind(self, new: Mapping[str, dict[int, Divergence]], wanted: Mapping[str, TopicOrigin]) -> list[str]:
         """Execute these rewinds, and those that an earlier process has left. Returns the topics where one failed."""
         stamp, asked = stamp_of(self._destination.clock.now_ms()), self._stored.state.resync_wanted
 
@@ -301,7 +303,9 @@ class TopicFollower:
         await self._destination.fence(pending, writer)
         return await self._execute(pending, writer, wanted)
 
-    async def _execute(self, rewinds: Mapping[str, Rewind], writer: str, wanted: Mapping[str, Origin]) -> list[str]:
+    async def _execute(
+        self, rewinds: Mapping[str, Rewind], writer: str, wanted: Mapping[str, TopicOrigin]
+    ) -> list[str]:
         destination, ends, saved = self._destination, dict[tuple[str, int], int](), list[str]()
 
         async def rewind(name: str) -> bool:
@@ -368,7 +372,7 @@ class TopicFollower:
             log.info("Created %s with %s.", name, counted(count, "partition"))
 
     async def _copy(
-        self, selected: Mapping[str, SourceTopic], names: Iterable[str], wanted: Mapping[str, Origin]
+        self, selected: Mapping[str, SourceTopic], names: Iterable[str], wanted: Mapping[str, TopicOrigin]
     ) -> None:
         """Give the copier exactly the partitions of these topics."""
         here, writer = self._destination.topics, self._settings.name

@@ -26,7 +26,7 @@ from ottla.log.model import ProducerEpoch, ProducerId, TopicIdPartition
 from ottla.protocol.backups import DescribedLog
 from ottla.protocol.message import SHARE
 from ottla.protocol.mirror_state import GroupPosition, KafkaReturn, MirrorState
-from ottla.protocol.mirrors import STATE_PREFIX, Origin
+from ottla.protocol.mirrors import STATE_PREFIX, TopicOrigin
 from ottla.protocol.topic_patterns import matching
 
 from .destination import Destination, StateStore, id_of, origins_of, partitions_of, writer_of
@@ -46,7 +46,7 @@ _ALREADY_SENT = frozenset({"out_of_order_sequence_number", "duplicate_sequence_n
 class Plan(NamedTuple):
     """The topics to send, each with its origin, and those that stay here because Kafka has no place for them."""
 
-    topics: dict[str, Origin]
+    topics: dict[str, TopicOrigin]
     staying: list[str]
 
 
@@ -83,7 +83,7 @@ class WayBack:
                 plan.staying.append(name)
             else:
                 is_copy = origin is not None and origin.topic_id == theirs.topic_id
-                plan.topics[name] = origin if origin and is_copy else Origin(state.source_id, theirs.topic_id)
+                plan.topics[name] = origin if origin and is_copy else TopicOrigin(state.source_id, theirs.topic_id)
         await self._check({name: origin for name, origin in plan.topics.items() if name not in state.returns})
         await self._progress(plan.topics)
         return plan
@@ -93,7 +93,7 @@ class WayBack:
             return not state.returns[name].is_done
         return not writer_of(self._destination.topics[name]) and not name.startswith((STATE_PREFIX, f"{REMOVED}."))
 
-    async def _check(self, topics: Mapping[str, Origin]) -> None:
+    async def _check(self, topics: Mapping[str, TopicOrigin]) -> None:
         here = self._destination.topics
         if fewer := [name for name in topics if len(self._kafka.topics[name].leaders) != len(here[name].partitions)]:
             raise NotReady(f"{some_of(fewer)} has another number of partitions in Kafka.", hint="Add the missing ones.")

@@ -34,7 +34,7 @@ def writer_error(topic: str, present: str, writer: str) -> str | None:
 # --- origins ----------------------------------------------------------------------------------------------------------
 
 
-class Origin(msgspec.Struct, frozen=True, array_like=True):
+class TopicOrigin(msgspec.Struct, frozen=True, array_like=True):
     """The topic of which another one is a copy with equal offsets.
 
     Below its offset in ``forks``, a partition has the committed records of the origin, and is never truncated by a
@@ -69,7 +69,7 @@ class OriginChange(Message):
     topic_id: TopicId
     expected_writer: Writer
     writer: Writer
-    origin: Origin | None
+    origin: TopicOrigin | None
 
 
 class AlterOriginsRequest(Message, tag="alter_origins"):
@@ -100,7 +100,7 @@ class DescribeOriginsRequest(Message, tag="describe_origins"):
 class OriginsDescribed(Message, tag="origins_described"):
     """The origins in the order of the request. None: the topic has none, or does not exist."""
 
-    origins: tuple[Origin | None, ...]
+    origins: tuple[TopicOrigin | None, ...]
 
 
 # --- records ----------------------------------------------------------------------------------------------------------

@@ -36,7 +36,7 @@ from ottla.protocol.backups import (
     TakenOver,
     TakeOverRequest,
 )
-from ottla.protocol.mirrors import Origin
+from ottla.protocol.mirrors import TopicOrigin
 from ottla.raft.metadata.commands import MAX_PARTITIONS_AT_ONCE
 from ottla.raft.metadata.config_tables import DELETE_ON_DISABLE, REMOTE_ENABLE, RESTORE_BACKUP
 from ottla.raft.metadata.image import MetadataImage
@@ -253,7 +253,7 @@ async def undelete(client: "Client", topic: str, new_name: str | None = None) ->
         raise incomplete(" ".join(problems[:3]))
 
 
-def _origin(image: MetadataImage, note: DeletionNote, count: int, pointers: Mapping[int, RemotePointer]) -> Origin:
+def _origin(image: MetadataImage, note: DeletionNote, count: int, pointers: Mapping[int, RemotePointer]) -> TopicOrigin:
     ends = [pointers[number].end_offset if number in pointers else 0 for number in range(count)]
     return new_origin(image, note.folder.partition("/")[0], _id_of(note), ends, ends, note.noted_ms)
 

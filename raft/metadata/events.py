@@ -7,7 +7,7 @@ import msgspec
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, TopicId
 from ottla.log.remote_pointer import RemotePointer
-from ottla.protocol.mirrors import Origin
+from ottla.protocol.mirrors import TopicOrigin
 
 from .election import ElectedFrom
 from .image import Broker, LogTruncation, Partition, Topic
@@ -150,7 +150,7 @@ class OriginChanged(msgspec.Struct, frozen=True, tag="OriginChanged/1"):
     """A topic's new origin, or None if it has none any more."""
 
     topic_id: TopicId
-    origin: Origin | None
+    origin: TopicOrigin | None
 
 
 class TruncationsChanged(msgspec.Struct, frozen=True, tag="TruncationsChanged/1", gc=False):

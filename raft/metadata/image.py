@@ -13,7 +13,7 @@ import msgspec
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, Offset, PartitionEpoch, TopicId, new_tuple
 from ottla.log.remote_pointer import NO_POINTER, RemotePointer
-from ottla.protocol.mirrors import MIRROR_WRITER, Origin
+from ottla.protocol.mirrors import MIRROR_WRITER, TopicOrigin
 
 from .array_pieces import LongArray, pieces
 
@@ -535,7 +535,7 @@ class MetadataImage(msgspec.Struct, frozen=True):
     # for absent brokers, the one that has joined at the same address with an empty disk; from feature level 3 on
     successors: Mapping[BrokerId, BrokerId] = MappingProxyType({})
     remote: RemoteStorage = NO_REMOTE_STORAGE  # from feature level 3 on
-    origins: Mapping[TopicId, Origin] = MappingProxyType({})  # from feature level 5 on, as the next
+    origins: Mapping[TopicId, TopicOrigin] = MappingProxyType({})  # from feature level 5 on, as the next
     # By topic and partition, with rising epochs and offsets. They stay, since a replica may be away for any time.
     truncations: Mapping[TopicId, Mapping[int, tuple[LogTruncation, ...]]] = MappingProxyType({})
 

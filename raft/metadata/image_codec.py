@@ -28,7 +28,7 @@ import msgspec
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, TopicId
 from ottla.protocol.features import AUTO_BALANCE_LEVEL
-from ottla.protocol.mirrors import Origin
+from ottla.protocol.mirrors import TopicOrigin
 
 from .array_pieces import LongArray, pieces
 from .feature_levels import NEWEST
@@ -86,7 +86,7 @@ class _Image(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     successors: list[tuple[BrokerId, BrokerId]] = []
     remote: StoredRemoteStorage | None = None
     deleted_details: list[DeletedTopic] = []
-    origins: list[tuple[TopicId, Origin]] = []
+    origins: list[tuple[TopicId, TopicOrigin]] = []
     truncations: StoredTruncations = []
 
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from ottla.log.model import LeaderEpoch, Offset, PartitionEpoch, TopicId
 from ottla.protocol.message import INTERNAL_TOPICS
-from ottla.protocol.mirrors import MIRROR_WRITER, Origin, OriginChange, Truncation, writer_error
+from ottla.protocol.mirrors import MIRROR_WRITER, OriginChange, TopicOrigin, Truncation, writer_error
 
 from .commands import AlterOrigins, TruncateMirrored
 from .config_tables import tables_at
@@ -111,7 +111,7 @@ def _truncated(image: MetadataImage, truncation: Truncation, end: Offset) -> Ite
     yield PartitionChanged(*key, replace(state, leader_epoch=epoch, partition_epoch=partition_epoch), None)
 
 
-def _lowered(origin: Origin, ends: dict[int, int]) -> Origin:
+def _lowered(origin: TopicOrigin, ends: dict[int, int]) -> TopicOrigin:
     """Return an origin whose offsets are not above the new ends of these partitions."""
 
     def lowered(offsets: tuple[int, ...]) -> tuple[int, ...]:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from ottla.log.model import BrokerId, DirectoryId, TopicId
 from ottla.log.remote_pointer import RemotePointer
 from ottla.protocol.features import DELETED_TOPICS_LEVEL
-from ottla.protocol.mirrors import Origin
+from ottla.protocol.mirrors import TopicOrigin
 
 from .events import (
     BrokerChanged,
@@ -92,7 +92,7 @@ class _Delta:
         self._successors = image.successors
         self._remote = image.remote
         self._pointers: dict[TopicId, dict[int, RemotePointer]] = {}  # of the topics whose pointers have changed
-        self._origins: dict[TopicId, Origin | None] = {}  # only the changes, as the next; None: removed
+        self._origins: dict[TopicId, TopicOrigin | None] = {}  # only the changes, as the next; None: removed
         self._truncations: dict[TopicId, dict[int, tuple[LogTruncation, ...]] | None] = {}
 
     def replay(self, event: Event) -> None:

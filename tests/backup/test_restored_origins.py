@@ -6,7 +6,7 @@ from ottla.backup import restored_origins
 from ottla.client import origins
 from ottla.client.cluster.metadata import NodeResponse
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.mirrors import MIRROR_WRITER, AlterOriginsRequest, DescribeOriginsRequest, Origin
+from ottla.protocol.mirrors import MIRROR_WRITER, AlterOriginsRequest, DescribeOriginsRequest, TopicOrigin
 from ottla.protocol.requests import ErrorResponse
 from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from tests.client.time_limit import limited
@@ -37,7 +37,7 @@ async def test_the_fork_is_before_the_first_open_transaction(client, name, tmp_p
 async def test_a_mirror_is_not_restored_and_its_topics_become_ordinary_ones(client, name, tmp_path, capsys):
     await send(client, name, b"a")
     await client.admin.create_topic("_mirror.standby", partitions=1)
-    await set_origin(client, name, Origin("kafka", "theirs", generation=3), writers=("", "standby"))
+    await set_origin(client, name, TopicOrigin("kafka", "theirs", generation=3), writers=("", "standby"))
     await back_up(client, tmp_path, f"{name}|_mirror.*")
     await bring_back(client, tmp_path, name, "_mirror.standby")
     assert "The state of mirrors is not restored: _mirror.standby" in capsys.readouterr().err
@@ -71,7 +71,7 @@ async def test_without_origins_a_restore_warns(client, name, tmp_path, capsys, m
 
 
 def test_large_restores_take_several_commands():
-    large = Origin("c", "t", (0,) * (restored_origins.COMMAND_PARTITIONS // 2))
+    large = TopicOrigin("c", "t", (0,) * (restored_origins.COMMAND_PARTITIONS // 2))
     assert [len(each) for each in restored_origins._commands(dict.fromkeys("abc", large))] == [2, 1]
 
 

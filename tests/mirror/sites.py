@@ -10,6 +10,7 @@ from ottla.client.administration.mirrors import MirrorReport, describe_mirrors, 
 from ottla.mirror import process
 from ottla.mirror.groups import _committed
 from ottla.mirror.settings import MirrorSettings
+from tests.polling import until
 from tests.simulation.signals import check
 from tests.simulation.world import CLIENT, SimulatedCluster, Violation
 
@@ -71,11 +72,10 @@ class Site:
         return " ".join(f"{each.problem} {each.remedy}" for each in (await self.report()).notices)
 
     async def until(self, condition: Callable[[], Awaitable[object]], what: str, seconds: float = 90) -> None:
-        deadline = self.cluster.loop.now + seconds
-        while not await condition():
-            if self.cluster.loop.now > deadline:
-                raise Violation(f"not {what} within {seconds} s: {await describe_mirrors(self.client)}")
-            await asyncio.sleep(0.5)
+        try:
+            await until(condition, what, interval_s=0.5, timeout_s=seconds)
+        except AssertionError as error:
+            raise Violation(f"not {what} within {seconds} s: {await describe_mirrors(self.client)}") from error
 
     async def until_named(self, text: str) -> None:
         async def is_named() -> bool:

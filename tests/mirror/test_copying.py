@@ -253,7 +253,7 @@ def test_loops_are_refused() -> None:
 
 
 def test_an_unavailable_partition_holds_the_cuts_back_only_for_a_while(monkeypatch) -> None:
-    monkeypatch.setattr(cuts, "PATIENCE_S", 8.0)
+    monkeypatch.setattr(cuts, "UNAVAILABLE_TIMEOUT_S", 8.0)
 
     async def story(s: Sites) -> None:
         await s.a.admin.create_topic("single", 3, 1)

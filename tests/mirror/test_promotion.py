@@ -6,7 +6,7 @@ import pytest
 
 from ottla.client import OttlaError
 from ottla.client.origins import origin_of
-from ottla.mirror import promotion, removal
+from ottla.mirror import groups, promotion, removal
 
 from .sites import Site, Sites, two_sites
 
@@ -201,7 +201,10 @@ def test_an_old_primary_that_has_lost_its_end_saves_what_it_got_instead() -> Non
     two_sites(story)
 
 
-def test_a_drill_ends_with_a_standby_again() -> None:
+def test_a_drill_ends_with_a_standby_again(monkeypatch) -> None:
+    warnings = []
+    monkeypatch.setattr(groups.log, "warning", lambda text, *values: warnings.append(text % values))
+
     async def story(s: Sites) -> None:
         await s.a.admin.create_topic("t", 1)
         await s.a.send("t", b"1")
@@ -221,6 +224,7 @@ def test_a_drill_ends_with_a_standby_again() -> None:
         assert [await s.b.offsets(group) for group in ("g", "of the drill")] == [{("t", 0): 0}, {("t", 0): 1}]
 
     two_sites(story)
+    assert "The group of the drill had read the removed offsets 1 to 1 of t-0" in " ".join(warnings)
 
 
 def test_a_forced_promotion_without_a_cut_says_so(monkeypatch) -> None:

@@ -20,8 +20,8 @@ from ottla.protocol.mirrors import (
     MirroredAppend,
     MirroredLog,
     MirroredTruncated,
-    Origin,
     OriginChange,
+    TopicOrigin,
     TruncateMirroredRequest,
     Truncation,
 )
@@ -159,7 +159,7 @@ class Mirrored:
     async def set_origin(self, fork: int, writer: str | None = None, *, expected: str | None = None) -> None:
         """Set the fork offset, and return when all running nodes know it."""
         expected, writer = (self.writer if each is None else each for each in (expected, writer))
-        change = OriginChange(self.topic_id, expected, writer, Origin("source", "topic", (fork,)))
+        change = OriginChange(self.topic_id, expected, writer, TopicOrigin("source", "topic", (fork,)))
         altered = await self.ask(AlterOriginsRequest((change,)))
         assert altered.refused == ()
         self.writer = writer or self.writer

@@ -14,8 +14,8 @@ from ottla.protocol.mirrors import (
     MirrorAppendRequest,
     MirroredAppend,
     MirroredLog,
-    Origin,
     ReadQueuesRequest,
+    TopicOrigin,
 )
 
 from .mirrored import FENCING, WRITER, Mirrored, batch, batches, gap, records, run_mirrored
@@ -69,7 +69,7 @@ def test_other_writers_are_refused_with_the_name_of_the_mirror_until_the_promoti
         assert (await t.append(14, batch(14, b"late"))).error is ErrorCode.POLICY_VIOLATION
         assert await t.read() == records(range(10, 13)) | {13: b"mine"}
         described = await t.ask(DescribeOriginsRequest((t.topic_id, "unknown")))
-        assert described.origins == (Origin("source", "topic", (13,)), None)
+        assert described.origins == (TopicOrigin("source", "topic", (13,)), None)
 
     run_mirrored(story, brokers=1)
 

@@ -114,10 +114,10 @@ async def test_a_mirror_leaves_out_the_topics_of_connect_unless_it_renames_them(
 @limited
 async def test_a_mirror_adopts_a_copy_without_describe_configs(client, name, denied):
     pytest.importorskip("confluent_kafka")
-    from ottla.connect.connectors.kafka.topics import _adopt
+    from ottla.connect.connectors.kafka.topics import create_topic
 
     await client.admin.create_topic(name, partitions=1)
-    await _adopt(client, name, 2, {"retention.ms": "1"})
+    await create_topic(client, name, 2, {"retention.ms": "1"})
     assert len((await client.admin.describe_topic(name)).partitions) == 2
 
 

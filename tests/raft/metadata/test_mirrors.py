@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from ottla.protocol.mirrors import MIRROR_WRITER, Origin, OriginChange, Truncation
+from ottla.protocol.mirrors import MIRROR_WRITER, OriginChange, TopicOrigin, Truncation
 from ottla.raft.metadata.commands import (
     AlterConfigs4,
     AlterOrigins,
@@ -20,7 +20,7 @@ from ottla.raft.metadata.results import Done, OriginsChanged
 
 from ..metadata_cluster import TOPIC, Cluster, code, topic_id
 
-ORIGIN, PLAIN = Origin("source", "topic", (10, 20)), topic_id(2)
+ORIGIN, PLAIN = TopicOrigin("source", "topic", (10, 20)), topic_id(2)
 
 
 def at_level(level: int) -> Cluster:

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from ottla.protocol.mirrors import Origin
+from ottla.protocol.mirrors import TopicOrigin
 from ottla.streams import App
 from ottla.streams.state.changelog import ClusterChangelogs
 from ottla.streams.state.task_file import TaskFile
@@ -61,7 +61,7 @@ async def test_after_a_failback_only_stores_of_the_other_site_continue(client, n
     await send(client, name, b"1", b"2", b"3", key=b"a")
     before = await ClusterChangelogs(client).bounds(name, 0)
     assert before.topic_id == await id_of(client, name)
-    await set_origin(client, name, Origin("standby", "theirs", (2,), generation=2))
+    await set_origin(client, name, TopicOrigin("standby", "theirs", (2,), generation=2))
     for bounds in (await ClusterChangelogs(client).bounds(name, 0), (await ClusterChangelogs(client).ends(name))[0]):
         assert not bounds.has_position(before.topic_id, 1)
         assert [bounds.has_position("theirs/1", position) for position in (2, 3)] == [True, False]
