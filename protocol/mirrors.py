@@ -6,6 +6,7 @@ this writer. The writer is the mirror's name. Whoever truncates the topic fences
 All requests need feature level 5. All but DescribeOriginsRequest need the permission that backups need.
 """
 
+from collections.abc import Mapping
 from typing import Annotated
 
 import msgspec
@@ -22,6 +23,16 @@ STATE_PREFIX = "_mirror."
 
 Writer = Annotated[str, msgspec.Meta(max_length=255)]
 _Id = Annotated[str, msgspec.Meta(max_length=255)]
+
+
+def mirror_in(configs: Mapping[str, str]) -> str:
+    """Return the name of the mirror to which a topic with these configs belongs, or ""."""
+    return configs.get(MIRROR_WRITER, "").partition("/")[0]
+
+
+def is_state_topic(topic: str, configs: Mapping[str, str]) -> bool:
+    """Return whether a topic has the state of a mirror. Its name does not decide that, since users may choose it."""
+    return topic.startswith(STATE_PREFIX) and topic.removeprefix(STATE_PREFIX) == configs.get(MIRROR_WRITER)
 
 
 def writer_error(topic: str, present: str, writer: str) -> str | None:

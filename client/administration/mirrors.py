@@ -1,14 +1,16 @@
 """Reads the states of a cluster's mirrors, which needs only the permission to read their topics."""
 
-from collections.abc import Iterator
+import asyncio
+from collections.abc import Container, Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
 from ottla.common.messages import counted, some_of
-from ottla.protocol.mirror_state import LoggedState, MirrorState, Notice, decode_state
-from ottla.protocol.mirrors import STATE_PREFIX
+from ottla.protocol.mirror_state import LoggedState, MirrorState, Notice, TopicStatus, decode_state, encode_state
+from ottla.protocol.mirrors import STATE_PREFIX, is_state_topic, mirror_in
 
 from ..errors import OttlaError
 
@@ -19,22 +21,34 @@ if TYPE_CHECKING:
 async def mirror_names(client: "Client", *, current: bool = False) -> list[str]:
     """Return the names of the mirrors. Raises OttlaError."""
     topics = await client.admin.list_topics(current=current)
-    return [topic.name.removeprefix(STATE_PREFIX) for topic in topics if topic.name.startswith(STATE_PREFIX)]
+    return [mirror_in(topic.configs) for topic in topics if is_state_topic(topic.name, topic.configs)]
 
 
 async def read_state(client: "Client", name: str) -> LoggedState:
     """Return the newest state of a mirror. Raises OttlaError."""
+    value, end = await _last_record(client, name)
+    with _decoding(name):
+        return LoggedState(decode_state(value), end)
+
+
+async def _last_record(client: "Client", name: str) -> tuple[bytes, int]:
+    """Return the encoded state, and the end of its log."""
     topic, value = STATE_PREFIX + name, None
     async with client.consumer(topic, start="earliest") as consumer:
         if not (end := (await consumer.end_offsets())[0]):
-            return LoggedState(MirrorState(name), 0)
+            return encode_state(MirrorState(name)), 0
         await consumer.seek(topic, 0, end - 1)
         async for record in consumer.read_to_end({0: end}):
             value = record.value
+    return value or b"", end
+
+
+@contextmanager
+def _decoding(name: str) -> Iterator[None]:
     try:
-        return LoggedState(decode_state(value or b""), end)
+        yield
     except msgspec.DecodeError as error:
-        raise OttlaError(f"the last record of {topic} is not the state of a mirror: {error}.") from error
+        raise OttlaError(f"the last record of {STATE_PREFIX}{name} is not the state of a mirror: {error}.") from error
 
 
 # --- reports ----------------------------------------------------------------------------------------------------------
@@ -71,20 +85,17 @@ class MirrorReport(NamedTuple):
     promoted: list[str]
     notices: list[Notice]
 
+    @property
+    def is_lagging(self) -> bool:
+        """Whether the lag needs attention."""
+        return self.lag_s is not None and self.lag_s > LAG_S_MAX
+
 
 def report_of(state: MirrorState, now_ms: int) -> MirrorReport:
     """Return the report for a state."""
     is_silent = now_ms - state.seen_ms > SILENT_S * 1000
     word = "promoting" if state.promotion else "promoted" if state.ended_ms else "stopped" if is_silent else "running"
-    topics = [
-        TopicReport(
-            name,
-            len(topic.partitions),
-            sum(max(0, each.source_end - each.copied) for each in topic.partitions),
-            next((each.problem for each in topic.partitions if each.problem), ""),
-        )
-        for name, topic in sorted(state.topics.items())
-    ]
+    topics = [_of_topic(name, topic) for name, topic in sorted(state.topics.items())]
     cut = state.cut
     return MirrorReport(
         state.name,
@@ -99,6 +110,15 @@ def report_of(state: MirrorState, now_ms: int) -> MirrorReport:
     )
 
 
+def _of_topic(name: str, topic: TopicStatus) -> TopicReport:
+    return TopicReport(
+        name,
+        len(topic.partitions),
+        sum(max(0, each.source_end - each.copied) for each in topic.partitions),
+        next((each.problem for each in topic.partitions if each.problem), ""),
+    )
+
+
 def _of_mirror(state: MirrorState, word: str) -> Iterator[Notice]:
     if state.promotion is not None:
         remedy = "If its command has ended, finish it: ottla mirror promote"
@@ -106,7 +126,7 @@ def _of_mirror(state: MirrorState, word: str) -> Iterator[Notice]:
     elif word == "stopped":
         remedy = "Start it: ottla mirror run. If the source is lost: ottla mirror promote --force"
         yield Notice("The mirror's process does not run, or cannot reach the source.", remedy, blocks=True)
-    elif state.problem:
+    elif word == "running" and state.problem:
         yield Notice(f"There is no new cut: {state.problem.rstrip('.')}.")
     if unfinished := sorted(name for name, each in state.returns.items() if not each.is_done):
         remedy = "If its command has ended, finish it: ottla mirror return"
@@ -133,10 +153,44 @@ def _of_partitions(state: MirrorState) -> Iterator[Notice]:
         yield Notice(f"The source has deleted {count} of {some_of(list(skipped))} before they were copied.")
 
 
+BYTES_AT_ONCE = 64 << 10
+"""Nodes make reports in their event loop, so the topics of a state are decoded in turns of this size."""
+
+
+class _CutOutline(msgspec.Struct):
+    time_ms: int
+    groups: dict[str, msgspec.Raw] = {}
+    queues: dict[str, msgspec.Raw] = {}
+
+
+class _Outline(MirrorState, frozen=True):
+    """A state in which everything that grows with the source is still encoded."""
+
+    topics: dict[str, msgspec.Raw] = msgspec.field(default_factory=dict)  # type: ignore[assignment]
+    cut: _CutOutline | None = None  # type: ignore[assignment]
+    acls: msgspec.Raw = msgspec.Raw()  # type: ignore[assignment]
+
+
+async def describe_mirror(client: "Client", name: str, topics: Container[str]) -> MirrorReport:
+    """Return the report of one mirror in a cluster with these topics. Raises OttlaError."""
+    value, _ = await _last_record(client, name)
+    rows, with_notices, size = [], {}, 0
+    with _decoding(name):
+        state = msgspec.msgpack.decode(value, type=_Outline)
+        for topic in sorted(state.topics):
+            status = msgspec.msgpack.decode(state.topics[topic], type=TopicStatus)
+            rows.append(_of_topic(topic, status))
+            if any(each.is_stopped or each.skipped for each in status.partitions):
+                with_notices[topic] = status
+            if (size := size + len(state.topics[topic])) > BYTES_AT_ONCE:
+                size = 0
+                await asyncio.sleep(0)
+    state = replace(state, topics=with_notices, saved=tuple(each for each in state.saved if each in topics))
+    return report_of(state, client.cluster.clock.now_ms())._replace(topics=rows)
+
+
 async def describe_mirrors(client: "Client") -> list[MirrorReport]:
     """Return the reports of all mirrors. Raises OttlaError."""
-    states = [(await read_state(client, name)).state for name in await mirror_names(client)]
-    if any(state.saved for state in states):
-        present = {topic.name for topic in await client.admin.list_topics()}
-        states = [replace(state, saved=tuple(filter(present.__contains__, state.saved))) for state in states]
-    return [report_of(state, client.cluster.clock.now_ms()) for state in states]
+    topics = {topic.name: topic.configs for topic in await client.admin.list_topics()}
+    names = [mirror_in(configs) for topic, configs in topics.items() if is_state_topic(topic, configs)]
+    return [await describe_mirror(client, name, topics) for name in names]
