@@ -11,11 +11,12 @@ from shlex import quote
 from typing import TYPE_CHECKING, NamedTuple
 
 from ottla.client.cluster.reachability import REMEDY
-from ottla.client.errors import NotAuthorized, OttlaError
+from ottla.client.errors import NotAuthorized, OttlaError, TopicNotFound
 from ottla.common.compiled import remedy_for
 from ottla.common.messages import counted, visible
 from ottla.protocol.features import RETIRE_NODE_LEVEL
 from ottla.protocol.message import INTERNAL_TOPICS, SHARE
+from ottla.protocol.mirrors import STATE_PREFIX, mirror_in
 from ottla.protocol.remote_storage import remote_problems
 from ottla.protocol.transactions import OPEN_STATES
 
@@ -39,6 +40,7 @@ from .upgrade import is_usable, mixed_for_s, replaced_installations, responses_o
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription, NodeDescription
+    from ottla.client.administration.mirrors import MirrorReport
     from ottla.client.administration.queues import QueueDescription
     from ottla.client.client import Client
     from ottla.protocol.metadata import BrokerEndpoint, PartitionMetadata, TopicMetadata
@@ -101,8 +103,8 @@ QueueProblem = tuple[bool, str, str]
 """A problem of a queue: whether it is urgent, what is wrong, and the remedy."""
 
 
-async def queue_problems(client: "Client") -> list[QueueProblem]:
-    """Return the problems of all queues whose nodes respond."""
+async def queue_problems(client: "Client", mirrored: Collection[str] = ()) -> list[QueueProblem]:
+    """Return the problems of all queues whose nodes respond. Those of ``mirrored`` topics need a worker here."""
     try:
         listed = await client.admin.list_groups()
         groups = [group.group_id for group in listed.groups if group.group_type == SHARE]
@@ -118,6 +120,8 @@ async def queue_problems(client: "Client") -> list[QueueProblem]:
         found.append((False, what, "List all: ottla queue ls"))
     for group in described:
         for topic in dict.fromkeys(partition.topic for partition in group.partitions):
+            if topic in mirrored and not group.members:
+                continue  # its workers run in the source
             try:
                 queue = await client.admin.describe_queue(topic, group.group_id)
                 configs = {entry.name: entry.value for entry in await client.admin.topic_config(topic)}
@@ -144,11 +148,10 @@ def _problems(queue: "QueueDescription", configs: Mapping[str, str], now_ms: int
     keeps_s = int(configs.get(RETENTION, "-1")) / 1000
     if 0 < keeps_s < age_s + DAY_S and not configs.get(RETENTION_GROUPS) and queue.waiting + queue.delayed:
         what = f"Unfinished jobs of {name} are {age_s / 3600:.0f} hours old, and are deleted within a day."
-        yield (
-            True,
-            what,
-            f"Start more workers, or keep the jobs: ottla topic set {visible(queue.topic)} retention.ms=-1",
-        )
+        keep = f"ottla topic set {visible(queue.topic)} retention.ms=-1"
+        if mirror_in(configs):
+            keep = "set retention.ms=-1 in the source of the mirror."
+        yield True, what, f"Start more workers, or keep the jobs: {keep}"
     if queue.waiting and not queue.held and age_s > IDLE_S:
         what = f"No worker consumes {name}: {counted(queue.waiting, 'job')} wait, one for {age_s / 3600:.0f} hours."
         group = visible(quote(queue.group))
@@ -219,9 +222,6 @@ async def _examine_reachable(client: "Client", cluster: "ClusterDescription") ->
     problems = await asyncio.gather(*(probe_kafka(endpoint, known_id, client.cluster.tls) for endpoint in tried))
     advertised = {int(endpoint.broker_id): problem for endpoint, problem in zip(tried, problems, strict=True)}
     overdue = [*_overdue(transactions.transactions, client.cluster.clock.now_ms())]
-    queues = [
-        DoctorFinding(WARNING if soon else ADVICE, what, then) for soon, what, then in await queue_problems(client)
-    ]
     found = certificate_problems(cluster, client.cluster.clock.now_ms())
     certificates = [DoctorFinding(ERROR if is_error else WARNING, what, then) for is_error, what, then in found]
     findings = [
@@ -229,9 +229,8 @@ async def _examine_reachable(client: "Client", cluster: "ClusterDescription") ->
         *certificates,
         *overdue,
         *_hanging(hanging.transactions),
-        *queues,
-        *await _connectors(client, topics),
-        *await _captured_tables(client, topics),
+        *await _applications(client, topics),
+        *await _mirrors(client, topics),
     ]
     responding = dict(responses_of(cluster))  # the others have a finding already
     for number, problem in sorted({**hanging.unanswered, **transactions.unanswered}.items()):
@@ -243,6 +242,18 @@ async def _examine_reachable(client: "Client", cluster: "ClusterDescription") ->
         what = "The cluster is open: it has permissions, but does not check them. Every client may do everything."
         findings.append(DoctorFinding(ADVICE, what, "To check them: ottla secure trial, then ottla secure on"))
     return [*findings, *await _hidden(client)]
+
+
+async def _applications(client: "Client", topics: "tuple[TopicMetadata, ...]") -> list[DoctorFinding]:
+    """Examine queues, connectors and captured tables. Those in mirrored topics belong to the source."""
+    mirrored = {topic.name for topic in topics if mirror_in(topic.configs)}
+    own = tuple(topic for topic in topics if topic.name not in mirrored)
+    queues = await queue_problems(client, mirrored)
+    return [
+        *(DoctorFinding(WARNING if soon else ADVICE, what, then) for soon, what, then in queues),
+        *await _connectors(client, own),
+        *await _captured_tables(client, own),
+    ]
 
 
 async def _hidden(client: "Client") -> list[DoctorFinding]:
@@ -387,6 +398,53 @@ async def _of_workers(client: "Client", group: str) -> list[DoctorFinding]:
                 DoctorFinding(WARNING, what, visible(f"{then}: ottla connect {command} {quote(name)}{option}"))
             )
     return findings
+
+
+# --- Mirrors ----------------------------------------------------------------------------------------------------------
+
+MIRRORS_S = 5.0
+"""The time for reading the state of a mirror, whose partition may have no leader."""
+
+
+async def _mirrors(client: "Client", topics: "tuple[TopicMetadata, ...]") -> list[DoctorFinding]:
+    """Report the problems of all mirrors. Without mirrored topics, this sends no request."""
+    mirrors = sorted({mirror_in(topic.configs) for topic in topics} - {""})
+    names = {topic.name for topic in topics}
+    found = await asyncio.gather(*(_examine_mirror(client, mirror, names) for mirror in mirrors))
+    return [DoctorFinding(each.severity, visible(each.what), visible(each.then)) for some in found for each in some]
+
+
+async def _examine_mirror(client: "Client", name: str, topics: Collection[str]) -> list[DoctorFinding]:
+    from ottla.client.administration.mirrors import describe_mirror
+
+    try:
+        async with asyncio.timeout(MIRRORS_S):
+            if STATE_PREFIX + name not in topics:  # the error tells a hidden topic from a deleted one
+                await client.admin.describe_topic(STATE_PREFIX + name, current=True)
+            return [*_mirror_problems(await describe_mirror(client, name, topics))]
+    except TopicNotFound:
+        what = f"Topics of the mirror {name} are read-only, but its state in {STATE_PREFIX}{name} is missing."
+        return [DoctorFinding(ERROR, what, f"Start the mirror again: ottla mirror run --name {name}")]
+    except (OttlaError, TimeoutError) as error:
+        reason = str(error.args[0]).rstrip(".") if error.args else "its state was not read in time"
+        hint = advise(error, "") if isinstance(error, NotAuthorized) else None
+        then = hint or f"To see it: ottla mirror show --name {name}"
+        return [DoctorFinding(WARNING, f"The mirror {name} was not examined: {reason}.", then)]
+
+
+def _mirror_problems(report: "MirrorReport") -> Iterator[DoctorFinding]:
+    show = f"ottla mirror show --name {report.name}"
+    if report.state == "running" and report.is_lagging:  # in the other states, a notice has the cause
+        since = (
+            "has had no complete cut for" if report.cut_age_s is not None else "has not finished its first copy after"
+        )
+        what = f"The mirror {report.name} {since} {report.lag_s:,.0f} s."
+        yield DoctorFinding(ERROR, what, f"A failover now would lose data. To see what is behind: {show}")
+    promoted = set(report.promoted)
+    for notice in report.notices:
+        # Records that the source gets after a promotion never arrive. A healthy mirror may have the other notices.
+        severity = ERROR if notice.blocks else ADVICE if promoted.isdisjoint(notice.topics) else WARNING
+        yield DoctorFinding(severity, f"Mirror {report.name}: {notice.problem}", notice.remedy or f"See: {show}")
 
 
 # --- Nodes and quorum -------------------------------------------------------------------------------------------------
@@ -650,12 +708,14 @@ def _min_insync(topic: "TopicMetadata", partition: "PartitionMetadata") -> int:
 
 def _topics(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[DoctorFinding]:
     yield from _few_copies(cluster, topics)
-    risky = [topic.name for topic in topics if topic.partitions and _acknowledges_alone(topic)]
-    if risky:
-        then = (
-            "An acknowledged record may be on one disk only. To change it: ottla topic set NAME min.insync.replicas=2"
-        )
-        yield DoctorFinding(ADVICE, f"{_few_have(risky)} several replicas, but min.insync.replicas=1.", then)
+    risky = [topic for topic in topics if topic.partitions and _acknowledges_alone(topic)]
+    for is_mirrored, remedy in (
+        (False, "To change it: ottla topic set NAME min.insync.replicas=2"),
+        (True, "The mirror copies this setting, so change it in the source, or here after the promotion."),
+    ):
+        if names := [topic.name for topic in risky if bool(mirror_in(topic.configs)) == is_mirrored]:
+            what = f"{_few_have(names)} several replicas, but min.insync.replicas=1."
+            yield DoctorFinding(ADVICE, what, f"An acknowledged record may be on one disk only. {remedy}")
 
 
 def _few_copies(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[DoctorFinding]:

@@ -78,6 +78,7 @@ def list_all(servers: str, output: Output, everything: bool = False) -> None:
 
 def show(servers: str, name: str, everything: bool, output: Output) -> None:
     """Print a topic's settings, and a row for each partition. With ``everything``, all settings come behind them."""
+    from ottla.protocol.mirrors import is_state_topic, mirror_in
 
     async def fetch(client: "Client") -> "tuple[TopicDescription, tuple[ConfigEntry, ...]]":
         topic = await client.admin.describe_topic(name)
@@ -98,6 +99,11 @@ def show(servers: str, name: str, everything: bool, output: Output) -> None:
     shown = [entry for entry in configs if entry.source != "default" or entry.name in ALWAYS_SHOWN]
     settings = ", ".join(f"{entry.name}={entry.value}" for entry in shown)
     print(f"{topic.name}  id {topic.topic_id}  {settings}".rstrip())
+    if mirror := mirror_in(topic.configs):
+        what = (
+            "has the state of" if is_state_topic(topic.name, topic.configs) else "is mirrored from another cluster by"
+        )
+        print(f"This topic {what} the mirror {mirror}, and is read-only. See: ottla mirror show")
     is_tiered = any(each.remote is not None for each in topic.partitions)
     show_table([_table_row(row) for row in document["partitions"]], SHOW_COLUMNS + REMOTE_COLUMNS * is_tiered)
     for row in document["partitions"]:
