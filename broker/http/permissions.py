@@ -106,6 +106,8 @@ ROUTES: Mapping[tuple[str, str], RouteProtection | ClusterPermission] = {
     ("GET", f"{_QUEUE}/dead-letters"): RouteProtection.IN_CALLERS_NAME,
     ("GET", "/v1/streams"): RouteProtection.IN_CALLERS_NAME,
     ("GET", "/v1/streams/{application}"): RouteProtection.IN_CALLERS_NAME,
+    ("GET", "/v1/mirrors"): RouteProtection.IN_CALLERS_NAME,
+    ("GET", "/v1/mirrors/{mirror}/topics"): RouteProtection.IN_CALLERS_NAME,
     ("GET", "/v1/clients"): ClusterPermission("describe"),
     ("GET", "/v1/client-metrics"): ClusterPermission("describe"),
     ("GET", "/v1/client-metrics/{instance}"): ClusterPermission("describe"),

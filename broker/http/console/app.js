@@ -7,7 +7,7 @@ import { Overview } from './overview.js';
 const LOADERS = {
   Access: () => import('./access.js'), Application: () => import('./streams.js'), Applications: () => import('./streams.js'), Clients: () => import('./clients.js'),
   Connector: () => import('./connectors.js'), Connectors: () => import('./connectors.js'), Group: () => import('./groups.js'), Groups: () => import('./groups.js'),
-  Nodes: () => import('./nodes.js'), OwnPassword: () => import('./access_forms.js'), Subject: () => import('./schemas.js'), Subjects: () => import('./schemas.js'),
+  Mirrors: () => import('./mirrors.js'), Nodes: () => import('./nodes.js'), OwnPassword: () => import('./access_forms.js'), Subject: () => import('./schemas.js'), Subjects: () => import('./schemas.js'),
   Topic: () => import('./topic.js'), Topics: () => import('./topics.js'),
 };
 const loaded = new Map();
@@ -22,7 +22,7 @@ function Part({ part, ...rest }) {
   return found ? html`<${found} ...${rest} />` : error ? html`<${Problem} error=${error} />` : html`<p class="empty">Loading ...</p>`;
 }
 
-const SCREENS = { overview: 'Overview', topics: 'Topics', groups: 'Groups', schemas: 'Schemas', connectors: 'Connectors', streams: 'Streams', nodes: 'Nodes', clients: 'Clients', access: 'Access' };
+const SCREENS = { overview: 'Overview', topics: 'Topics', groups: 'Groups', schemas: 'Schemas', connectors: 'Connectors', streams: 'Streams', mirrors: 'Mirrors', nodes: 'Nodes', clients: 'Clients', access: 'Access' };
 const JUMPS = { o: 'overview', t: 'topics', g: 'groups', m: 'schemas', k: 'connectors', s: 'streams', n: 'nodes', c: 'clients', a: 'access' };
 const KEYS = [
   ['/', 'move to the filter'], ['Ctrl K', 'find a topic or group'], ['j, k, Enter', 'select the next or previous record, open it'], ['l', 'turn the live view on or off'], ['n', 'produce a record'],
@@ -104,6 +104,15 @@ function setTheme(theme) {
   localStorage.setItem('theme', theme);
 }
 
+const MIRRORS_POLL_MS = 30000;
+
+// Most clusters have no mirror, so that screen is listed only if there is one.
+function Screens({ current }) {
+  const hasMirror = usePoll('v1/mirrors', MIRRORS_POLL_MS).data?.mirrors.length > 0;
+  const shown = Object.entries(SCREENS).filter(([key]) => key !== 'mirrors' || hasMirror);
+  return html`<nav aria-label="Screens">${shown.map(([key, title]) => html`<a key=${key} href=${link(key)} aria-current=${key === current ? 'page' : null}>${title}</a>`)}</nav>`;
+}
+
 function App() {
   const { parts: [screen = 'overview', name, tab], query, setQuery } = useAddress();
   const [login, setLogin] = useState(false);
@@ -122,11 +131,12 @@ function App() {
     : screen === 'schemas' ? (name ? html`<${Part} part="Subject" name=${name} tab=${tab} key=${name} query=${query} setQuery=${setQuery} />` : html`<${Part} part="Subjects" query=${query} setQuery=${setQuery} />`)
     : screen === 'connectors' ? (name ? html`<${Part} part="Connector" name=${name} key=${name} query=${query} />` : html`<${Part} part="Connectors" query=${query} setQuery=${setQuery} />`)
     : screen === 'streams' ? (name ? html`<${Part} part="Application" name=${name} key=${name} />` : html`<${Part} part="Applications" query=${query} setQuery=${setQuery} />`)
+    : screen === 'mirrors' ? html`<${Part} part="Mirrors" query=${query} setQuery=${setQuery} />`
     : screen === 'clients' ? html`<${Part} part="Clients" tab=${name} instance=${tab} key=${name} query=${query} setQuery=${setQuery} />`
     : screen === 'access' ? html`<${Part} part="Access" tab=${name} query=${query} setQuery=${setQuery} />`
     : screen === 'nodes' ? html`<${Part} part="Nodes" />` : html`<${Overview} />`;
   return html`<header><a class="brand" href=${link('overview')}>Ottla</a>
-      <nav aria-label="Screens">${Object.entries(SCREENS).map(([key, title]) => html`<a key=${key} href=${link(key)} aria-current=${key === screen ? 'page' : null}>${title}</a>`)}</nav>
+      <${Screens} current=${screen} />
       <button class="small" onClick=${() => setDialog('jump')}>Go to <kbd>Ctrl K</kbd></button>
       <button class="small" onClick=${() => { setTheme(themes[theme]); keepTheme(themes[theme]); }} title="Change the theme">${`Theme: ${theme || 'auto'}`}</button>
       ${hasLogin() && html`<button class="small" onClick=${() => setDialog('password')}>My password</button><button onClick=${() => { logOut(); location.reload(); }}>Log out</button>`}</header>

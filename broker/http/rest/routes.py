@@ -9,7 +9,7 @@ from aiohttp import web
 
 from ..memory import read_body
 from ..problem import problem
-from . import applications, clients, cluster, connectors, search, security, topics
+from . import applications, clients, cluster, connectors, mirrors, search, security, topics
 from .applications import ApplicationList, ApplicationState
 from .clients import ClientList, MetricsOfClient, ReportingList
 from .cluster import Figures, HistoryQuery, Nothing
@@ -28,6 +28,7 @@ from .documents import (
     TopicList,
     TopicState,
 )
+from .mirrors import MirroredTopics, MirrorList
 from .search import Found, SearchQuery
 from .security_documents import (
     AclDecision,
@@ -93,6 +94,8 @@ TABLE: tuple[Route, ...] = (
     Route("POST", f"{CONNECTOR}/restart", connectors.restart, OfWorkers, None, Done),
     Route("GET", "/v1/streams", applications.list_applications, PartQuery, None, ApplicationList),
     Route("GET", "/v1/streams/{application}", applications.show_application, Nothing, None, ApplicationState),
+    Route("GET", "/v1/mirrors", mirrors.list_mirrors, Nothing, None, MirrorList),
+    Route("GET", "/v1/mirrors/{mirror}/topics", mirrors.list_mirrored_topics, PartQuery, None, MirroredTopics),
     Route("GET", "/v1/clients", clients.list_clients, PartQuery, None, ClientList),
     Route("GET", "/v1/client-metrics", clients.list_reporting, PartQuery, None, ReportingList),
     Route("GET", "/v1/client-metrics/{instance}", clients.show_metrics, Nothing, None, MetricsOfClient),

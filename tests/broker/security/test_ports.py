@@ -207,6 +207,7 @@ QUERIES = {
     ("DELETE", "/v1/acls"): "?user=x",
 }
 LISTS = {"/v1/groups", "/v1/group-lags", "/v1/streams", "/v1/topics", "/v1/transactions", "/v1/hanging-transactions"}
+LISTS |= {"/v1/mirrors"}
 BODIES = {
     "/v1/security": {"mode": "trial"},
     "/v1/worker-certificates": {"group": "g", "public_key": ""},
@@ -231,7 +232,7 @@ def test_a_path_is_closed_to_strangers_and_to_users_without_permissions(
     secured: Secured, method: str, path: str
 ) -> None:
     names = {"topic": "secret", "group": "g", "id": "t", "partition": "0", "producer": "1", "cluster": "-"}
-    names |= {"connector": "c", "application": "a", "instance": "i"}
+    names |= {"connector": "c", "application": "a", "instance": "i", "mirror": "m"}
     names |= {"fact": "id", "node": "1", "offset": "0", "rest": "/secret-value", "user": "x", "token": "t"}
     body = None if method == "GET" else BODIES.get(path, {"value": {"data": 1}})
     there = path.format(**names) + QUERIES.get((method, path), "")

@@ -1,0 +1,123 @@
+"""Mirrors: what `ottla mirror show` prints, for callers who may read a mirror's state topic."""
+
+import asyncio
+
+import msgspec
+
+from ottla.client.administration.mirrors import MirrorReport, TopicReport, describe_mirror
+from ottla.client.errors import OttlaError, RequestFailed, error_for
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.mirrors import STATE_PREFIX, is_state_topic
+
+from .cluster import Nothing
+from .context import PartQuery, RestContext, part_of
+
+TIMEOUT_S = 5.0
+"""The time for reading a state, whose partition may have no leader."""
+
+
+class MirrorNotice(msgspec.Struct):
+    """Something that does not arrive, and the remedy if there is one. ``blocks``: it prevents a planned promotion."""
+
+    problem: str
+    remedy: str
+    blocks: bool
+
+
+class MirrorRow(msgspec.Struct, kw_only=True):
+    """A mirror. ``state`` is running, stopped, promoting, promoted, or unknown if it cannot be read now.
+
+    ``lag_s`` is the age of the last cut that lacked nothing, and ``lagging`` whether that is over a minute.
+    ``cut_age_s`` is the age of the cut to which a forced promotion goes back, and ``groups`` counts its groups.
+    ``topics`` counts the topics that are still mirrored. Notices that block are first.
+    """
+
+    mirror: str
+    state: str
+    source: str | None = None
+    lag_s: float | None = None
+    lagging: bool = False
+    cut_age_s: float | None = None
+    groups: int | None = None
+    topics: int | None = None
+    promoted: int | None = None
+    notices: list[MirrorNotice]
+
+
+class MirrorList(msgspec.Struct):
+    """The mirrors that copy into this cluster."""
+
+    mirrors: list[MirrorRow]
+
+
+class MirroredTopic(msgspec.Struct):
+    """A mirrored topic. ``behind`` counts the offsets that the source had beyond the copy when it was last seen."""
+
+    topic: str
+    partitions: int
+    behind: int
+    problem: str | None
+
+
+class MirroredTopics(msgspec.Struct):
+    """A page of the topics of a mirror."""
+
+    topics: list[MirroredTopic]
+    total: int
+    next: str | None
+
+
+async def list_mirrors(context: RestContext, query: Nothing) -> MirrorList:
+    """List the mirrors with their state, lag and notices."""
+    topics = context.around.image().topics
+    found = sorted(name for name in topics if name.startswith(STATE_PREFIX) and _is_state(context, name))
+    names = [name.removeprefix(STATE_PREFIX) for name in found if context.may_see("topic", name, "read")]
+    return MirrorList(await asyncio.gather(*(_row(context, name) for name in names)))
+
+
+async def list_mirrored_topics(context: RestContext, query: PartQuery, *, mirror: str) -> MirroredTopics:
+    """List the topics of a mirror, with how far each is behind."""
+    state_topic = STATE_PREFIX + mirror
+    # The nodes refuse other callers, who must not learn here whether the topic exists.
+    if context.may_see("topic", state_topic, "read") and not _is_state(context, state_topic):
+        error = RequestFailed(ErrorCode.RESOURCE_NOT_FOUND, f"there is no mirror {mirror:.100}")
+        error.hint = "List them: GET /v1/mirrors"
+        raise error
+    rows = (await _report(context, mirror)).topics
+    page, total, following = part_of(rows, query, lambda row: row.topic, TopicReport._fields)
+    topics = [MirroredTopic(row.topic, row.partitions, row.behind, row.problem or None) for row in page]
+    return MirroredTopics(topics, total, following)
+
+
+def _is_state(context: RestContext, name: str) -> bool:
+    topic = context.around.image().topics.get(name)
+    return topic is not None and is_state_topic(name, topic.configs)
+
+
+async def _report(context: RestContext, name: str) -> MirrorReport:
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            return await describe_mirror(await context.client(), name, context.around.image().topics)
+    except TimeoutError:
+        raise error_for(ErrorCode.REQUEST_TIMED_OUT, f"{STATE_PREFIX}{name} was not read in time") from None
+
+
+async def _row(context: RestContext, name: str) -> MirrorRow:
+    try:
+        report = await _report(context, name)
+    except OttlaError as error:  # the other mirrors are still shown
+        notice = MirrorNotice(f"The state cannot be read: {error}", "Examine the cluster: ottla doctor", True)
+        return MirrorRow(mirror=name, state="unknown", notices=[notice])
+    notices = sorted(report.notices, key=lambda each: not each.blocks)
+    return MirrorRow(
+        mirror=name,
+        state=report.state,
+        source=report.source,
+        lag_s=report.lag_s,
+        lagging=report.is_lagging,
+        cut_age_s=report.cut_age_s,
+        groups=report.groups,
+        topics=len(report.topics),
+        promoted=len(report.promoted),
+        notices=[MirrorNotice(each.problem, each.remedy, each.blocks) for each in notices],
+    )
