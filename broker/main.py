@@ -5,13 +5,14 @@ import contextlib
 import os
 import signal
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import structlog
 
 from ottla.common import compiled
 from ottla.common.errors import OttlaError
+from ottla.common.kio_imports import without_hypothesis
 
 from .metrics.logs import configure_logs, set_log_level
 from .node import Node
@@ -41,28 +42,12 @@ def run_node(
     collections.start()
     keep_freed_memory()
     main = _run(settings, version, announce, lifeline, collections)
-    with _without_hypothesis():
+    with without_hypothesis():
         try:
             import uvloop
         except ImportError:
             return asyncio.run(main)
         return uvloop.run(main)
-
-
-@contextlib.contextmanager
-def _without_hypothesis() -> Iterator[None]:
-    """Let imports of the test library Hypothesis fail, unless it is loaded already.
-
-    If it is installed, kio registers strategies when it is imported, and Hypothesis builds Unicode tables for them in
-    the working directory. That delays the first Kafka requests by seconds, and can cost the quorum its leader.
-    """
-    modules: dict[str, Any] = sys.modules
-    modules.setdefault("hypothesis", None)
-    try:
-        yield
-    finally:
-        if modules["hypothesis"] is None:
-            del modules["hypothesis"]
 
 
 async def _run(

@@ -7,9 +7,9 @@ from typing import NamedTuple, TypeVar
 
 from ottla.backup.nodes import Nodes
 from ottla.backup.restored_settings import send_change
-from ottla.client.administration.mirrors import read_state
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError, error_for
+from ottla.client.mirrors import read_state
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
 from ottla.log.model import BrokerId, Buffer, Offset, TopicId, TopicIdPartition

@@ -35,7 +35,7 @@ from .registries import set_mode
 from .removal import Removal, stamp_of
 
 POLL_S = 0.1
-SILENT_S = 15.0
+PROCESS_TIMEOUT_S = 15.0
 """A process that has not stored the state for so long does not run."""
 WAIT_S = 120.0
 FORCE = "If the source is lost: ottla mirror promote --force"
@@ -91,10 +91,10 @@ async def _await_process(
             heard_s = now_s
         if state.promotion is not None:
             raise NotReady("a promotion has begun meanwhile.", hint="See: ottla mirror show")
-        if now_s - heard_s > SILENT_S and not state.rewinds:
+        if now_s - heard_s > PROCESS_TIMEOUT_S and not state.rewinds:
             problem = f"{what}: the process of the mirror does not run, or waits for the source."
             raise NotReady(problem, hint=f"Start it with ottla mirror run, and try again. {FORCE}")
-        if now_s - began_s > (SILENT_S if state.problem else WAIT_S):
+        if now_s - began_s > (PROCESS_TIMEOUT_S if state.problem else WAIT_S):
             problem = state.problem.rstrip(".") or "the mirror's process has not finished yet"
             raise NotReady(f"{what}: {problem}.", hint=f"See: ottla mirror show. {FORCE}")
     return state

@@ -143,7 +143,7 @@ class TopicFollower:
         await self._copy(selected, [name for name in wanted if name in self._destination.topics], wanted)
         for name in sorted(self._stored.state.topics.keys() - selected.keys()):
             problem = "is not in the source any more, or not selected, or not visible to the mirror's user"
-            self._name(name, problem, "Its records stay here. To remove them: ottla topic rm TOPIC", blocks=False)
+            self._name(name, problem, "Its records stay here. To delete them: ottla topic rm TOPIC", blocks=False)
         self.notices = [
             Notice(f"{some_of(sorted(topics))} {problem}.", remedy, blocks, tuple(sorted(topics)))
             for (problem, remedy, blocks), topics in self._problems.items()

@@ -40,9 +40,9 @@ from .upgrade import is_usable, mixed_for_s, replaced_installations, responses_o
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription, NodeDescription
-    from ottla.client.administration.mirrors import MirrorReport
     from ottla.client.administration.queues import QueueDescription
     from ottla.client.client import Client
+    from ottla.client.mirrors import MirrorReport
     from ottla.protocol.metadata import BrokerEndpoint, PartitionMetadata, TopicMetadata
     from ottla.protocol.nodes import DescribeNodeResponse
     from ottla.protocol.transactions import HangingTransaction, ListedTransaction
@@ -415,7 +415,7 @@ async def _mirrors(client: "Client", topics: "tuple[TopicMetadata, ...]") -> lis
 
 
 async def _examine_mirror(client: "Client", name: str, topics: Collection[str]) -> list[DoctorFinding]:
-    from ottla.client.administration.mirrors import describe_mirror
+    from ottla.client.mirrors import describe_mirror
 
     try:
         async with asyncio.timeout(MIRRORS_S):

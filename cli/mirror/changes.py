@@ -3,9 +3,9 @@
 from contextlib import closing
 from pathlib import Path
 
-from ottla.client.administration.mirrors import mirror_names
 from ottla.client.administration.permissions import check_permission
 from ottla.client.client import Client
+from ottla.client.mirrors import mirror_names
 from ottla.common.command_errors import NotFound, UsageProblem, incomplete
 from ottla.common.messages import counted, eprint, some_of
 from ottla.mirror import promotion

@@ -6,8 +6,8 @@ from typing import Any
 
 import msgspec
 
-from ottla.client.administration.mirrors import MirrorReport, describe_mirrors
 from ottla.client.client import Client
+from ottla.client.mirrors import MirrorReport, describe_mirrors
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import counted, some_of, visible
 from ottla.protocol.mirror_state import Notice

@@ -43,7 +43,7 @@ NOT_KNOWN = (
 )
 SEEK = (
     "The sink does not remove what it has written. Remove those records from the destination if they must not stay. "
-    "Then stop the sink, confirm where it continues, and start it again:"
+    "Then stop the sink, confirm the offsets to which it rewinds, and start it again: ottla group seek connect-{name}"
 )
 MOVE_FILES = (
     "The following files may be the last copy of those records. Move them out of the destination, and start the sink "
@@ -51,8 +51,8 @@ MOVE_FILES = (
 )
 REWIND = "Remove those records from the destination, and move its position back to the first of them."
 RESET = (
-    "Remove what the destination has from these offsets on, if anything. Then let the sink continue at the offsets of "
-    "its group:"
+    "Remove what the destination has from these offsets on, if anything. Then delete the stored topic ids, so that "
+    "the sink continues at the offsets of its group: ottla connect offsets {name} --reset"
 )
 
 Offsets = Mapping[int, int]
@@ -153,7 +153,7 @@ async def adopted_offsets(
     if topic_id != origin.topic_id:
         problem, places = OTHER_COPY, [f"{end} of {topic}-{number}" for number, end in sorted(beyond.items())]
     if targets:
-        return ForkConflict(problem, places, f"{SEEK} ottla group seek connect-{name} {{}}", targets)
+        return ForkConflict(problem, places, SEEK.format(name=name) + " {}", targets)
     log.warning("%s continues, although %s", name, problem.format(", ".join(places)))
     return {**offsets, **moved}
 
@@ -186,7 +186,7 @@ async def find_conflict(
         remedy = getattr(sink, "rewind_hint", REWIND)
         return ForkConflict(BEYOND_FORK, _ranges(topic, origin, beyond), remedy) if beyond else None
     forks = [f"{origin.fork(number)} of {topic}-{number}" for number in range(partitions)]
-    return ForkConflict(NOT_KNOWN, forks, f"{RESET} ottla connect offsets {name} --reset")
+    return ForkConflict(NOT_KNOWN, forks, RESET.format(name=name))
 
 
 async def _conflict_of_files(

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 from ottla.cli.mirror import changes
 from ottla.client import Client, OttlaError, connect
-from ottla.client.administration.mirrors import MirrorReport, describe_mirrors, read_state
+from ottla.client.mirrors import MirrorReport, describe_mirrors, read_state
 from ottla.mirror import process
 from ottla.mirror.groups import _committed
 from ottla.mirror.settings import MirrorSettings

@@ -4,8 +4,8 @@ import asyncio
 
 import msgspec
 
-from ottla.client.administration.mirrors import MirrorReport, TopicReport, describe_mirror
 from ottla.client.errors import OttlaError, RequestFailed, error_for
+from ottla.client.mirrors import MirrorReport, TopicReport, describe_mirror
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.mirrors import STATE_PREFIX, is_state_topic
 

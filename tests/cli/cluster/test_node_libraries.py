@@ -69,3 +69,9 @@ print("hypothesis" in sys.modules)
 """
     done = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, capture_output=True, text=True, check=True)
     assert done.stdout == "False\n"
+
+
+def test_a_mirror_loads_kafka_schemas_without_hypothesis(tmp_path) -> None:
+    program = "import sys, ottla.mirror.process, kio.schema.fetch.v13.request; print('hypothesis' in sys.modules)"
+    done = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, capture_output=True, text=True, check=True)
+    assert done.stdout == "False\n"

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Container, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -12,26 +12,24 @@ from ottla.common.messages import counted, some_of
 from ottla.protocol.mirror_state import LoggedState, MirrorState, Notice, TopicStatus, decode_state, encode_state
 from ottla.protocol.mirrors import STATE_PREFIX, is_state_topic, mirror_in
 
-from ..errors import OttlaError
-
-if TYPE_CHECKING:
-    from ..client import Client
+from .client import Client
+from .errors import OttlaError
 
 
-async def mirror_names(client: "Client", *, current: bool = False) -> list[str]:
+async def mirror_names(client: Client, *, current: bool = False) -> list[str]:
     """Return the names of the mirrors. Raises OttlaError."""
     topics = await client.admin.list_topics(current=current)
     return [mirror_in(topic.configs) for topic in topics if is_state_topic(topic.name, topic.configs)]
 
 
-async def read_state(client: "Client", name: str) -> LoggedState:
+async def read_state(client: Client, name: str) -> LoggedState:
     """Return the newest state of a mirror. Raises OttlaError."""
     value, end = await _last_record(client, name)
     with _decoding(name):
         return LoggedState(decode_state(value), end)
 
 
-async def _last_record(client: "Client", name: str) -> tuple[bytes, int]:
+async def _last_record(client: Client, name: str) -> tuple[bytes, int]:
     """Return the encoded state, and the end of its log."""
     topic, value = STATE_PREFIX + name, None
     async with client.consumer(topic, start="earliest") as consumer:
@@ -171,7 +169,7 @@ class _Outline(MirrorState, frozen=True):
     acls: msgspec.Raw = msgspec.Raw()  # type: ignore[assignment]
 
 
-async def describe_mirror(client: "Client", name: str, topics: Container[str]) -> MirrorReport:
+async def describe_mirror(client: Client, name: str, topics: Container[str]) -> MirrorReport:
     """Return the report of one mirror in a cluster with these topics. Raises OttlaError."""
     value, _ = await _last_record(client, name)
     rows, with_notices, size = [], {}, 0
@@ -189,7 +187,7 @@ async def describe_mirror(client: "Client", name: str, topics: Container[str]) -
     return report_of(state, client.cluster.clock.now_ms())._replace(topics=rows)
 
 
-async def describe_mirrors(client: "Client") -> list[MirrorReport]:
+async def describe_mirrors(client: Client) -> list[MirrorReport]:
     """Return the reports of all mirrors. Raises OttlaError."""
     topics = {topic.name: topic.configs for topic in await client.admin.list_topics()}
     names = [mirror_in(configs) for topic, configs in topics.items() if is_state_topic(topic, configs)]
