@@ -48,6 +48,17 @@ async def list_offsets(
     return {target.partition: result for target, result in found.items()}
 
 
+async def partition_offset(
+    cluster: Cluster, topic_id: str, partition: int, position: str, *, committed: bool = False
+) -> int:
+    """Return the ``earliest`` or ``latest`` offset of one partition. Raises OttlaError."""
+    results = await list_offsets(cluster, TopicId(topic_id), [partition], position, timeout_s=30.0, committed=committed)
+    if isinstance(result := results[partition], OttlaError):
+        raise result
+    assert result.offset is not None
+    return result.offset
+
+
 async def list_offsets_of(
     cluster: Cluster,
     targets: Iterable[TopicIdPartition],

@@ -2,6 +2,7 @@
 
 from ..administration.permissions import check_permission
 from ..cluster.metadata import matching
+from ..consume.offsets import partition_offset
 from ..group.assignors import TopicPartition
 from ..group_consumer import (
     commit_with_metadata,
@@ -30,6 +31,7 @@ __all__ = [
     "has_unfinished",
     "is_at_end",
     "matching",
+    "partition_offset",
     "send_heartbeat",
     "stable_offsets",
     "topic_id_of",

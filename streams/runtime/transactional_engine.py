@@ -72,6 +72,8 @@ CALLS_S = 10.0
 """The log names the steps for whose calls a commit has waited this long, and again after each doubling."""
 END_POLL_S_MIN, END_POLL_S_MAX = 0.001, 0.05
 """Pauses of a task whose records wait for another partition, between its checks whether that is at its end."""
+MANY_MARKS = 10_000
+"""One worker needs about a second for so many watermark records."""
 FEW_TASKS = 32
 """Up to this number, a turn of all tasks costs little more than a read."""
 INBOX_MAX = 20_000
@@ -308,6 +310,15 @@ class TransactionalEngine:
         """Return how many offsets of a partition one round of watermark records takes, with transaction markers."""
         return 2 * sum(self._senders(topic).values()) if topic in self._subtopologies_before else 0
 
+    def _warn_of_many_marks(self) -> None:
+        for topic in self._subtopologies_before if self._time is not None else ():
+            if (count := sum(self._senders(topic).values()) * self._partitions[topic]) > MANY_MARKS:
+                log.warning(
+                    "%s gets %d watermark records each second, one from each task for each partition. This slows the "
+                    "workers down. Use inputs with fewer partitions.",
+                    *(topic, count),
+                )
+
     # --- the loop ----------------------------------------------------------------------------------------------------
 
     @property
@@ -334,6 +345,7 @@ class TransactionalEngine:
     async def run(self) -> None:
         """Work until cancelled. Raises StepFailed, and errors of the client. The open transaction is aborted then."""
         self._progress.listeners.append(self._want_marks)
+        self._warn_of_many_marks()
         try:
             await self._load_global_tables()
             while True:

@@ -2,11 +2,13 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Protocol
 
 from msgspec.structs import replace
 
 from ottla.client import Client
+from ottla.client.spi.cluster import partition_offset
 from ottla.client.spi.origins import TopicOrigin, origin_of
 
 from .storage import ChangelogBounds, TaskStorage
@@ -34,29 +36,30 @@ class ClusterChangelogs:
     def __init__(self, client: Client) -> None:
         self._client = client
         self._histories: dict[str, tuple[str, TopicOrigin | None]] = {}
+        self._lookup = asyncio.Lock()  # all tasks start at once
 
     async def _history(self, topic: str) -> tuple[str, TopicOrigin | None]:
         """Return the id that stores note for a changelog, and its origin.
 
         After a failback, a topic has its old id but other records. So the id of a copy includes its generation.
         """
-        if topic not in self._histories:
-            topic_id = str((await self._client.admin.describe_topic(topic)).topic_id)
-            if (origin := await origin_of(self._client.cluster, topic_id)) is not None:
-                topic_id = _with_generation(topic_id, origin.generation)
-                origin = replace(origin, topic_id=_with_generation(origin.topic_id, origin.generation - 1))
-            self._histories[topic] = topic_id, origin
+        async with self._lookup:
+            if topic not in self._histories:
+                topic_id = str((await self._client.cluster.current_topic(topic)).topic_id)
+                if (origin := await origin_of(self._client.cluster, topic_id)) is not None:
+                    topic_id = _with_generation(topic_id, origin.generation)
+                    origin = replace(origin, topic_id=_with_generation(origin.topic_id, origin.generation - 1))
+                self._histories[topic] = topic_id, origin
         return self._histories[topic]
 
     async def bounds(self, topic: str, partition: int) -> ChangelogBounds:
-        only, at_end = [partition], "latest"  # so that nothing is fetched
-        everything = self._client.consumer(topic, partitions=only, start=at_end, isolation="read_uncommitted")
-        async with everything as consumer:
-            start, end = (await consumer.beginning_offsets())[partition], (await consumer.end_offsets())[partition]
-        async with self._client.consumer(topic, partitions=only, start=at_end) as consumer:
-            while (await consumer.end_offsets())[partition] < end:  # noqa: ASYNC110 - the cluster tells nobody
-                await asyncio.sleep(PAUSE_S)
+        # A consumer would fetch the metadata of all partitions, and every task asks for its own.
         topic_id, origin = await self._history(topic)
+        cluster = self._client.cluster
+        offset = partial(partition_offset, cluster, str((await cluster.topic(topic)).topic_id), partition)
+        start, end = await offset("earliest"), await offset("latest")
+        while await offset("latest", committed=True) < end:  # noqa: ASYNC110 - the cluster tells nobody
+            await asyncio.sleep(PAUSE_S)
         return ChangelogBounds(topic_id, start, end, partition, origin)
 
     async def ends(self, topic: str) -> Mapping[int, ChangelogBounds]:

@@ -12,8 +12,9 @@ from typing import Any
 
 import pytest
 
-from ottla.streams import App
+from ottla.streams import App, tumbling
 from ottla.streams.rows import synthetic_rows
+from ottla.streams.runtime import transactional_engine
 from ottla.streams.runtime.cluster_io import IDLE_S, PromptOutputs
 from ottla.streams.runtime.commit_pacer import CREDITS_MAX
 from ottla.streams.runtime.input_merge import Channels
@@ -225,3 +226,14 @@ async def test_the_work_of_many_tasks_grows_with_their_number(monkeypatch) -> No
             worker.send(f"word{partition}", partition)
         await worker.until_outputs(partitions)
     assert len(calls) < 40 * partitions
+
+
+@in_virtual_time
+async def test_a_worker_warns_of_many_watermark_records(monkeypatch, caplog) -> None:
+    monkeypatch.setattr(transactional_engine, "MANY_MARKS", PARTITIONS)
+    async with idle_worker(word_count()):
+        assert "watermark records" not in caplog.text
+    app = App("windows")
+    app.stream("lines", value=str).key_by(str.lower, key=str).window(tumbling("1m")).count("counts").to("out")
+    async with idle_worker(app):
+        assert "gets 9 watermark records each second" in caplog.text
