@@ -245,9 +245,10 @@ async def test_status_says_if_more_moves_will_be_planned(limit: int) -> None:
         return []
 
     known, manager = Cluster(3), BalanceManager(None, run_blocking, (), None)
-    known.create("t", 12)
+    known.create("t", 30)
     known.start(4)
-    manager._image, manager._request_sizes = known.image, no_sizes
+    assert 2 < len(known.plan().moves) < 100
+    manager._image, manager._disks, manager._request_sizes = known.image, known.facts().disks, no_sizes
     await manager._make_plan(known.facts(), known.policy, limit)
     manager._set_status(known.policy, "")
     document = status.describe_all(reporting(describe_balance(known.image, {}, manager.status, {})), ())
