@@ -291,7 +291,8 @@ async def _alter(
 ) -> responses.AlterConfigs:
     twice: set[tuple[int, str]] = repeated((each.resource_type, each.resource_name) for each in request.resources)
     results: list[ResponseFields] = []
-    for some in pieces(request.resources, CHANGES_AT_ONCE):
+    resources: list[requests.AlterConfigsResource] = [*request.resources]
+    for some in pieces(resources, CHANGES_AT_ONCE):
         results += await asyncio.gather(*(_altered(view, each, request, twice, replace=replace) for each in some))
     return {"responses": results}
 
