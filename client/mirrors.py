@@ -8,7 +8,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from ottla.common.messages import counted, some_of
+from ottla.common.messages import counted, each_of, some_of
 from ottla.protocol.mirror_state import LoggedState, MirrorState, Notice, TopicStatus, decode_state, encode_state
 from ottla.protocol.mirrors import STATE_PREFIX, is_state_topic, mirror_in
 
@@ -127,8 +127,10 @@ def _of_mirror(state: MirrorState, word: str) -> Iterator[Notice]:
     elif word == "running" and state.problem:
         yield Notice(f"There is no new cut: {state.problem.rstrip('.')}.")
     if unfinished := sorted(name for name, each in state.returns.items() if not each.is_done):
-        remedy = "If its command has ended, finish it: ottla mirror return"
+        remedy = "If ottla mirror return has ended, repeat it with the same arguments."
         yield Notice(f"The return of {some_of(unfinished)} to Kafka has begun.", remedy, blocks=True)
+    if returned := sorted(state.returns.keys() - set(unfinished)):
+        yield Notice(f"{each_of(returned)} was returned to Kafka, and is read-only here.")
     if state.saved:
         remedy = "Read them with ottla consume, and delete these topics when they are not needed any more."
         yield Notice(f"Records that were removed from this cluster are in {', '.join(state.saved)}.", remedy)
@@ -145,7 +147,7 @@ def _of_partitions(state: MirrorState) -> Iterator[Notice]:
                 skipped[f"{name}-{number}"] = each.skipped
     for problem, names in stopped.items():
         remedy = "To make it equal to the source, and save what only this cluster has: ottla mirror resync"
-        yield Notice(f"{some_of(names)} is stopped: {problem}.", remedy, blocks=True)
+        yield Notice(f"{each_of(names)} is stopped: {problem}.", remedy, blocks=True)
     if skipped:
         count = counted(sum(skipped.values()), "offset")
         yield Notice(f"The source has deleted {count} of {some_of(list(skipped))} before they were copied.")

@@ -40,6 +40,11 @@ def some_of(names: Sequence[str]) -> str:
     return ", ".join(names[:NAMES_MAX]) + more
 
 
+def each_of(names: Sequence[str]) -> str:
+    """Return names as the subject of a sentence in the singular."""
+    return some_of(names) if len(names) == 1 else f"each of {some_of(names)}"
+
+
 def grant_command(refusal: str, *permission: str) -> str:
     """Return the command that grants a permission to the user whom a node's refusal names."""
     user = re.search(r"User:(.+?) may not ", refusal)

@@ -35,6 +35,7 @@ from .source import Key, SourceCluster, SourceTopic
 
 log = logging.getLogger("ottla.mirror")
 
+UNLISTED = "the source does not list it"
 WAIT = timedelta(milliseconds=500)
 ROUND_S = 0.05
 """The least time of a round that finds little, so that slow producers do not cause a round for each record."""
@@ -259,7 +260,7 @@ class Copier:
 def _why_not_fetched(copy: PartitionCopy, topic: SourceTopic | None) -> str:
     number = copy.key[1]
     if topic is None or topic.topic_id != copy.source_id or number >= len(topic.leaders):
-        return "the source does not list it"
+        return UNLISTED
     if topic.leaders[number] < 0:
         return "it has no leader in the source"
     if 0 <= topic.leader_epochs[number] < copy.last_epoch:

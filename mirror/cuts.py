@@ -104,13 +104,22 @@ class CutTaker:
             # Before commits resume, since the copier may then pass these ends.
             for key, copy in copies.items():
                 copy.pending = HoleFinder(offsets[key]) if is_exact and key in offsets else None
-        excluded = self._settings.excluded_groups(queues or ())
-        for group in sorted((queues or {}).keys() - excluded):
-            groups.setdefault(group, SourceGroup(group, SHARE, has_members=False))
-            found[group] = (queues or {})[group]
+        if queues is not None:
+            found |= self._add_queues(groups, queues)
         progress = {group: each for group, each in found.items() if not isinstance(each, OttlaError)}
         ends = self._ends(copies, offsets)
-        return SourceView(time_ms, is_exact, starts, ends, groups, progress, _unread(found))
+        repeated = _apply_share_lags(progress, self._source.share_lags, offsets, previous) if queues is None else []
+        return SourceView(time_ms, is_exact, starts, ends, groups, progress, [*_unread(found), *repeated])
+
+    def _add_queues(
+        self, groups: dict[str, SourceGroup], queues: Mapping[str, list[GroupPosition]]
+    ) -> dict[str, list[GroupPosition]]:
+        """Add the share groups of an Ottla source, and return the progress of all of them."""
+        selected = sorted(queues.keys() - self._settings.excluded_groups(queues))
+        for group in selected:
+            groups.setdefault(group, SourceGroup(group, SHARE, has_members=False))
+        known = {group: list[GroupPosition]() for group, each in groups.items() if each.group_type == SHARE}
+        return known | {group: queues[group] for group in selected}
 
     async def _groups(self, previous: Cut | None) -> dict[str, SourceGroup]:
         """Return the source's groups. Its list omits those whose coordinator is moving, so earlier ones are added."""
@@ -165,6 +174,35 @@ class CutTaker:
         return copy.is_end_known and copy.end >= view.ends[copy] and copy.is_verified
 
 
+def _apply_share_lags(
+    progress: dict[str, list[GroupPosition]],
+    lags: Mapping[str, Mapping[Key, int]],
+    ends: Mapping[Key, int],
+    previous: Cut | None,
+) -> list[Notice]:
+    """Raise the start offsets of share groups as far as their lags prove, and name those that will repeat jobs.
+
+    Kafka reports a start offset that it has stored long ago, but an exact lag. That was read after the previous cut.
+    """
+    if previous is None:
+        return []
+    repeating = set()
+    for group in lags.keys() & progress.keys():
+        offsets_before = {(each.topic, each.partition): each.offset for each in previous.queues.get(group, ())}
+        for index, each in enumerate(progress[group]):
+            key, cuts = (each.topic, each.partition), previous.topics.get(each.topic, ())
+            cut, lag = cuts[each.partition] if each.partition < len(cuts) else None, lags[group].get(key, -1)
+            if cut is None or lag < 0 or key not in ends:
+                continue
+            proven = offsets_before.get(key, 0) if lag else cut.end
+            offset = proven if each.offset < proven <= ends[key] - lag else each.offset  # otherwise it was reset
+            progress[group][index] = GroupPosition(*key, offset)
+            if cut.end - offset > lag:
+                repeating.add(group)
+    problem = f"These share groups will get some finished jobs again: {some_of(sorted(repeating))}."
+    return [Notice(problem, "To avoid that, let them finish all jobs before the promotion.")] if repeating else []
+
+
 def _unread(found: Mapping[str, list[GroupPosition] | OttlaError]) -> list[Notice]:
     by_error: dict[str, list[str]] = {}
     for group, error in sorted(found.items()):
@@ -198,6 +236,17 @@ def cut_of(
     rewound = {group for group, now in (groups | queues).items() if _has_moved_back(before.get(group, ()), now)}
     partitions = {name: tuple(cuts) for name, cuts in topics.items()}
     return Cut(view.time_ms, view.is_exact, partitions, groups, queues, tuple(sorted(rewound.union(unwritten))))
+
+
+def deleted_progress(view: SourceView, previous: Cut | None) -> dict[tuple[str, bool], list[GroupPosition]]:
+    """Return the progress in copied partitions that the source has deleted, by group and whether it is a queue."""
+    copied, deleted = {copy.key for copy in view.ends if not copy.is_removed}, {}
+    for is_share, groups in () if previous is None else ((False, previous.groups), (True, previous.queues)):
+        for group in groups.keys() & view.progress.keys():
+            kept = {(each.topic, each.partition) for each in view.progress[group]}
+            if some := [e for e in groups[group] if (key := (e.topic, e.partition)) in copied and key not in kept]:
+                deleted[group, is_share] = some
+    return deleted
 
 
 def _has_moved_back(before: Collection[GroupPosition], now: Iterable[GroupPosition]) -> bool:

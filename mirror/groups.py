@@ -13,7 +13,7 @@ from ottla.client.administration.group_requests import check_response, send_to_c
 from ottla.client.client import Client
 from ottla.client.cluster.metadata import Cluster
 from ottla.client.errors import OttlaError
-from ottla.common.messages import some_of
+from ottla.common.messages import counted, some_of
 from ottla.protocol.backups import QueueRestored
 from ottla.protocol.committed_offsets import (
     CommitPartition,
@@ -143,6 +143,27 @@ class GroupWriter:
         failed = {*unwritten.with_members, *unwritten.refused}
         self._written = {group: set(progress) for group, progress in wanted.items() if group[0] not in failed}
         return unwritten
+
+    async def delete(self, deleted: Mapping[tuple[str, bool], list[GroupPosition]]) -> None:
+        """Delete progress that the source has deleted, unless the group has moved here or has members."""
+        queues = await queue_states(self._destination.nodes) if any(is_share for _, is_share in deleted) else {}
+
+        async def delete(group: str, is_share: bool) -> None:
+            present = queues.get(group, []) if is_share else await _committed(self._cluster, group)
+            copied = {(each.topic, each.partition, each.offset) for each in deleted[group, is_share]}
+            keys = {(each.topic, each.partition) for each in deleted[group, is_share]}
+            here = {(e.topic, e.partition, e.offset) for e in present if (e.topic, e.partition) in keys}
+            if here and here <= copied:
+                try:
+                    await self._destination.client.admin.delete_offsets(group, keys)
+                except OttlaError as error:
+                    if error.retriable:
+                        raise
+                    log.warning("The group %s keeps offsets that the source has deleted: %s", group, error)
+                else:
+                    log.info("Deleted %s of the group %s, as the source has.", counted(len(keys), "offset"), group)
+
+        await bounded_gather(CONCURRENCY, (partial(delete, *group) for group in deleted))
 
     async def settle(self, cut: Cut | None, ends: Mapping[Key, int]) -> Unwritten:
         """Write all progress of a cut, and move every group here back to ``ends`` if it is beyond."""

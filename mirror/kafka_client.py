@@ -48,17 +48,27 @@ class SourceUnavailable(OttlaError):
     retriable = True
 
 
+class LoginRefused(OttlaError):
+    """The other cluster refuses the login. The remedies of AuthenticationFailed are about this cluster."""
+
+    code = AuthenticationFailed.code
+
+    def __init__(self, problem: str) -> None:
+        super().__init__(problem, hint="Check [login] in the mirror's file.")
+
+
 class NotSupported(OttlaError):
     """The other cluster does not know a request."""
 
     code = "OTTLA-UNSUPPORTED-VERSION"
 
 
-def refusal(error: Any, what: str, message: str | None = None) -> OttlaError:
+def refusal(error: Any, what: str, message: str | None = None, hint: str = "") -> OttlaError:
     """Return the exception for one of kio's error codes. ``what`` is the thing that was requested."""
     name = error.name.upper()
     problem = f"the other cluster answered {name} for {what}{f': {message}' if message else ''}"
-    return OttlaError(f"{problem.rstrip('.')}.", code=f"OTTLA-{name.replace('_', '-')}", retriable=error.retriable)
+    code = f"OTTLA-{name.replace('_', '-')}"
+    return OttlaError(f"{problem.rstrip('.')}.", code=code, hint=hint, retriable=error.retriable)
 
 
 @cache
@@ -166,25 +176,25 @@ class _Connection:
         offered = await self._exchange(_request("sasl_handshake", 1, {"mechanism": login.mechanism}), CONNECT_S)
         if offered.error_code:
             others = f"only {', '.join(offered.mechanisms)}" if offered.mechanisms else "no login"
-            raise AuthenticationFailed(f"{self.address} does not accept {login.mechanism}, but {others}.")
+            raise LoginRefused(f"{self.address} does not accept {login.mechanism}, but {others}.")
         secret = login.secret()
         if login.mechanism == "PLAIN":
             await self._authenticate(f"\0{login.user}\0{secret}")
         elif login.mechanism == "OAUTHBEARER":
             if problem := await self._authenticate(f"n,,\x01auth=Bearer {secret}\x01\x01"):
-                raise AuthenticationFailed(f"{self.address} refused the token in {login.token_file}: {problem:.200}.")
+                raise LoginRefused(f"{self.address} refused the token in {login.token_file}: {problem:.200}.")
         else:
             nonce = b64encode(self._rng.token_bytes(NONCE_BYTES)).decode()
             scram = ScramClient(login.user, secret, nonce, _HASHES[login.mechanism])
             last = await asyncio.to_thread(scram.last, await self._authenticate(scram.first))
             if not scram.is_proven(await self._authenticate(last)):
-                raise AuthenticationFailed(f"{self.address} does not know the password of {login.user}.")
+                raise LoginRefused(f"{self.address} does not know the password of {login.user}.")
 
     async def _authenticate(self, message: str) -> str:
         response = await self._exchange(_request("sasl_authenticate", 1, {"auth_bytes": message.encode()}), TIMEOUT_S)
         if response.error_code:
             problem = (response.error_message or response.error_code.name).rstrip(".")
-            raise AuthenticationFailed(f"{self.address} refused the login: {problem}.", hint="Check [login].")
+            raise LoginRefused(f"{self.address} refused the login: {problem}.")
         if lifetime_s := response.session_lifetime.total_seconds():
             self._expires_s = asyncio.get_running_loop().time() + SESSION_SHARE * lifetime_s
         return str(response.auth_bytes.decode(errors="replace"))

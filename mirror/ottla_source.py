@@ -1,6 +1,7 @@
 """What only an Ottla source gives, through its HTTP port: exact cuts, users, queue states, schemas and origins."""
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, suppress
 
@@ -12,7 +13,7 @@ from ottla.client.cluster.connect_options import parse_servers
 from ottla.client.cluster.login import Credentials, Login
 from ottla.client.cluster.metadata import Cluster
 from ottla.client.cluster.tls import scheme_of
-from ottla.client.errors import ConnectFailed, NotAuthorized, OttlaError
+from ottla.client.errors import AuthenticationFailed, ConnectFailed, NotAuthorized, OttlaError
 from ottla.log.model import TopicId
 from ottla.protocol.addresses import Address
 from ottla.protocol.backups import HeldForBackup, HoldForBackupRequest
@@ -21,8 +22,11 @@ from ottla.protocol.mirrors import TopicOrigin
 
 from .destination import origins_of, writer_of
 from .groups import queue_states
+from .kafka_client import LoginRefused
 from .settings import MirrorSettings
 from .source import BROKER, ResourceConfigs, SourceCluster
+
+log = logging.getLogger("ottla.mirror")
 
 _BELOW_LEVEL = frozenset({"OTTLA-UNSUPPORTED-VERSION", "OTTLA-INVALID-REQUEST"})
 
@@ -127,6 +131,8 @@ async def _check(found: OttlaSource, cluster_id: str) -> None:
     except ConnectFailed as error:
         error.hint = "The mirror also needs the HTTP ports of an Ottla source. Name them with the setting http."
         raise
+    except AuthenticationFailed as error:
+        raise LoginRefused(f"in the source: {error.args[0]}") from error
     except NotAuthorized as error:
         raise OttlaError(f"in the source: {error}", code=error.code, hint="Log in there as a super user.") from error
     if found.client.cluster.latest is None or found.client.cluster.latest.cluster_id != cluster_id:
@@ -138,7 +144,16 @@ async def _http_addresses(source: SourceCluster) -> tuple[Address, ...]:
     """Return the HTTP port of a broker if its configs show that it is an Ottla node."""
     broker, address = next(iter(source.kafka.brokers.items()))
     configs = (await source.configs(BROKER, [str(broker)]))[str(broker)]
-    if not isinstance(configs, ResourceConfigs) or "raft.snapshot.entries" not in configs.values:
+    if not isinstance(configs, ResourceConfigs):
+        if configs.retriable:
+            raise configs
+        log.warning(
+            "The source does not show the configs of its brokers (%s), so it is taken for Kafka. If it is Ottla, log "
+            "in there as a super user.",
+            configs.code,
+        )
+        return ()
+    if "raft.snapshot.entries" not in configs.values:
         return ()
     external = configs.values.get("http.external.advertise", "")
     port = int(configs.values["http"].rpartition(":")[2])

@@ -23,7 +23,7 @@ from ottla.raft.metadata.config_tables import NEWEST_TABLES
 
 from .access import AccessFollower
 from .copier import Copier, PartitionCopy
-from .cuts import CutTaker, SourceView, cut_of
+from .cuts import CutTaker, SourceView, cut_of, deleted_progress
 from .destination import STATE_CONFIGS, Destination, LogAppend, id_of, origins_of, writer_of
 from .groups import GroupWriter, Unwritten
 from .ottla_source import OttlaSource, ottla_source
@@ -252,7 +252,11 @@ class MirrorProcess:
     async def _cut(self) -> SourceView:
         """Take a cut, store it, and bring the groups and the log start offsets to it."""
         while True:
-            view = await self._cuts.read(self._stored.state.cut)
+            try:
+                view = await self._cuts.read(self._stored.state.cut)
+            except OttlaError:
+                await self._topics.follow(with_configs=False)  # the source may have lost a topic or a broker
+                raise
             if not await self._topics.follow(with_configs=False):  # otherwise the view lacks partitions
                 break
         await self._schemas.follow(is_due=False)  # after the ends, so that each record of the cut can be decoded
@@ -270,6 +274,8 @@ class MirrorProcess:
             stored, whole_ms = replace(cut, topics=others | cut.topics), cut.time_ms if is_whole else state.whole_ms
             return replace(state, cut=stored, whole_ms=whole_ms, problem="", notices=self._all_notices(state))
 
+        # First, since only the stored cut shows what the source had.
+        await self._groups.delete(deleted_progress(view, self._stored.state.cut))
         await self._stored.update(store)
         self._unwritten, was_failing, self._problem = set(cut.rewound), self._problem, ""
         if was_failing:

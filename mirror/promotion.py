@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from ottla.client.errors import OttlaError
 from ottla.common.command_errors import NotFound
-from ottla.common.messages import some_of
+from ottla.common.messages import each_of, some_of
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.mirror_state import NO_EPOCH, MirrorState, PartitionCut, Promotion
@@ -132,7 +132,7 @@ async def resync(destination: Destination, store: StateStore, topics: tuple[str,
         await store.update(lambda s: replace(s, resync_wanted=tuple(n for n in s.resync_wanted if n not in topics)))
         raise
     if left := [name for name in topics if name in state.promoted]:
-        raise NotReady(f"{some_of(left)} is still promoted: the source lacks the topic from which it was copied.")
+        raise NotReady(f"{each_of(left)} is still promoted: the source lacks the topic from which it was copied.")
     return [name for name in state.saved if name not in before.saved]
 
 
@@ -146,7 +146,8 @@ def _obstacles(state: MirrorState, topics: Collection[str], pattern: str | None,
     if active := sorted(
         g for g, read in state.check.active.items() if chosen.intersection(read) or (is_last and not read)
     ):
-        found.append(f"These groups are still in use in the source: {some_of(active)}. Stop their consumers there.")
+        remedy = "Stop their consumers there. Static members and Kafka Streams stay until their session timeout, 45 s."
+        found.append(f"These groups are still in use in the source: {some_of(active)}. {remedy}")
     found += _uncopied(state, topics)
     for notice in state.notices:
         concerned = not notice.topics or pattern is None or matching(pattern, notice.topics)
@@ -167,7 +168,7 @@ def _uncopied(state: MirrorState, topics: Collection[str]) -> list[str]:
             problem = statuses[number].problem if number < len(statuses) else ""
             if cut is None and (problem or name not in orphans):
                 found.setdefault(problem or "the source does not give its end", []).append(f"{name}-{number}")
-    return [f"{some_of(names)} is not copied completely: {problem}." for problem, names in found.items()]
+    return [f"{each_of(names)} is not copied completely: {problem}." for problem, names in found.items()]
 
 
 # --- the promotion ----------------------------------------------------------------------------------------------------
@@ -181,7 +182,7 @@ async def begin(destination: Destination, store: StateStore, topics: tuple[str, 
         if state.promotion is not None or not state.promoted.isdisjoint(topics):
             return state
         if unfinished := sorted(state.rewinds.keys() & set(topics)):
-            problem = f"{some_of(unfinished)} still has records that the source lacks, so nothing was promoted."
+            problem = f"{each_of(unfinished)} still has records that the source lacks, so nothing was promoted."
             raise NotReady(problem, hint="Let ottla mirror run remove them, or choose other topics with --topic.")
         return replace(state, promotion=promotion, check_wanted="")
 

@@ -5,6 +5,7 @@ again. The caller has fenced all other writers. Every step can be repeated after
 """
 
 import hashlib
+import re
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
@@ -40,6 +41,11 @@ Keeps = Callable[[RecordBatch], bool]
 def stamp_of(time_ms: int) -> str:
     """Return the part of a saved topic's name that tells one removal from another."""
     return f"{datetime.fromtimestamp(time_ms // 1000, UTC):%Y%m%d-%H%M%S}-{time_ms % 1000:03}"
+
+
+def is_saved(topic: str) -> bool:
+    """Return whether a removal has created a topic. Such a topic belongs to its cluster, and is not copied."""
+    return re.match(rf"({REMOVED}|{KEPT})\.\d{{8}}-\d{{6}}-\d{{3}}\.", topic) is not None
 
 
 def saved_name(kind: str, stamp: str, topic: str) -> str:

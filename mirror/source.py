@@ -6,6 +6,7 @@ The versions of these requests are those of Apache Kafka 3.1, the first release 
 import asyncio
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
+from functools import partial
 from typing import Any, Literal, NamedTuple
 from uuid import UUID
 
@@ -75,6 +76,7 @@ class SourceCluster:
         self.kafka = BrokerConnections(settings, rng)
         self.cluster_id = ""
         self.topics: dict[str, SourceTopic] = {}  # as ``refresh`` found them
+        self.share_lags: dict[str, dict[Key, int]] = {}  # as ``progress`` found them; -1: unknown
         self._refreshing = asyncio.Lock()
 
     def close(self) -> None:
@@ -194,12 +196,23 @@ class SourceCluster:
         async def ask(broker: int, is_share: bool) -> None:
             for some in pieces(requests[broker, is_share], GROUPS_AT_ONCE):
                 wanted = [{"group_id": group, "topics": None} for group in some]
-                api, version = ("describe_share_group_offsets", 0) if is_share else ("offset_fetch", 8)
-                for each in (await self.kafka.ask(broker, api, version, groups=wanted)).groups:
+                asked = self._share_offsets if is_share else partial(self.kafka.ask, api="offset_fetch", version=8)
+                for each in (await asked(broker, groups=wanted)).groups:
                     found[each.group_id] = _progress(each, is_share=is_share)
 
+        self.share_lags = {}
         await asyncio.gather(*(ask(*each) for each in requests))
         return found
+
+    async def _share_offsets(self, broker: int, groups: list[Any]) -> Any:
+        try:
+            response = await self.kafka.ask(broker, "describe_share_group_offsets", 1, groups=groups)
+        except NotSupported:  # before Kafka 4.2
+            return await self.kafka.ask(broker, "describe_share_group_offsets", 0, groups=groups)
+        for group in response.groups:
+            lags = {(t.topic_name, each.partition_index): each.lag for t in group.topics for each in t.partitions}
+            self.share_lags[group.group_id] = lags
+        return response
 
     # --- settings ----------------------------------------------------------------------------------------------------
 

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from ottla.client.errors import OttlaError
 from ottla.protocol.mirror_state import MirrorState, PartitionStatus, TopicStatus
 
-from .copier import PartitionCopy
+from .copier import UNLISTED, PartitionCopy
 from .destination import Destination, StateStore, mirror_of
 from .source import Key
 
@@ -55,7 +55,7 @@ class OwnedState:
     def _with_status(self, state: MirrorState) -> MirrorState:
         here = self._destination.topics
         topics = {
-            name: status
+            name: status if (name, 0) in self.copies else _not_copied(status)
             for name, status in state.topics.items()
             if name in here and here[name].topic_id == status.topic_id and mirror_of(here[name]) == state.name
         }
@@ -66,3 +66,9 @@ class OwnedState:
             if name not in state.promoted:
                 topics[name] = TopicStatus(self.copies[name, 0].target.topic_id, tuple(statuses))
         return replace(state, topics=topics, seen_ms=self._destination.clock.now_ms())
+
+
+def _not_copied(status: TopicStatus) -> TopicStatus:
+    """Return the status of a topic that the copier does not have. A notice says why, and whether that is a problem."""
+    partitions = (replace(each, problem="") if each.problem == UNLISTED else each for each in status.partitions)
+    return replace(status, partitions=tuple(partitions))

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from ottla.backup.nodes import bounded_gather
 from ottla.backup.restored_topics import CONCURRENCY, count_machines
 from ottla.client.errors import OttlaError, TopicExists
-from ottla.common.messages import counted, some_of
+from ottla.common.messages import counted, each_of, some_of
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.mirror_state import NO_EPOCH, Divergence, MirrorState, Notice, PartitionStatus, Rewind, TopicStatus
@@ -39,7 +39,7 @@ from .copier import Copier, PartitionCopy
 from .destination import Destination, id_of, mirror_of, origins_of, partitions_of, writer_of
 from .groups import GroupWriter, local_progress
 from .ottla_source import OttlaSource
-from .removal import Removal, stamp_of
+from .removal import Removal, is_saved, stamp_of
 from .settings import MirrorSettings
 from .source import TOPIC, ResourceConfigs, SourceCluster, SourceTopic
 from .stored import OwnedState
@@ -94,7 +94,7 @@ class _Decisions:
     rewinds: dict[str, dict[int, Divergence]] = field(default_factory=dict)  # before they are copied
     promoted: dict[str, TopicOrigin] = field(default_factory=dict)
     loops: list[str] = field(default_factory=list)
-    in_use: set[str] | None = None  # the topics that groups with members read here; None: not needed so far
+    readers: dict[str, set[str]] | None = None  # the groups with members here, by topic; None: not needed so far
 
     def rewind(self, pair: _Pair, partitions: dict[int, Divergence]) -> None:
         self.copied[pair.topic.name], self.rewinds[pair.topic.name] = pair.new_origin, partitions
@@ -134,7 +134,7 @@ class TopicFollower:
         if (shape := self._shape()) == self._seen and not with_configs:
             return False
         self._seen, self._problems, before = None, defaultdict(list), set(self._copier.copies.values())
-        names = [name for name, topic in self._source.topics.items() if not topic.is_internal]
+        names = [name for name, topic in self._source.topics.items() if not (topic.is_internal or is_saved(name))]
         selected = {name: self._source.topics[name] for name in sorted(self._settings.selected(names))}
         await self._read_configs([name for name in selected if with_configs or name not in self._configs])
         wanted = await self._decide({name: topic for name, topic in selected.items() if name in self._configs})
@@ -145,7 +145,7 @@ class TopicFollower:
             problem = "is not in the source any more, or not selected, or not visible to the mirror's user"
             self._name(name, problem, "Its records stay here. To delete them: ottla topic rm TOPIC", blocks=False)
         self.notices = [
-            Notice(f"{some_of(sorted(topics))} {problem}.", remedy, blocks, tuple(sorted(topics)))
+            Notice(f"{each_of(sorted(topics))} {problem}.", remedy, blocks, tuple(sorted(topics)))
             for (problem, remedy, blocks), topics in self._problems.items()
         ]
         self._seen = shape
@@ -224,15 +224,18 @@ class TopicFollower:
     async def _decide_failback(self, pair: _Pair, local: TopicMetadata, found: _Decisions) -> None:
         """Make an old primary's topic a copy, unless the promotion in the source may have been only a drill."""
         name, state = local.name, self._stored.state
-        if found.in_use is None:
-            progress = await local_progress(self._destination)
-            found.in_use = {each.topic for group, some in progress if group.members for each in some}
-        if name in state.promoted and name not in state.resync_wanted:
-            remedy = "To make it a copy of the source again: ottla mirror resync --promoted"
-            self._name(name, "was promoted in the source after its promotion here", remedy, blocks=False)
-        elif name in found.in_use:
-            remedy = "If the source is the primary now, stop them. They are listed by: ottla group ls"
-            self._name(name, "is not copied, because groups still read it here", remedy)
+        if found.readers is None:
+            found.readers = {}
+            for group, progress in await local_progress(self._destination):
+                for each in progress if group.members else ():
+                    found.readers.setdefault(each.topic, set()).add(group.group_id)
+        if (name in state.promoted or state.ended_ms) and name not in state.resync_wanted:
+            remedy = "Unless that is a drill, make it a copy of the source again: ottla mirror resync --promoted"
+            self._name(name, "was promoted in the source after the promotion here", remedy, blocks=False)
+        elif name in found.readers:
+            groups = some_of(sorted(found.readers[name]))
+            remedy = "If the source is the primary now, stop them. Members that were killed leave within a minute."
+            self._name(name, f"is not copied, because groups still read it here: {groups}", remedy)
         else:
             assert pair.their is not None
             found.rewind(pair, self._failback(local, pair.their))
@@ -274,7 +277,7 @@ class TopicFollower:
         keys = [(name, number) for name in promoted for number in range(len(self._source.topics[name].leaders))]
         ends = await self._source.offsets(keys, "end")
         for name in sorted({name for (name, number), end in ends.items() if end > promoted[name].end(number)}):
-            remedy = "Move its producers here. To get these records, read them there, or mirror this cluster back."
+            remedy = "If producers still write there, move them here. A failback or return keeps these records there."
             self._name(name, "is promoted, but has later records in the source", remedy, blocks=False)
 
     # --- rewinds -----------------------------------------------------------------------------------------------------

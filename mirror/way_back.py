@@ -1,11 +1,11 @@
 """`ottla mirror return`: sends the records since a promotion back to Apache Kafka, and moves the groups there.
 
-Kafka accepts no given offsets. So each of its logs must still end at the fork, and the later records get the next
-offsets there, without the gaps that transactions and compaction have left here. The groups' offsets are translated.
+Kafka accepts no given offsets. So the records after the fork get the next offsets there, without the gaps that
+transactions and compaction have left here. The groups' offsets are translated.
 
 The topics here become read-only first, which also stops their compaction. So every attempt finds the same records,
-and skips as many as Kafka has beyond the fork. All attempts are one idempotent producer, whose sequence numbers count
-these records: Kafka refuses a batch that an earlier attempt has delivered late.
+and skips as many as Kafka has got since the first. All attempts are one idempotent producer, whose sequence numbers
+count these records: Kafka refuses a batch that an earlier attempt has delivered late.
 """
 
 from bisect import bisect_left
@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from ottla.backup.nodes import bounded_gather
 from ottla.client.errors import OttlaError
-from ottla.common.messages import some_of
+from ottla.common.messages import each_of, some_of
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.batch_format import SEQUENCE_COUNT, Record
 from ottla.log.batch.compression import Compression
@@ -33,21 +33,28 @@ from .destination import Destination, StateStore, id_of, origins_of, partitions_
 from .groups import local_progress
 from .kafka_client import SourceUnavailable, refusal
 from .promotion import NotReady
-from .removal import REMOVED, AbortedBatches, read_batches
+from .removal import AbortedBatches, is_saved, read_batches
 from .source import Key, SourceCluster
 
 BATCH_BYTES = 256 << 10
 RECORD_OVERHEAD = 32
 CONCURRENCY = 8
 PRODUCE_TIMEOUT = timedelta(seconds=10)
+GRANTS = "In Kafka, allow Write on the topics and Read on the groups"
+FINISH = f"{GRANTS}, or change the config that refuses this. Then repeat this command, which repeats no record."
 _ALREADY_SENT = frozenset({"out_of_order_sequence_number", "duplicate_sequence_number"})
 
 
 class Plan(NamedTuple):
-    """The topics to send, each with its origin, and those that stay here because Kafka has no place for them."""
+    """The topics to send, each with its origin, and those that stay here because Kafka has no place for them.
+
+    ``ends`` has the ends in Kafka of those whose return has not begun. ``foreign`` names records that only Kafka has.
+    """
 
     topics: dict[str, TopicOrigin]
     staying: list[str]
+    ends: dict[Key, int]
+    foreign: list[str]
 
 
 class Returned(NamedTuple):
@@ -66,8 +73,8 @@ class WayBack:
         self._kafka = kafka
         self._writer = f"{store.state.name}/returned"
 
-    async def plan(self, pattern: str | None) -> Plan:
-        """Choose the topics, and refuse if Kafka cannot take them."""
+    async def plan(self, pattern: str | None, *, appends: bool) -> Plan:
+        """Choose the topics, and refuse if Kafka cannot take them. With ``appends``, it may have later records."""
         state, here = await self._store.refresh(), self._destination.topics
         await self._kafka.refresh()
         if self._kafka.cluster_id != state.source_id:
@@ -76,7 +83,7 @@ class WayBack:
             )
         names = [name for name in matching(pattern or ".*", here) if self._is_candidate(state, name)]
         origins = await origins_of(self._destination.client, (id_of(here[name]) for name in names))
-        plan = Plan({}, [])
+        plan = Plan({}, [], {}, [])
         for name in names:
             theirs, origin = self._kafka.topics.get(name), origins[id_of(here[name])]
             if theirs is None:
@@ -84,36 +91,46 @@ class WayBack:
             else:
                 is_copy = origin is not None and origin.topic_id == theirs.topic_id
                 plan.topics[name] = origin if origin and is_copy else TopicOrigin(state.source_id, theirs.topic_id)
-        await self._check({name: origin for name, origin in plan.topics.items() if name not in state.returns})
+        plan.ends.update(await self._check({n: origin for n, origin in plan.topics.items() if n not in state.returns}))
+        for (name, number), end in sorted(plan.ends.items()):
+            if end > (fork := plan.topics[name].fork(number)):
+                plan.foreign.append(f"{fork} to {end - 1} of {name}-{number}")
+        if plan.foreign and not appends:
+            hint = "Stop their producers. With --append, the records here follow those, which some groups then skip."
+            raise NotReady(f"only Kafka has the offsets {some_of(plan.foreign)}.", hint=hint)
         await self._progress(plan.topics)
         return plan
 
     def _is_candidate(self, state: MirrorState, name: str) -> bool:
         if name in state.returns:
             return not state.returns[name].is_done
-        return not writer_of(self._destination.topics[name]) and not name.startswith((STATE_PREFIX, f"{REMOVED}."))
+        return (
+            not writer_of(self._destination.topics[name]) and not name.startswith(STATE_PREFIX) and not is_saved(name)
+        )
 
-    async def _check(self, topics: Mapping[str, TopicOrigin]) -> None:
+    async def _check(self, topics: Mapping[str, TopicOrigin]) -> dict[Key, int]:
+        """Return the ends of the topics in Kafka."""
         here = self._destination.topics
         if fewer := [name for name in topics if len(self._kafka.topics[name].leaders) != len(here[name].partitions)]:
-            raise NotReady(f"{some_of(fewer)} has another number of partitions in Kafka.", hint="Add the missing ones.")
+            raise NotReady(f"{each_of(fewer)} has another number of partitions in Kafka.", hint="Add the missing ones.")
         keys = [(name, number) for name in topics for number in range(len(here[name].partitions))]
         ends = await self._kafka.offsets(keys, "end")
         if missing := [f"{name}-{number}" for name, number in keys if (name, number) not in ends]:
             raise SourceUnavailable(f"Kafka does not give the ends of {some_of(missing)}.")
-        if other := [f"{name}-{number}" for (name, number), end in ends.items() if end != topics[name].fork(number)]:
-            hint = "Leave these topics out with --topic, or create them anew in Kafka, so that all records are sent."
-            raise NotReady(f"in Kafka, {some_of(other)} does not end where the promotion has left it.", hint=hint)
+        if other := [f"{name}-{number}" for (name, number), end in ends.items() if end < topics[name].fork(number)]:
+            hint = "Delete these topics in Kafka, and create them again. All records that are here are then sent."
+            raise NotReady(f"in Kafka, {each_of(other)} has lost records since the promotion.", hint=hint)
         logs = await self._destination.nodes.describe_logs(
             [each for name in topics for each in partitions_of(here[name])]
         )
         self._refuse_open(
             target for target, log in logs.items() if any(last >= log.end for *_, last in log.uncommitted)
         )
+        return ends
 
     def _refuse_open(self, targets: Iterable[TopicIdPartition]) -> None:
         if names := sorted({self._destination.nodes.topics[each.topic_id].name for each in targets}):
-            raise NotReady(f"{some_of(names)} has an open transaction here.", hint="Stop its producers, and try again.")
+            raise NotReady(f"{each_of(names)} has an open transaction here.", hint="Stop its producers, and try again.")
 
     async def _progress(self, topics: Collection[str]) -> dict[tuple[str, str], list[GroupPosition]]:
         """Return the progress in these topics, by group and type. Refuses if one of the groups has members."""
@@ -131,7 +148,7 @@ class WayBack:
     async def execute(self, plan: Plan) -> Returned:
         """Make the topics read-only, send their records, and commit the groups in Kafka."""
         destination, topics = self._destination, plan.topics
-        await self._begin(topics)
+        await self._begin(topics, plan.ends)
         targets = {(name, each.partition): each for name in topics for each in partitions_of(destination.topics[name])}
         progress = await self._progress(topics)
         described = await destination.nodes.describe_logs(list(targets.values()))
@@ -151,15 +168,14 @@ class WayBack:
         await self._store.update(lambda state: replace(state, returns=state.returns | done))
         return Returned(sum(each.count for each in senders.values()), len(progress))
 
-    async def _begin(self, topics: Collection[str]) -> None:
+    async def _begin(self, topics: Collection[str], ends: Mapping[Key, int]) -> None:
         destination = self._destination
         new = [name for name in topics if name not in self._store.state.returns]
-        given = await self._kafka.kafka.ask_any(
-            "init_producer_id", 1, transactional_id=None, transaction_timeout=timedelta(0)
-        )
-        if given.error_code:
-            raise refusal(given.error_code, "a producer id")
-        returns = dict.fromkeys(new, KafkaReturn(given.producer_id, given.producer_epoch))
+        given = await destination.retrying(self._producer_id)  # a broker refuses the first request after its start
+        returns = {}
+        for name in new:
+            offsets = tuple(ends[name, number] for number in range(len(self._kafka.topics[name].leaders)))
+            returns[name] = KafkaReturn(given.producer_id, given.producer_epoch, offsets)
         await self._store.update(lambda state: replace(state, returns=returns | state.returns))
         await destination.fence(topics, self._writer)
         targets = [each for name in topics for each in partitions_of(destination.topics[name])]
@@ -168,6 +184,14 @@ class WayBack:
             await destination.fence(new, "")  # nothing of these was sent
             await self._store.update(lambda s: replace(s, returns={n: h for n, h in s.returns.items() if n not in new}))
             self._refuse_open(unfinished)
+
+    async def _producer_id(self) -> Any:
+        given = await self._kafka.kafka.ask_any(
+            "init_producer_id", 1, transactional_id=None, transaction_timeout=timedelta(0)
+        )
+        if given.error_code:
+            raise refusal(given.error_code, "a producer id", hint=f"{GRANTS}, and repeat this command.")
+        return given
 
 
 async def _with_kafka(destination: Destination, kafka: SourceCluster, attempt: Any) -> None:
@@ -198,6 +222,7 @@ class _Sender:
         self._key = key
         self._producer = producer
         self._fork = fork
+        self._base = producer.ends[key[1]]  # the offset in Kafka of the first record
         self._sent: int | None = None  # the records that Kafka has; None: unknown
 
     async def send(self, log: DescribedLog, offsets: list[int]) -> None:
@@ -208,10 +233,10 @@ class _Sender:
             numbers = [record.offset for record in records]
             while waiting and waiting[0] <= numbers[-1]:
                 offset = waiting.pop(0)
-                self.translated[offset] = self._fork + self.count + bisect_left(numbers, offset)
+                self.translated[offset] = self._base + self.count + bisect_left(numbers, offset)
             await _with_kafka(self._destination, self._kafka, partial(self._produce, records, codec))
             self.count += len(records)
-        self.translated |= dict.fromkeys(waiting, self._fork + self.count)
+        self.translated |= dict.fromkeys(waiting, self._base + self.count)
 
     async def _pieces(self, log: DescribedLog) -> AsyncIterator[tuple[list[Record], Compression]]:
         """Yield the committed records since the fork, as many at a time as fit into a batch."""
@@ -250,10 +275,10 @@ class _Sender:
             )
             result = response.responses[0].partition_responses[0]
             if result.error_code:
-                error = refusal(result.error_code, f"the records of {name}-{number}", result.error_message)
+                error = refusal(result.error_code, f"the records of {name}-{number}", result.error_message, FINISH)
                 error.retriable |= result.error_code.name in _ALREADY_SENT
                 raise error
-            if result.base_offset != self._fork + sent:
+            if result.base_offset != self._base + sent:
                 raise self._foreign_records()
         self._sent = sent + len(missing)
 
@@ -266,7 +291,7 @@ class _Sender:
         if (found := response.topics[0].partitions[0]).error_code:
             raise refusal(found.error_code, f"the producers of {name}-{number}")
         own = (each for each in found.active_producers if each.producer_id == self._producer.producer_id)
-        appended, sent = next((each.last_sequence + 1 for each in own), 0), end - self._fork
+        appended, sent = next((each.last_sequence + 1 for each in own), 0), end - self._base
         if appended % SEQUENCE_COUNT == sent % SEQUENCE_COUNT and sent >= self.count:
             return sent
         if appended > sent:
@@ -299,7 +324,7 @@ async def _commit(kafka: SourceCluster, group: str, group_type: str, progress: l
         response = await kafka.kafka.ask(coordinator, "offset_commit", 8, group_id=group, member_id="", topics=topics)
         errors = [each.error_code for topic in response.topics for each in topic.partitions]
     for error in filter(None, errors):
-        raise refusal(error, f"the offsets of the group {group}")
+        raise refusal(error, f"the offsets of the group {group}", hint=FINISH)
 
 
 def _committed(progress: GroupPosition) -> dict[str, Any]:

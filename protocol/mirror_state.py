@@ -140,10 +140,14 @@ class Rewind(msgspec.Struct, frozen=True):
 
 
 class KafkaReturn(msgspec.Struct, frozen=True):
-    """The return of promoted topics to Apache Kafka. A repeated attempt is the same idempotent producer."""
+    """The return of promoted topics to Apache Kafka. A repeated attempt is the same idempotent producer.
+
+    ``ends`` has the offsets in Kafka from which the records of each partition are appended.
+    """
 
     producer_id: int
     producer_epoch: int
+    ends: tuple[int, ...]
     is_done: bool = False
 
 

@@ -7,7 +7,7 @@ from ottla.client.administration.permissions import check_permission
 from ottla.client.client import Client
 from ottla.client.mirrors import mirror_names
 from ottla.common.command_errors import NotFound, UsageProblem, incomplete
-from ottla.common.messages import counted, eprint, some_of
+from ottla.common.messages import counted, each_of, eprint, some_of
 from ottla.mirror import promotion
 from ottla.mirror.destination import Destination, StateStore
 from ottla.mirror.settings import read_settings
@@ -97,7 +97,7 @@ def _report(result: promotion.Promoted | None, now_ms: int) -> None:
         )
     problems = [f"the group {group} was not written ({why})" for group, why in sorted(result.groups.refused.items())]
     if result.uncut:
-        problems.append(f"{some_of(result.uncut)} is not at the cut, and has only what was copied")
+        problems.append(f"{each_of(result.uncut)} is not at the cut, and has only what was copied")
     if problems:
         raise incomplete(f"the topics are promoted, but {'; '.join(problems)}.", hint="")
 
@@ -129,7 +129,14 @@ async def resync(client: Client, name: str | None, pattern: str | None, *, with_
 
 
 async def go_back(
-    client: Client, name: str | None, file: Path | None, to: str | None, pattern: str | None, *, yes: bool
+    client: Client,
+    name: str | None,
+    file: Path | None,
+    to: str | None,
+    pattern: str | None,
+    *,
+    appends: bool,
+    yes: bool,
 ) -> None:
     """Send promoted topics back to Apache Kafka. Raises OttlaError."""
     destination, store = await _opened(client, name or (None if file is None else read_settings(file, to).name))
@@ -139,7 +146,7 @@ async def go_back(
         raise UsageProblem("the source is an Ottla cluster, which takes records at equal offsets.", hint=hint)
     with closing(SourceCluster(settings, client.cluster.rng)) as kafka:
         way_back = WayBack(destination, store, kafka)
-        plan = await way_back.plan(pattern)
+        plan = await way_back.plan(pattern, appends=appends)
         if plan.topics:
             names = some_of(sorted(plan.topics))
             confirm(f"Make {names} read-only here, and send the records since the promotion to Kafka?", yes)
@@ -149,6 +156,8 @@ async def go_back(
                 f"offsets of {counted(sent.groups, 'group')}. Start the clients there.\n"
                 "Schemas, ACLs, users and configs that were changed here since the promotion were not sent."
             )
+            if plan.foreign:
+                eprint(f"Groups that had read later records here skip the offsets {some_of(plan.foreign)} in Kafka.")
         elif not plan.staying:
             eprint("No promoted topic is left to send.")
     if plan.staying:

@@ -147,6 +147,9 @@ def _return(
         str | None, typer.Option("--to", metavar="HOST:PORT,...", help="Brokers of Kafka. Default: the mirror's source")
     ] = None,
     topic: Topics = None,
+    append: Annotated[
+        bool, typer.Option("--append", help="Also if Kafka has got other records since the promotion: append to them.")
+    ] = False,
     name: Name = None,
     yes: Yes = False,
     secret_file: SecretFile = None,
@@ -156,4 +159,8 @@ def _return(
     from .changes import go_back
 
     pattern = checked_pattern(topic)
-    with_client(servers, lambda client: go_back(client, name, file, to, pattern, yes=yes), secret_file=secret_file)
+    with_client(
+        servers,
+        lambda client: go_back(client, name, file, to, pattern, appends=append, yes=yes),
+        secret_file=secret_file,
+    )

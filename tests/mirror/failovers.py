@@ -100,7 +100,7 @@ class Failover:
         return mirror
 
     def _mirror(self, source: Site) -> Process:
-        return self._sites.mirror(source, exclude=r"(removed|kept)\..*")
+        return self._sites.mirror(source)
 
     async def _promote_impatiently(self, site: Site, *, is_forced: bool) -> None:
         def start() -> Process:

@@ -7,6 +7,7 @@ import pytest
 from ottla.client import OttlaError
 from ottla.client.administration.schemas import ask_registry
 from ottla.mirror import copier, cuts
+from ottla.protocol.mirror_state import Cut, GroupPosition, PartitionCut
 
 from .sites import Sites, two_sites
 
@@ -302,3 +303,52 @@ def test_an_idle_round_names_no_partition(monkeypatch) -> None:
         assert sum(named) == 1
 
     two_sites(story)
+
+
+def test_a_topic_that_the_source_deletes_holds_back_neither_cuts_nor_the_promotion() -> None:
+    async def story(s: Sites) -> None:
+        for name in ("gone", "kept"):
+            await s.a.admin.create_topic(name, 1)
+            await s.a.send(name, b"1")
+        s.mirror()
+        await s.b.next_cut()
+        await s.a.admin.delete_topic("gone")
+        await s.b.next_cut(seconds=15)
+        await s.b.promote()
+        await s.b.send("gone", b"2")
+        assert await s.b.values("gone") == [b"1", b"2"]
+
+    two_sites(story)
+
+
+def test_offsets_that_the_source_deletes_are_deleted_unless_the_group_has_moved_here() -> None:
+    async def story(s: Sites) -> None:
+        await s.a.admin.create_topic("t", 2)
+        await s.a.send("t", b"1", b"2")
+        for group in ("deleted", "partly", "moved"):
+            await s.a.admin.set_offsets(group, {("t", 0): 1, ("t", 1): 0})
+        first = s.mirror()
+        await s.b.next_cut()
+        first.kill()
+        await s.b.admin.set_offsets("moved", {("t", 0): 2})
+        for group in ("deleted", "moved"):
+            await s.a.admin.delete_group(group)
+        await s.a.admin.delete_offsets("partly", [("t", 0)])
+        s.mirror()
+        await s.b.next_cut()
+        found = [await s.b.offsets(group) for group in ("deleted", "partly", "moved")]
+        assert found == [{}, {("t", 1): 0}, {("t", 0): 2, ("t", 1): 0}]
+
+    two_sites(story)
+
+
+@pytest.mark.parametrize(
+    ("before", "lag", "offset", "is_named"),
+    [(0, 0, 100, False), (100, 20, 100, False), (0, 20, 0, True), (100, 120, 0, False), (100, -1, 0, False)],
+    ids=["finished", "finished earlier", "unknown jobs are finished", "reset", "no lag"],
+)
+def test_the_lag_of_a_share_group_corrects_its_start_offset(before, lag, offset, is_named) -> None:
+    previous = Cut(0, False, {"t": (PartitionCut(0, 100),)}, queues={"g": [GroupPosition("t", 0, before)]})
+    progress = {"g": [GroupPosition("t", 0, 0)]}
+    notices = cuts._apply_share_lags(progress, {"g": {("t", 0): lag}}, {("t", 0): 120}, previous)
+    assert (progress["g"][0].offset, bool(notices)) == (offset, is_named)

@@ -12,9 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from ottla.client import AuthenticationFailed, connect
+from ottla.client import connect
 from ottla.client.testing import cluster
 from ottla.common.randomness import SystemRandomSource
+from ottla.mirror.kafka_client import LoginRefused
 from ottla.mirror.settings import LoginSettings, MirrorSettings
 from ottla.mirror.source import SourceCluster
 from ottla.mirror.way_back import _commit
@@ -175,10 +176,16 @@ async def check_logins(address: str, directory: Path) -> None:
         settings = MirrorSettings(source=address, login=LoginSettings(mechanism, **names))
         file.write_text("wrong\n")
         with closing(SourceCluster(settings, SystemRandomSource())) as source:
-            with pytest.raises(AuthenticationFailed):
+            with pytest.raises(LoginRefused):
                 await source.refresh()
             file.write_text(f"{secret}\n")
             await source.refresh()
+
+
+def forgotten_producer(servers: str) -> None:
+    producer = confluent.Producer({"bootstrap.servers": servers})
+    producer.produce("orders", b"forgotten", partition=0)
+    assert not producer.flush(30)
 
 
 async def test_a_move_keeps_all_offsets_and_the_way_back_repeats_no_record(
@@ -229,11 +236,19 @@ async def test_a_move_keeps_all_offsets_and_the_way_back_repeats_no_record(
         await commit(new, "workers", "share", last[0], 6)
         async with connect(servers) as client:
             await client.admin.create_topic("only-here", 1)
+        refused = await asyncio.to_thread(mirror, "return", str(file), "-y")
+        assert "allow Write on the topics" in refused.stderr
         grant(old, "WRITE TOPIC *", "READ GROUP *")
+        await asyncio.to_thread(forgotten_producer, old)
+        refused = await asyncio.to_thread(mirror, "return", str(file), "-y")
+        assert "only Kafka has the offsets" in refused.stderr
         for _ in range(2):
-            returned = await asyncio.to_thread(mirror, "return", str(file), "-y")
+            returned = await asyncio.to_thread(mirror, "return", str(file), "--append", "-y")
             assert "these topics stay here, because Kafka lacks them: only-here" in returned.stderr
-        assert without_offsets(read(old, "orders")) == without_offsets(read(new, "orders"))
+        in_kafka = read(old, "orders")
+        known = [each for each in in_kafka if b"forgotten" not in each]
+        assert len(known) == len(in_kafka) - 1
+        assert without_offsets(known) == without_offsets(read(new, "orders"))
         unread = read(old, "orders", "billing")
         assert without_offsets(unread) == without_offsets(read(new, "orders", "billing"))
         assert (await source_progress(old))["workers"] == {(0, unread[0][1]), (1, 6)}

@@ -139,8 +139,8 @@ def test_a_forced_promotion_goes_back_to_whole_transactions(dies_in, monkeypatch
         await s.a.send("in", b"forgotten")
         async with s.a.client.consumer("in", group="g") as consumer:
             await anext(aiter(consumer))
-            s.mirror(s.b, exclude="removed.*")
-            await s.a.until_named("in is not copied, because groups still read it here")
+            s.mirror(s.b)
+            await s.a.until_named("in is not copied, because groups still read it here: g")
         await s.a.until(lambda: is_mirrored(s.a, "in"), "mirrored")
         await s.a.next_cut()
         for name in ("in", "out"):
@@ -149,7 +149,7 @@ def test_a_forced_promotion_goes_back_to_whole_transactions(dies_in, monkeypatch
         assert await s.a.offsets("g") == {("in", 0): 1}
         await s.a.promote()
         await s.a.send("out", b"home")
-        await s.b.until_named("in, out was promoted in the source after its promotion here")
+        await s.b.until_named("in, out was promoted in the source after the promotion here")
         await s.b.resync(promoted=True)
         await s.b.next_cut()
         assert await s.b.values("out") == [b"fast 1", b"fast 2", b"new", b"home"]
@@ -228,7 +228,7 @@ def test_a_drill_ends_with_a_standby_again(monkeypatch) -> None:
 
 
 def test_a_forced_promotion_without_a_cut_says_so(monkeypatch) -> None:
-    monkeypatch.setattr(promotion, "SILENT_S", 3.0)
+    monkeypatch.setattr(promotion, "PROCESS_TIMEOUT_S", 3.0)
 
     async def story(s: Sites) -> None:
         await s.a.admin.create_topic("t", 1)
@@ -239,5 +239,26 @@ def test_a_forced_promotion_without_a_cut_says_so(monkeypatch) -> None:
         with pytest.raises(OttlaError, match="t-0 is not at the cut"):
             await s.b.promote(force=True)
         assert 0 < len(await s.b.values("t")) < 50
+
+    two_sites(story)
+
+
+def test_a_drill_changes_nothing_at_a_primary_whose_promoted_mirror_still_runs() -> None:
+    async def story(s: Sites) -> None:
+        await s.b.admin.create_topic("old", 1)
+        s.mirror(s.b)
+        await s.a.next_cut()
+        await s.a.promote()
+        await s.a.admin.create_topic("new", 1)
+        await s.a.send("new", b"1")
+        s.mirror()
+        await s.b.next_cut()
+        await s.b.promote(force=True)
+        await s.b.send("new", b"drill")
+        await s.a.until_named("new, old was promoted in the source")
+        await s.a.send("new", b"2")
+        await s.b.resync(promoted=True)
+        await s.b.next_cut()
+        assert (await s.a.topics(), await s.b.values("new")) == (["new", "old"], [b"1", b"2"])
 
     two_sites(story)
