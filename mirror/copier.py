@@ -66,6 +66,7 @@ class PartitionCopy:
         self.start, self.end = 0, status.copied  # of the log here
         self.is_end_known = False
         self.source_start, self.source_end = 0, status.source_end
+        self.source_stable = -1  # its last stable offset
         self.skip_to = 0  # the source's log start offset, if that is above ``end``
         self.skipped = status.skipped
         self.epochs = self.stored_epochs = status.epochs
@@ -410,6 +411,7 @@ class _Fetcher:
         if found.high_watermark > copy.source_end and copy.is_verified:
             self._copier.grown_s[copy.key[0]] = self._copier.clock.monotonic()
         copy.source_start, copy.source_end = max(0, found.log_start_offset), found.high_watermark
+        copy.source_stable = found.last_stable_offset
         aborted = ((each.first_offset, each.producer_id) for each in found.aborted_transactions or ())
         try:
             if found.diverging_epoch.end_offset >= 0:

@@ -149,7 +149,9 @@ class CutTaker:
             if failing := [copy for copy in behind if copy.problem]:
                 self._note_incomplete()
             if self._clock.monotonic() >= report_s:
-                cause = f" ({failing[0]}: {failing[0].problem})" if failing else ""
+                causes = [f" ({copy}: {copy.problem})" for copy in failing]
+                causes += [f" ({copy} has an open transaction)" for copy in behind if copy.end == copy.source_stable]
+                cause = next(iter(causes), "")
                 await report(f"the next cut waits for the copy of {some_of([str(each) for each in behind])}{cause}")
                 report_s = self._clock.monotonic() + REPORT_S
             await asyncio.sleep(POLL_S)

@@ -45,10 +45,14 @@ _HAS_MEMBERS = frozenset({ErrorCode.UNKNOWN_MEMBER_ID.stable_code, ErrorCode.NON
 
 
 class Unwritten(NamedTuple):
-    """The groups that were not changed: those with members here, and those that were refused, with the reason."""
+    """The groups that were not changed: those with members here, and those that were refused, with the reason.
+
+    ``behind`` has those with members that are further in the source, each with these topics.
+    """
 
     with_members: list[str]
     refused: dict[str, str]
+    behind: dict[str, list[str]]
 
 
 async def queue_states(nodes: Nodes) -> dict[str, list[GroupPosition]]:
@@ -100,6 +104,11 @@ def within(progress: Iterable[GroupPosition], ends: Mapping[Key, int]) -> list[G
 
 def _ahead(progress: Iterable[GroupPosition], ends: Mapping[Key, int]) -> list[GroupPosition]:
     return [each for each in progress if each.offset > ends.get((each.topic, each.partition), each.offset)]
+
+
+def _topics_behind(present: list[GroupPosition], wanted: list[GroupPosition]) -> list[str]:
+    here = {(each.topic, each.partition): each.offset for each in present}
+    return sorted({each.topic for each in wanted if each.offset > here.get((each.topic, each.partition), -1)})
 
 
 def _warn_of_removed(group: str, ahead: list[GroupPosition], ends: Mapping[Key, int]) -> None:
@@ -188,15 +197,15 @@ class GroupWriter:
         rewound: Collection[str] = (),
     ) -> Unwritten:
         """Write progress. That of the groups in ``compared`` is merged with what they have here."""
-        unwritten, to_compare = Unwritten([], {}), set(compared)
+        unwritten, to_compare = Unwritten([], {}, {}), set(compared)
         queues = await queue_states(self._destination.nodes) if any(is_share for _, is_share in compared) else {}
 
         async def write(group: str, is_share: bool) -> None:
-            progress, ahead = wanted[group, is_share], []
+            progress, ahead, behind = wanted[group, is_share], [], []
             try:
                 if (group, is_share) in to_compare:
                     present = queues.get(group, []) if is_share else await _committed(self._cluster, group)
-                    ahead = _ahead(present, ends)
+                    ahead, behind = _ahead(present, ends), _topics_behind(present, progress)
                     replaced = {(each.topic, each.partition) for each in progress if group in rewound}
                     present = [each for each in present if (each.topic, each.partition) not in replaced]
                     progress = _merged(progress, present, ends)
@@ -209,6 +218,7 @@ class GroupWriter:
                     raise
                 if error.code in _HAS_MEMBERS:
                     unwritten.with_members.append(group)
+                    unwritten.behind.update({group: behind} if behind else {})
                 else:
                     unwritten.refused[group] = str(error)
 

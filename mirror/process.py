@@ -370,9 +370,10 @@ def _notices_of(unwritten: Unwritten) -> list[Notice]:
         Notice(f"The group {group} is not copied: {reason}", "Leave it out with exclude_groups.", blocks=True)
         for group, reason in sorted(unwritten.refused.items())
     ]
-    if unwritten.with_members:
-        problem = (
-            f"These groups have members here, and keep their own offsets: {some_of(sorted(unwritten.with_members))}."
-        )
+    for group, topics in sorted(unwritten.behind.items()):
+        problem = f"The group {group} is further in {some_of(topics)} in the source, but has members here."
+        notices.append(Notice(problem, "Stop them for a moment, so that it gets these offsets.", True, tuple(topics)))
+    if others := sorted(set(unwritten.with_members) - unwritten.behind.keys()):
+        problem = f"These groups have members here, and keep their own offsets: {some_of(others)}."
         notices.append(Notice(problem, "If they have members in the source too, both get the same records."))
     return notices

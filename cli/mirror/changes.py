@@ -91,6 +91,8 @@ def _report(result: promotion.Promoted | None, now_ms: int) -> None:
         eprint(f"The records after the cut were moved to {', '.join(result.saved)}.")
     if state.notices:
         eprint(notices_text(state.notices))
+    if state.has_schemas and state.topics.keys() - set(result.topics):
+        eprint("The schema registry takes no new schema until the last topic is promoted. Add them in the source.")
     if result.groups.with_members:
         eprint(
             f"These groups have members here, and keep their offsets: {some_of(sorted(result.groups.with_members))}."

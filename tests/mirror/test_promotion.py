@@ -262,3 +262,24 @@ def test_a_drill_changes_nothing_at_a_primary_whose_promoted_mirror_still_runs()
         assert (await s.a.topics(), await s.b.values("new")) == (["new", "old"], [b"1", b"2"])
 
     two_sites(story)
+
+
+def test_a_group_of_two_teams_and_an_open_transaction_are_named() -> None:
+    async def story(s: Sites) -> None:
+        for name in ("first", "second"):
+            await s.a.admin.create_topic(name, 1)
+            await s.a.send(name, b"1", b"2")
+        s.mirror()
+        await s.b.next_cut()
+        async with s.a.client.transaction("open") as transaction:
+            await transaction.send("first", b"3")
+            await s.b.until_named("first-0 has an open transaction")
+        async with s.b.client.consumer("first", group="audit") as consumer:
+            await anext(aiter(consumer))
+            await s.a.admin.set_offsets("audit", {("second", 0): 2})
+            with pytest.raises(OttlaError, match="audit is further in second in the source"):
+                await s.b.promote("second")
+        await s.b.promote("second")
+        assert (await s.b.offsets("audit"))["second", 0] == 2
+
+    two_sites(story)
