@@ -99,6 +99,7 @@ class MirrorProcess:
         self._schemas = SchemaFollower(settings, source, ottla, destination.client, stored)
         self._access = AccessFollower(settings, source, destination, stored)
         self._groups = GroupWriter(destination, settings.name)
+        self._topic_ids: dict[str, str] = {}  # here. The offsets of a topic are deleted with it
         self._unwritten: set[str] = set()  # the groups that must still move back
         self._notices: dict[str, list[Notice]] = {}  # those that this class finds, by their cause
         self._logged: set[Notice] = set()
@@ -292,7 +293,10 @@ class MirrorProcess:
             await self._follow_settings()
 
     async def _apply(self, cut: Cut, view: SourceView) -> None:
-        if self._is_due("rewrite", REWRITE_S):
+        topic_ids = {copy.key[0]: copy.target.topic_id for copy in view.starts}
+        is_recreated = any(self._topic_ids.get(name, each) != each for name, each in topic_ids.items())
+        self._topic_ids |= topic_ids
+        if is_recreated or self._is_due("rewrite", REWRITE_S):
             self._groups, self._last_s["rewrite"] = (
                 GroupWriter(self._destination, self._settings.name),
                 self._clock.monotonic(),

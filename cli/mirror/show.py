@@ -1,13 +1,14 @@
 """`ottla mirror show`."""
 
 import sys
+from collections import Counter
 from collections.abc import Iterable
 from typing import Any
 
 import msgspec
 
 from ottla.client.client import Client
-from ottla.client.mirrors import MirrorReport, describe_mirrors
+from ottla.client.mirrors import MirrorReport, TopicReport, describe_mirrors
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import counted, some_of, visible
 from ottla.protocol.mirror_state import Notice
@@ -29,12 +30,25 @@ async def show(client: Client, name: str | None, output: Output) -> None:
         _print("\n" * bool(number) + _summary(report))
         if report.topics:
             _print("")
-            rows = [each._asdict() | {"problem": each.problem or None} for each in report.topics]
-            show_table(rows, ("topic", "partitions", "behind", "problem"))
+            _show_topics(report.topics)
         if report.promoted:
             _print(f"\nPromoted: {some_of(report.promoted)}")
         if report.notices:
             _print("\n" + notices_text(report.notices))
+
+
+def _show_topics(topics: list[TopicReport]) -> None:
+    """Print the table. A problem of many topics, such as an unavailable source, is printed once below it."""
+    shared = {text: count for text, count in Counter(each.problem for each in topics).items() if text and count > 3}
+    rows = [
+        each._asdict()
+        | {"problem": "see below" if each.problem in shared else each.problem or None}
+        | {"behind": None if each.problem and not each.behind else each.behind}
+        for each in topics
+    ]
+    show_table(rows, ("topic", "partitions", "behind", "problem"))
+    for text, count in shared.items():
+        _print(f"\n{counted(count, 'topic')}: {text}")
 
 
 def _print(text: str) -> None:
@@ -56,6 +70,8 @@ def show_age(seconds: float) -> str:
 
 def _summary(report: MirrorReport) -> str:
     summary = f"The mirror {report.name} of {report.source} is {report.state}."
+    if report.state == "running" and report.topics and all(each.problem for each in report.topics):
+        summary = f"{summary.rstrip('.')}, but copies nothing."
     if report.lag_s is None:
         return summary
     if report.cut_age_s is None:

@@ -4,8 +4,10 @@ import asyncio
 
 import pytest
 
+from ottla.cli.mirror import show
 from ottla.client import OttlaError
 from ottla.client.administration.schemas import ask_registry
+from ottla.client.mirrors import MirrorReport, TopicReport
 from ottla.mirror import copier, cuts
 from ottla.protocol.mirror_state import Cut, GroupPosition, PartitionCut
 
@@ -352,3 +354,25 @@ def test_the_lag_of_a_share_group_corrects_its_start_offset(before, lag, offset,
     progress = {"g": [GroupPosition("t", 0, 0)]}
     notices = cuts._apply_share_lags(progress, {"g": {("t", 0): lag}}, {("t", 0): 120}, previous)
     assert (progress["g"][0].offset, bool(notices)) == (offset, is_named)
+
+
+def test_a_copy_that_is_deleted_returns_with_its_groups() -> None:
+    async def story(s: Sites) -> None:
+        await s.a.admin.create_topic("t", 1)
+        await s.a.send("t", b"1")
+        await s.a.admin.set_offsets("idle", {("t", 0): 1})
+        s.mirror()
+        await s.b.next_cut()
+        await s.b.admin.delete_topic("t")
+        await s.b.next_cut()
+        assert (await s.b.values("t"), await s.b.offsets("idle")) == ([b"1"], {("t", 0): 1})
+
+    two_sites(story)
+
+
+def test_a_problem_of_all_topics_is_shown_once(capsys) -> None:
+    topics = [TopicReport(name, 1, 0, "no broker responds") for name in "abcd"]
+    show._show_topics(topics)
+    shown = capsys.readouterr().out
+    assert (shown.count("no broker responds"), "0" in shown) == (1, False)
+    assert "copies nothing" in show._summary(MirrorReport("main", "old", "running", 9, 9, 0, topics, [], []))
