@@ -32,8 +32,8 @@ Settings in FILE:
 def mirror_app() -> typer.Typer:
     """Build the command group `ottla mirror`."""
     app = typer.Typer(
-        help="Copy a Kafka or Ottla cluster at equal offsets, to move or as a standby.",
-        epilog=examples("ottla mirror run --from kafka1:9092", "ottla mirror show", "ottla mirror promote"),
+        help="Copy a Kafka or Ottla cluster at equal offsets.",
+        epilog=examples("ottla mirror run --from kafka1:9092", "ottla mirror show"),
         no_args_is_help=True,
         rich_markup_mode=None,
     )
@@ -50,9 +50,7 @@ def mirror_app() -> typer.Typer:
     app.command(
         "promote",
         help="Let mirrored topics take records. It is refused while the source is in use, or something is not copied.",
-        epilog=examples(
-            "ottla mirror promote", "ottla mirror promote --topic 'shop.*'", "ottla mirror promote --force"
-        ),
+        epilog=examples("ottla mirror promote", "ottla mirror promote --topic 'shop.*'"),
     )(_promote)
     app.command(
         "resync",

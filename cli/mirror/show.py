@@ -14,6 +14,7 @@ from ottla.common.messages import counted, some_of, visible
 from ottla.protocol.mirror_state import Notice
 
 from ..output import Output, show_document, show_table
+from ..sdk import require_permission
 
 START = "Start one: ottla mirror run --from HOST:PORT"
 
@@ -22,6 +23,7 @@ async def show(client: Client, name: str | None, output: Output) -> None:
     """Print the report of one mirror, or of all. Raises NotFound if there is none."""
     reports = [each for each in await describe_mirrors(client) if name in (None, each.name)]
     if not reports:
+        await require_permission(client, "describe", "topic")  # otherwise its state may be hidden
         raise NotFound("this cluster has no mirror." if name is None else f"there is no mirror {name}.", hint=START)
     if output is not Output.table:
         show_document([_document(each) for each in reports], output)

@@ -5,7 +5,7 @@ import asyncio
 from ottla.broker.api.groups import STEP, fetch_in_steps
 from ottla.broker.coordinator.group.offsets import OffsetMetadataManager, fetch
 from ottla.broker.coordinator.group.records import CommittedOffset, GroupRecord, OffsetCommitKey
-from ottla.log.model import Offset, ProducerEpoch, ProducerId
+from ottla.log.model import Offset, ProducerEpoch, ProducerId, TopicId
 from ottla.protocol.committed_offsets import FetchedOffset, OffsetFetchRequest, OffsetFetchResponse, OffsetPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.groups import GroupResponse
@@ -80,7 +80,7 @@ async def test_an_offset_that_only_waits_for_its_transaction_is_among_them() -> 
     shard.offsets.replay(GroupRecord(OffsetCommitKey("g", "c", 0), value, producer))
 
     async def handle(request: OffsetFetchRequest) -> GroupResponse:
-        return OffsetFetchResponse(ErrorCode.NONE, fetch(shard.offsets, request, lambda topic: None))
+        return OffsetFetchResponse(ErrorCode.NONE, fetch(shard.offsets, request, lambda topic: (TopicId(topic), COUNT)))
 
     response = await fetch_in_steps(OffsetFetchRequest("g", None, with_pending=True), shard.offsets, handle)
     assert isinstance(response, OffsetFetchResponse)
