@@ -30,7 +30,6 @@ LOWERED = {
     "ottla.broker.peers.coordinator_messages": {"OPERATIONS_MAX": 3, "MARKERS_MAX": 3, "FIND_MAX": 3},
     "ottla.broker.replication.replica_session": {"RESPONSE_PARTITIONS_MAX": 3},
     "ottla.broker.kafka.apis.configs": {"CHANGES_AT_ONCE": 2},
-    "ottla.broker.kafka.apis.create_topics": {"CHANGES_AT_ONCE": 2},
     "ottla.cli.records.consume": {"TOPICS_AT_ONCE": 2},
     "ottla.client.administration.offset_targets": {"TOPICS_AT_ONCE": 2},
     "ottla.client.cluster.metadata": {"GONE_MAX": 3},
