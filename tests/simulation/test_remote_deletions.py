@@ -233,7 +233,20 @@ def test_a_trim_spares_the_parts_of_a_restored_topic_in_the_same_cluster_until_t
         await asyncio.sleep(10)
         assert await t.read(topic="test.t") == t.written
         await t.client.admin.delete_topic("test.t")
-        await undelete(t.client, "test.t")  # although it owned no part
+        await t.until_store_is_exact(GRACE_S + 10)
+
+    run(story)
+
+
+def test_a_restored_topic_can_be_undeleted_although_it_owned_no_part() -> None:
+    async def story(t: Tiered) -> None:
+        await fill(t)
+        await back_up(t)
+        await restore_into(t, t.image().cluster_id, prefix="test.", pattern="t")
+        await t.client.admin.delete_topic("test.t")
+        await undelete(t.client, "test.t")
+        await t.client.admin.delete_records("t", {0: 20})  # only now, since it would not wait for a deleted topic
+        await asyncio.sleep(10)
         assert (await t.read(topic="test.t")).items() > {0: t.written[0]}.items()
         await t.client.admin.delete_topic("test.t")
         await t.until_store_is_exact(GRACE_S + 10)
