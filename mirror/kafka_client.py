@@ -48,7 +48,7 @@ class SourceUnavailable(OttlaError):
     retriable = True
 
 
-class LoginRefused(OttlaError):
+class SourceLoginFailed(OttlaError):
     """The other cluster refuses the login. The remedies of AuthenticationFailed are about this cluster."""
 
     code = AuthenticationFailed.code
@@ -176,25 +176,25 @@ class _Connection:
         offered = await self._exchange(_request("sasl_handshake", 1, {"mechanism": login.mechanism}), CONNECT_S)
         if offered.error_code:
             others = f"only {', '.join(offered.mechanisms)}" if offered.mechanisms else "no login"
-            raise LoginRefused(f"{self.address} does not accept {login.mechanism}, but {others}.")
+            raise SourceLoginFailed(f"{self.address} does not accept {login.mechanism}, but {others}.")
         secret = login.secret()
         if login.mechanism == "PLAIN":
             await self._authenticate(f"\0{login.user}\0{secret}")
         elif login.mechanism == "OAUTHBEARER":
             if problem := await self._authenticate(f"n,,\x01auth=Bearer {secret}\x01\x01"):
-                raise LoginRefused(f"{self.address} refused the token in {login.token_file}: {problem:.200}.")
+                raise SourceLoginFailed(f"{self.address} refused the token in {login.token_file}: {problem:.200}.")
         else:
             nonce = b64encode(self._rng.token_bytes(NONCE_BYTES)).decode()
             scram = ScramClient(login.user, secret, nonce, _HASHES[login.mechanism])
             last = await asyncio.to_thread(scram.last, await self._authenticate(scram.first))
             if not scram.is_proven(await self._authenticate(last)):
-                raise LoginRefused(f"{self.address} does not know the password of {login.user}.")
+                raise SourceLoginFailed(f"{self.address} does not know the password of {login.user}.")
 
     async def _authenticate(self, message: str) -> str:
         response = await self._exchange(_request("sasl_authenticate", 1, {"auth_bytes": message.encode()}), TIMEOUT_S)
         if response.error_code:
             problem = (response.error_message or response.error_code.name).rstrip(".")
-            raise LoginRefused(f"{self.address} refused the login: {problem}.")
+            raise SourceLoginFailed(f"{self.address} refused the login: {problem}.")
         if lifetime_s := response.session_lifetime.total_seconds():
             self._expires_s = asyncio.get_running_loop().time() + SESSION_SHARE * lifetime_s
         return str(response.auth_bytes.decode(errors="replace"))

@@ -22,7 +22,7 @@ from ottla.protocol.mirrors import TopicOrigin
 
 from .destination import origins_of, writer_of
 from .groups import queue_states
-from .kafka_client import LoginRefused
+from .kafka_client import SourceLoginFailed
 from .settings import MirrorSettings
 from .source import BROKER, ResourceConfigs, SourceCluster
 
@@ -132,7 +132,7 @@ async def _check(found: OttlaSource, cluster_id: str) -> None:
         error.hint = "The mirror also needs the HTTP ports of an Ottla source. Name them with the setting http."
         raise
     except AuthenticationFailed as error:
-        raise LoginRefused(f"in the source: {error.args[0]}") from error
+        raise SourceLoginFailed(f"in the source: {error.args[0]}") from error
     except NotAuthorized as error:
         raise OttlaError(f"in the source: {error}", code=error.code, hint="Log in there as a super user.") from error
     if found.client.cluster.latest is None or found.client.cluster.latest.cluster_id != cluster_id:

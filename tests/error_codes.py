@@ -53,6 +53,22 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "A node restarted or did not respond during a backup.",
         "Run the command again.",
     ),
+    "MIRROR-LOOP": (
+        "The source of a mirror is this cluster, or mirrors it.",
+        "Check `--from` and `--servers`, or first [promote](mirrors.md#promotion) the topics there.",
+    ),
+    "MIRROR-NOT-READY": (
+        "A promotion, resync or return would leave something behind, or the mirror's process does not respond.",
+        "The message names each cause. See `ottla mirror show`.",
+    ),
+    "MIRROR-REPLACED": (
+        "Another process has taken over the mirror.",
+        "Run only one process for each mirror.",
+    ),
+    "SOURCE-UNAVAILABLE": (
+        "No broker of a mirror's source responds.",
+        "Check the addresses, `[tls]` and `[login]`. A running mirror keeps trying.",
+    ),
     "BAD-ASSIGNMENT": (
         "A classic group's leader sent an unreadable assignment.",
         "Check the other members' assignors.",

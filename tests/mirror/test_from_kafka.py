@@ -15,7 +15,7 @@ import pytest
 from ottla.client import connect
 from ottla.client.testing import cluster
 from ottla.common.randomness import SystemRandomSource
-from ottla.mirror.kafka_client import LoginRefused
+from ottla.mirror.kafka_client import SourceLoginFailed
 from ottla.mirror.settings import LoginSettings, MirrorSettings
 from ottla.mirror.source import SourceCluster
 from ottla.mirror.way_back import _commit
@@ -176,7 +176,7 @@ async def check_logins(address: str, directory: Path) -> None:
         settings = MirrorSettings(source=address, login=LoginSettings(mechanism, **names))
         file.write_text("wrong\n")
         with closing(SourceCluster(settings, SystemRandomSource())) as source:
-            with pytest.raises(LoginRefused):
+            with pytest.raises(SourceLoginFailed):
                 await source.refresh()
             file.write_text(f"{secret}\n")
             await source.refresh()

@@ -166,17 +166,16 @@ async def test_partitions_take_turns_if_a_response_holds_only_one():
     assert order == [0, 1, 2, 0, 1, 2]
 
 
-async def test_full_requests_take_turns_too_if_the_node_has_a_lower_limit_than_the_client(monkeypatch):
-    monkeypatch.setattr(fetch_module, "RESPONSE_BYTES_MAX", 1)
-    node = await Node().start(3)
-    for partition in (0, 1, 2) * 2:
-        node.append(partition)
-    consumer, positions, order = Consumer(node), dict.fromkeys(range(3), 0), []
-    for _ in range(6):
+async def test_full_requests_take_turns_too_if_the_node_has_a_lower_limit_than_the_client():
+    node = await Node().start(8)
+    for partition in [*range(8)] * 2:
+        node.append(partition, 900_000)  # a response holds four of them
+    consumer, positions, order = Consumer(node), dict.fromkeys(range(8), 0), []
+    for _ in range(2):
         changed = {}
-        advance(node, changed, by_partition(await consumer.ask(positions, session_epoch=-1)))
+        advance(node, changed, by_partition(await consumer.ask(positions, session_epoch=-1, max_bytes=50 << 20)))
         positions, order = positions | changed, [*order, *changed]
-    assert order == [0, 1, 2, 0, 1, 2]
+    assert order == [*range(8)]
 
 
 async def test_a_name_finds_a_topic_that_was_created_again():
