@@ -256,7 +256,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
 def _close(coroutine: Any) -> None:
     """End a coroutine of a killed process. Errors of its ``finally`` blocks have no meaning."""
     for _ in range(CLOSE_ATTEMPTS_MAX):  # each block that awaits needs another attempt
-        with contextlib.suppress(Exception, asyncio.CancelledError):
+        with contextlib.suppress(Exception, asyncio.CancelledError, BaseExceptionGroup):
             coroutine.close()
             return
 
