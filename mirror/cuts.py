@@ -145,7 +145,8 @@ class CutTaker:
         ``report`` is called from time to time with the reason for the wait.
         """
         behind, report_s = list(view.ends), self._clock.monotonic() + REPORT_S
-        while behind := [each for each in behind if not self._has_reached(each, view) and not self._is_left_out(each)]:
+        # At last all are checked together, since a fetch may have failed for one that had reached its end.
+        while behind := self._behind(behind, view) or self._behind(view.ends, view):
             if failing := [copy for copy in behind if copy.problem]:
                 self._note_incomplete()
             if self._clock.monotonic() >= report_s:
@@ -156,6 +157,9 @@ class CutTaker:
                 report_s = self._clock.monotonic() + REPORT_S
             await asyncio.sleep(POLL_S)
         return self._reached(view)
+
+    def _behind(self, copies: Iterable[PartitionCopy], view: SourceView) -> list[PartitionCopy]:
+        return [each for each in copies if not self._has_reached(each, view) and not self._is_left_out(each)]
 
     def _reached(self, view: SourceView) -> dict[PartitionCopy, int]:
         reached = {
