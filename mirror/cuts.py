@@ -97,6 +97,9 @@ class CutTaker:
         groups = await self._groups(previous)
         coordinators = await self._source.coordinators(groups)
         async with self._ottla.without_commits() if self._ottla and is_exact else nullcontext():
+            if is_exact:  # a transaction may have made a group's first commit meanwhile
+                groups |= await self._groups(None)
+                coordinators |= await self._source.coordinators(sorted(groups.keys() - coordinators.keys()))
             queues = None if self._ottla is None else await self._ottla.queues()
             listed = [each for each in groups.values() if queues is None or each.group_type != SHARE]
             found = await self._source.progress(listed, coordinators)

@@ -6,6 +6,6 @@ from .failovers import run
 
 
 @pytest.mark.quick_cases(seed=1)
-@pytest.mark.parametrize("seed", [49, 52, *range(10)])  # in the first two, a fetch fails while a cut waits
+@pytest.mark.parametrize("seed", [49, 52, 77, *range(9)])  # the first three have found faults in cuts
 def test_a_failover_and_a_failback_lose_no_acknowledged_record(seed: int) -> None:
     assert run(seed) > 20
