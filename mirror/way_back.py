@@ -118,7 +118,7 @@ class WayBack:
         if missing := [f"{name}-{number}" for name, number in keys if (name, number) not in ends]:
             raise SourceUnavailable(f"Kafka does not give the ends of {some_of(missing)}.")
         if other := [f"{name}-{number}" for (name, number), end in ends.items() if end < topics[name].fork(number)]:
-            hint = "Delete these topics in Kafka, and create them again. All records that are here are then sent."
+            hint = "To send all that is here, create these topics again in Kafka. Records that only it has are lost."
             raise NotReady(f"in Kafka, {each_of(other)} has lost records since the promotion.", hint=hint)
         logs = await self._destination.nodes.describe_logs(
             [each for name in topics for each in partitions_of(here[name])]

@@ -180,7 +180,7 @@ def two_sites(
     """Run a story with two clusters of so many brokers."""
     settings = SMALL | settings
 
-    async def told(a: SimulatedCluster) -> None:
+    async def with_destination(a: SimulatedCluster) -> None:
         b = SimulatedCluster(a.loop, seed + 1_000_000, brokers, settings, kafka=True, site=1)
         for cluster in (a, b):
             cluster.start_all()
@@ -201,4 +201,4 @@ def two_sites(
         await a.loop.spawn(CLIENT, as_client())
         assert not a.violations + b.violations
 
-    check(told, seed, brokers=brokers, settings=settings, kafka=True)
+    check(with_destination, seed, brokers=brokers, settings=settings, kafka=True)
