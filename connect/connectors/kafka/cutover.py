@@ -8,8 +8,9 @@ reads many partitions. A partition's result counts only if the source has not ad
 import asyncio
 import warnings
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, NamedTuple
 
 from confluent_kafka import ConsumerGroupTopicPartitions, KafkaError, KafkaException
@@ -41,6 +42,10 @@ COMPARED, COMPARED_MIN = 200_000, 100
 """The number of offsets before the ends that are compared, in all partitions together, and at least in each."""
 OFFSETS_AT_ONCE, COPIES_AT_ONCE = 1_000_000, 16
 """Limits of the memory: the offsets of the partitions that are read together, and the consumers of their copies."""
+COORDINATOR_PAUSE_S, COORDINATOR_TRIES = 0.2, 150
+_COORDINATOR_MOVES = frozenset(
+    {KafkaError.COORDINATOR_LOAD_IN_PROGRESS, KafkaError.COORDINATOR_NOT_AVAILABLE, KafkaError.NOT_COORDINATOR}
+)
 WAIT = "Stop all producers there, and run the source until the copy has everything."
 CommittedOffsets = dict[tuple[str, int], int]
 
@@ -71,11 +76,40 @@ class _Log(NamedTuple):
         return min(max(offset, self.start), self.end)
 
 
+def _errors_in(response: Any) -> list[KafkaError]:
+    """Return the errors of a whole response, of the brokers in a listing, or of the partitions of a group."""
+    if isinstance(response, KafkaException):
+        return [response.args[0]]
+    of_brokers = [
+        each.args[0] if isinstance(each, KafkaException) else each for each in getattr(response, "errors", ())
+    ]
+    return of_brokers + [each.error for each in getattr(response, "topic_partitions", ()) if each.error]
+
+
+async def _from_coordinators(names: Iterable[str], ask: Callable[[list[str]], dict[str, Any]]) -> dict[str, Any]:
+    """Return ``results_of`` the requests for these names. librdkafka does not wait for a coordinator that loads."""
+    results: dict[str, Any] = {}
+    pending = list(names)
+    for attempt in range(COORDINATOR_TRIES):
+        if not pending:
+            break
+        await asyncio.sleep(COORDINATOR_PAUSE_S if attempt else 0)
+        results |= await results_of(ask(pending))
+        pending = [name for name in pending if any(e.code() in _COORDINATOR_MOVES for e in _errors_in(results[name]))]
+    return results
+
+
 async def groups_of(source: KafkaSource) -> dict[str, bool]:
     """Return the groups that may have offsets, and whether each is a consumer group. Raises OttlaError."""
     admin = await source.admin()
     try:
-        found = await asyncio.wrap_future(admin.list_consumer_groups(request_timeout=RESPONSE_TIMEOUT_S))
+        [found] = (
+            await _from_coordinators(
+                [""], lambda _: {"": admin.list_consumer_groups(request_timeout=RESPONSE_TIMEOUT_S)}
+            )
+        ).values()
+        if isinstance(found, KafkaException):
+            raise found
         # Only this deprecated call lists share groups and streams groups. It shows neither their type nor members.
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
             every = await asyncio.to_thread(admin.list_groups, timeout=RESPONSE_TIMEOUT_S)
@@ -165,19 +199,22 @@ class _Planner:
 
     async def _committed(self, groups: Iterable[str]) -> dict[str, CommittedOffsets]:
         """Return the offsets of groups in Kafka. Those that cannot be read are refused."""
-        futures: dict[str, Any] = {}
-        for group in groups:  # librdkafka takes one group in a call
-            request = [ConsumerGroupTopicPartitions(group)]
-            futures |= self._admin.list_consumer_group_offsets(request, request_timeout=RESPONSE_TIMEOUT_S)
+
+        def ask(names: list[str]) -> dict[str, Any]:
+            futures: dict[str, Any] = {}
+            for group in names:  # librdkafka takes one group in a call
+                request = [ConsumerGroupTopicPartitions(group)]
+                futures |= self._admin.list_consumer_group_offsets(request, request_timeout=RESPONSE_TIMEOUT_S)
+            return futures
+
         found: dict[str, CommittedOffsets] = {}
-        for group, response in (await results_of(futures)).items():
+        for group, response in (await _from_coordinators(groups, ask)).items():
             partitions = getattr(response, "topic_partitions", ())
-            errors = [KafkaException(each.error) for each in partitions if each.error]
-            error = response if isinstance(response, KafkaException) else next(iter(errors), None)
-            if error is None or error.args[0].code() == KafkaError.GROUP_ID_NOT_FOUND:  # as for a share group
+            error = next(iter(_errors_in(response)), None)
+            if error is None or error.code() == KafkaError.GROUP_ID_NOT_FOUND:  # as for a share group
                 found[group] = {(each.topic, each.partition): each.offset for each in partitions if each.offset >= 0}
             else:
-                self._plan.refusals[group] = self._source.unreadable(error, group)
+                self._plan.refusals[group] = self._source.unreadable(KafkaException(error), group)
         return found
 
     async def _check_groups(
@@ -211,9 +248,10 @@ class _Planner:
 
     async def _active(self, groups: list[str], committed: dict[str, CommittedOffsets]) -> dict[str, OttlaError]:
         """Return the consumer groups that have members in Kafka or have committed since, with the error for each."""
-        futures = self._admin.describe_consumer_groups(groups, request_timeout=RESPONSE_TIMEOUT_S) if groups else {}
+        describe = partial(self._admin.describe_consumer_groups, request_timeout=RESPONSE_TIMEOUT_S)
+        responses = await _from_coordinators(groups, describe)
         now, found = await self._committed(groups), {}
-        for group, response in (await results_of(futures)).items():
+        for group, response in responses.items():
             if isinstance(response, KafkaException):
                 found[group] = self._source.unreadable(response, group)
             elif response.members or now.get(group) != committed[group]:

@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from concurrent.futures import Future
 from contextlib import aclosing, asynccontextmanager, closing
 
 import pytest
@@ -133,6 +134,36 @@ async def test_a_complete_move_names_what_only_a_mirror_brings(move, caplog):
     assert not re.search("hidden|were compared|exact copy without: ottla topic set orders", output)
     await move.new.admin.set_offsets("billing", {("orders", 0): 4})
     assert "resumes at 2. It is at 4 here, so it repeats records" in await move.cutover()
+
+
+async def test_a_coordinator_that_loads_is_waited_for(move, monkeypatch):
+    await move.create("orders", "ab")
+    await move.commit("billing", "orders", 1)
+    await move.copy()
+    loading = confluent.KafkaError(confluent.KafkaError.COORDINATOR_LOAD_IN_PROGRESS)
+    refused = []
+
+    def refuse_once(name, names):
+        real = getattr(confluent.admin.AdminClient, name)
+
+        def call(*arguments, **options):
+            if name in refused:
+                return real(*arguments, **options)
+            refused.append(name)
+            future = Future()
+            if names:
+                future.set_exception(confluent.KafkaException(loading))
+                return dict.fromkeys(names, future)
+            future.set_result(confluent.admin.ListConsumerGroupsResult([], [loading]))
+            return future
+
+        monkeypatch.setattr(confluent.admin.AdminClient, name, call)
+
+    refuse_once("list_consumer_groups", [])
+    refuse_once("list_consumer_group_offsets", ["billing"])
+    refuse_once("describe_consumer_groups", ["billing"])
+    assert "billing: orders-0 resumes at 1" in await move.cutover()
+    assert len(refused) == 3
 
 
 async def test_a_share_group_is_named(move):
