@@ -115,7 +115,7 @@ def _warn_of_removed(group: str, ahead: list[GroupPosition], ends: Mapping[Key, 
     ranges = [f"{ends[e.topic, e.partition]} to {e.offset - 1} of {e.topic}-{e.partition}" for e in ahead]
     log.warning(
         "The group %s had read the removed offsets %s, and was moved back. If it also stores its position elsewhere, "
-        "as most sinks do, move that back too. Otherwise it skips the records that get these offsets.",
+        "move that back too. Otherwise it skips the records that get these offsets.",
         *(group, some_of(ranges)),
     )
 

@@ -171,6 +171,13 @@ class Removal:
             )
         return common
 
+    async def replaced_offsets(self, name: str, common: Mapping[int, int]) -> tuple[tuple[int, int], ...]:
+        """Return ``TopicOrigin.replaced`` after a rewind. Unlike the log, the saved topic shows it in every attempt."""
+        if (saved := self._destination.topics.get(saved_name(REMOVED, self._stamp, name))) is None:
+            return ()
+        logs = await self._destination.nodes.describe_logs(targets := partitions_of(saved))
+        return tuple((min(common.get(each.partition, 0), logs[each].log_end), logs[each].log_end) for each in targets)
+
     async def _save_own(self, topic: TopicMetadata, log: DescribedLog, divergence: Divergence, common: int) -> None:
         """Save the records that the source lacks. Those of open transactions count, since they may be acknowledged."""
         has_records = AbortedBatches(log).has_records

@@ -282,7 +282,7 @@ class TopicFollower:
 
     # --- rewinds -----------------------------------------------------------------------------------------------------
 
-    async def _rewind(self, new: Mapping[str, dict[int, Divergence]], wanted: Mapping[str, TopicOrigin]) -> list[str]:
+    async def _rewind(self, new: Mapping[str, dict[int, Divergence]], wanted: dict[str, TopicOrigin]) -> list[str]:
         """Execute these rewinds, and those that an earlier process has left. Returns the topics where one failed."""
         stamp, asked = stamp_of(self._destination.clock.now_ms()), self._stored.state.resync_wanted
 
@@ -306,15 +306,15 @@ class TopicFollower:
         await self._destination.fence(pending, writer)
         return await self._execute(pending, writer, wanted)
 
-    async def _execute(
-        self, rewinds: Mapping[str, Rewind], writer: str, wanted: Mapping[str, TopicOrigin]
-    ) -> list[str]:
+    async def _execute(self, rewinds: Mapping[str, Rewind], writer: str, wanted: dict[str, TopicOrigin]) -> list[str]:
+        """Rewind topics, and complete their origins in ``wanted``. Returns those that failed."""
         destination, ends, saved = self._destination, dict[tuple[str, int], int](), list[str]()
 
         async def rewind(name: str) -> bool:
             removal = Removal(destination, writer, rewinds[name].stamp)
             try:
                 common = await removal.rewind(destination.topics[name], rewinds[name])
+                wanted[name] = replace(wanted[name], replaced=await removal.replaced_offsets(name, common))
             except OttlaError as error:
                 if error.retriable:
                     raise

@@ -54,6 +54,9 @@ class TopicOrigin(msgspec.Struct, frozen=True, array_like=True):
 
     ``ends`` has the ends of the partitions at the promotion, if one of them is above its fork offset. In between, the
     copy lacks the transactions that were open at the cut. ``epochs`` has the origin's leader epochs at these ends.
+
+    ``replaced`` is about the topic itself. It has the first and the end offset of the records that each partition lost
+    when the topic last became a copy, as in a failback. The topic keeps its id then, and uses these offsets again.
     """
 
     cluster_id: _Id
@@ -64,6 +67,7 @@ class TopicOrigin(msgspec.Struct, frozen=True, array_like=True):
     epochs: Annotated[tuple[int, ...], OfTopic] = ()
     time_ms: int = 0  # of the cut
     is_planned: bool = False  # at its promotion, the origin had no record beyond the fork offsets
+    replaced: Annotated[tuple[tuple[FetchOffset, FetchOffset], ...], OfTopic] = ()
 
     def fork(self, partition: int) -> int:
         """Return the fork offset of a partition."""

@@ -55,6 +55,11 @@ RESET = (
     "the sink continues at the offsets of its group: ottla connect offsets {name} --reset"
 )
 
+REPLACED = (
+    "the destination has the offsets {}, whose records were removed in a failback or resync. The topic has others at "
+    "these offsets, which the sink would skip."
+)
+
 Offsets = Mapping[int, int]
 """The offset after the last written record of each partition of a topic."""
 
@@ -114,6 +119,20 @@ def _ranges(topic: str, origin: TopicOrigin, ends: Offsets) -> list[str]:
 
 def _beyond(origin: TopicOrigin, topic_id: str, offsets: Offsets) -> dict[int, int]:
     return {number: end for number, end in offsets.items() if not continues(origin, topic_id, number, end)}
+
+
+def replaced_conflict(
+    origin: TopicOrigin | None, topic: str, number: int, stored: int, written: int | None, remedy: str
+) -> ForkConflict | None:
+    """Return a conflict if a destination's offset is among those that the topic itself has used twice.
+
+    ``written`` is the destination's offset at the sink's last commit. A mirror moves a later commit back with the log,
+    so one that is beyond the first replaced offset was made for the new records.
+    """
+    first, end = origin.replaced[number] if origin is not None and number < len(origin.replaced) else (0, 0)
+    if not first < stored <= end or first < (written or 0) <= stored:
+        return None
+    return ForkConflict(REPLACED, [f"{first} to {stored - 1} of {topic}-{number}"], remedy)
 
 
 # --- destinations that store the topic's id ---------------------------------------------------------------------------

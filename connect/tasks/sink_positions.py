@@ -23,7 +23,7 @@ from ottla.client.spi.cluster import (
     finished_offsets,
     topic_id_of,
 )
-from ottla.client.spi.origins import final_origin
+from ottla.client.spi.origins import final_origin, origin_of
 from ottla.client.spi.records import TopicPartitionKey
 
 from ..connector import Sink
@@ -32,6 +32,7 @@ from ..typed_sink import TypedSink
 from .calls import call
 from .encoding import position_value, unit_key
 from .inherited_positions import (
+    REWIND,
     AdoptsPositions,
     ForkConflict,
     SinkCommit,
@@ -39,6 +40,7 @@ from .inherited_positions import (
     find_conflict,
     former_id,
     refusal,
+    replaced_conflict,
 )
 from .offset_store import OFFSETS, OFFSETS_PARTITIONS, create_compacted, read_positions
 from .sink_task import stops_at_recreated_topic, stores_offsets
@@ -253,6 +255,7 @@ class SinkPositions:
             sink.reassigned()
         stored = await call(sink.offsets, list(topic_partitions))
         commits = await fetch_commits(consumer, topic_partitions)
+        await self._check_replaced(ids, stored, commits)
         starts: Mapping[TopicPartitionKey, int] = {**await consumer.beginning_offsets()}  # type: ignore[dict-item]
         ends: Mapping[TopicPartitionKey, int] = {**await consumer.end_offsets()}  # type: ignore[dict-item]
         counts = {topic: len((await self._client.cluster.topic(topic)).partitions) for topic in ids}
@@ -279,6 +282,24 @@ class SinkPositions:
             if known.stored is not None:
                 self._written[topic_partition] = known.stored
         self._partitions.update(counts)
+
+    async def _check_replaced(
+        self,
+        ids: Mapping[str, str],
+        stored: Mapping[TopicPartitionKey, int],
+        commits: Mapping[TopicPartitionKey, tuple[int, str]],
+    ) -> None:
+        """Raise ConfigError if the destination has records that a mirror has replaced by others."""
+        written = {key: _note(metadata).written for key, (_, metadata) in commits.items()}
+        unconfirmed = sorted(
+            key for key, offset in stored.items() if key[0] in ids and offset != (written.get(key) or 0)
+        )
+        topics = {topic for topic, _ in unconfirmed}
+        origins = {topic: await origin_of(self._client.cluster, ids[topic]) for topic in sorted(topics)}
+        remedy = f"{getattr(self._sink, 'rewind_hint', REWIND)} Or give the sink another destination."
+        found = (replaced_conflict(origins[key[0]], *key, stored[key], written.get(key), remedy) for key in unconfirmed)
+        if conflicts := [each for each in found if each is not None]:
+            raise refusal(conflicts)
 
     async def _adopt_all(
         self, consumer: GroupConsumer[bytes, bytes], sink: AdoptsPositions, ids: Mapping[str, str]

@@ -19,10 +19,8 @@ async def is_mirrored(site: Site, topic: str) -> bool:
     return topic in [each.topic for each in (await site.report()).topics]
 
 
-async def is_planned(site: Site, topic: str) -> bool:
-    origin = await origin_of(site.client.cluster, (await site.client.cluster.current_topic(topic)).topic_id or "")
-    assert origin is not None
-    return origin.is_planned
+async def origin(site: Site, topic: str):
+    return await origin_of(site.client.cluster, (await site.client.cluster.current_topic(topic)).topic_id or "")
 
 
 def test_a_planned_promotion_names_what_still_uses_the_source() -> None:
@@ -47,7 +45,7 @@ def test_a_planned_promotion_names_what_still_uses_the_source() -> None:
             assert "still in use in the source: shippers." in refusal
             assert "shippers" not in await s.b.refusal("payroll")
         await s.b.promote("shop")
-        assert await is_planned(s.b, "shop")
+        assert (await origin(s.b, "shop")).is_planned
         assert await s.b.offsets("shippers") == await s.a.offsets("shippers")
         await s.b.send("shop", b"here")
         await s.a.send("shop", b"forgotten")
@@ -132,7 +130,7 @@ def test_a_forced_promotion_goes_back_to_whole_transactions(dies_in, monkeypatch
         assert (await s.b.values("in"), await s.b.offsets("g")) == ([b"i0", b"i1"], {("in", 0): 1})
         assert sorted(await saved(s.b)) == [b"i2", b"slow 1", b"slow 2"]
         assert not [name for name in await s.b.topics() if name.startswith("kept.")]
-        assert not await is_planned(s.b, "out")
+        assert not (await origin(s.b, "out")).is_planned
         await s.b.send("out", b"new")
         # The old primary returns, and takes one more record before it becomes the mirror.
         await s.a.start()
@@ -222,6 +220,8 @@ def test_a_drill_ends_with_a_standby_again(monkeypatch) -> None:
         await s.b.next_cut()
         assert (await s.b.values("t"), await saved(s.b)) == ([b"1", b"2", b"3"], [b"drill"])
         assert [await s.b.offsets(group) for group in ("g", "of the drill")] == [{("t", 0): 0}, {("t", 0): 1}]
+        await s.b.promote(force=True)
+        assert (await origin(s.b, "t")).replaced == ((1, 2),)
 
     two_sites(story)
     assert "The group of the drill had read the removed offsets 1 to 1 of t-0" in " ".join(warnings)

@@ -16,6 +16,7 @@ from ottla.client.captured_tables import CapturedTable
 from ottla.client.table_headers import TableHeader
 from ottla.connect.capture.registry import TableRegistry
 from ottla.connect.configuration import check_connector
+from ottla.protocol.mirrors import TopicOrigin
 from tests.client.time_limit import limited
 from tests.connect import servers as real
 from tests.connect.connectors.objects.object_store import endpoint, objects, settings, store
@@ -145,6 +146,22 @@ async def test_a_sink_is_exact_after_a_restore_and_after_the_restore_of_that(cli
     await drain(client, configured)
     assert destination.ids() == [0, 1, 2, 3, 10, 11]
     assert (await origin(client, name)).generation == 2
+
+
+@pytest.mark.parametrize("destination", ["sqlite", long("files")], indirect=True)
+@limited
+async def test_a_sink_stops_only_if_it_has_written_records_that_a_failback_has_replaced(client, name, destination):
+    configured = sink(name, destination)
+    await put(client, name, 0, 1, 2)
+    await drain(client, configured)
+    await set_origin(client, name, TopicOrigin("standby", "theirs", replaced=((1, 5),)))
+    await put(client, name, 3)
+    await drain(client, configured)  # its commit shows that it has written the new records
+
+    await client.admin.set_offsets(f"connect-{name}", {(name, 0): 1})  # as a mirror does
+    await put(client, name, 4)
+    await refused(client, configured, f"offsets 1 to 3 of {name}-0, whose records were removed")
+    assert destination.ids() == [0, 1, 2, 3]
 
 
 @pytest.mark.parametrize("destination", [*map(long, ("files", "sqlite", "iceberg")), POSTGRES], indirect=True)
