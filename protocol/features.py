@@ -95,3 +95,5 @@ LARGE_CLUSTERS_LEVEL = 5
 """A cluster has up to 250,000 partitions, and only the controller places those of large topics."""
 MIRROR_LEVEL = 5
 """Topics have origins, and may be mirrored."""
+POSTPONE_LEVEL = 5
+"""Every leader knows the acknowledgement that delays a job without using an attempt."""

@@ -27,14 +27,17 @@ JOBS_MAX = 10_000
 """The most jobs that a request can take or acknowledge."""
 Int64 = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 ACK, RETRY, REJECT, RENEW, GIVE_BACK = "ack", "retry", "reject", "renew", "give_back"
-How = Annotated[str, msgspec.Meta(pattern="^(ack|retry|reject|renew|give_back)$")]
+POSTPONE = "postpone"
+How = Annotated[str, msgspec.Meta(pattern="^(ack|retry|reject|renew|give_back|postpone)$")]
 
 
 class SettledJobs(Message):
     """A worker's acknowledgement of consecutive jobs with the same acquisition count.
 
     ``how`` is "ack", "retry" (after ``delay_ms``, or the group's default delay), "reject" (to the dead letters, with a
-    reason), "renew" (the lock's timeout restarts) or "give_back" (the acquisition does not count as an attempt).
+    reason), "renew" (the lock's timeout restarts), "give_back" (the acquisition does not count as an attempt) or
+    "postpone" (the same, with the delay of "retry"). Below POSTPONE_LEVEL, a leader may refuse a whole request that has
+    the last one.
     """
 
     partition: Int32
@@ -224,7 +227,7 @@ class OpenQueueRequest(Message, tag="open_queue"):
 
 
 class OpenQueueResponse(Message, tag="open_queue"):
-    """Response to OpenQueueRequest.
+    """Response to OpenQueueRequest. ``level`` is the cluster's feature level; nodes of level 4 and below send none.
 
     Errors: INCONSISTENT_GROUP_PROTOCOL (a group of another type has this name), UNKNOWN_TOPIC_OR_PARTITION,
     UNSUPPORTED_VERSION (the cluster's level is too low), COORDINATOR_NOT_AVAILABLE (also if the progress cannot be
@@ -233,3 +236,4 @@ class OpenQueueResponse(Message, tag="open_queue"):
 
     error: ErrorCode
     message: str = ""
+    level: int = 0

@@ -12,11 +12,11 @@ from ottla.client.administration.queues import queue_document
 from ottla.client.client import Client
 from ottla.client.produce.options import with_delivery
 from ottla.client.producer import Producer
-from ottla.client.queue.job import AcquiredJob, Lock
+from ottla.client.queue.job import AcquiredJob, Lock, check_postponing
 from ottla.client.queue.leasing import LeaseAcknowledgement, LeaseManager
 from ottla.common.clock import Clock
 from ottla.common.text_files import read_text
-from ottla.protocol.jobs import ACK, GIVE_BACK, REJECT, RENEW, RETRY
+from ottla.protocol.jobs import ACK, GIVE_BACK, POSTPONE, REJECT, RENEW, RETRY
 from ottla.protocol.json_text import describe_decode_error, documents
 
 from .groups import takes_no_parameters
@@ -46,11 +46,12 @@ class LeaseBody(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class RetriedJob(msgspec.Struct, forbid_unknown_fields=True):
-    """A job that is retried later."""
+    """A job that is retried later. Unless this ``counts``, it uses no attempt."""
 
     lease: str
     delay_s: DelaySeconds | None = None
     reason: str = ""
+    counts: bool = True
 
 
 class RejectedJob(msgspec.Struct, forbid_unknown_fields=True):
@@ -75,15 +76,21 @@ class SettleBody(msgspec.Struct, forbid_unknown_fields=True):
 class QueueHandlers:
     """The handlers of the requests about queues.
 
-    ``client`` returns this node's own client, and ``producer`` its producer.
+    ``client`` returns this node's own client, and ``producer`` its producer. ``level`` returns the cluster's feature
+    level.
     """
 
     def __init__(
-        self, client: Callable[[], Awaitable[Client]], producer: Callable[[], Awaitable[Producer]], clock: Clock
+        self,
+        client: Callable[[], Awaitable[Client]],
+        producer: Callable[[], Awaitable[Producer]],
+        clock: Clock,
+        level: Callable[[], int],
     ) -> None:
         self._client = client
         self._producer = producer
         self._clock = clock
+        self._level = level
         self._leasing: LeaseManager | None = None
 
     async def _leases(self) -> LeaseManager:
@@ -140,6 +147,8 @@ class QueueHandlers:
         except ValueError as error:
             hint = 'Send {"ack": ["3.17.2.19b4c0f1e2a"]}, or retry, reject, renew.'
             return problem(400, "OTTLA-INVALID-REQUEST", f"the body is wrong: {error}", hint=hint)
+        if any(each.how == POSTPONE for each in acknowledgements):
+            check_postponing(self._level())
         lost = await (await self._leases()).settle(
             request.match_info["topic"], request.match_info["group"], acknowledgements
         )
@@ -178,7 +187,8 @@ def _acknowledgements(body: SettleBody) -> list[LeaseAcknowledgement]:
     for retried in body.retry:
         given = RetriedJob(retried) if isinstance(retried, str) else retried
         delay_ms = None if given.delay_s is None else int(given.delay_s * 1000)
-        acknowledgements.append(LeaseAcknowledgement(Lock.parse(given.lease), RETRY, delay_ms, given.reason))
+        how = RETRY if given.counts else POSTPONE
+        acknowledgements.append(LeaseAcknowledgement(Lock.parse(given.lease), how, delay_ms, given.reason))
     for rejected in body.reject:
         refused = RejectedJob(rejected) if isinstance(rejected, str) else rejected
         acknowledgements.append(LeaseAcknowledgement(Lock.parse(refused.lease), REJECT, None, refused.reason))

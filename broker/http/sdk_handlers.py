@@ -215,12 +215,15 @@ class SdkHandlers:
         def connect() -> Client:
             return Client(Cluster(parse_servers([own.address]), dial=dial))
 
+        def level() -> int:
+            return level_to_use(around.image())
+
         around = self.surroundings()
-        records = RecordHandlers(connect, own.cluster_id, self._clock, lambda: level_to_use(around.image()))
+        records = RecordHandlers(connect, own.cluster_id, self._clock, level)
         name = f"{'http-' if who == NODE else own_transactions(who.principal)}n{own.node_id}"
         writer = TransactionWriter(records.client, name, self._transaction_s_max)
         transactions = TransactionHandlers(records.client, writer, self._clock)
-        queues = QueueHandlers(records.client, records.producer, self._clock)
+        queues = QueueHandlers(records.client, records.producer, self._clock, level)
         rest = RestContext(records.client, connect, around)
         return UserHandlers(
             records,

@@ -12,6 +12,7 @@ these states. Kafka calls held *acquired*, done *acknowledged*, and dead *archiv
 | held      | REJECT                       | archiving                                               |
 | held      | RENEW                        | held, with a new lock                                   |
 | held      | GIVE_BACK                    | available; the acquisition does not count as an attempt |
+| held      | POSTPONE                     | delayed; the acquisition does not count as an attempt   |
 | archiving | its dead letter is committed | dead (at once if the group has no dead letter topic)    |
 | dead      | revive                       | available, with all its attempts                        |
 
@@ -513,15 +514,19 @@ class InFlightRecords:
         elif how is AcknowledgeType.REJECT:
             self._let_go(job)
             self._dead_letter(offset, job, reason or "the worker has rejected it")
-        elif how is AcknowledgeType.GIVE_BACK:
-            job.uncounted += 1
-            self._let_go(job)
-            self._change(offset)
-            self._make_available(offset, job, 0, now_ms)
-        else:
+        elif how is AcknowledgeType.RETRY:
             self._change(offset)
             self._fail(offset, job, now_ms, delay_ms, reason or "its last attempt failed")
+        else:
+            self._release_uncounted(offset, job, now_ms, delay_ms if how is AcknowledgeType.POSTPONE else 0)
         return True
+
+    def _release_uncounted(self, offset: Offset, job: InFlightRecord, now_ms: int, delay_ms: int | None) -> None:
+        delay_ms = self._backoff_ms(job.attempts) if delay_ms is None else delay_ms
+        job.uncounted += 1
+        self._let_go(job)
+        self._change(offset)
+        self._make_available(offset, job, now_ms + delay_ms, now_ms)
 
     def accept_range(self, first: Offset, last: Offset, *, acquisition: int | None, member: str | None) -> bool:
         """Accept adjacent jobs together: the fast path of ``acknowledge`` with ACK.

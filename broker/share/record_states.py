@@ -28,6 +28,7 @@ class AcknowledgeType(Enum):
     REJECT = "reject"
     RENEW = "renew"
     GIVE_BACK = "give_back"
+    POSTPONE = "postpone"
 
 
 @dataclass(slots=True, eq=False)

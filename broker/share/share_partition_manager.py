@@ -230,7 +230,7 @@ def confirmed(
 QUEUES_MAX = 1_000
 """Queues beyond this number, in the order of their first use, have no metrics."""
 LABELS = ["topic", "group"]
-ACKNOWLEDGE_TYPES = ("ack", "retry", "reject", "give_back")
+ACKNOWLEDGE_TYPES = ("ack", "retry", "reject", "give_back", "postpone")
 
 Totals = dict[tuple[str, str], Counter[str]]
 """By topic and group, what has happened since the node started. See ``InFlightRecords.counts``."""

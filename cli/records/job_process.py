@@ -212,9 +212,9 @@ class ProcessPool:
         if response is None:
             raise ChildProcessError(f"the job's process has ended: {await child.kill()}")
         self._idle.append(child)
-        outcome, reason, delay_s = response
+        outcome, reason, retry = response
         if outcome != DONE:
-            raise Reject(reason) if outcome == REJECT else Retry(reason, delay_s=delay_s)
+            raise Reject(reason) if outcome == REJECT else Retry(reason, **(retry or {}))
 
     async def _free_child(self) -> _Child:
         while self._idle:
@@ -264,7 +264,7 @@ class _Caller:
         except Reject as error:
             return REJECT, describe(error, named=False), None
         except Retry as error:
-            return RETRY, describe(error, named=False), error.delay_s
+            return RETRY, describe(error, named=False), {"delay_s": error.delay_s, "counts": error.counts}
         except BaseException as error:
             print(f"{job!r} failed.", file=sys.stderr)
             traceback.print_exception(error)

@@ -11,7 +11,8 @@ from ottla.log.batch.batch_format import Header
 from ottla.log.batch.records import batches_in
 from ottla.log.model import TopicId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.jobs import ACK, REJECT, RENEW, RETRY, TakeResult
+from ottla.protocol.features import POSTPONE_LEVEL
+from ottla.protocol.jobs import ACK, POSTPONE, REJECT, RENEW, RETRY, TakeResult
 
 from ..cluster.metadata import Cluster
 from ..errors import ConfigError, TopicNotFound
@@ -58,14 +59,19 @@ class Lock(NamedTuple):
 class Retry(Exception):
     """Raise this in a worker to get the job again after ``delay_s``. Without a delay, the group's back-off applies.
 
-    The first argument is the ``reason``, whose former name is ``why``.
+    The attempt counts as failed, so after the last one the job is a dead letter. With ``counts=False`` it uses no
+    attempt, as suits a job that only waits for a rate limit. The first argument is the ``reason``, whose former name is
+    ``why``.
     """
 
-    def __init__(self, why: str = "", *, reason: str = "", delay_s: float | None = None) -> None:
+    counts = True  # also for a subclass that does not call this constructor
+
+    def __init__(self, why: str = "", *, reason: str = "", delay_s: float | None = None, counts: bool = True) -> None:
         if why and reason:
             raise TypeError("Retry got two reasons: why is the former name of reason.")
         super().__init__(reason or why)
         self.delay_s = delay_s
+        self.counts = counts
 
 
 class Reject(Exception):
@@ -188,12 +194,13 @@ class Job(JobFields[K, V]):
         """Acknowledge the job. Raises LockLost if its lock has ended."""
         await self._acknowledger.settle(self, ACK, None, "")
 
-    async def retry(self, *, delay_s: float | None = None, reason: str = "") -> None:
+    async def retry(self, *, delay_s: float | None = None, reason: str = "", counts: bool = True) -> None:
         """Give the job back, to be tried again after ``delay_s``. None is the group's back-off. Raises LockLost.
 
-        After the last attempt it goes to the dead letters, with the reason.
+        After the last attempt it goes to the dead letters, with the reason. With ``counts=False`` this attempt does not
+        count; a cluster below feature level 5 refuses that with ConfigError.
         """
-        await self._acknowledger.settle(self, RETRY, delay_ms_of(delay_s), reason)
+        await self._acknowledger.settle(self, RETRY if counts else POSTPONE, delay_ms_of(delay_s), reason)
 
     async def reject(self, reason: str = "") -> None:
         """Reject the job. It goes to the dead letters, with the reason. Raises LockLost."""
@@ -231,16 +238,16 @@ class Job(JobFields[K, V]):
         if isinstance(error, Reject):
             await self.reject(describe(error, named=False) or "rejected")
             return
+        delay_ms = None
         if isinstance(error, Retry):
             try:
-                delay_ms = delay_ms_of(error.delay_s)
-            except ConfigError as wrong:
-                error = wrong
-            else:
-                await self._acknowledger.settle(self, RETRY, delay_ms, describe(error, named=False))
+                delay_ms, how = delay_ms_of(error.delay_s), RETRY if error.counts else POSTPONE
+                await self._acknowledger.settle(self, how, delay_ms, describe(error, named=False))
                 return
+            except ConfigError as refused:
+                error = refused
         log.error("%r failed.", self, exc_info=error)
-        await self.retry(reason=describe(error))
+        await self._acknowledger.settle(self, RETRY, delay_ms, describe(error))
 
 
 class JobInThread(Job[Any, Any]):
@@ -260,8 +267,10 @@ class JobInThread(Job[Any, Any]):
     def ack(self) -> Coroutine[Any, Any, None]:
         return self._noted(super().ack())
 
-    def retry(self, *, delay_s: float | None = None, reason: str = "") -> Coroutine[Any, Any, None]:
-        return self._noted(super().retry(delay_s=delay_s, reason=reason))
+    def retry(
+        self, *, delay_s: float | None = None, reason: str = "", counts: bool = True
+    ) -> Coroutine[Any, Any, None]:
+        return self._noted(super().retry(delay_s=delay_s, reason=reason, counts=counts))
 
     def reject(self, reason: str = "") -> Coroutine[Any, Any, None]:
         return self._noted(super().reject(reason))
@@ -280,6 +289,15 @@ class JobInThread(Job[Any, Any]):
                 except Exception as error:
                     errors.append(error)
         return errors[0] if errors else None
+
+
+def check_postponing(level: int) -> None:
+    """Raise ConfigError if a cluster of this feature level may have leaders that would count every retry."""
+    if level < POSTPONE_LEVEL:
+        raise ConfigError(
+            f"a retry that does not count needs a cluster of level {POSTPONE_LEVEL}.",
+            hint="Upgrade all nodes, and run: ottla upgrade finalize",
+        )
 
 
 def delay_ms_of(delay_s: float | timedelta | None) -> int | None:

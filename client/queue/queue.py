@@ -12,7 +12,8 @@ from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
 from ottla.common.durations import Duration
-from ottla.protocol.jobs import ACK, GIVE_BACK, REJECT, RENEW, RETRY, OpenQueueRequest, OpenQueueResponse
+from ottla.protocol.features import POSTPONE_LEVEL
+from ottla.protocol.jobs import ACK, GIVE_BACK, POSTPONE, REJECT, RENEW, RETRY, OpenQueueRequest, OpenQueueResponse
 from ottla.protocol.message import FEW_MAX, pieces
 
 from ..cluster.coordinator import GroupCoordinatorClient
@@ -25,7 +26,7 @@ from ..holders import Holder, current_holder
 from ..records import K, V
 from ..serializers import UndecodableRecord
 from ..signals import stopped_by_sigterm
-from .job import AcquiredJob, Job, QueueTopic
+from .job import AcquiredJob, Job, QueueTopic, check_postponing
 from .job_fetcher import OnAcknowledged
 from .runner import GRACE_S, JobSource, Outcomes, Runner, grace_of, run_options
 from .shared_fetcher import QueueCallbacks, SharedFetcher, SharedFetchers
@@ -75,6 +76,7 @@ class Queue(Generic[K, V]):
         self._decoding = decoding
         self._learning: set[asyncio.Task[None]] = set()
         self._coordinator = GroupCoordinatorClient(cluster, group)
+        self._level = 0  # the cluster's feature level when the queue was last opened
         self._fetcher: SharedFetcher | None = None  # None until the queue is open
         self._ready: deque[Job[K, V]] = deque()
         self._waiting: deque[asyncio.Future[Job[K, V] | None]] = deque()
@@ -136,6 +138,7 @@ class Queue(Generic[K, V]):
                 response = await self._coordinator.retry_forever(request, OpenQueueResponse, timeout_s=10.0)
             if response.error:
                 raise error_for(response.error, response.message)
+            self._level = response.level
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -454,6 +457,10 @@ class Queue(Generic[K, V]):
 
     async def settle(self, job: Job[Any, Any], how: str, delay_ms: int | None, reason: str) -> None:
         assert self._fetcher is not None
+        if how == POSTPONE and self._level < POSTPONE_LEVEL:
+            with suppress(OttlaError, TimeoutError):
+                await self._open()  # the upgrade may have been finalized since
+            check_postponing(self._level)
         if how != RENEW:
             self._note_acknowledged(job, how)
         await self._fetcher.job_fetcher.ack_sender[job.rank].acknowledge_and_wait(

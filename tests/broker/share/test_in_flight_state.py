@@ -156,3 +156,18 @@ def test_retention_takes_jobs_from_workers_and_from_those_that_wait() -> None:
     jobs.trim(Offset(8))
     assert (jobs.start, jobs.held, len(jobs.new)) == (8, 0, 2)
     assert offsets_of(jobs.acquire("worker", 9)) == [8, 9]
+
+
+@pytest.mark.parametrize(("delay_ms", "until_ms"), [(30_000, 30_000), (None, 4_000)])
+def test_a_postponed_job_keeps_its_delay_and_its_attempts_with_the_next_leader(delay_ms, until_ms) -> None:
+    limits = ShareLimits(lock_s=10.0, attempts_max=1, retry_s=4.0)
+    jobs = jobs_with(1, limits)
+    jobs.acquire("worker", 1)
+    assert jobs.acknowledge(Offset(0), AcknowledgeType.POSTPONE, 0.0, 0, acquisition=1, delay_ms=delay_ms)
+    written = jobs.write()
+    jobs = InFlightRecords(Offset(0), lambda: limits, lambda: 0.0)
+    jobs.restore(StateResult(ErrorCode.NONE, number=written.number, jobs=written.jobs), None, 0.0, 0)
+    jobs.expire(0.0, until_ms - 1)
+    assert not jobs.acquire("worker", 1)
+    jobs.expire(0.0, until_ms)
+    assert [(each.acquisition, each.attempt) for each in jobs.acquire("worker", 1)] == [(2, 1)]

@@ -127,7 +127,7 @@ class ShareService:
         if response.error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:  # another broker may have just created it
             await self._confirm()
             response = await self._decide_until_stored(request, decide, OpenQueueResponse)
-        return response
+        return replace(response, level=self._level())
 
     async def delete(self, group_id: str) -> ErrorCode:
         """Delete a group and its share state, and return the error. Raises ApiError."""
