@@ -1,14 +1,20 @@
-"""The background tasks of a producer or consumer, and wrappers for user callbacks."""
+"""The background tasks of a producer or consumer, their cleanup, and wrappers for user callbacks."""
 
 import asyncio
 import functools
 import inspect
+import logging
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import ExitStack, suppress
 from typing import Any, ParamSpec, TypeVar
 
 from ..errors import OttlaError
 from .backoff import LONGEST_S
 
+log = logging.getLogger("ottla.client")
+
+P = ParamSpec("P")
+T = TypeVar("T")
 TaskCoroutine = Coroutine[Any, Any, None]
 
 
@@ -63,11 +69,38 @@ class TaskSupervisor:
                 await asyncio.sleep(0)  # their callbacks remove them
 
 
+# --- cleanup ----------------------------------------------------------------------------------------------------------
+
+CLEANUP_S = 10.0
+"""How long a cleanup may continue after its caller was cancelled."""
+
+
+async def despite_cancellation(cleanup: Coroutine[Any, Any, T], grace_s: float = CLEANUP_S) -> T:
+    """Await a cleanup, and let it complete however often the caller is cancelled. The cancellation is raised then.
+
+    anyio, and so Starlette, cancels a task again at each ``await``, so the cleanup runs in a task of its own. That task
+    is cancelled ``grace_s`` after the first cancellation that arrives here.
+    """
+    with ExitStack() as unless_started:
+        unless_started.callback(cleanup.close)  # the garbage collector may end a block where no loop runs
+        task = asyncio.create_task(cleanup, name="ottla-cleanup")
+        unless_started.pop_all()
+    try:
+        await asyncio.wait([task])
+    except asyncio.CancelledError:
+        timer = task.get_loop().call_later(grace_s, task.cancel)
+        while not task.done():
+            with suppress(asyncio.CancelledError):
+                await asyncio.wait([task])
+        timer.cancel()
+        if not task.cancelled() and (error := task.exception()) is not None:
+            log.warning("The cleanup of a cancelled task has failed: %s", error)
+        raise
+    return task.result()
+
+
 # --- callbacks --------------------------------------------------------------------------------------------------------
 # Wrappers for user callbacks, which name the callback in the error if it raises.
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class CallbackFailed(OttlaError):
