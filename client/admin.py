@@ -58,8 +58,9 @@ from .administration.transactions import (
 )
 from .cluster.connection import AddressUnreachable
 from .cluster.metadata import check_topic_name
-from .consume.arguments import GroupStart, check_integer, check_producer
+from .consume.arguments import check_integer, check_producer
 from .consume.offsets import list_offsets, offsets_for_time
+from .consume.starts import Start
 from .errors import OttlaError, TopicNotFound, error_for
 from .produce.transactional_id import abort_abandoned
 
@@ -464,7 +465,7 @@ class Admin(GroupAdmin, SecurityAdmin):
         lock_s: float | None = None,
         retry_s: tuple[float, float] | None = None,
         dead_letters: str | None = None,
-        start: GroupStart | None = None,
+        start: Start | None = None,
     ) -> None:
         """Change how jobs are delivered to a group's workers. None leaves a setting as it is.
 

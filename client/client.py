@@ -22,9 +22,10 @@ with without_collector():
     from .cluster.option_names import check_names, fields_of, only_known_arguments
     from .cluster.tasks import awaited, name_of, named
     from .cluster.tls import scheme_of
-    from .consume.arguments import GroupStart, Subscribed, chosen_functions, chosen_topics
+    from .consume.arguments import Subscribed, chosen_functions, chosen_topics
     from .consume.options import ConsumerOptions, check_name
     from .consume.reader import Decoding, OnConsume, OnError
+    from .consume.starts import Start
     from .consumer import Consumer
     from .errors import ConfigError, DeliveryFailed
     from .group.options import GroupOptions
@@ -346,7 +347,7 @@ class Client:
         topic: str | Iterable[str],
         *,
         group: str,
-        start: GroupStart | None = None,
+        start: Start | None = None,
         key: KeyKind[K] = bytes,  # type: ignore[assignment]
         value: ValueKind[V] = bytes,  # type: ignore[assignment]
     ) -> "Queue[K, V]":

@@ -37,8 +37,9 @@ from .client import KeyKind, ValueKind
 from .cluster.late_imports import LateAttribute, late_import
 from .cluster.login import TokenFunction
 from .cluster.option_names import only_known_arguments
-from .consume.arguments import GroupStart, chosen_functions
+from .consume.arguments import chosen_functions
 from .consume.reader import Decode, OnConsume, OnError
+from .consume.starts import Start
 from .metrics import ClientMetrics
 from .native_threads import SteadyClock
 from .produce.encoding import OnSend
@@ -341,7 +342,7 @@ class Client(BlockingWrapper):
         topic: str | Iterable[str],
         *,
         group: str,
-        start: GroupStart | None = None,
+        start: Start | None = None,
         key: KeyKind[K] = bytes,  # type: ignore[assignment]
         value: ValueKind[V] = bytes,  # type: ignore[assignment]
     ) -> "Queue[K, V]":

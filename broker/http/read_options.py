@@ -9,8 +9,8 @@ from typing import Any, NamedTuple, cast, get_args
 
 from aiohttp import web
 
-from ottla.client.administration.times import parse_time
 from ottla.client.client import Client
+from ottla.client.consume.times import parse_time
 from ottla.client.consumer import Consumer
 from ottla.client.schemas.readable import Readable
 from ottla.log.batch.checksum import crc32c

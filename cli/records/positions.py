@@ -40,7 +40,7 @@ def parse_position(text: str, flag: str) -> str | int | TimestampPosition:
 
     Kafka's names for the ends work, too: see ``with_plain_end``.
     """
-    from ottla.client.administration.times import parse_time
+    from ottla.client.consume.times import parse_time
     from ottla.common.clock import SystemClock
 
     end = with_plain_end(text)

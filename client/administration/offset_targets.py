@@ -13,9 +13,9 @@ from ottla.protocol.offsets import EARLIEST, LATEST, OffsetResult
 
 from ..cluster.metadata import Cluster
 from ..consume.offsets import list_offsets, offsets_for_time
+from ..consume.times import parse_time
 from ..errors import ConfigError, OttlaError, RequestFailed, TopicNotFound
 from .group_descriptions import OffsetChange
-from .times import parse_time
 
 SetTo = str | datetime | timedelta | Mapping[TopicPartitionKey, int | str]
 """The target of an offset reset: ``earliest``, ``latest``, a time, or a mapping from partitions to targets.

@@ -20,8 +20,8 @@ from ottla.protocol.requests import ErrorResponse
 
 from ..cluster.connection import ConnectionLost
 from ..cluster.metadata import Cluster
-from ..consume.arguments import GroupStart, start_of
 from ..consume.offsets import send_to_leaders
+from ..consume.starts import Start, share_group_start
 from ..errors import ConfigError, OttlaError, RequestFailed, error_for
 from .configs import alter_group_configs, describe_configs
 
@@ -175,7 +175,7 @@ async def set_queue(
     lock_s: float | None,
     retry_s: tuple[float, float] | None,
     dead_letters: str | None,
-    start: GroupStart | None,
+    start: Start | None,
 ) -> None:
     """Change how the jobs of a group are delivered. Raises ConfigError."""
     changes: dict[str, object] = {}
@@ -191,7 +191,7 @@ async def set_queue(
     if dead_letters is not None:
         changes["errors.deadletterqueue.topic.name"] = dead_letters
     if start is not None:
-        changes["share.auto.offset.reset"] = start_of(start)
+        changes["share.auto.offset.reset"] = share_group_start(start)
     if changes:
         await alter_group_configs(cluster, group, changes)
 

@@ -2,12 +2,9 @@
 
 import math
 from collections.abc import Callable, Iterable, Mapping
-from datetime import timedelta
 from typing import Any
 
 from ottla.log.model import TopicId, TopicPartition
-from ottla.protocol.log_ends import with_plain_end
-from ottla.protocol.share_groups import BY_DURATION, is_start
 
 from ..cluster.metadata import Cluster
 from ..errors import ConfigError
@@ -175,21 +172,3 @@ class Subscribed:
     def _state(self) -> list[tuple[str, TopicId | None, int]]:
         known = [(name, self._cluster.known_topic(name)) for name in self.topics]
         return [(name, found.topic_id, len(found.partitions)) for name, found in known if found is not None]
-
-
-# --- group starts -----------------------------------------------------------------------------------------------------
-# Where a group begins to read a topic that is new for it, as users write it.
-
-GroupStart = str | timedelta
-"""Either "earliest", "latest", or a timedelta: the jobs of the last hour, for example. Kafka has "by_duration:PT1H"."""
-
-
-def start_of(given: GroupStart) -> str:
-    """Return the value of the config ``share.auto.offset.reset``. Raises ConfigError."""
-    text = (
-        f"{BY_DURATION}PT{given / timedelta(seconds=1):.6f}S" if isinstance(given, timedelta) else with_plain_end(given)
-    )
-    if not isinstance(text, str) or not is_start(text):
-        hint = 'Give "earliest", "latest", a timedelta, or an ISO 8601 duration such as "by_duration:PT1H".'
-        raise ConfigError(f"start is {given!r:.100}.", hint=hint)
-    return text

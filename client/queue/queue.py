@@ -18,8 +18,8 @@ from ottla.protocol.message import FEW_MAX, pieces
 
 from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.metadata import Cluster
-from ..consume.arguments import GroupStart, start_of
 from ..consume.reader import Decoding, decoded
+from ..consume.starts import Start, share_group_start
 from ..errors import LockLost, OttlaError, TopicNotFound, error_for
 from ..handlers import Around, describe, with_hook
 from ..holders import Holder, current_holder
@@ -64,7 +64,7 @@ class Queue(Generic[K, V]):
         fetchers: SharedFetchers,
         topics: tuple[str, ...],
         group: str,
-        start: GroupStart | None,
+        start: Start | None,
         decoding: Decoding,
     ) -> None:
         decoding.check()
@@ -72,7 +72,7 @@ class Queue(Generic[K, V]):
         self.group = group
         self._cluster = cluster
         self._fetchers = fetchers
-        self._start = None if start is None else start_of(start)
+        self._start = None if start is None else share_group_start(start)
         self._decoding = decoding
         self._learning: set[asyncio.Task[None]] = set()
         self._coordinator = GroupCoordinatorClient(cluster, group)

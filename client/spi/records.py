@@ -1,6 +1,6 @@
 """Encoding records as a producer does: codecs, sizes and limits, timestamps and partitioners."""
 
-from ..administration.times import parse_time
+from ..consume.times import parse_time
 from ..produce.accumulator import smallest_batch_bytes
 from ..produce.appender import content_size, header_list, header_size
 from ..produce.encoding import OutgoingColumns, encode_columns

@@ -2,20 +2,18 @@
 
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from ottla.log.model import Offset, TopicId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.log_ends import with_plain_end
 from ottla.protocol.offsets import EARLIEST, LATEST
 
-from ..administration.times import parse_time
 from ..cluster.metadata import Cluster
-from ..consume.arguments import check_offset, is_whole
 from ..consume.fetcher import Fetcher
 from ..consume.offsets import look_up, offsets_for_time
 from ..consume.options import ConsumerOptions, FetchedBatch, PartitionState
 from ..consume.reader import Decoding, RecordReader
+from ..consume.starts import START_HINT, Time, parse_start
 from ..errors import ConfigError, OttlaError, TopicNotFound
 from ..origins import continues, origin_of
 from ..records import RecordColumns
@@ -24,7 +22,6 @@ CHUNK_RECORDS = 8192
 CHUNK_BYTES = 4 << 20
 """Records are returned when there are CHUNK_RECORDS of them, or when their values have so many bytes."""
 _OPTIONS = ConsumerOptions(partition_bytes=2 << 20)
-_BOUND_HINT = 'Give a time such as "-1h" or "2026-11-01T00:00Z", a datetime, a timedelta, or offsets by partition.'
 
 TableBound = str | datetime | timedelta | Mapping[int, int] | None
 """The beginning or end of a table: a time, a duration before now, or the offset for each partition."""
@@ -59,20 +56,15 @@ def parse_bound(name: str, given: Any, now_ms: int) -> int | str | Mapping[int, 
     """Convert ``since`` or ``until`` to milliseconds since 1970, an end of the log, or offsets. Raises ConfigError."""
     if given is None:
         return None
-    if isinstance(given, timedelta):
-        return max(0, now_ms - abs(given) // timedelta(milliseconds=1))
-    if isinstance(given, datetime):
-        given = (given + timedelta(microseconds=-given.microsecond % 1000)).isoformat()
-    if isinstance(given, str):
-        try:
-            return end if (end := with_plain_end(given)) in (EARLIEST, LATEST) else parse_time(given, now_ms)
-        except ValueError:
-            pass
-    elif isinstance(given, Mapping) and all(is_whole(key) or str(key).isdecimal() for key in given):
-        for offset in given.values():
-            check_offset(offset)
-        return given if isinstance(given, TableEnds) else {int(key): offset for key, offset in given.items()}
-    raise ConfigError(f"{name} is {given!r:.100}.", hint=_BOUND_HINT)
+    bound = parse_start(given, name)
+    if isinstance(bound, Time):
+        return bound.timestamp_ms(now_ms)
+    if isinstance(bound, str):
+        return bound
+    # One number could be meant as an offset or as a timestamp.
+    if isinstance(bound, int) or not all(isinstance(key, int) for key in bound):
+        raise ConfigError(f"{name} is {given!r:.100}.", hint=START_HINT)
+    return given if isinstance(given, TableEnds) else cast("dict[int, int]", bound)
 
 
 async def _check_topic(cluster: Cluster, topic: str, topic_id: TopicId, ends: TableEnds) -> None:

@@ -9,7 +9,7 @@ from ottla.broker.http.read_options import _start
 from ottla.cli.records.positions import LastPosition, parse_position, parse_start
 from ottla.client import ConfigError, connect
 from ottla.client.administration.offset_targets import check_to
-from ottla.client.consume.arguments import start_of
+from ottla.client.consume.starts import share_group_start
 from ottla.client.testing import LocalCluster
 from ottla.protocol.log_ends import with_plain_end
 
@@ -24,7 +24,7 @@ def test_commands_requests_and_programs_know_each_name(name: str, end: str) -> N
     assert _start(name, now_ms=0) == end
     assert check_to(name, now_ms=0) == end
     assert check_to({("t", 0): name}, now_ms=0) == {("t", 0): end}
-    assert start_of(name) == end
+    assert share_group_start(name) == end
 
 
 @pytest.mark.parametrize("other", [7, None, "begin", "@-1h", "", timedelta(1)])

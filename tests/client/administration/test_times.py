@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.client.administration.times import parse_time
+from ottla.client.consume.times import parse_time
 
 NOW_MS = 1_793_577_600_000
 
