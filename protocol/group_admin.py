@@ -177,6 +177,7 @@ class DeletedGroup(Message):
 
     group_id: str
     error: ErrorCode
+    message: str = ""
 
 
 class DeleteGroupsResponse(Message, tag="delete_groups"):

@@ -214,7 +214,7 @@ JobResponse = TakeJobsResponse | SettleJobsResponse | WaitingStopped | DescribeJ
 
 
 class OpenQueueRequest(Message, tag="open_queue"):
-    """Have the coordinator prepare a share group for workers that are not its members.
+    """Have the coordinator prepare a share group for workers, which get jobs whether they then join it or not.
 
     It creates the group if there is none, and the group's state in all partitions of these topics. ``start`` is where
     the group begins to read a topic that is new for it; see share_groups.py. None means the group's config, or

@@ -141,7 +141,7 @@ class ShareStart(Message):
 
 
 class AlterShareOffsetsRequest(Message, tag="alter_share_offsets"):
-    """Reset a group's start offsets in some partitions. It must have no members; other workers continue from there.
+    """Reset a group's start offsets in some partitions. It must have no members.
 
     ``validate_only`` returns the same response without changing anything.
     """

@@ -89,6 +89,7 @@ from ..coordinator.transaction.add_partitions import AddPartitions, join_transac
 from ..errors import ApiError
 from ..peers.controller_channel import ControllerUnavailable
 from ..replication.replica_manager import ReplicaManager
+from ..security.audit import acting
 
 # --- committed offsets ------------------------------------------------------------------------------------------------
 # A request for many committed offsets is handled in steps, so that other tasks run in between.
@@ -245,12 +246,9 @@ class GroupsApi:
             case ShareGroupDescribeRequest():
                 share = await self._described(request.group_ids, self._describe_share, DescribedShareGroup)
                 return ShareGroupDescribeResponse(share)
-            case (
-                ShareGroupHeartbeatRequest()
-                | DescribeShareOffsetsRequest()
-                | AlterShareOffsetsRequest()
-                | DeleteShareOffsetsRequest()
-            ):
+            case ShareGroupHeartbeatRequest():
+                return await self.share.handle(_with_host(request))
+            case DescribeShareOffsetsRequest() | AlterShareOffsetsRequest() | DeleteShareOffsetsRequest():
                 return await self.share.handle(request)
             case OpenQueueRequest():
                 try:
@@ -511,10 +509,11 @@ class GroupsApi:
         request = OffsetDeleteRequest(group_id, ())
         try:
             shard = self._coordinator.shard_of(group_id, may_be_empty=True)
-            if not validate_only and isinstance(shard.state.groups.get(group_id), ShareGroupState):
-                return DeletedGroup(group_id, await self.share.delete(group_id))
+            if isinstance(shard.state.groups.get(group_id), ShareGroupState):
+                deleted = await self.share.delete(group_id, validate_only=validate_only)
+                return DeletedGroup(group_id, deleted.error, deleted.message)
         except ApiError as refused:
-            return DeletedGroup(group_id, refused.error)
+            return DeletedGroup(group_id, refused.error, str(refused))
 
         def decide(waiter: Any) -> GroupResult:
             records = shard.state.delete(group_id, STEP)
@@ -539,4 +538,12 @@ def _only_offsets(request: DirectRequest) -> bool:
     """Return whether the request reads or commits offsets outside of a transaction."""
     return isinstance(request, OffsetFetchRequest) or (
         isinstance(request, OffsetCommitRequest) and request.transaction is None
+    )
+
+
+def _with_host(request: ShareGroupHeartbeatRequest) -> ShareGroupHeartbeatRequest:
+    """Add the address of a worker of the SDK, which does not know it. It tells an operator where the worker runs."""
+    caller = acting.get()
+    return (
+        request if request.client_host or caller is None else msgspec.structs.replace(request, client_host=caller.host)
     )

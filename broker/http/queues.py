@@ -19,6 +19,7 @@ from ottla.common.text_files import read_text
 from ottla.protocol.jobs import ACK, GIVE_BACK, POSTPONE, REJECT, RENEW, RETRY
 from ottla.protocol.json_text import describe_decode_error, documents
 
+from .authentication import current_caller
 from .groups import takes_no_parameters
 from .memory import parse_body, read_body
 from .middleware import count_errors
@@ -132,7 +133,7 @@ class QueueHandlers:
             return problem(400, "OTTLA-INVALID-REQUEST", f"the body is wrong: {error}", hint=hint)
         topic, group = request.match_info["topic"], request.match_info["group"]
         leases = await self._leases()
-        found = await leases.take(topic, group, body.limit, body.wait_s)
+        found = await leases.take(topic, group, body.limit, body.wait_s, current_caller().host)
         if found and (request.transport is None or request.transport.is_closing()):
             await leases.settle(topic, group, [LeaseAcknowledgement(job.lock, GIVE_BACK) for job in found])
         now_s = self._clock.monotonic()
@@ -150,7 +151,7 @@ class QueueHandlers:
         if any(each.how == POSTPONE for each in acknowledgements):
             check_postponing(self._level())
         lost = await (await self._leases()).settle(
-            request.match_info["topic"], request.match_info["group"], acknowledgements
+            request.match_info["topic"], request.match_info["group"], acknowledgements, current_caller().host
         )
         count_errors(["INVALID_RECORD_STATE"] * len(lost))
         return _json({"lost": [str(lock) for lock in lost]})

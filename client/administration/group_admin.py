@@ -418,7 +418,7 @@ class GroupAdmin:
         request = DeleteGroupsRequest((group,), validate_only)
         (deleted,) = (await send_to_coordinator(self._cluster, group, request, DeleteGroupsResponse)).groups
         if deleted.error is ErrorCode.NON_EMPTY_GROUP:
-            raise _has_members(group)
+            raise _has_members(group, deleted.message)
         if deleted.error is ErrorCode.GROUP_ID_NOT_FOUND:
             raise no_group(group)
         check_response(deleted.error, deleted.error.name)
@@ -432,8 +432,8 @@ def _topics(topics: str | Iterable[str]) -> list[str]:
     return names
 
 
-def _has_members(group: str) -> RequestFailed:
-    error = RequestFailed(ErrorCode.NON_EMPTY_GROUP, f"{group} has members.")
+def _has_members(group: str, message: str = "") -> RequestFailed:
+    error = RequestFailed(ErrorCode.NON_EMPTY_GROUP, message or f"{group} has members.")
     error.hint = "Stop them first."
     return error
 
@@ -444,7 +444,7 @@ def _explain_active_members(group: str) -> Iterator[None]:
         yield
     except RequestFailed as error:
         if error.error is ErrorCode.NON_EMPTY_GROUP:
-            raise _has_members(group) from error
+            raise _has_members(group, error.args[0]) from error
         raise
 
 

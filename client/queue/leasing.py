@@ -5,9 +5,8 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from ottla.common.randomness import new_id
 from ottla.log.model import TopicId
-from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
+from ottla.protocol.jobs import RENEW, OpenQueueRequest, OpenQueueResponse
 
 from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.metadata import Cluster
@@ -15,11 +14,15 @@ from ..cluster.tasks import TaskSupervisor
 from ..errors import LockLost, OttlaError, error_for
 from .job import AcquiredJob, Lock, QueueTopic
 from .job_fetcher import AcknowledgementSender, JobFetcher
+from .membership import ShareMembership
 
 OPEN_TIMEOUT_S = 10.0
+HEARTBEAT_S = 1.0
+"""How long the response to a renewal waits for the group's coordinator."""
 WAIT_S_MIN = 0.25
 """Even a request that does not wait fetches from all leaders, some of which may have to load the queue first."""
 OPENED_MAX = 10_000
+CLIENT_ID = "ottla-http"
 
 
 class LeaseAcknowledgement(NamedTuple):
@@ -32,16 +35,19 @@ class LeaseAcknowledgement(NamedTuple):
 
 
 class LeaseManager:
-    """Acquires and settles jobs on behalf of other workers. It renews no locks."""
+    """Acquires and settles jobs on behalf of other workers. It renews no locks.
+
+    These have no session, so all at one ``host`` are one member of the group for each topic, through whichever node.
+    Their requests for jobs and their renewals are its heartbeats.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._opened: dict[tuple[str, TopicId], None] = {}
-        self._member = f"lease-{new_id(cluster.rng)}"
+        self._opened: dict[tuple[str, TopicId, str], ShareMembership] = {}
 
-    async def take(self, topic: str, group: str, limit: int, wait_s: float) -> list[AcquiredJob]:
+    async def take(self, topic: str, group: str, limit: int, wait_s: float, host: str = "") -> list[AcquiredJob]:
         """Return up to ``limit`` jobs. If there are none, wait up to ``wait_s`` for some. Raises OttlaError."""
-        topic_id = await self._open(topic, group)
+        topic_id, membership = await self._open(topic, group, host)
         found: list[AcquiredJob] = []
         failures: list[OttlaError] = []
         changed = asyncio.Event()
@@ -58,12 +64,14 @@ class LeaseManager:
             self._cluster,
             (QueueTopic(topic, topic_id),),
             group,
-            self._member,
+            membership.member_id,
             wanted=lambda: 0 if changed.is_set() else limit,
             arrived=arrived,
             failed=failed,
-            lost_group=lambda: failed(self._lost(topic_id, group)),
+            lost_group=lambda: failed(self._lost(topic_id, group, host)),
         )
+        # The wait may be longer than a session.
+        heartbeats = asyncio.create_task(membership.keep(), name="ottla-queue-heartbeats")
         try:
             fetcher.wake()
             with suppress(TimeoutError):
@@ -71,39 +79,50 @@ class LeaseManager:
                     await changed.wait()
             await fetcher.finish()
         finally:
+            heartbeats.cancel()
             await fetcher.close()
         if failures and not found:
             raise failures[0]
         return found
 
-    def _lost(self, topic_id: TopicId, group: str) -> OttlaError:
-        self._opened.pop((group, topic_id), None)
+    def _lost(self, topic_id: TopicId, group: str, host: str) -> OttlaError:
+        self._opened.pop((group, topic_id, host), None)
         return OttlaError("the group has just been changed.", code="OTTLA-GROUP-ID-NOT-FOUND", retriable=True)
 
-    async def _open(self, topic: str, group: str) -> TopicId:
-        """Make the queue ready, unless this was done before. Raises OttlaError."""
+    async def _open(self, topic: str, group: str, host: str) -> tuple[TopicId, ShareMembership]:
+        """Make the queue ready unless this was done before, and send a heartbeat if one is due. Raises OttlaError."""
         known = await self._cluster.topic(topic, timeout_s=OPEN_TIMEOUT_S)
         assert known.topic_id is not None
-        if (group, known.topic_id) not in self._opened:
+        if (membership := self._opened.get((group, known.topic_id, host))) is None:
             request = OpenQueueRequest(group, (topic,))
             coordinator = GroupCoordinatorClient(self._cluster, group)
             response = await coordinator.retry_forever(request, OpenQueueResponse, timeout_s=OPEN_TIMEOUT_S)
             if response.error:
                 raise error_for(response.error, response.message)
-            self._opened[group, known.topic_id] = None
+            member_id = f"http-{host[:45]}-{topic}"
+            membership = ShareMembership(self._cluster, group, (topic,), member_id, CLIENT_ID, host)
+            self._opened[group, known.topic_id, host] = membership
             if len(self._opened) > OPENED_MAX:
                 del self._opened[next(iter(self._opened))]
-        return known.topic_id
+        await membership.heartbeat()
+        return known.topic_id, membership
 
-    async def settle(self, topic: str, group: str, acknowledgements: Sequence[LeaseAcknowledgement]) -> list[Lock]:
+    async def settle(
+        self, topic: str, group: str, acknowledgements: Sequence[LeaseAcknowledgement], host: str | None = None
+    ) -> list[Lock]:
         """Settle jobs, and return the locks that had ended before. Raises OttlaError if it is not known for all."""
         known = await self._cluster.topic(topic, timeout_s=OPEN_TIMEOUT_S)
         assert known.topic_id is not None
         sending = _Sending(self._cluster, group, QueueTopic(topic, known.topic_id))
         try:
-            return await sending.send(acknowledgements)
+            lost = await sending.send(acknowledgements)
         finally:
             await sending.jobs.close()
+        if host is not None and {each.lock for each in acknowledgements if each.how == RENEW}.difference(lost):
+            with suppress(OttlaError, TimeoutError):
+                async with asyncio.timeout(HEARTBEAT_S):
+                    await self._open(topic, group, host)
+        return lost
 
 
 class _Sending:

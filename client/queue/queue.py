@@ -120,6 +120,11 @@ class Queue(Generic[K, V]):
         )
         self._fetcher = self._fetchers.join(found, self.group, self._worker)
         self._renewing = asyncio.create_task(self._renew_forever(), name="ottla-renew-jobs")
+        try:
+            await self._fetcher.membership.join()
+        except BaseException as error:
+            await self.__aexit__(type(error), error, None)
+            raise
         return self
 
     async def _find(self, name: str) -> QueueTopic:

@@ -24,6 +24,7 @@ from ..errors import OttlaError
 from .job import AcquiredJob, Job, Lock, QueueTopic
 from .job_fetcher import JobFetcher
 from .leasing import LeaseAcknowledgement, LeaseManager
+from .membership import ShareMembership
 
 log = logging.getLogger("ottla.client")
 
@@ -54,6 +55,7 @@ class HeldLocks(NamedTuple):
     lock_s: float
     waits: list[tuple[BrokerId, int]]
     renewals: list[tuple[BrokerId, SettleJobsRequest]]
+    membership: ShareMembership
 
 
 class LockRenewalThread(threading.Thread):
@@ -136,6 +138,9 @@ async def _renew(cluster: Cluster, held: HeldLocks) -> None:
         for broker, request in held.renewals:
             connection = await cluster.connection(broker, "main")
             await connection.request(request, timeout_s=REQUEST_S)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(min(BLOCKED_S, held.lock_s / 3)):  # the locks must not wait for the coordinator
+            await held.membership.heartbeat(cluster)
 
 
 # --- shared fetcher ---------------------------------------------------------------------------------------------------
@@ -173,11 +178,14 @@ class SharedFetcher:
         self._group = group
         self._clock = cluster.clock
         self.lock_s = 30.0  # of the jobs that came last
+        self.membership = ShareMembership(
+            cluster, group, [each.name for each in topics], f"worker-{new_id(cluster.rng)}"
+        )
         self.job_fetcher = JobFetcher(
             cluster,
             topics,
             group,
-            f"worker-{new_id(cluster.rng)}",
+            self.membership.member_id,
             wanted=self._wanted,
             arrived=self._arrived,
             failed=self._fail,
@@ -199,6 +207,7 @@ class SharedFetcher:
                 await (self.job_fetcher.finish() if is_last else self.job_fetcher.flush_acknowledgements())
         if is_last:
             await self.job_fetcher.close()
+            await self.membership.leave()
 
     async def recall(self, timeout_s: float = CLOSE_S) -> None:
         """Return when the cluster counts no job as held that the workers have given back, or do not know of yet."""
@@ -216,7 +225,7 @@ class SharedFetcher:
                 self.job_fetcher.ack_sender[rank].pending_locks
             )
             waits, renewals = self.job_fetcher.waits(rank), self.job_fetcher.pending_renewals(rank)
-            yield HeldLocks(topic.name, self._group, list(locks), self.lock_s, waits, renewals)
+            yield HeldLocks(topic.name, self._group, list(locks), self.lock_s, waits, renewals, self.membership)
 
     def _wanted(self) -> int:
         return sum([max(0, worker.wanted()) for worker in self._workers])

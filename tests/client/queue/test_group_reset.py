@@ -2,11 +2,13 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
+from unittest.mock import AsyncMock
 
 import pytest
 
 import ottla.client as ottla
 from ottla.client.client import Client
+from ottla.client.queue.membership import ShareMembership
 from ottla.client.queue.queue import Queue
 from ottla.client.testing import LocalCluster, cluster
 
@@ -42,7 +44,8 @@ async def work_off(queue: Queue[bytes, bytes]) -> None:
     assert sorted(seen) == JOBS
 
 
-async def test_a_waiting_worker_gets_the_jobs_of_a_group_that_is_reset(client: Client) -> None:
+async def test_a_waiting_worker_gets_the_jobs_of_a_group_that_is_reset(client: Client, monkeypatch) -> None:
+    monkeypatch.setattr(ShareMembership, "join", AsyncMock())  # as a worker of 0.3.0, or one whose session has expired
     await put(client, "again")
     async with client.queue("again", group="again") as queue:
         await work_off(queue)

@@ -187,7 +187,7 @@ class ShareProtocol:
         _, _, member_id = key
         return GroupResult(remove_member(group, member_id) if member_id in group.members else [])
 
-    # --- workers that are not members --------------------------------------------------------------------------------
+    # --- queues of the SDK -------------------------------------------------------------------------------------------
 
     def open_queue(self, request: OpenQueueRequest, waiter: ResponseHandle, now_ms: int) -> GroupResult:
         """Decide on an OpenQueue request. Raises ApiError.
@@ -216,18 +216,18 @@ class ShareProtocol:
         group = self.find(group_id)
         if group is None:
             raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {group_id}")
-        if idle and group.members:
-            raise ApiError(ErrorCode.NON_EMPTY_GROUP, f"{group_id} has {len(group.members)} members; stop them first")
+        if idle:
+            group.check_empty()
         return group
 
-    def delete(self, group_id: str, waiter: ResponseHandle) -> GroupResult:
+    def delete(self, group_id: str, waiter: ResponseHandle, *, validate_only: bool = False) -> GroupResult:
         """Decide on the deletion of a group. Raises ApiError.
 
         The error of the response is STATE_PENDING while the group's share state is not removed.
         """
         group = self.existing(group_id, idle=True)
-        if not group.progress:
-            return GroupResult(forget(group), [(waiter, OffsetDeleteResponse(ErrorCode.NONE))])
+        if validate_only or not group.progress:
+            return GroupResult([] if validate_only else forget(group), [(waiter, OffsetDeleteResponse(ErrorCode.NONE))])
         decision = ShareGroupDecision(group)
         remove(decision, [topic_id for topic_id, topic in group.progress.items() if not topic.deleting])
         reason = "the group's progress could not be removed in time"

@@ -129,13 +129,13 @@ class ShareService:
             response = await self._decide_until_stored(request, decide, OpenQueueResponse)
         return replace(response, level=self._level())
 
-    async def delete(self, group_id: str) -> ErrorCode:
-        """Delete a group and its share state, and return the error. Raises ApiError."""
+    async def delete(self, group_id: str, *, validate_only: bool = False) -> OffsetDeleteResponse:
+        """Delete a group and its share state. Raises ApiError."""
 
         def decide(shard: GroupCoordinatorContext, waiter: Any) -> GroupResult:
-            return shard.state.share.delete(group_id, waiter)
+            return shard.state.share.delete(group_id, waiter, validate_only=validate_only)
 
-        return (await self._decide_until_stored(OffsetDeleteRequest(group_id, ()), decide, OffsetDeleteResponse)).error
+        return await self._decide_until_stored(OffsetDeleteRequest(group_id, ()), decide, OffsetDeleteResponse)
 
     # --- offsets -----------------------------------------------------------------------------------------------------
 

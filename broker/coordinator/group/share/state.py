@@ -5,6 +5,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from ottla.common.messages import counted, some_of
 from ottla.log.model import TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import JOIN_EPOCH
@@ -115,6 +116,15 @@ class ShareGroupState:
     def state(self) -> str:
         """Kafka's name for the state of the group."""
         return "Stable" if self.members else "Empty"
+
+    def check_empty(self) -> None:
+        """Raise ApiError with the names of the members if there are some."""
+        if self.members:
+            hosts = ((name, member.subscription.client_host) for name, member in sorted(self.members.items()))
+            named = some_of([f"{name} at {host}" if host else name for name, host in hosts])
+            raise ApiError(
+                ErrorCode.NON_EMPTY_GROUP, f"{self.group_id} has {counted(len(self.members), 'worker')}: {named}."
+            )
 
     @property
     def in_use(self) -> bool:
