@@ -466,13 +466,18 @@ class Admin(GroupAdmin, SecurityAdmin):
         retry_s: tuple[float, float] | None = None,
         dead_letters: str | None = None,
         start: Start | None = None,
+        ordered: bool | None = None,
+        rate: float | None = None,
     ) -> None:
         """Change how jobs are delivered to a group's workers. None leaves a setting as it is.
 
         A job is tried up to ``attempts`` times. A worker has it for ``lock_s``, which the SDK renews. After a failure
         it pauses: ``retry_s`` has the first and the longest pause. Jobs that are given up go to the topic
         ``dead_letters``; with an empty name, they are only dropped. In topics that are new for the group it begins at
-        ``start``, as with ``Client.queue``. Raises ConfigError.
+        ``start``, as with ``Client.queue``.
+
+        In an ``ordered`` queue, jobs with equal keys run one at a time, in the order in which they were sent. ``rate``
+        limits the jobs per second of all workers together; 0 removes the limit. Raises ConfigError.
         """
         await set_queue(
             self._cluster,
@@ -482,6 +487,8 @@ class Admin(GroupAdmin, SecurityAdmin):
             retry_s=retry_s,
             dead_letters=dead_letters,
             start=start,
+            ordered=ordered,
+            rate=rate,
         )
 
     async def pause_queue(self, topic: str, group: str, *, paused: bool = True) -> bool:

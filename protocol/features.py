@@ -95,5 +95,7 @@ LARGE_CLUSTERS_LEVEL = 5
 """A cluster has up to 250,000 partitions, and only the controller places those of large topics."""
 MIRROR_LEVEL = 5
 """Topics have origins, and may be mirrored."""
+STORED_REASONS_LEVEL = 5
+"""The share coordinator stores why a job is dead-lettered, until its dead letter is written."""
 POSTPONE_LEVEL = 5
 """Every leader knows the acknowledgement that delays a job without using an attempt."""

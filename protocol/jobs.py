@@ -22,7 +22,11 @@ DEAD_LETTER_HEADER = "__dlq.errors."
 ACQUISITION_HEADER = "ottla-taking"
 """A header of a dead letter: how often the job was acquired, whether that counts as an attempt or not."""
 REASON_LOST = "the reason was lost when the partition's leader changed"
-"""The message of a dead letter that a later leader writes. The stored state of a dead job does not have its reason."""
+"""The message of a dead letter that a later leader writes, if the cluster's level is too low to store reasons."""
+BLOCKED_MAX = 20_000
+"""In an ordered queue, later records of a partition wait while so many jobs wait for earlier ones with their keys."""
+KEYS_SHOWN, KEY_BYTES_SHOWN = 10, 100
+"""The blocking keys that the description of a queue has, and the bytes of each."""
 JOBS_MAX = 10_000
 """The most jobs that a request can take or acknowledge."""
 Int64 = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
@@ -157,11 +161,24 @@ class HeldJob(Message):
     member_id: str = ""
 
 
+class BlockingKey(Message):
+    """A key of an ordered queue, whose job at ``offset`` blocks ``blocked`` later ones. A long key is truncated."""
+
+    topic: str
+    partition: int
+    key: bytes
+    offset: Offset
+    blocked: int
+
+
 class DescribedJobs(Message):
     """The progress in one partition.
 
     ``waiting`` jobs can be taken now, ``delayed`` ones later. ``dying`` ones have no dead letter yet. ``oldest_ms`` is
     the timestamp of the first unfinished job. ``held`` has the jobs with the oldest locks.
+
+    In an ordered queue, ``blocked`` of the waiting and delayed jobs are known to wait for an earlier one with their
+    key. The partition ``is_stalled`` if BLOCKED_MAX holds up later jobs.
     """
 
     partition: int
@@ -175,12 +192,18 @@ class DescribedJobs(Message):
     dying: int = 0
     oldest_ms: int | None = None
     held: tuple[HeldJob, ...] = ()
+    blocked: int = 0
+    is_stalled: bool = False
 
 
 class DescribeJobsResponse(Message, tag="describe_jobs"):
-    """Response to DescribeJobsRequest, in its order."""
+    """Response to DescribeJobsRequest, in its order.
+
+    ``keys`` has those that block the most jobs, if the user may read the topic.
+    """
 
     partitions: tuple[DescribedJobs, ...]
+    keys: tuple[BlockingKey, ...] = ()
 
 
 class DeadJob(Message):

@@ -1,9 +1,13 @@
 """The SDK's requests about share groups: workers acquire and acknowledge the jobs of a queue."""
 
+from heapq import nlargest
+
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import SHARE_GROUPS_LEVEL
 from ottla.protocol.jobs import (
+    KEYS_SHOWN,
+    BlockingKey,
     DeadJob,
     DescribedJobs,
     DescribeJobsRequest,
@@ -66,10 +70,12 @@ class ShareApi:
                 self.queues.stop_waiting(request.wait_id)
                 return WaitingStopped(), []
             case DescribeJobsRequest():
-                described = [await self._describe(request, partition) for partition in request.partitions]
-                return DescribeJobsResponse(tuple(described)), []
+                keys_found: list[BlockingKey] = []
+                described = [await self._describe(request, partition, keys_found) for partition in request.partitions]
+                longest = nlargest(KEYS_SHOWN, keys_found, key=lambda each: each.blocked)
+                return DescribeJobsResponse(tuple(described), tuple(longest)), []
             case ReviveJobsRequest():
-                return ReviveJobsResponse(tuple([await self._revive(request, job) for job in request.jobs])), []
+                return ReviveJobsResponse(await self._revive_all(request)), []
 
     # --- acquisition --------------------------------------------------------------------------------------------------
 
@@ -101,30 +107,51 @@ class ShareApi:
 
     # --- administration ----------------------------------------------------------------------------------------------
 
-    async def _describe(self, request: DescribeJobsRequest, partition: int) -> DescribedJobs:
+    async def _describe(self, request: DescribeJobsRequest, partition: int, keys: list[BlockingKey]) -> DescribedJobs:
+        """Describe a partition, and add its blocking keys to ``keys``."""
         try:
             share_partition = self.queues.share_partition(
                 SharePartitionKey(request.group_id, request.topic_id, partition)
             )
-            await share_partition.loaded()
+            order = (await share_partition.loaded()).order
+            if order is not None and order.blocked:
+                topic = share_partition.replica.name.topic
+                keys += (BlockingKey(topic, partition, *each) for each in order.longest(KEYS_SHOWN))
             return await share_partition.replica.loader.read(_described, share_partition)
         except ApiError as refused:
             return DescribedJobs(partition, refused.error, str(refused))
 
-    async def _revive(self, request: ReviveJobsRequest, job: DeadJob) -> ErrorCode:
+    async def _revive_all(self, request: ReviveJobsRequest) -> tuple[ErrorCode, ...]:
+        by_partition: dict[int, list[DeadJob]] = {}
+        for job in request.jobs:
+            by_partition.setdefault(job.partition, []).append(job)
+        results = {
+            number: iter(await self._revive(SharePartitionKey(request.group_id, request.topic_id, number), jobs))
+            for number, jobs in by_partition.items()
+        }
+        return tuple(next(results[job.partition]) for job in request.jobs)
+
+    async def _revive(self, key: SharePartitionKey, jobs: list[DeadJob]) -> list[ErrorCode]:
+        """Revive jobs in one step, so that an ordered queue delivers them in the order of their offsets."""
         try:
-            share_partition = self.queues.share_partition(
-                SharePartitionKey(request.group_id, request.topic_id, job.partition)
-            )
-            jobs = await share_partition.loaded()
-            if job.offset < share_partition.replica.log.log_start_offset:
-                return ErrorCode.OFFSET_OUT_OF_RANGE
-            revived = jobs.revive(Offset(job.offset), job.taking, self.queues.clock.now_ms())
+            share_partition = self.queues.share_partition(key)
+            in_flight = await share_partition.loaded()
+            log_start, now_ms = share_partition.replica.log.log_start_offset, self.queues.clock.now_ms()
+            results = []
+            for job in jobs:
+                if job.offset < log_start:
+                    results.append(ErrorCode.OFFSET_OUT_OF_RANGE)
+                elif in_flight.revive(Offset(job.offset), job.taking, now_ms):
+                    results.append(ErrorCode.NONE)
+                else:
+                    results.append(ErrorCode.INVALID_RECORD_STATE)
+            if in_flight.order is not None and ErrorCode.NONE in results:
+                in_flight.scan_again()
             share_partition.state_changed()
             await share_partition.committed()
         except ApiError as refused:
-            return refused.error
-        return ErrorCode.NONE if revived else ErrorCode.INVALID_RECORD_STATE
+            return [refused.error] * len(jobs)
+        return results
 
 
 def _acknowledgements(request: TakeJobsRequest | SettleJobsRequest) -> list[AcknowledgementBatch]:
@@ -169,6 +196,8 @@ def _described(share_partition: SharePartition) -> DescribedJobs:
         dying=len(jobs.archiving),
         oldest_ms=share_partition.reader.timestamp_ms(jobs.start),
         held=tuple(sorted(held, key=lambda each: each.left_ms)[:HELD_SHOWN]),
+        blocked=0 if jobs.order is None else jobs.order.blocked,
+        is_stalled=jobs.is_look_ahead_full and jobs.end < share_partition.replica.high_watermark,
     )
 
 

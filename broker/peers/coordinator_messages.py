@@ -32,11 +32,12 @@ class StoredState(IntEnum):
     DEAD = 4
 
 
-class StateBatch(msgspec.Struct, frozen=True, array_like=True):
+class StateBatch(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """Adjacent jobs with the same state.
 
     ``taking`` is the number of times that they were acquired, of which ``uncounted`` do not count as attempts.
     Available ones may be ``held`` by a worker, or not be available before ``not_before_ms`` (ms since 1970).
+    Archiving ones have the ``reason`` for their dead letters.
     """
 
     first: Offset
@@ -46,6 +47,7 @@ class StateBatch(msgspec.Struct, frozen=True, array_like=True):
     held: bool = False
     not_before_ms: int = 0
     uncounted: int = 0
+    reason: str = ""
 
     def between(self, first: Offset, last: Offset) -> "StateBatch":
         """Return the part of the range within these offsets."""
@@ -60,6 +62,7 @@ class StateBatch(msgspec.Struct, frozen=True, array_like=True):
             and self.held == before.held
             and self.not_before_ms == before.not_before_ms
             and self.uncounted == before.uncounted
+            and self.reason == before.reason
         )
 
 
@@ -68,10 +71,7 @@ def merged(ranges: Iterable[StateBatch]) -> list[StateBatch]:
     joined: list[StateBatch] = []
     for each in ranges:
         if joined and each.continues(joined[-1]):
-            before = joined[-1]
-            joined[-1] = StateBatch(
-                before.first, each.last, each.state, each.taking, each.held, each.not_before_ms, each.uncounted
-            )
+            joined[-1] = msgspec.structs.replace(each, first=joined[-1].first)
         else:
             joined.append(each)
     return joined
@@ -197,8 +197,22 @@ class UnloadPartitionResponse(msgspec.Struct, frozen=True, tag="jobs_forgotten")
     message: str = ""
 
 
-SharePeerRequest = ShareStateRequest | FindEndRequest | UnloadPartitionRequest
-SharePeerResponse = ShareStateResponse | FindEndResponse | UnloadPartitionResponse
+class ReserveSlotRequest(msgspec.Struct, frozen=True, tag="reserve_slot"):
+    """Reserves the next time slot of a group whose delivery is limited to ``rate`` jobs per second."""
+
+    group: str
+    rate: Annotated[float, msgspec.Meta(gt=0)]
+
+
+class ReserveSlotResponse(msgspec.Struct, frozen=True, tag="slot_reserved"):
+    """The leader may deliver ``jobs`` after ``wait_s``."""
+
+    jobs: int
+    wait_s: float
+
+
+SharePeerRequest = ShareStateRequest | FindEndRequest | UnloadPartitionRequest | ReserveSlotRequest
+SharePeerResponse = ShareStateResponse | FindEndResponse | UnloadPartitionResponse | ReserveSlotResponse
 
 
 # --- transactions, and the encoding of all messages -------------------------------------------------------------------

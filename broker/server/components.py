@@ -524,6 +524,7 @@ class Components(QuorumComponents):
             rng=self._environment.rng,
             send=self._coordinator_client.send,
             dead_letter=lambda share_partition, offset: self.sdk_handlers.write_dead_letter(share_partition, offset),
+            catch_up=self._try_catch_up,
             hold=self.backup_hold,
         )
         metrics.add_gauges(self.queues.share_coordinator)

@@ -27,7 +27,7 @@ from ..api.topics import TopicsApi
 from ..api.transactions import ProducerIdManager, TransactionsApi
 from ..coordinator.group.coordinator import GroupCoordinator
 from ..coordinator.group.decision import INTERNAL_TOPIC, OFFSETS_TOPIC_CONFIGS, GroupLimits
-from ..coordinator.runtime import BackupHold
+from ..coordinator.runtime import BackupHold, partition_of
 from ..coordinator.schemas.response_cache import ResponseCache
 from ..coordinator.share.coordinator import SHARE_TOPIC_CONFIGS, STATE_TOPIC, ShareCoordinator
 from ..coordinator.share.interface import Persister, SinceTimestamp
@@ -43,6 +43,8 @@ from ..peers.coordinator_messages import (
     CoordinatorResponse,
     FindEndRequest,
     FindEndResponse,
+    ReserveSlotRequest,
+    ReserveSlotResponse,
     SharePartitionKey,
     SharePeerRequest,
     SharePeerResponse,
@@ -225,6 +227,7 @@ class ShareComponents:
         rng: RandomSource,
         send: Callable[[BrokerId, CoordinatorRequest], Awaitable[CoordinatorResponse]],
         dead_letter: Callable[[SharePartition, Offset], Awaitable[None]],
+        catch_up: Callable[[], Awaitable[None]],
         hold: BackupHold,
     ) -> None:
         self._manager = manager
@@ -242,7 +245,13 @@ class ShareComponents:
         )
         self.states = RemotePersister(self.share_coordinator, send, self._find_start, self._unload_partition)
         self.queues = SharePartitionManager(
-            manager=manager, execute=self.states.execute, dead_letter=dead_letter, limits=self.limits, rng=rng
+            manager=manager,
+            execute=self.states.execute,
+            dead_letter=dead_letter,
+            limits=self.limits,
+            rng=rng,
+            reserve=self._reserve_slot,
+            catch_up=catch_up,
         )
         self.trimming = ConsumedRetention(manager, self.queues)
         self.api = ShareApi(manager, self.queues)
@@ -259,6 +268,8 @@ class ShareComponents:
         """Handle a request of another broker, or of this one."""
         if isinstance(request, ShareStateRequest):
             return await self.states.handle(request)
+        if isinstance(request, ReserveSlotRequest):
+            return self.queues.schedule.reserve(request, self._manager.clock.monotonic())
         if isinstance(request, UnloadPartitionRequest):
             try:
                 self.queues.unload(request)
@@ -294,6 +305,19 @@ class ShareComponents:
             )
             raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, message)
         return found.end
+
+    async def _reserve_slot(self, request: ReserveSlotRequest) -> ReserveSlotResponse:
+        topic = await self.share_coordinator.require_topic()
+        leader = topic.partitions[partition_of(request.group, len(topic.partitions))].leader
+        if leader is None:
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"a partition of {STATE_TOPIC} has no leader")
+        try:
+            response = await self._send(leader, request)
+        except LinkLost as lost:
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(lost)) from lost
+        if not isinstance(response, ReserveSlotResponse):
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"n{leader} responded with {response}"[:300])
+        return response
 
     async def _unload_partition(self, request: UnloadPartitionRequest) -> None:
         """Unload a share partition on its leader. A leader that is elected later loads the newest state anyway.

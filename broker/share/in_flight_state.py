@@ -24,6 +24,8 @@ Invariants:
   REJECT of an archiving or dead one, succeeds without effect, as does anything but RENEW below ``start``.
 * ``start`` passes only finished jobs, and only ``revive`` lowers it.
 * No job is acquired while ``locks_max`` jobs are held or archiving.
+* In an ordered queue, only the first unfinished job of a key is acquired, and only while no other one is held. So
+  nothing is acquired until the scan has shown the keys of all held jobs. See ``KeyOrder``.
 * An event changes this state at once, and ``write`` returns the changes for the share coordinator. ``SharePartition``
   responds only when they are committed.
 """
@@ -35,8 +37,10 @@ from math import inf
 
 from ottla.common.backoff import exponential_s
 from ottla.log.model import Offset
+from ottla.protocol.jobs import BLOCKED_MAX
 
 from ..peers.coordinator_messages import StateBatch, StateResult, StoredState, merged
+from .key_order import KeyOrder
 from .limits import ShareLimits
 from .record_states import (
     AcknowledgeType,
@@ -54,6 +58,8 @@ GRACE_S = 1.0
 """A lock expires this much later than the worker expects, to allow for the response's latency."""
 DELAYED_MAX = 20_000
 """With more delayed jobs than this, later records of the partition wait."""
+REASON_BYTES_MAX = 1_000
+"""So much of a reason is stored. A snapshot with the most archiving jobs then still fits into a batch."""
 ACQUISITIONS_MAX = 32_767
 """Kafka's delivery count has 16 bits. A job that reaches this is dead, even if most acquisitions did not count."""
 TOGETHER_MAX = 500
@@ -107,7 +113,11 @@ class InFlightRecords:
         self._locks_begun = 0
         self._changed: list[tuple[Offset, Offset]] = []
         self._also_changed: list[StateBatch] = []
-        self._loaded_end = start  # jobs below it may be known from the stored state
+        self._loaded_end = start  # jobs below it may be known from the stored state, or from an earlier scan
+        # Invariant: with an order, ``new`` and ``_runs`` are empty, and a blocked job is in ``_jobs`` only if it has a
+        # delay or was acquired before.
+        self.order = KeyOrder() if limits().ordered else None
+        self._held_end = start  # with an order, the keys of the held jobs are known once the scan has reached it
 
     def acquired_records(self) -> Iterator[tuple[Offset, InFlightRecord]]:
         """Yield the jobs that are acquired."""
@@ -152,10 +162,13 @@ class InFlightRecords:
         if not queued:
             self._end_later(job.until_s, (offset,))
 
-    def _let_go(self, job: InFlightRecord) -> None:
+    def _let_go(self, offset: Offset, job: InFlightRecord) -> None:
         self.held -= 1
         job.until_s = None
         job.member = ""
+        if self.order is not None and (first := self.order.unlock(offset)) is not None:
+            self._change(offset)  # also an expiry, or the next leader would restore two locks of this key
+            self._offer(first)
 
     def _dead_letter(self, offset: Offset, job: InFlightRecord, reason: str) -> None:
         """Dead-letter a job. It is archiving until its dead letter is written."""
@@ -164,8 +177,12 @@ class InFlightRecords:
         if self._limits().dead_letter_topic:
             self._begin_archiving(offset, job, reason)
             return
-        self._jobs.pop(offset)
+        self._end_dead(offset)
+
+    def _end_dead(self, offset: Offset) -> None:
+        del self._jobs[offset]
         self._finished.add(offset, offset, is_dead=True)
+        self._release_key(offset)
         self._advance()
 
     def _begin_archiving(self, offset: Offset, job: InFlightRecord, reason: str) -> None:
@@ -181,6 +198,7 @@ class InFlightRecords:
                 self.delayed -= 1
         self._change(offset)
         self._finished.add(offset, offset)
+        self._release_key(offset)
 
     def _advance(self) -> None:
         """Raise ``start`` over all finished jobs."""
@@ -190,6 +208,39 @@ class InFlightRecords:
             self._finished.drop_below(after)
             self.end = max(self.end, after)
 
+    # --- the order of keys -------------------------------------------------------------------------------------------
+
+    def _offer(self, offset: Offset) -> None:
+        """Let the first job of a key be acquired, once its own state allows that."""
+        if offset not in self._jobs:
+            self._jobs[offset] = InFlightRecord()
+        heappush(self._available, offset)
+
+    def _release_key(self, offset: Offset) -> None:
+        """Offer the next job with the key of a finished one."""
+        if self.order is not None:
+            following = self.order.finish(offset, self._is_finished)
+            for first in {following, self.order.unlock(offset)} - {None}:
+                self._offer(first)  # type: ignore[arg-type]
+
+    def _is_finished(self, offset: Offset) -> bool:
+        return offset < self.start or self._finished.state_of(offset) is not None
+
+    def scan_again(self) -> None:
+        """Forget the keys and the jobs without a state, and apply the group's current setting for the order."""
+        for run in list(self._runs):
+            for offset in range(run.first, run.last + 1):
+                self._job(Offset(offset))
+        self.order = KeyOrder() if self._limits().ordered else None
+        self.new, self._available = UndeliveredRanges(), [] if self.order is not None else sorted(self._jobs)
+        self._loaded_end, self.end = max(self._loaded_end, self.end), self.start
+        self._held_end = Offset(max((offset + 1 for offset, _ in self.acquired_records()), default=self.start))
+
+    @property
+    def is_look_ahead_full(self) -> bool:
+        """Whether no further record is scanned, because too many jobs are blocked."""
+        return self.order is not None and self.order.blocked >= BLOCKED_MAX
+
     # --- writing -----------------------------------------------------------------------------------------------------
 
     @property
@@ -197,7 +248,7 @@ class InFlightRecords:
         """Return whether there are decisions that the last write did not contain."""
         return bool(self._changed or self._also_changed)
 
-    def write(self) -> StateUpdate:
+    def write(self, *, with_reasons: bool = True) -> StateUpdate:
         """Return everything that was decided since the last write."""
         self.number += 1
         jobs: list[StateBatch] = []
@@ -205,7 +256,7 @@ class InFlightRecords:
         for first, last in sorted(self._changed):
             at = max(at, first)
             while at <= last:
-                now = self._stored(at, last)
+                now = self._stored(at, last, with_reasons)
                 if now is not None:
                     jobs.append(now)
                 at = Offset(at + 1 if now is None else now.last + 1)
@@ -213,7 +264,7 @@ class InFlightRecords:
         self._changed, self._also_changed = [], []
         return StateUpdate(self.number, self.start, tuple(jobs), len(self._finished))
 
-    def _stored(self, first: Offset, last: Offset) -> StateBatch | None:
+    def _stored(self, first: Offset, last: Offset, with_reason: bool) -> StateBatch | None:
         """Return the stored form of the job ``first``, and of following ones up to ``last`` that share its state.
 
         None stands for a job that was never acquired.
@@ -227,7 +278,8 @@ class InFlightRecords:
             end = Offset(min(last + 1, self._finished.end_of_range(first)))
             return None if state is None else StateBatch(first, Offset(end - 1), state, 1)
         if job.stage is RecordState.ARCHIVING:
-            return StateBatch(first, first, StoredState.ARCHIVING, job.acquisition, False, 0, job.uncounted)
+            reason = job.reason.encode()[:REASON_BYTES_MAX].decode(errors="ignore") if with_reason else ""
+            return StateBatch(first, first, StoredState.ARCHIVING, job.acquisition, False, 0, job.uncounted, reason)
         is_held = job.stage is RecordState.HELD
         return StateBatch(
             first, first, StoredState.AVAILABLE, job.acquisition, is_held, job.not_before_ms, job.uncounted
@@ -259,10 +311,10 @@ class InFlightRecords:
         job = self._jobs[offset] = InFlightRecord(stored.taking, stored.uncounted)
         job.expiries = max(0, job.attempts - stored.held)  # how its attempts have ended is not known
         if stored.state is StoredState.ARCHIVING:
-            self._begin_archiving(offset, job, "")
+            self._begin_archiving(offset, job, stored.reason)
         elif stored.held:
             self.held += 1
-            job.stage = RecordState.HELD
+            job.stage, self._held_end = RecordState.HELD, Offset(offset + 1)
             self._lock(offset, job, now_s)
         else:
             self._make_available(offset, job, stored.not_before_ms, now_ms)
@@ -278,12 +330,19 @@ class InFlightRecords:
     @property
     def may_scan_further(self) -> bool:
         """Whether more records may be scanned now."""
-        return self.delayed < DELAYED_MAX
+        return (self.delayed < DELAYED_MAX and not self.is_look_ahead_full) or self.end < self._loaded_end
 
-    def add_scanned(self, end: Offset, offsets: Sequence[Offset], delayed: dict[Offset, int], now_ms: int) -> None:
+    def add_scanned(
+        self,
+        end: Offset,
+        offsets: Sequence[Offset],
+        delayed: dict[Offset, int],
+        now_ms: int,
+        keys: Sequence[bytes | None] = (),
+    ) -> None:
         """Add the records from ``next_scan_offset`` to ``end``; offsets between them are no jobs.
 
-        ``delayed`` has the time (ms) from which on some of them are available.
+        ``delayed`` has the time (ms) from which on some of them are available. Only an order needs their ``keys``.
         """
         at = self.end
         if (
@@ -291,32 +350,40 @@ class InFlightRecords:
             and offsets[0] == at >= self._loaded_end
             and offsets[-1] + 1 == end == at + len(offsets)
             and not delayed
+            and self.order is None
         ):
             self.new.add(at, end)
             self.end = end
             return
-        for offset in offsets:
+        for index, offset in enumerate(offsets):
             if offset < at:
                 continue
             if offset > at:
                 self._nothing_at(at, Offset(offset - 1))
             at = Offset(offset + 1)
-            if offset < self._loaded_end and (offset in self._jobs or self._finished.state_of(offset) is not None):
-                continue
-            if delayed and delayed.get(offset, 0) > now_ms:
-                self._jobs[offset] = job = InFlightRecord()
-                self._make_available(offset, job, delayed[offset], now_ms)
-            else:
-                self.new.add(offset, at)
+            if offset >= self._loaded_end or self._finished.state_of(offset) is None:
+                self._add_job(offset, delayed.get(offset, 0), now_ms, keys[index] if keys else None)
         if end > at:
             self._nothing_at(at, Offset(end - 1))
         self.end = end
         self._advance()
 
+    def _add_job(self, offset: Offset, not_before_ms: int, now_ms: int, key: bytes | None) -> None:
+        job = self._jobs.get(offset)
+        if job is None and not_before_ms > now_ms:
+            self._jobs[offset] = job = InFlightRecord()
+            self._make_available(offset, job, not_before_ms, now_ms)
+        if self.order is not None:
+            if self.order.add(offset, key, is_locked=job is not None and job.stage is RecordState.HELD):
+                self._offer(offset)
+        elif job is None:
+            self.new.add(offset, Offset(offset + 1))
+
     def _nothing_at(self, first: Offset, last: Offset) -> None:
         """Count offsets without a job as done."""
         if first < self._loaded_end:
-            for offset in [offset for offset in self._jobs if first <= offset <= last]:
+            among = range(first, last + 1) if last - first < len(self._jobs) else self._jobs
+            for offset in [Offset(each) for each in among if first <= each <= last and each in self._jobs]:
                 self.gone(offset)
         self._finished.fill(first, last, keep=self.archiving)
 
@@ -337,7 +404,10 @@ class InFlightRecords:
             return
         waiting = log_start - self.start - self._finished.count_below(log_start)
         gone = [offset for offset in self._jobs if offset < log_start and offset not in self.archiving]
-        self.counts["expired"] += max(0, waiting - sum(offset < log_start for offset in self.archiving))
+        expired = max(0, waiting - sum(offset < log_start for offset in self.archiving))
+        self.counts["expired"] += expired
+        if expired and self.order is not None:
+            self.scan_again()
         for offset in gone:
             self._finish(offset, self._jobs[offset])
         self.held -= self._runs.drop_below(log_start)
@@ -360,11 +430,22 @@ class InFlightRecords:
         heap = self._available
         while heap and not self._is_available(heap[0]):
             heappop(heap)
+        if self.order is not None and self.next_scan_offset < self._held_end:
+            return False
         return bool(heap or self.new) and self.held + len(self.archiving) < self._limits().locks_max
+
+    def has_enough(self, wanted: int) -> bool:
+        """Return whether the scan has found about so many jobs that only wait for a worker."""
+        if self.order is None:
+            return len(self.new) >= wanted
+        is_at_limit = self.held + len(self.archiving) >= self._limits().locks_max
+        return is_at_limit or (self.has_available and len(self._available) >= wanted)
 
     def _is_available(self, offset: Offset) -> bool:
         job = self._jobs.get(offset)
-        return job is not None and job.stage is RecordState.AVAILABLE
+        if job is None or job.stage is not RecordState.AVAILABLE or job.not_before_ms:
+            return False
+        return self.order is None or self.order.may_acquire(offset)
 
     def acquire(
         self,
@@ -512,7 +593,7 @@ class InFlightRecords:
             self._finish(offset, job)
             self._advance()
         elif how is AcknowledgeType.REJECT:
-            self._let_go(job)
+            self._let_go(offset, job)
             self._dead_letter(offset, job, reason or "the worker has rejected it")
         elif how is AcknowledgeType.RETRY:
             self._change(offset)
@@ -524,7 +605,7 @@ class InFlightRecords:
     def _release_uncounted(self, offset: Offset, job: InFlightRecord, now_ms: int, delay_ms: int | None) -> None:
         delay_ms = self._backoff_ms(job.attempts) if delay_ms is None else delay_ms
         job.uncounted += 1
-        self._let_go(job)
+        self._let_go(offset, job)
         self._change(offset)
         self._make_available(offset, job, now_ms + delay_ms, now_ms)
 
@@ -559,11 +640,13 @@ class InFlightRecords:
         self.counts[AcknowledgeType.ACK.value] += last - first + 1
         self._changed.append((first, last))
         self._finished.add(first, last)
+        for offset in single:
+            self._release_key(offset)
         self._advance()
         return True
 
     def _fail(self, offset: Offset, job: InFlightRecord, now_ms: int, delay_ms: int | None, reason: str) -> None:
-        self._let_go(job)
+        self._let_go(offset, job)
         if job.attempts >= self._limits().attempts_max:
             self._dead_letter(offset, job, reason)
             return
@@ -619,15 +702,14 @@ class InFlightRecords:
         """End an archiving job, because its dead letter is committed."""
         job = self.archiving.pop(offset, None)
         if job is not None:
-            self._jobs.pop(offset)
             self._change(offset)
-            self._finished.add(offset, offset, is_dead=True)
-            self._advance()
+            self._end_dead(offset)
 
     def revive(self, offset: Offset, acquisition: int, now_ms: int) -> bool:
         """Make a dead job available again, with all its attempts. Returns False if it is not dead.
 
-        ``acquisition`` is the number of times that it was acquired, from its dead letter.
+        ``acquisition`` is the number of times that it was acquired, from its dead letter. With an order, the job is not
+        delivered before ``scan_again``.
         """
         if offset in self._jobs:
             return False

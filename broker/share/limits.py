@@ -16,7 +16,8 @@ class ShareLimits(msgspec.Struct, frozen=True, kw_only=True):
     A record is delivered up to ``attempts_max`` times, each time locked for ``lock_s``. ``locks_max`` limits the
     acquired records of one partition. The backoff before a further attempt doubles from ``retry_s`` to ``retry_s_max``.
     The group begins to read a topic at ``start``; see ``protocol.share_starts``. Without a ``dead_letter_topic``, dead
-    records are only finished. No records of the ``paused`` topics are delivered.
+    records are only finished. No records of the ``paused`` topics are delivered. An ``ordered`` group gets one record
+    of a key at a time. ``rate`` limits the records per second of the whole group, unless it is 0.
     """
 
     lock_s: float = 30.0
@@ -31,6 +32,8 @@ class ShareLimits(msgspec.Struct, frozen=True, kw_only=True):
     copy_dead_records: bool = True
     renew_enabled: bool = True
     paused: frozenset[str] = frozenset()
+    ordered: bool = False
+    rate: float = 0.0
 
 
 def value_for_all_groups(settings: Settings, name: str) -> str:
@@ -66,4 +69,6 @@ def share_limits(configs: Mapping[str, str], settings: Settings) -> ShareLimits:
         copy_dead_records=text("errors.deadletterqueue.copy.record.enable") == "true",
         paused=frozenset(filter(None, text("share.paused.topics").split(","))),
         renew_enabled=text("share.renew.acknowledge.enable") == "true",
+        ordered=text("share.key.ordering.enable") == "true",
+        rate=float(text("share.delivery.rate.limit")),
     )

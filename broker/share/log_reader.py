@@ -31,7 +31,7 @@ SCAN_BYTES = 256 << 10
 SCANS_MAX = 8
 """Reads in one step, if there are not enough jobs in what they find."""
 DELAYS_AT_ONCE = 2_000
-"""Records with a delivery time that a broker scans in one turn. Unlike others, each takes several microseconds."""
+"""Records with a delivery time, or of ordered queues, that a broker scans in one turn. Each takes microseconds."""
 SCAN_ITEMS_MAX = 30_000
 """A step ends, also within a batch, once it has decoded so many records and headers. A kilobyte counts as one."""
 WINDOW_BYTES = 2 << 20
@@ -117,7 +117,7 @@ class ShareLogReader:
         size, self._items_left = 0, SCAN_ITEMS_MAX
         for _ in range(SCANS_MAX):
             start = in_flight.next_scan_offset
-            is_enough = len(in_flight.new) >= wanted or (size >= max_bytes and in_flight.has_available)
+            is_enough = in_flight.has_enough(wanted) or (size >= max_bytes and in_flight.has_available)
             if is_enough or start >= limit or not in_flight.may_scan_further:
                 return False
             if self._is_step_over:
@@ -174,6 +174,7 @@ class ShareLogReader:
         """Add the next records of a batch, and note if some are left for the next step."""
         offsets: list[Offset] = []
         delayed: dict[Offset, int] = {}
+        keys: list[bytes | None] = []
         end = parsed.batch.next_offset
         try:
             for columns, end in pieces:  # noqa: B007
@@ -181,13 +182,16 @@ class ShareLogReader:
                 if times := _delayed(parsed, columns):
                     delayed |= times
                     self._delays.count(len(times))
+                if in_flight.order is not None and columns.keys:
+                    keys += columns.keys
+                    self._delays.count(len(columns.keys))
                 self._items_left -= len(columns.offsets) + sum(map(len, columns.headers))
                 if self._is_step_over:
                     break
         except CorruptBatch as error:
             raise self._corrupt(parsed.batch, error) from error
         if end > in_flight.next_scan_offset:  # a scan may begin within the batch
-            in_flight.add_scanned(end, offsets, delayed, now_ms)
+            in_flight.add_scanned(end, offsets, delayed, now_ms, keys)
         if end < parsed.batch.next_offset:
             self._unfinished = in_flight.next_scan_offset, parsed, pieces
 

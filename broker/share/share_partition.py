@@ -43,6 +43,7 @@ from ..errors import ApiError
 from ..peers.coordinator_messages import ReadState, SharePartitionKey, StateOperation, StateResult, WriteState
 from ..replication.replica import Replica
 from ..resources.background_tasks import BackgroundTasks
+from .delivery_rate import Permits
 from .in_flight_state import InFlightRecords
 from .limits import ShareLimits
 from .log_reader import DELAYS_AT_ONCE, ShareLogReader
@@ -79,7 +80,8 @@ class SharePartitionContext(NamedTuple):
     """The dependencies that all share partitions of a broker have in common.
 
     ``execute`` sends an operation to the share coordinator. ``dead_letter`` writes the dead letter of a job whose
-    archiving state is committed. ``delays`` is explained at ``ShareLogReader``.
+    archiving state is committed. ``delays`` is explained at ``ShareLogReader``. ``permits`` returns those of a group at
+    a rate. ``catch_up`` tries to apply the newest metadata.
     """
 
     execute: Callable[[StateOperation], Awaitable[StateResult]]
@@ -88,6 +90,9 @@ class SharePartitionContext(NamedTuple):
     rng: RandomSource
     tasks: BackgroundTasks
     delays: TurnLimit
+    permits: Callable[[str, float], Permits]
+    catch_up: Callable[[], Awaitable[None]]
+    stores_reasons: Callable[[], bool]
 
 
 class SharePartition:
@@ -149,6 +154,8 @@ class SharePartition:
         stored = await self._retry_forever(ReadState(self.key, self.epoch))
         if stored is None:
             return
+        if not stored.number:  # a new group's first jobs must follow the configs that were set just before
+            await self._context.catch_up()
         now_s, now_ms = self.clock.monotonic(), self.clock.now_ms()
         cut = None
         # After an unclean election, the state may describe records that this log never had. From the end of the
@@ -258,15 +265,20 @@ class SharePartition:
             next(iter(self._waiters)).try_complete(self)
 
     def has_jobs(self, wanted: int = 1, max_bytes: int = 0) -> bool:
-        """Scan the log if needed, and return whether a job is available. See ``ShareLogReader.scan``."""
+        """Scan the log if needed, and return whether a job may be delivered now. See ``ShareLogReader.scan``."""
         in_flight, limits = self.in_flight, self.limits()
         if in_flight is None or self._awaits_load or self.replica.name.topic in limits.paused:
             return False
+        if limits.ordered is (in_flight.order is None):
+            in_flight.scan_again()
         in_flight.trim(self.replica.log.log_start_offset)
-        is_available = in_flight.has_available
-        if is_available and (wanted == 1 or len(in_flight.new) >= wanted):
-            return True
-        now_ms, committed = self.clock.now_ms(), limits.isolation_committed
+        is_enough = in_flight.has_available and (wanted == 1 or in_flight.has_enough(wanted))
+        if not (is_enough or self._scan(in_flight, wanted, max_bytes, committed=limits.isolation_committed)):
+            return False
+        return not limits.rate or self._context.permits(self.key.group, limits.rate).are_available(self._try_complete)
+
+    def _scan(self, in_flight: InFlightRecords, wanted: int, max_bytes: int, *, committed: bool) -> bool:
+        now_ms = self.clock.now_ms()
         scan = partial(self.reader.scan, in_flight, now_ms, committed=committed, wanted=wanted, max_bytes=max_bytes)
         try:
             more = self.replica.loader.attempt(scan)
@@ -276,7 +288,7 @@ class SharePartition:
         except ApiError as refused:
             log.warning("queue.unreadable", partition=str(self.replica.name), problem=str(refused))
             asyncio.get_running_loop().call_later(RESCAN_S, self._try_complete)
-            return is_available
+            return in_flight.has_available
         if more:
             asyncio.get_running_loop().call_soon(self._try_complete)
         if in_flight.delayed:
@@ -295,8 +307,11 @@ class SharePartition:
         """
         batch_end = self.reader.end_of_batch if whole_batches else None
         self.used_s = self.clock.monotonic()
+        permits = self._context.permits(self.key.group, rate) if (rate := self.limits().rate) else None
         while self.has_jobs(count, max_bytes):
             assert self.in_flight is not None
+            if permits is not None:
+                count, batch_end = min(count, permits.left), None
             acquired_ranges = self.in_flight.acquire(member, count, careful=careful, batch_end=batch_end)
             try:
                 cut = self.replica.loader.attempt(self.reader.cut, acquired_ranges, max_bytes)
@@ -311,6 +326,8 @@ class SharePartition:
             self.in_flight.unacquire(cut.surplus)
             for offset in cut.gone:
                 self.in_flight.removed(offset)
+            if permits is not None:
+                permits.left -= sum(each.size for each in cut.acquired_ranges)
             self.state_changed()
             if cut.acquired_ranges:
                 return AcquiredRecords(self, cut.acquired_ranges, cut.batches)
@@ -380,7 +397,7 @@ class SharePartition:
             while self.leads and in_flight.is_changed:
                 # Collected before the write, because it does not cover jobs that begin archiving while it is in flight.
                 archiving = [offset for offset in in_flight.archiving if offset not in self._dead_lettering]
-                change = in_flight.write()
+                change = in_flight.write(with_reasons=self._context.stores_reasons())
                 self._pending_write = change.number
                 if await self._retry_forever(WriteState(self.key, self.state_epoch, self.epoch, *change)) is None:
                     return

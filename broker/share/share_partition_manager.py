@@ -15,12 +15,15 @@ from ottla.common.randomness import RandomSource
 from ottla.common.scheduling import TurnLimit
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.features import STORED_REASONS_LEVEL
 from ottla.protocol.jobs import JOBS_MAX
+from ottla.raft.metadata.feature_levels import level_to_use
 
 from ..errors import ApiError
 from ..peers.coordinator_messages import SharePartitionKey, StateOperation, StateResult, UnloadPartitionRequest
 from ..replication.replica_manager import ReplicaManager
 from ..resources.background_tasks import BackgroundTasks
+from .delivery_rate import Permits, RateSchedule, ReserveSlot
 from .limits import ShareLimits
 from .log_reader import DELAYS_AT_ONCE
 from .record_states import AcknowledgeType
@@ -310,6 +313,8 @@ IDLE_S = 600.0
 SWEEP_S = 30.0
 LOAD_S = 5.0
 """How long an acknowledgement waits for its share partition to load."""
+RESERVE_S = 1.0
+"""How long a fetch that does not wait for jobs waits for the response about its group's rate."""
 
 
 class SharePartitionManager:
@@ -326,13 +331,26 @@ class SharePartitionManager:
         dead_letter: Callable[[SharePartition, Offset], Awaitable[None]],
         limits: Callable[[str], ShareLimits],
         rng: RandomSource,
+        reserve: ReserveSlot,
+        catch_up: Callable[[], Awaitable[None]],
     ) -> None:
         self._manager = manager
         self.limits = limits
         self._tasks = BackgroundTasks(lambda error: manager.on_bug(error))
         self._context = SharePartitionContext(
-            execute, dead_letter, manager.clock, rng, self._tasks, TurnLimit(DELAYS_AT_ONCE)
+            execute,
+            dead_letter,
+            manager.clock,
+            rng,
+            self._tasks,
+            TurnLimit(DELAYS_AT_ONCE),
+            self._permits_of,
+            catch_up,
+            lambda: level_to_use(manager.image) >= STORED_REASONS_LEVEL,
         )
+        self.schedule = RateSchedule()
+        self._reserve = reserve
+        self._permits: dict[str, Permits] = {}
         self._share_partitions: dict[SharePartitionKey, SharePartition] = {}
         self._waiting: dict[int, DelayedShareFetch] = {}
         self._anonymous = 0
@@ -377,6 +395,11 @@ class SharePartitionManager:
             share_partition.close(
                 ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{request.key.group} was reset in {replica.name}")
             )
+
+    def _permits_of(self, group: str, rate: float) -> Permits:
+        if group not in self._permits:
+            self._permits[group] = Permits(group, rate, self._reserve, self.clock, self._tasks)
+        return self._permits[group]
 
     def _counts(self, topic: str, group: str) -> Counter[str]:
         if len(self._totals) >= QUEUES_MAX:
@@ -449,6 +472,11 @@ class SharePartitionManager:
         results, touched = await self._decide(acknowledgements)
         found, refused = self._find(fetch.keys)
         acquired_records, available = acquire_now(fetch, found, refused)
+        if self._permits and found and not (acquired_records or fetch.wait_s):
+            permits = self._permits.get(found[0].key.group)
+            if permits is not None and permits.response is not None:  # a slot that is free now is no reason to wait
+                await asyncio.wait([permits.response], timeout=RESERVE_S)
+                acquired_records, available = acquire_now(fetch, [each for each in found if each.leads], refused)
         if not acquired_records and not available and found and fetch.wait_s and not touched and not self._finishing:
             waiting = await self._wait(fetch, found)
             acquired_records, available = waiting.acquired_records, waiting.available
@@ -510,6 +538,7 @@ class SharePartitionManager:
         """Unload share partitions that are idle, or that other brokers lead, until cancelled."""
         while True:
             await asyncio.sleep(SWEEP_S)
+            self.schedule.forget_past(self.clock.monotonic())
             for key, share_partition in list(self._share_partitions.items()):
                 quiet_s = self.clock.monotonic() - share_partition.used_s
                 if not share_partition.leads or (quiet_s > IDLE_S and share_partition.is_idle):
@@ -520,6 +549,8 @@ class SharePartitionManager:
 
     def configs_changed(self) -> None:
         """Apply new configs of groups."""
+        for group in [group for group, permits in self._permits.items() if permits.rate != self.limits(group).rate]:
+            self._permits.pop(group).close()
         for share_partition in self._share_partitions.values():
             share_partition.configs_changed()
 

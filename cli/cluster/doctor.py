@@ -15,6 +15,7 @@ from ottla.client.errors import NotAuthorized, OttlaError, TopicNotFound
 from ottla.common.compiled import remedy_for
 from ottla.common.messages import counted, visible
 from ottla.protocol.features import RETIRE_NODE_LEVEL
+from ottla.protocol.jobs import BLOCKED_MAX
 from ottla.protocol.message import INTERNAL_TOPICS, SHARE
 from ottla.protocol.mirrors import STATE_PREFIX, mirror_in
 from ottla.protocol.remote_storage import remote_problems
@@ -142,6 +143,11 @@ def _problems(queue: "QueueDescription", configs: Mapping[str, str], now_ms: int
     name = f"{visible(queue.topic)} for {visible(queue.group)}"
     show = f"ottla queue show {visible(quote(queue.topic))} -g {visible(quote(queue.group))}"
     age_s = 0.0 if queue.oldest_ms is None else (now_ms - queue.oldest_ms) / 1000
+    if is_stalled := any(each.is_stalled for each in queue.partitions):
+        what = (
+            f"{name} has {BLOCKED_MAX:,} jobs in a partition that wait for their keys, so other keys wait behind them."
+        )
+        yield True, what, f"Find the keys that block, and let their jobs finish or reject them: {show}"
     if queue.dying:
         what = f"{counted(queue.dying, 'dead job')} of {name} cannot be written to the dead-letter topic."
         yield True, what, f"Find out if that topic can be written: {show}"
@@ -152,7 +158,7 @@ def _problems(queue: "QueueDescription", configs: Mapping[str, str], now_ms: int
         if mirror_in(configs):
             keep = "set retention.ms=-1 in the source of the mirror."
         yield True, what, f"Start more workers, or keep the jobs: {keep}"
-    if queue.waiting and not queue.held and age_s > IDLE_S:
+    if queue.waiting > queue.blocked and not (queue.held or is_stalled) and age_s > IDLE_S:
         what = f"No worker consumes {name}: {counted(queue.waiting, 'job')} wait, one for {age_s / 3600:.0f} hours."
         group = visible(quote(queue.group))
         yield False, what, f"Start a worker. If nobody needs the jobs, delete the progress: ottla group rm {group}"

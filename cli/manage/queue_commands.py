@@ -48,7 +48,10 @@ def queue_app() -> typer.Typer:
     app.command(
         "set",
         help="Change how jobs are delivered.",
-        epilog=examples("ottla queue set -g workers --attempts 3 --lock 2m --retry 5s,10m"),
+        epilog=examples(
+            "ottla queue set -g workers --attempts 3 --lock 2m --retry 5s,10m",
+            "ottla queue set -g workers --ordered --rate 20",
+        ),
     )(_set)
     app.command(
         "pause",
@@ -114,7 +117,9 @@ def _work(
             help="Timeout of a job, such as 30s or 5m. Its process is killed.",
         ),
     ] = None,
-    rate: Annotated[float | None, typer.Option(metavar="N", help="Start at most N jobs per second.")] = None,
+    rate: Annotated[
+        float | None, typer.Option(metavar="N", help="Start at most N jobs per second in this worker.")
+    ] = None,
     grace: Annotated[
         float | None,
         typer.Option(metavar="DURATION", parser=seconds, help="Time for running jobs after SIGTERM. Default: 25s"),
@@ -177,11 +182,27 @@ def _set(
             help="Begin new topics at earliest, latest, or by_duration:PT1H, the jobs of the last hour.",
         ),
     ] = None,
+    ordered: Annotated[
+        bool | None, typer.Option("--ordered/--unordered", help="Run jobs with equal keys one at a time, in order.")
+    ] = None,
+    rate: Annotated[
+        float | None, typer.Option(metavar="N", help="Deliver at most N jobs per second to all workers. 0: no limit.")
+    ] = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from .queues import change
 
-    change(servers, group, attempts, lock, retry, dead_letters, start)
+    change(
+        servers,
+        group,
+        retry,
+        attempts=attempts,
+        lock_s=lock,
+        dead_letters=dead_letters,
+        start=start,
+        ordered=ordered,
+        rate=rate,
+    )
 
 
 def _pause(topic: Topic, group: Group, servers: Servers = DEFAULT_SERVERS) -> None:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ottla.client.errors import ConfigError, NotAuthorized, OttlaError
 from ottla.common.command_errors import NotFound, UsageProblem, check_complete, incomplete
 from ottla.common.dead_letters import queue_retry_group
-from ottla.common.messages import counted, eprint
+from ottla.common.messages import counted, eprint, some_of
 from ottla.common.units import DURATION, amount
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
@@ -30,7 +30,8 @@ if TYPE_CHECKING:
 
 
 LIST_COLUMNS = ("topic", "group", "unfinished", "members")
-COLUMNS = ("partition", "waiting", "held", "delayed", "dying", "oldest_s", "problem")
+COLUMNS = ("partition", "waiting", "held", "delayed", "dying", "blocked", "oldest_s", "problem")
+KEY_COLUMNS = ("key", "blocked", "partition", "offset")
 JOB_COLUMNS = ("partition", "offset", "attempt", "lock_s", "worker")
 
 
@@ -94,31 +95,30 @@ def _show_table(document: dict[str, Any]) -> None:
     for field in ("waiting", "held", "delayed", "oldest_s"):
         print(f"{field:<8} {plain(document[field])}")
     print()
-    columns = [name for name in COLUMNS if name != "problem" or any(row["problem"] for row in document["partitions"])]
+    columns = [
+        name
+        for name in COLUMNS
+        if name not in ("blocked", "problem") or any(row[name] for row in document["partitions"])
+    ]
     show_table(document["partitions"], columns)
     if document["jobs"]:
         print()
         show_table(document["jobs"], JOB_COLUMNS)
+    if document["keys"]:
+        print()
+        show_table(document["keys"], KEY_COLUMNS)
+    if stalled := [str(row["partition"]) for row in document["partitions"] if row["stalled"]]:
+        eprint(f"So many jobs are blocked that those of other keys wait behind them. Partitions: {some_of(stalled)}")
 
 
-def change(
-    servers: str,
-    group: str,
-    attempts: int | None,
-    lock_s: float | None,
-    retry: str | None,
-    dead_letters: str | None,
-    start: str | None,
-) -> None:
-    """Change how the jobs of a group are delivered. Raises UsageProblem."""
-    if all(option is None for option in (attempts, lock_s, retry, dead_letters, start)):
+def change(servers: str, group: str, retry: str | None, **settings: Any) -> None:
+    """Change how the jobs of a group are delivered. ``settings`` are those of ``set_queue``. Raises UsageProblem."""
+    if all(option is None for option in (retry, *settings.values())):
         raise UsageProblem("there is nothing to change", hint="See the options: ottla queue set --help")
     pauses = None if retry is None else _pauses(retry)
 
     async def apply(client: "Client") -> None:
-        await client.admin.set_queue(
-            group, attempts=attempts, lock_s=lock_s, retry_s=pauses, dead_letters=dead_letters, start=start
-        )
+        await client.admin.set_queue(group, retry_s=pauses, **settings)
         await _warn_if_unknown(client, group)
 
     with_client(servers, apply)

@@ -7,6 +7,8 @@ from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import (
     JOBS_MAX,
+    KEYS_SHOWN,
+    BlockingKey,
     DeadJob,
     DescribedJobs,
     DescribeJobsRequest,
@@ -35,6 +37,9 @@ class QueuePartition(NamedTuple):
     ``waiting`` ones can be taken now, ``held`` ones are with workers, ``delayed`` ones are for later, and ``dying``
     ones have no dead letter yet. ``oldest_ms`` is the time of the first unfinished job (milliseconds since 1970).
     ``error`` is the reason if the other fields are unknown.
+
+    In an ordered queue, ``blocked`` of the waiting and delayed jobs are known to wait for an earlier one with their
+    key. The partition ``is_stalled`` if they are so many that the leader looks no further.
     """
 
     partition: int
@@ -45,14 +50,17 @@ class QueuePartition(NamedTuple):
     oldest_ms: int | None = None
     jobs: tuple[HeldJob, ...] = ()
     error: OttlaError | None = None
+    blocked: int = 0
+    is_stalled: bool = False
 
 
 class QueueDescription(NamedTuple):
-    """The jobs of one topic for one group."""
+    """The jobs of one topic for one group. ``keys`` has those that block the most jobs, if the user may read them."""
 
     topic: str
     group: str
     partitions: tuple[QueuePartition, ...]
+    keys: tuple[BlockingKey, ...] = ()
 
     @property
     def waiting(self) -> int:
@@ -75,6 +83,11 @@ class QueueDescription(NamedTuple):
         return sum(each.dying for each in self.partitions)
 
     @property
+    def blocked(self) -> int:
+        """The jobs that are known to wait for an earlier one with their key."""
+        return sum(each.blocked for each in self.partitions)
+
+    @property
     def oldest_ms(self) -> int | None:
         """The time of the first unfinished job, or None."""
         return min((each.oldest_ms for each in self.partitions if each.oldest_ms is not None), default=None)
@@ -86,19 +99,22 @@ async def describe_queue(cluster: Cluster, topic: str, group: str) -> QueueDescr
     assert known.topic_id is not None
     topic_id = known.topic_id
 
+    keys: list[BlockingKey] = []
+
     async def send(broker: BrokerId, numbers: list[int]) -> dict[int, DescribedJobs | OttlaError]:
-        return await _describe(cluster, broker, DescribeJobsRequest(group, topic_id, tuple(numbers)))
+        return await _describe(cluster, broker, DescribeJobsRequest(group, topic_id, tuple(numbers)), keys)
 
     numbers = [state.partition for state in known.partitions]
     responses = await send_to_leaders(cluster, topic_id, numbers, send, timeout_s=TIMEOUT_S)
     missing = ErrorCode.GROUP_ID_NOT_FOUND.stable_code
     if all(isinstance(response, OttlaError) and response.code == missing for response in responses.values()):
         raise RequestFailed(ErrorCode.GROUP_ID_NOT_FOUND, f"no workers of {group} have used {topic} as a queue")
-    return QueueDescription(topic, group, tuple(_partition(number, responses[number]) for number in numbers))
+    partitions = tuple(_partition(number, responses[number]) for number in numbers)
+    return QueueDescription(topic, group, partitions, tuple(sorted(keys, key=lambda each: -each.blocked)[:KEYS_SHOWN]))
 
 
 async def _describe(
-    cluster: Cluster, broker: BrokerId, request: DescribeJobsRequest
+    cluster: Cluster, broker: BrokerId, request: DescribeJobsRequest, keys: list[BlockingKey]
 ) -> dict[int, DescribedJobs | OttlaError]:
     try:
         connection = await cluster.connection(broker, "main")
@@ -106,6 +122,7 @@ async def _describe(
     except ConnectionLost as lost:
         return dict.fromkeys(request.partitions, lost)
     if isinstance(response, DescribeJobsResponse):
+        keys += response.keys
         return {
             found.partition: error_for(found.error, found.message) if found.error else found
             for found in response.partitions
@@ -117,9 +134,8 @@ async def _describe(
 def _partition(number: int, found: DescribedJobs | OttlaError) -> QueuePartition:
     if isinstance(found, OttlaError):
         return QueuePartition(number, error=found)
-    return QueuePartition(
-        number, found.waiting, found.held_count, found.delayed, found.dying, found.oldest_ms, found.held
-    )
+    counts = found.waiting, found.held_count, found.delayed, found.dying
+    return QueuePartition(number, *counts, found.oldest_ms, found.held, None, found.blocked, found.is_stalled)
 
 
 async def revive_jobs(
@@ -176,6 +192,8 @@ async def set_queue(
     retry_s: tuple[float, float] | None,
     dead_letters: str | None,
     start: Start | None,
+    ordered: bool | None = None,
+    rate: float | None = None,
 ) -> None:
     """Change how the jobs of a group are delivered. Raises ConfigError."""
     changes: dict[str, object] = {}
@@ -192,6 +210,10 @@ async def set_queue(
         changes["errors.deadletterqueue.topic.name"] = dead_letters
     if start is not None:
         changes["share.auto.offset.reset"] = share_group_start(start)
+    if ordered is not None:
+        changes["share.key.ordering.enable"] = ordered
+    if rate is not None:
+        changes["share.delivery.rate.limit"] = rate
     if changes:
         await alter_group_configs(cluster, group, changes)
 
@@ -226,6 +248,7 @@ def queue_document(found: QueueDescription, now_ms: int) -> dict[str, Any]:
         "held": found.held,
         "delayed": found.delayed,
         "dying": found.dying,
+        "blocked": found.blocked,
         "oldest_s": _age_s(found.oldest_ms, now_ms),
         "partitions": [
             {
@@ -234,6 +257,8 @@ def queue_document(found: QueueDescription, now_ms: int) -> dict[str, Any]:
                 "held": each.held,
                 "delayed": each.delayed,
                 "dying": each.dying,
+                "blocked": each.blocked,
+                "stalled": each.is_stalled,
                 "oldest_s": _age_s(each.oldest_ms, now_ms),
                 "problem": None if each.error is None else str(each.error),
             }
@@ -249,6 +274,15 @@ def queue_document(found: QueueDescription, now_ms: int) -> dict[str, Any]:
             }
             for each in found.partitions
             for job in each.jobs
+        ],
+        "keys": [
+            {
+                "key": each.key.decode(errors="backslashreplace"),
+                "partition": each.partition,
+                "offset": each.offset,
+                "blocked": each.blocked,
+            }
+            for each in found.keys
         ],
     }
 

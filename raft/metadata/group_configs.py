@@ -10,7 +10,7 @@ from ottla.protocol.share_groups import START_SHOWN, is_start
 
 from .commands import AlterGroupConfigs, ConfigChange
 from .config_decisions import IllegalConfigs, altered
-from .config_rules import ConfigRule
+from .config_rules import ConfigRule, parsed_double
 from .decision import Decision, DecisionContext, refuse
 from .events import GroupConfigsChanged
 from .feature_levels import NEWEST, level_of
@@ -54,6 +54,16 @@ class _Topics(ConfigRule):
         if not value or all(topic_name_error(name) is None for name in value.split(",")):
             return None
         return "is a list of topics, separated by commas"
+
+
+class _Rate(ConfigRule):
+    """A rule for a number of records per second."""
+
+    __slots__ = ()
+
+    def validation_error(self, value: str) -> str | None:
+        rate = parsed_double(value)
+        return None if rate is not None and (rate == 0 or 1e-5 <= rate <= 1e7) else "is 0, or from 0.00001 to 10000000"
 
 
 def _times(default: int, low: int, description: str, high: int = _HOUR_MS) -> ConfigRule:
@@ -114,6 +124,10 @@ _LEVEL_3: Mapping[str, ConfigRule] = {
 # The level that is not released yet: add new configs here.
 _LEVEL_5: Mapping[str, ConfigRule] = {
     **_LEVEL_3,
+    "share.delivery.rate.limit": _Rate("double", "0.0", description="records per second for all workers; 0: no limit"),
+    "share.key.ordering.enable": _choice(
+        "false true", "whether records with equal keys are delivered one at a time, in order", "boolean"
+    ),
 }
 
 GROUP_TABLES = {1: _LEVEL_2, 3: _LEVEL_3, 5: _LEVEL_5}

@@ -36,6 +36,7 @@ SUITES: dict[str, list[list[str]]] = {
         ["run", "--workload", "queue", "--seeds", "1000:1100", "--time", "60", "--jobs", "2"],
         *(["run", "--workload", name, "--seeds", "1000:1017", "--time", "60", "--jobs", "2"] for name in WORKLOADS[1:]),
         ["run", "--workload", "flush", "--seeds", "1000:1010", "--time", "60", "--jobs", "2"],
+        ["run", "--workload", "ordered-jobs", "--seeds", "1000:1008", "--time", "30", "--jobs", "2"],
         ["run", "--workload", "group", "--seeds", "1000:1008", "--time", "60", "--jobs", "2"],
         ["run", "--nemesis", ROT, "--seeds", "1000:1010", "--time", "40", "--jobs", "2"],
         *(
@@ -53,6 +54,7 @@ SUITES: dict[str, list[list[str]]] = {
         ["run", "--workload", "queue", "--seeds", "0:300", "--time", "60", "--nodes", "5", "--jobs", "2"],
         *(["run", "--workload", name, "--seeds", "0:50", "--time", "60", "--jobs", "2"] for name in WORKLOADS[1:]),
         ["run", "--workload", "flush", "--seeds", "0:50", "--time", "60", "--jobs", "2"],
+        ["run", "--workload", "ordered-jobs", "--seeds", "0:199", "--time", "30", "--jobs", "2"],
         ["run", "--workload", "group", "--seeds", "0:40", "--time", "60", "--jobs", "2"],
         ["run", "--nemesis", ROT, "--seeds", "0:60", "--time", "60", "--jobs", "2"],
         *(

@@ -292,7 +292,7 @@ _ROWS: Mapping[type, SdkPermissions] = {
     jobs.TakeJobsRequest: (_READ_GROUP, _READ_QUEUE),
     jobs.SettleJobsRequest: (_READ_GROUP, _READ_QUEUE),
     jobs.ReviveJobsRequest: (_READ_GROUP, _READ_QUEUE),
-    jobs.DescribeJobsRequest: (_DESCRIBE_GROUP, _DESCRIBE_QUEUE),
+    jobs.DescribeJobsRequest: (_DESCRIBE_GROUP, _DESCRIBE_QUEUE, Filtered("read", "topic", "keys", "topic")),
     jobs.StopWaitingRequest: (NoPermission(),),  # only the worker that waits knows the random number in it
     # transactions
     transactions.InitTransactionsRequest: (_WRITE_TRANSACTION,),

@@ -43,11 +43,12 @@ from ..state_machine import Timers
 # Tag 0 of both values is the number of finished jobs from ``start`` on (i32). Kafka has none of these tags, and ignores
 # them: 1003 of a value is the number of the leader's last write (i64), and 1004 the epoch of that leader (i32), if it
 # is not the value's leader epoch. 1000 of a batch says that the jobs are held (i8), 1001 is the time before which they
-# are not available (ms, i64), and 1002 the number of acquisitions that do not count (i16).
+# are not available (ms, i64), 1002 the number of acquisitions that do not count (i16), and 1005 the reason for their
+# dead letters (UTF-8).
 
 _SNAPSHOT, _UPDATE = 0, 1
 _VERSION = 0
-_FINISHED, _HELD, _NOT_BEFORE, _UNCOUNTED, _NUMBER, _WRITTEN = 0, 1000, 1001, 1002, 1003, 1004
+_FINISHED, _HELD, _NOT_BEFORE, _UNCOUNTED, _NUMBER, _WRITTEN, _REASON = 0, 1000, 1001, 1002, 1003, 1004, 1005
 _UNCHANGED = -1
 
 
@@ -123,6 +124,8 @@ def _encode_range(jobs: StateBatch) -> bytes:
         tagged[_NOT_BEFORE] = i64(jobs.not_before_ms)
     if jobs.uncounted:
         tagged[_UNCOUNTED] = i16(jobs.uncounted)
+    if jobs.reason:
+        tagged[_REASON] = jobs.reason.encode()
     return i64(jobs.first) + i64(jobs.last) + i8(jobs.state) + i16(jobs.taking) + tags(tagged)
 
 
@@ -176,7 +179,8 @@ def _decode_range(reader: RecordCursor) -> StateBatch:
         raise Malformed(f"jobs {first} to {last} have the unknown state {state}")
     tagged = reader.tagged_fields()
     held, not_before_ms, uncounted = (_number(tagged, tag) for tag in (_HELD, _NOT_BEFORE, _UNCOUNTED))
-    return StateBatch(first, last, StoredState(state), acquisition, bool(held), not_before_ms, uncounted)
+    reason = bytes(tagged.get(_REASON, b"")).decode(errors="replace")
+    return StateBatch(first, last, StoredState(state), acquisition, bool(held), not_before_ms, uncounted, reason)
 
 
 def _number(tagged: dict[int, bytes], tag: int) -> int:

@@ -16,6 +16,7 @@ from ottla.protocol.committed_offsets import OffsetFetchRequest
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchRequest
+from ottla.protocol.jobs import BlockingKey, DescribeJobsRequest, DescribeJobsResponse
 from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMetadata
 from ottla.protocol.produce import ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
 from ottla.protocol.requests import ErrorResponse, Request
@@ -187,3 +188,15 @@ def test_who_may_write_to_a_topic_may_register_its_schemas_in_any_context() -> N
             assert is_denied("DELETE", *before, "subjects", subject)
     for path in (("subjects", "secret-value"), ("contexts", ".x", "subjects", "secret-value"), ("subjects", "orders")):
         assert is_denied("POST", *path, "versions")
+
+
+@pytest.mark.parametrize("operation", ["describe", "read"])
+def test_the_keys_that_block_a_queue_need_the_permission_to_read(operation: str) -> None:
+    keys = (BlockingKey("orders", 0, b"ann", 7, 3),)
+
+    class Leader(Behind):
+        async def begin(self, request: Any, body: memoryview) -> Any:
+            return DescribeJobsResponse((), keys), []
+
+    leader = Leader(entry("group:g", "describe"), entry("topic:orders", operation))
+    assert leader.ask(DescribeJobsRequest("g", "id-orders", (0,))).keys == (keys if operation == "read" else ())

@@ -128,7 +128,10 @@ def limit_only_at_release(patch):
     patch.setattr(
         in_flight_state.InFlightRecords,
         "_fail",
-        lambda self, offset, job, now_ms, *rest: (self._let_go(job), self._make_available(offset, job, 0, now_ms)),
+        lambda self, offset, job, now_ms, *rest: (
+            self._let_go(offset, job),
+            self._make_available(offset, job, 0, now_ms),
+        ),
     )
 
 

@@ -1,7 +1,7 @@
 """Checks the promises of a queue: no job is lost, held by two workers, or handed out after its end. Pure.
 
 Operations: ``job-send`` of a value; ``job-take``, which ends with the job; ``job-settle``, its worker's word about it;
-``job-rest``, at the end: the dead letters.
+``job-rest``, at the end: the dead letters. Jobs have keys only in an ordered queue.
 """
 
 from collections import Counter, defaultdict
@@ -25,6 +25,7 @@ def check_jobs(ops: Iterable[Op]) -> Findings:
 
     ``lost-job``: neither acknowledged nor dead. ``resurrected``: handed out after its acknowledgement was confirmed.
     ``two-holders``, ``taking-twice``, ``count-torn``, ``limit-ignored``, ``early-death``, ``phantom-job``.
+    ``key-held-twice``: two jobs of a key were locked at once. ``out-of-order``: one began before its predecessor's end.
     """
     findings = Findings()
     pairs = list(paired(op for op in ops if op.f in JOBS_F))
@@ -43,6 +44,7 @@ def check_jobs(ops: Iterable[Op]) -> Findings:
         _check_job(place, takes[place], words[place], sent, findings)
     if rest is not None:
         _check_end(sent, takes, words, rest, findings)
+        _check_keys(takes, words, rest, findings)
     return findings
 
 
@@ -107,6 +109,40 @@ def _check_count(place: Place, before: Pair, after: Pair, words: list[Pair], fin
     )
     if given_back and after.value["attempt"] != before.value["attempt"]:
         findings.fault("count-torn", job=place, attempts=[before.value["attempt"], after.value["attempt"]])
+
+
+def _check_keys(
+    takes: dict[Place, list[Pair]], words: dict[Place, list[Pair]], rest: list[dict[str, Any]], findings: Findings
+) -> None:
+    dead = {_place(each) for each in rest}
+    by_key: defaultdict[tuple[str, int, str], set[Place]] = defaultdict(set)
+    for job in (*rest, *(pairs[0].value for pairs in takes.values())):
+        if "key" in job:
+            by_key[job["group"], job["partition"], job["key"]].add(_place(job))
+    for places in by_key.values():
+        for before, after in pairwise(sorted(places)):
+            if not takes.get(after):
+                continue
+            began_ns = min(pair.end.time_ns for pair in takes[after])  # type: ignore[union-attr]
+            said = [(word.begin.value["how"], word.type, word.begin.time_ns) for word in words.get(before, [])]
+            is_done = any(how == "ack" and kind != "fail" and at_ns <= began_ns for how, kind, at_ns in said)
+            was_renewed = any(how == "renew" and kind == "ok" and at_ns > began_ns for how, kind, at_ns in said)
+            if was_renewed or not (is_done or before in dead):
+                findings.fault("out-of-order", job=after, predecessor=before)
+        locks = sorted(
+            (*_lock_of(pair, words.get(place, [])), place) for place in places for pair in takes.get(place, [])
+        )
+        for (_, until_ns, holder), (from_ns, _, other) in pairwise(locks):
+            if from_ns < until_ns and holder != other:
+                findings.fault("key-held-twice", jobs=[holder, other])
+
+
+def _lock_of(take: Pair, words: list[Pair]) -> tuple[int, int]:
+    """Return from when and until when a worker knows that it has a job."""
+    assert take.end is not None
+    own = [word.begin for word in words if word.begin.value["taking"] == take.value["taking"]]
+    ends = [word.time_ns for word in own if word.value["how"] != "renew"]
+    return take.end.time_ns, min([take.end.time_ns + int(take.value["left_s"] * SECOND), *ends])
 
 
 def _check_end(

@@ -12,7 +12,7 @@ from .deletion import DeletionWorkload
 from .flush import FlushWorkload
 from .group import GroupWorkload
 from .idem import IdemWorkload
-from .jobs import JobsWorkload
+from .jobs import JobsWorkload, OrderedJobsWorkload
 from .meta import MetaWorkload
 from .queue import QueueWorkload
 from .remake import RemakeFlushWorkload, RemakeWorkload
@@ -35,5 +35,6 @@ WORKLOADS: dict[str, Callable[[Stage], Workload]] = {
     "copy": CopyWorkload,
     "streams": StreamsWorkload,
     "jobs": JobsWorkload,
+    "ordered-jobs": OrderedJobsWorkload,
     "access": AccessWorkload,
 }

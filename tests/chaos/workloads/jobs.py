@@ -39,6 +39,7 @@ class JobsWorkload:
     facts: ClassVar[dict[str, object]] = {}
     kinds = ("held-job",)
     read_s_max = REST_S_MAX
+    configs: ClassVar[dict[str, object]] = CONFIGS
 
     def __init__(self, stage: Stage) -> None:
         self._stage = stage
@@ -78,11 +79,14 @@ class JobsWorkload:
                         with contextlib.suppress(TopicExists):
                             await client.admin.create_topic(topic, partitions=PARTITIONS, replication=3)
                     for group in GROUPS:
-                        await alter_group_configs(client.cluster, group, CONFIGS)
+                        await alter_group_configs(client.cluster, group, self.configs)
                     return
             await asyncio.sleep(RETRY_S)
 
     # --- senders -----------------------------------------------------------------------------------------------------
+
+    def key_of(self, value: int) -> bytes | None:
+        return None
 
     async def _send(self, partition: int) -> None:
         dice, process, history = rng(self._stage, f"jobs {partition}"), next(self._processes), self._stage.history
@@ -96,7 +100,7 @@ class JobsWorkload:
                         value = next(self._values)
                         op = history.invoke(process, "job-send", value)
                         try:
-                            await producer.send(TOPIC, value=b"%d" % value, partition=partition)
+                            await producer.send(TOPIC, value=b"%d" % value, key=self.key_of(value), partition=partition)
                         except OttlaError as error:
                             history.complete(op, "info", error=f"{error.code}: {error}"[:200])
                             raise
@@ -135,6 +139,7 @@ class JobsWorkload:
             history.complete(op, "info", error=f"{type(error).__name__}: {error}"[:200])
             raise
         about = {"group": group, "partition": job.partition, "offset": job.offset, "taking": job.taking}
+        about |= {"key": job.key.decode()} if job.key else {}
         history.complete(
             op, "ok", {**about, "attempt": job.attempt, "value": int(job.value), "left_s": job.until_s - _now_s(queue)}
         )
@@ -191,6 +196,16 @@ class JobsWorkload:
             return
 
 
+class OrderedJobsWorkload(JobsWorkload):
+    """The queues are ordered. Each partition has a few keys, and some jobs without one."""
+
+    name = "ordered-jobs"
+    configs: ClassVar[dict[str, object]] = {**CONFIGS, "share.key.ordering.enable": True}
+
+    def key_of(self, value: int) -> bytes | None:
+        return b"key-%d" % (value % 5) if value % 7 else None
+
+
 def _now_s(queue: Queue[Any, Any]) -> float:
     return queue._cluster.clock.monotonic()
 
@@ -203,4 +218,5 @@ def _letter(record: Any) -> dict[str, Any]:
         "offset": int(headers["offset"]),
         "attempts": int(headers["delivery.count"]),
         "value": int(record.value),
+        **({"key": record.key.decode()} if record.key else {}),
     }

@@ -15,6 +15,7 @@ def found(configs=WEEK, age_h=0, **jobs):
 def test_a_queue_that_is_worked_off_is_fine():
     assert found(waiting=5, held=2, age_h=3) == []
     assert found(waiting=5, age_h=0.5) == []
+    assert found(waiting=5, blocked=5, delayed=1, age_h=3) == []
 
 
 def test_what_needs_somebody_is_named():
@@ -22,6 +23,8 @@ def test_what_needs_somebody_is_named():
     assert "No worker consumes jobs for workers: 5 jobs wait, one for 3 hours." in found(waiting=5, age_h=3)[0]
     assert "deleted within a day" in found(waiting=5, held=1, age_h=150)[0]
     assert "delayed" in found(delayed=20_000)[0]
+    [stalled] = found(waiting=30_000, blocked=20_000, is_stalled=True, age_h=3)
+    assert "other keys wait behind them" in stalled
 
 
 def test_jobs_that_are_kept_until_they_are_done_are_not_deleted():

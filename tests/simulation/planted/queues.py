@@ -114,7 +114,30 @@ def _deletes_too_much(context: ShareCoordinatorContext) -> None:
         context.replica.delete_below(context.replica.high_watermark)
 
 
+def _releases_key_at_failure(jobs: InFlightRecords, offset: Any, *rest: Any, fail: Any = InFlightRecords._fail) -> None:
+    fail(jobs, offset, *rest)
+    if jobs.order is not None and offset in jobs._jobs:
+        jobs._release_key(offset)
+        jobs.order.add(offset, None, is_locked=False)
+
+
+def _skips_keys_of_restored_jobs(
+    jobs: InFlightRecords, offset: Any, not_before_ms: int, now_ms: int, key: Any, add: Any = InFlightRecords._add_job
+) -> None:
+    add(jobs, offset, not_before_ms, now_ms, None if offset in jobs._jobs else key)
+
+
 QUEUES: dict[str, Bug] = {
+    "retry_releases_key": Bug(
+        put(InFlightRecords, "_fail", _releases_key_at_failure),
+        "A job that waits for a retry holds back its key",
+        "the rules of queues",
+    ),
+    "new_leader_forgets_keys": Bug(
+        put(InFlightRecords, "_add_job", _skips_keys_of_restored_jobs),
+        "After a change of leaders an unfinished job still holds back its key",
+        "the rules of queues",
+    ),
     "taken_before_committed": Bug(
         put(share_partition_manager, "committed", _is_committed_at_once),
         "A job leaves only when its taking is committed",

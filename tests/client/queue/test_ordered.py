@@ -1,0 +1,113 @@
+"""Ordered queues and the rate of a group, on a cluster."""
+
+import asyncio
+import json
+from collections import defaultdict
+
+import aiohttp
+import pytest
+
+import ottla.client as ottla
+from ottla.cli.main import run
+from tests.polling import until
+
+from .queues import client, servers
+
+__all__ = ["client", "servers"]  # fixtures
+
+
+async def fill(client, topic, keys, partitions=1, **settings):
+    await client.admin.create_topic(topic, partitions=partitions)
+    await client.admin.set_queue(topic, **{"ordered": True, "retry_s": (0, 0), **settings})
+    async with client.producer() as producer:
+        await asyncio.gather(*(producer.send(topic, b"%d" % number, key=key) for number, key in enumerate(keys)))
+
+
+async def lease(servers, topic, **body):
+    url = f"http://{servers.servers[0]}/v1/queues/{topic}/groups/{topic}/leases"
+    async with aiohttp.ClientSession() as session, session.post(url, json={"limit": 10, **body}) as response:
+        return [job["offset"] for job in (await response.json())["jobs"]]
+
+
+async def test_the_jobs_of_a_key_run_one_at_a_time_and_in_order_on_several_workers(client, servers):
+    await fill(client, "in-order", [b"%d" % (number % 7) for number in range(140)], partitions=3)
+    running, done, most = set(), defaultdict(list), []
+
+    async def handle(job):
+        if job.key in running:
+            done[job.key].append("twice")
+        running.add(job.key)
+        most.append(len(running))
+        await asyncio.sleep(0.001)
+        running.discard(job.key)
+        if int(job.value) % 10 == 0 and job.attempt == 1:
+            raise ottla.Retry(delay_s=0.01)
+        done[job.key].append(int(job.value))
+
+    async with (
+        ottla.connect(servers) as other,
+        client.queue("in-order", group="in-order") as first,
+        other.queue("in-order", group="in-order") as second,
+    ):
+        runs = asyncio.gather(first.run(handle), second.run(handle))
+        await until(lambda: sum(map(len, done.values())) >= 140)
+        first.stop()
+        second.stop()
+        await runs
+    assert done == {b"%d" % key: list(range(key, 140, 7)) for key in range(7)}
+    assert max(most) > 1
+
+
+async def test_http_gets_one_job_of_a_key_and_the_command_names_the_keys_that_block(client, servers, capsys):
+    await fill(client, "blocking", [b"ann", b"ann", b"bob", b"ann", None, None, b"bob"])
+    assert await lease(servers, "blocking", wait_s=20) == [0, 2, 4, 5]
+    command = ["queue", "show", "blocking", "-g", "blocking", "--servers", servers.servers[0]]
+    assert await asyncio.to_thread(run, [*command, "-o", "json"]) == 0
+    shown = json.loads(capsys.readouterr().out)
+    assert [(each["key"], each["offset"], each["blocked"]) for each in shown["keys"]] == [("ann", 0, 2), ("bob", 2, 1)]
+    assert await asyncio.to_thread(run, command) == 0
+    assert "ann" in capsys.readouterr().out
+
+    assert await asyncio.to_thread(run, ["queue", "set", "-g", "blocking", "--unordered", *command[-2:]]) == 0
+    assert await lease(servers, "blocking", wait_s=20) == [1, 3, 6]
+
+
+async def test_retried_dead_jobs_run_in_their_order(client, servers):
+    await fill(client, "revived", [b"ann"] * 4)
+    command = ["queue", "dead", "revived", "-g", "revived", "--retry", "-y", "--servers", servers.servers[0]]
+    async with client.queue("revived", group="revived") as queue:
+        for _ in range(3):
+            await (await queue.take()).reject("later")
+        last = await queue.take()
+        assert await asyncio.to_thread(run, command) == 0
+        await last.ack()
+        offsets = []
+        for _ in range(3):
+            async with await queue.take() as job:
+                offsets.append(job.offset)
+    assert offsets == [0, 1, 2]
+
+
+async def test_a_rate_holds_for_all_leaders_until_it_is_removed(client, servers):
+    await fill(client, "limited", [b"%d" % number for number in range(9)], partitions=3, ordered=False, rate=0.001)
+    async with client.queue("limited", group="limited") as queue:
+        await queue.take()
+        assert await lease(servers, "limited") == []
+        assert (await client.admin.describe_queue("limited", "limited")).held == 1
+        await client.admin.set_queue("limited", rate=0)
+        assert len([await queue.take() for _ in range(8)]) == 8
+
+
+async def test_a_request_that_does_not_wait_gets_the_job_of_a_free_slot(client, servers):
+    await fill(client, "polled", [b"a", b"b", b"c"], ordered=False)
+    assert await lease(servers, "polled", limit=1, wait_s=20) == [0]
+    await client.admin.set_queue("polled", rate=0.001)
+    for node in client.cluster.brokers:
+        await client.admin.broker_config(node)  # the node responds when it has the change
+    assert [await lease(servers, "polled", wait_s=0) for _ in range(2)] == [[1], []]
+
+
+@pytest.mark.parametrize("setting", [{"rate": -1}, {"rate": float("nan")}, {"rate": "fast"}, {"ordered": "yes"}])
+async def test_a_wrong_setting_is_refused(client, setting):
+    with pytest.raises(ottla.ConfigError):
+        await client.admin.set_queue("wrong", **setting)
