@@ -30,6 +30,7 @@ nav:
       - guides/python.md
       - guides/groups.md
       - guides/queues.md
+      - guides/ordered-queues.md
       - guides/web-services.md
       - guides/django.md
       - guides/schemas.md

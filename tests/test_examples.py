@@ -11,6 +11,7 @@ import pytest
 from aiohttp.test_utils import TestClient as HttpClient, TestServer as HttpServer
 
 import ottla.client as ottla
+import ottla.client.sync as ottla_sync
 from ottla.client.testing import cluster
 
 EXAMPLES = Path(__file__).parents[1] / "examples"
@@ -64,6 +65,26 @@ def test_a_job_is_retried_and_another_is_rejected(servers, tmp_path):
         "sent to ann@example.com at attempt 1",
         "sent to bob@busy.example.com at attempt 2",
     ]
+
+
+def test_ordered_calls_repeat_only_what_was_running_at_a_kill(servers, tmp_path):
+    example = EXAMPLES / "ordered_calls.py"
+    assert len(example.read_text().splitlines()) <= 40
+    with ottla_sync.connect(servers) as client:
+        client.admin.set_queue("callers", lock_s=1)
+    lines = []
+    for count in (100, 300):
+        environment = os.environ | {"OTTLA_SERVERS": servers}
+        with subprocess.Popen([sys.executable, example], env=environment, stdout=subprocess.PIPE, text=True) as worker:
+            while len(set(lines)) < count:
+                lines.append(worker.stdout.readline())
+                assert lines[-1]
+            worker.kill()
+            lines += worker.stdout.readlines()
+    assert len(lines) <= 300 + 20
+    for customer in range(30):
+        calls = [int(line.split()[-1]) for line in lines if line.startswith(f"customer-{customer} ")]
+        assert (calls, set(calls)) == (sorted(calls), set(range(10)))
 
 
 def test_the_analysis_sums_the_newest_sales(servers, tmp_path):

@@ -216,6 +216,21 @@ async def committed(decided: Iterable[SharePartition]) -> dict[SharePartition, E
     return errors
 
 
+def _begin_locks(
+    acquired_records: list[AcquiredRecords],
+    errors: Mapping[SharePartition, ErrorCode],
+    refused: dict[SharePartitionKey, ApiError],
+) -> list[AcquiredRecords]:
+    """Begin the locks of the acquisitions that are committed, and return these. Adds the others to ``refused``."""
+    for each in acquired_records:
+        if each.share_partition not in errors:
+            each.share_partition.begin_locks(each)
+        else:
+            moved = ApiError(errors[each.share_partition], "the partition has moved")
+            refused[each.share_partition.key] = each.share_partition.closed or moved
+    return [each for each in acquired_records if each.share_partition.key not in refused]
+
+
 def confirmed(
     acknowledgements: Sequence[AcknowledgementBatch],
     results: Sequence[ErrorCode],
@@ -472,12 +487,9 @@ class SharePartitionManager:
         results, touched = await self._decide(acknowledgements)
         found, refused = self._find(fetch.keys)
         acquired_records, available = acquire_now(fetch, found, refused)
-        if self._permits and found and not (acquired_records or fetch.wait_s):
-            permits = self._permits.get(found[0].key.group)
-            if permits is not None and permits.response is not None:  # a slot that is free now is no reason to wait
-                await asyncio.wait([permits.response], timeout=RESERVE_S)
-                acquired_records, available = acquire_now(fetch, [each for each in found if each.leads], refused)
-        if not acquired_records and not available and found and fetch.wait_s and not touched and not self._finishing:
+        if self._permits and not acquired_records and await self._wait_for_reservation(fetch):
+            acquired_records, available = acquire_now(fetch, [each for each in found if each.leads], refused)
+        if found and fetch.wait_s and not (acquired_records or available or touched or self._finishing):
             waiting = await self._wait(fetch, found)
             acquired_records, available = waiting.acquired_records, waiting.available
             refused |= waiting.refused
@@ -487,14 +499,16 @@ class SharePartitionManager:
             for each in acquired_records:
                 each.share_partition.give_back(each)
             raise
-        for each in acquired_records:
-            if each.share_partition not in errors:
-                each.share_partition.begin_locks(each)
-            else:
-                moved = ApiError(errors[each.share_partition], "the partition has moved")
-                refused[each.share_partition.key] = each.share_partition.closed or moved
-        sent = [each for each in acquired_records if each.share_partition.key not in refused]
+        sent = _begin_locks(acquired_records, errors, refused)
         return ShareFetchResult(sent, refused, available, confirmed(acknowledgements, results, errors))
+
+    async def _wait_for_reservation(self, fetch: ShareFetch) -> bool:
+        """Let a fetch that does not wait for jobs learn whether its group's rate permits some now."""
+        permits = self._permits.get(fetch.keys[0].group) if fetch.keys and not fetch.wait_s else None
+        if permits is None or permits.response is None:
+            return False
+        await asyncio.wait([permits.response], timeout=RESERVE_S)
+        return True
 
     def _find(
         self, keys: Iterable[SharePartitionKey]
