@@ -4,17 +4,16 @@ from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Mapping
 from contextlib import aclosing
 from types import TracebackType
-from typing import Generic, Self
 
-from ottla.common.durations import Duration, seconds_from_zero
 from ottla.log.batch.records import RecordBatch
 from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicPartition
 from ottla.protocol.log_ends import with_plain_end
 from ottla.protocol.offsets import AT_TIME, EARLIEST, LATEST, OffsetResult
 
+from .base_consumer import BaseConsumer
 from .cluster.metadata import Cluster
+from .cluster.tasks import despite_cancellation
 from .consume.arguments import (
-    check_batches,
     check_count,
     check_ends,
     check_offset,
@@ -23,15 +22,16 @@ from .consume.arguments import (
     chosen_partitions,
     is_whole,
 )
-from .consume.fetcher import BatchMemory, Fetcher
+from .consume.fetcher import BatchMemory
 from .consume.last_records import seek_to_last
 from .consume.offsets import list_offsets, offsets_for_time
 from .consume.options import ConsumerOptions, LogTruncated, PartitionState, consumer_closed
-from .consume.reader import Decode, Decoding, RecordReader, corrupt
-from .consume.single_reader import Loop, ReaderGuard
+from .consume.reader import Decoding, corrupt
+from .consume.runner import DELIVERY_RECORDS
+from .consume.unfinished_records import Delivery
 from .errors import ConfigError, OttlaError, TopicNotFound
 from .metrics import ConsumerMetrics
-from .records import ConsumerRecord, K, RecordColumns, V
+from .records import ConsumerRecord, K, V
 
 __all__ = ["Consumer", "ConsumerOptions", "ConsumerRecord", "LogTruncated", "check_start", "corrupt"]
 
@@ -45,10 +45,10 @@ def check_start(start: str | int) -> None:
         check_offset(start)
 
 
-class Consumer(Generic[K, V]):
-    """A consumer without a group, created by ``Client.consumer``. Use it as a context manager and iterate over it.
+class Consumer(BaseConsumer[K, V]):
+    """A consumer without a group, created by ``Client.consumer``. Use it as a context manager.
 
-    It prefetches records in the background, up to ``prefetch_bytes``. Only one task at a time may read from it.
+    Call ``run`` or iterate over it, in one task at a time. It prefetches records, up to ``prefetch_bytes``.
 
     Example:
 
@@ -66,25 +66,14 @@ class Consumer(Generic[K, V]):
         options: ConsumerOptions,
         decoding: Decoding | None = None,
     ) -> None:
-        options.check()
+        super().__init__(cluster, options, decoding, f"topic {topic}")
         start = with_plain_end(start)
         check_start(start)
         numbers = chosen_partitions(partitions)
-        self._cluster = cluster
-        self._options = options
         self.topic = topic
         self._topic_id: TopicId | None = None
         self._start = start
         self._numbers = numbers
-        self._started_s = cluster.clock.monotonic()
-        self._fetcher = Fetcher(cluster, options)
-        self._reader = RecordReader(self._fetcher, cluster.clock, decoding or Decoding())
-        self._alone = ReaderGuard()
-        self._filling: list[ConsumerRecord[K, V]] = []
-        self._given_back = 0  # records that the reader returned, but that were not shown to the user
-        self.handed_over: deque[ConsumerRecord[K, V]] = (
-            deque()
-        )  # passed to another thread, but not shown to the user yet
 
     # --- lifecycle ----------------------------------------------------------------------------------------------------
 
@@ -112,11 +101,6 @@ class Consumer(Generic[K, V]):
             self._fetcher.add(PartitionState(self.topic, topic_id, number, self._start) for number in numbers)
         return topic_id
 
-    @property
-    def closed(self) -> bool:
-        """Whether ``close`` was called."""
-        return self._fetcher.closed
-
     def _check_open(self) -> None:
         """Raise an error if the consumer is closed."""
         if self._fetcher.closed:
@@ -125,19 +109,11 @@ class Consumer(Generic[K, V]):
     async def close(self) -> None:
         """Stop fetching. Idempotent. ``position`` still works afterwards."""
         self._cluster.check_loop()
-        self.take_back()
-        self._alone.may_be_taken = True
-        self._fetcher.shut()
+        self._shut()
+        if not self._unfinished.concurrency:  # ``run`` ends its deliveries itself
+            self._unfinished.finish()
         self._reader.close()
-        await self._fetcher.close()
-
-    async def __aenter__(self) -> Self:
-        try:
-            await self.start()
-        except BaseException:
-            await self.close()
-            raise
-        return self
+        await despite_cancellation(self._fetcher.close())
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -146,117 +122,27 @@ class Consumer(Generic[K, V]):
 
     # --- reading -----------------------------------------------------------------------------------------------------
 
-    def __aiter__(self) -> AsyncIterator[ConsumerRecord[K, V]]:
-        return self._alone.looped(self._records)
-
-    async def _records(self, loop: Loop) -> AsyncGenerator[ConsumerRecord[K, V], None]:
-        """Do the same as repeated ``__anext__`` calls, but without a coroutine for each record."""
-        await self._ready()
-        self._alone.enter(loop)
-        while True:
-            for record in self._reader.here():
-                yield record
-            with self._alone:
-                await self._reader.turn()
-
-    async def _ready(self) -> None:
-        await self._found()
-        self._alone.check()
-
-    async def __anext__(self) -> ConsumerRecord[K, V]:
-        """Return the next record. Waits for it without a timeout.
-
-        Raises CorruptBatchError, UndecodableRecord, LogTruncated, TopicNotFound, or RequestFailed with
-        OFFSET_OUT_OF_RANGE. After each of these, ``seek`` continues the consumer. Raises ConsumerBusy if another task
-        reads.
-        """
-        if self._alone.may_be_taken:
-            await self._ready()
-        record = self._reader.take()
-        if record is None:
-            with self._alone:
-                record = await self._reader.next()
-        return record
-
-    async def poll(self, timeout_s: Duration) -> ConsumerRecord[K, V] | None:
-        """Return the next record, or None if there is none within ``timeout_s``. Raises as iteration does."""
-        return next(iter(await self.take_records(1, seconds_from_zero("timeout_s", timeout_s))), None)
-
     async def take_records(self, max_records: int, timeout_s: float | None) -> list[ConsumerRecord[K, V]]:
         """Return the records that have arrived, after waiting up to ``timeout_s`` for the first one."""
-        await self._ready()
         return await self._next_batch(max_records, 0.0, timeout_s)
 
-    def batches(self, max_records: int = 500, max_wait: float = 0.2) -> AsyncIterator[list[ConsumerRecord[K, V]]]:
-        """Iterate over lists of 1 to ``max_records`` records.
+    @property
+    def handed_over(self) -> deque[ConsumerRecord[K, V]]:
+        """The records that were passed to another thread, but not shown to the user yet."""
+        return deque(self._unfinished.pending())
 
-        A list ends when it is full, or ``max_wait`` seconds after its first record. There is no timeout for the first
-        record.
-        """
-        check_batches(max_records, max_wait)
-        return self._alone.looped(lambda loop: self._batches(loop, max_records, max_wait))
-
-    async def _batches(
-        self, loop: Loop, max_records: int, max_wait: float
-    ) -> AsyncGenerator[list[ConsumerRecord[K, V]], None]:
-        await self._ready()
-        self._alone.enter(loop)
-        while True:
-            if batch := await self._next_batch(max_records, max_wait, None):
-                yield batch
-
-    async def _next_batch(
-        self, max_records: int, max_wait: float, timeout_s: float | None
-    ) -> list[ConsumerRecord[K, V]]:
-        with self._alone:
-            if (first := self._reader.take() or await self._reader.poll(timeout_s)) is None:
-                return []
-            batch = self._filling = [first]
+    async def _next_delivery_of(
+        self, records: AsyncIterator[ConsumerRecord[K, V]]
+    ) -> tuple[Delivery, Exception | None]:
+        """Return the next records of ``read_to_end`` for another thread, and the exception that follows them."""
+        self._unfinished.finish()
+        with self._unfinished.collecting(delivery := Delivery([])):
             try:
-                await self._reader.fill(batch, max_records, max_wait)
-                self._check_open()  # by another task
-            except BaseException:
-                self._give_back(batch)
-                raise
-            finally:
-                self._filling = []
-        return batch
-
-    def columns(self, max_records: int = 5_000) -> AsyncIterator[RecordColumns[K, V]]:
-        """Iterate over records as columns: lists of 1 to ``max_records`` keys, values and so on, of one partition.
-
-        This is the fastest way to read, because no object is created for each record. It waits only for the first
-        record of each item.
-        """
-        check_batches(max_records, 0)
-        return self._alone.looped(lambda loop: self._columns(loop, max_records))
-
-    async def _columns(self, loop: Loop, max_records: int) -> AsyncGenerator[RecordColumns[K, V], None]:
-        await self._ready()
-        self._alone.enter(loop)
-        while True:
-            with self._alone:
-                if self._reader.decodes or self._reader.learns:
-                    batch: list[ConsumerRecord[K, V]] = [await self._reader.next()]
-                    await self._reader.fill(batch, max_records, None)
-                    found: RecordColumns[K, V] | None = RecordColumns.of(batch)
-                elif (found := self._reader.take_columns(max_records)) is None:
-                    await self._reader.turn()
-            if found is not None:
-                yield found
-
-    def take_back(self) -> None:
-        """Make the records that another thread fetched, but did not show to the user, the next to be read."""
-        records = list(self.handed_over)
-        self.handed_over.clear()
-        self._give_back(records)
-
-    def _give_back(self, records: list[ConsumerRecord[K, V]]) -> None:
-        """Make these records, which the user has not seen, the next to be read."""
-        self._given_back += len(records)
-        firsts = {record.partition: record.offset for record in reversed(records)}
-        for number, offset in firsts.items():
-            self._fetcher.seek(self._partition(number), Offset(offset))
+                while len(delivery.records) < DELIVERY_RECORDS:
+                    delivery.records.append(await anext(records))
+            except Exception as end:  # StopAsyncIteration is one
+                return delivery, end
+        return delivery, None
 
     async def seek_to_last(self, count: int) -> None:
         """Continue at the last ``count`` records of all partitions together, the newest by timestamp.
@@ -264,6 +150,7 @@ class Consumer(Generic[K, V]):
         If there are fewer, continue at the first record. Raises OttlaError.
         """
         check_count(count)
+        self._unfinished.withdraw(self._fetcher.partitions)
         await seek_to_last(self, count)
 
     async def read_to_end(self, ends: Mapping[int, int] | None = None) -> AsyncIterator[ConsumerRecord[K, V]]:
@@ -290,7 +177,7 @@ class Consumer(Generic[K, V]):
             self._fetcher.fetch_until(ends)
             while True:
                 await self._reader.learn()
-                yield self._reader.here()
+                yield self._reader.buffered()
                 self._hold_what_is_done(ends, held)
                 if len(held) == len(self._fetcher.partitions):
                     return
@@ -328,16 +215,13 @@ class Consumer(Generic[K, V]):
         """Reserve from ``memory`` before each batch is decoded, and keep only one decoded batch. Nodes use this."""
         self._fetcher.memory = memory
 
-    def decode_elsewhere(self) -> Decode | None:
-        """Leave decoding to another thread, as ``RecordReader.decode_elsewhere`` does."""
-        return self._reader.decode_elsewhere()
-
     async def fetch_batches(self) -> AsyncIterator[tuple[int, RecordBatch]]:
         """Iterate over partition numbers and stored batches, for tools that copy or measure.
 
         The first batch may begin before the position. Do not mix this with reading records.
         """
         await self._found()
+        self._unfinished.finish()
         while True:
             fetched = await self._fetcher.next(None)
             assert fetched is not None
@@ -348,14 +232,15 @@ class Consumer(Generic[K, V]):
     def metrics(self) -> ConsumerMetrics:
         """Return the consumer's metrics."""
         partitions = self._fetcher.partitions.values()
+        positions = self._unfinished.positions(partitions)
         return ConsumerMetrics(
             group=None,
             topics=(self.topic,),
             partitions=len(partitions),
-            records_read=self._reader.records_read - self._given_back - len(self.handed_over),
+            records_read=self._reader.records_read - self._unfinished.undelivered_count,
             unreadable_records=self._reader.unreadable_records,
             buffered_bytes=self._fetcher.read_ahead.buffered_bytes,
-            lag=sum(partition.lag(self.position(partition.number)) or 0 for partition in partitions),
+            lag=sum(partition.lag(positions[partition.key]) or 0 for partition in partitions),
             commits=0,
             seconds=self._cluster.clock.monotonic() - self._started_s,
         )
@@ -369,8 +254,7 @@ class Consumer(Generic[K, V]):
 
     def position(self, partition: int) -> int | None:
         """Return the offset of the next record, or None while "earliest" or "latest" is being looked up."""
-        first = (record.offset for record in tuple(self.handed_over) if record.partition == partition)
-        return next(first, self._partition(partition).position)
+        return self._position(self._partition(partition))
 
     async def seek(self, topic: str, partition: int, offset: int | str) -> None:
         """Continue at an offset, "earliest" or "latest". This also continues a partition that failed.
@@ -384,9 +268,7 @@ class Consumer(Generic[K, V]):
         if isinstance(offset, str):
             offset = (await self._offsets((partition,), offset))[partition]
         check_offset(offset)
-        kept = [record for record in self._filling if record.partition != partition]
-        self._given_back += len(self._filling) - len(kept)
-        self._filling[:] = kept  # a batch that another task is waiting for continues there, too
+        self._unfinished.forget((target.key,))
         self._fetcher.seek(target, Offset(offset))
 
     def continue_at(self, partition: int, offset: int, leader_epoch: int | None = None, *, waits: bool = False) -> None:
@@ -413,6 +295,7 @@ class Consumer(Generic[K, V]):
         """Return no more records of these partitions until ``resume``. Without arguments it pauses all."""
         self._check_open()
         paused = [self._partition(number) for number in partitions or self.partitions]
+        self._unfinished.withdraw({partition.key for partition in paused})
         self._fetcher.pause(paused)
 
     def resume(self, *partitions: int) -> None:

@@ -4,9 +4,8 @@ import asyncio
 import contextvars
 import inspect
 import os
-from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, ExitStack, closing, suppress
-from time import monotonic
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, ExitStack, suppress
 from typing import Any, TypeVar
 
 from .errors import ConfigError
@@ -161,49 +160,3 @@ class HandlerThreads:
         """End the threads after their calls."""
         for _ in range(self._count):
             self._calls.put(None)
-
-
-async def run_handler(
-    take: Callable[[], Awaitable[T | None]],
-    handler: Callable[[T], object],
-    finished: Callable[[], None],
-    failed: Callable[[T | None, BaseException], None],
-) -> None:
-    """Call the handler with each record of ``take``, until that returns None or either raises an exception.
-
-    ``finished`` is called after each record. ``failed`` gets the exception, with the record if the handler has raised
-    it. A handler that catches the cancellation of this call has not finished its record.
-    """
-    caller = asyncio.current_task()
-    assert caller is not None
-    cancellations = caller.cancelling()
-
-    async def call(record: T, threads: HandlerThreads) -> None:
-        result, error = (handler(record), None) if is_coroutine else await asyncio.shield(threads.call(handler, record))
-        if error is not None:
-            raise error
-        if result is not None:
-            await completed(result)
-        if caller.cancelling() > cancellations:
-            raise asyncio.CancelledError
-
-    async def work(threads: HandlerThreads) -> None:
-        turn_ends_s = 0.0
-        while True:
-            record = None
-            try:
-                if (record := await take()) is None:
-                    return
-                await call(record, threads)
-            except BaseException as error:
-                failed(record, error)
-                raise
-            finished()
-            if monotonic() > turn_ends_s:  # a handler that never waits would stop heartbeats, commits and requests
-                await asyncio.sleep(0)
-                turn_ends_s = monotonic() + TURN_S
-
-    is_coroutine = is_async(handler)
-    with closing(HandlerThreads()) as threads:
-        # In a task of its own, the handler's timeouts and task groups do not count as cancellations of the caller.
-        await asyncio.create_task(work(threads), name="ottla-handler")

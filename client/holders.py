@@ -1,11 +1,12 @@
-"""Knows whether the task or thread that has received a record or job has finished it.
+"""Infers how a loop over a consumer or queue has ended, which Python does not tell an iterator.
 
 A loop finishes a record by requesting the next one, or by leaving the consumer's block normally. But the block and the
 loop may be in different tasks: a web service opens the consumer at its start, reads in a background task, and cancels
 that at shutdown. So each record has a *holder*, and is finished only if its holder was not interrupted, and either is
 the caller or has returned.
 
-An exception that the holder itself catches around its loop looks like ``break``. ``GroupConsumer.run`` avoids that.
+An exception that the holder itself catches around its loop looks like ``break``. ``run`` sees how its handler ends,
+and uses nothing of this module.
 """
 
 import asyncio
@@ -13,13 +14,45 @@ import sys
 import threading
 import weakref
 from abc import ABC, abstractmethod
+from collections.abc import AsyncGenerator, Callable
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, TypeVar
 
-calling_thread: ContextVar[threading.Thread | None] = ContextVar("calling_thread", default=None)
-"""The thread of the blocking SDK's user that waits for the current task."""
+from .native_threads import calling_thread
+
+T = TypeVar("T")
+
 _reading_task: ContextVar[int] = ContextVar("reading_task", default=0)
 """The id of the task that reads. Its children inherit it, as that of ``asyncio.wait_for(consumer.close(), 5)`` does."""
+
+
+class Loop:
+    """An ``async for``. It has a weak reference to its generator, which dies when the loop is left."""
+
+    __slots__ = ("_generator", "task")
+
+    def __init__(self) -> None:
+        self._generator: Callable[[], Any] = lambda: None
+        self.task: asyncio.Task[Any] | None = None
+
+    @classmethod
+    def over(
+        cls, begin: "Callable[[Loop], AsyncGenerator[T, None]]", on_left: Callable[[], object]
+    ) -> AsyncGenerator[T, None]:
+        """Return the generator that ``begin`` makes for a new loop.
+
+        ``on_left`` is called when the loop is left, before its task can catch the exception that has ended it.
+        """
+        generator = begin(loop := cls())
+        loop._generator = weakref.ref(generator, lambda _: on_left())
+        return generator
+
+    @property
+    def is_active(self) -> bool:
+        """Whether a living task is still in the loop."""
+        if (generator := self._generator()) is None or generator.ag_frame is None:
+            return False
+        return self.task is not None and not self.task.done()
 
 
 class Holder(ABC):
@@ -29,7 +62,7 @@ class Holder(ABC):
 
     def __init__(self) -> None:
         self._interruption: BaseException | None = None
-        self._shown = last_shown_error()
+        self._shown = _last_shown_error()
 
     @property
     @abstractmethod
@@ -58,17 +91,22 @@ class Holder(ABC):
             return self._interruption
         if self.has_ended:
             return self._ending()
-        return shown if (shown := last_shown_error()) is not self._shown and self.is_caller() else None
+        return shown if (shown := _last_shown_error()) is not self._shown and self.is_caller() else None
 
     def has_finished(self) -> bool:
         """Return whether the work is finished, now that the caller closes, or requests more."""
         return self.interruption is None and (self.is_caller() or self.has_ended)
 
 
-def last_shown_error() -> BaseException | None:
+def _last_shown_error() -> BaseException | None:
     """Return the exception that last ended a cell of a notebook, or a statement at Python's prompt."""
     error: BaseException | None = vars(sys).get("last_value")
     return error
+
+
+def blocking_reader() -> object:
+    """Return a value that changes with the thread, and after an exception in a notebook."""
+    return threading.current_thread(), _last_shown_error()
 
 
 def current_holder() -> Holder:

@@ -334,7 +334,7 @@ class Client(BlockingWrapper):
 
         inner, decode = self._background.call(make)
         if group is None and pattern is None:
-            return Consumer(inner, self._background, decode)
+            return Consumer(inner, self._background, worker, decode)
         return GroupConsumer(inner, self._background, worker, decode)
 
     def queue(

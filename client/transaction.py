@@ -147,7 +147,7 @@ class Transaction(SendsColumns[K, V]):
                 await self._id.commit(timeout_s=self._options.delivery_timeout_s)
         except (TransactionAborted, Fenced):
             if consumed is not None:
-                consumed.put_back()
+                consumed.rewind()
             raise
         except BaseException as unknown:
             if consumed is not None:
@@ -190,7 +190,7 @@ class Transaction(SendsColumns[K, V]):
                 await self._abort_sent(failure, error)
         finally:
             if self._consumed is not None:
-                self._consumed.put_back()
+                self._consumed.rewind()
 
     async def _abort_sent(self, failure: TransactionAborted, error: BaseException) -> None:
         # Even if no record was stored, a leader may have added its partition, which the next transaction would inherit.

@@ -6,6 +6,7 @@ from .errors import ConfigError
 from .units import DURATION, amount
 
 Duration = float | timedelta | str
+_ZERO_TEXTS = {f"0{unit}" for unit in DURATION.units}
 
 
 def seconds_of(name: str, given: Duration) -> float:
@@ -30,4 +31,5 @@ def seconds_of(name: str, given: Duration) -> float:
 
 def seconds_from_zero(name: str, given: Duration) -> float:
     """Return a duration, which may be 0, in seconds. Raises ConfigError."""
-    return seconds_of(name, given) if given not in (0, "0", "0s", timedelta(0)) else 0.0
+    is_zero = given in (0, "0", timedelta(0)) or (isinstance(given, str) and given in _ZERO_TEXTS)
+    return 0.0 if is_zero and not isinstance(given, bool) else seconds_of(name, given)

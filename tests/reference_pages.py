@@ -30,18 +30,20 @@ INTERNAL = {
     "App": "is_transactional old_records written_topics",
     "Avro Json Protobuf": "bound",
     "Batch RecordColumns": "of by_partition",
-    "Consumer": "take_back limit_memory decode_elsewhere continue_at leader_epoch failure",
+    "Consumer": (
+        "limit_memory decode_elsewhere continue_at leader_epoch failure take_records stretches_to_end handed_over"
+    ),
     "ConsumerOptions GroupOptions ProducerOptions": "chosen_assignors acks_number limits",
-    "GroupConsumer": "decode_elsewhere take_lease show lease_moved take_part",
+    "GroupConsumer": "decode_elsewhere take_part run_failed commit_finished",
     "Job": "failed",
     "Producer Transaction": "encoded send_encoded encoded_columns send_encoded_columns",
-    "Queue": "settle",
+    "Queue": "settle entered interrupted",
     "Store": (
         "fold framed unframed raw_keys stored remove committed prefetch load changes changed_bytes commit roll_back"
     ),
     "Table": "converter chunks rows_of log_warnings",
 }
-"""By class, the methods that other modules of Ottla call. The page names them without a description."""
+"""By class, the methods that other modules of Ottla call. The page leaves them out."""
 EXAMPLE = "\nExample:\n\n"
 """In a docstring, the rest is indented code, which test_docstring_examples.py runs."""
 API_HEAD = f"""# Python API
@@ -104,11 +106,6 @@ def _members(kind):
                 yield f"\n#### {kind.__name__}.{name}\n\n`{head}`\n\n{doc}\n"
 
 
-def _internal_note(kind):
-    names = ", ".join(f"`{name}`" for name in sorted(_internal_names(kind)) if hasattr(kind, name))
-    return [f"Methods for Ottla's own use: {names}.\n"] if names else []
-
-
 def _has_public_constructor(kind):
     """Return whether programs create the objects of a class themselves, with a constructor that its source has."""
     is_written = any(getattr(node, "name", "") == "__init__" for node in _definition(kind).body)
@@ -132,7 +129,7 @@ def _entry(name, thing):
     elif inspect.isclass(thing):
         if issubclass(thing, Exception) and hasattr(thing, "code"):
             lines.append(f"It is a `{thing.__base__.__name__}` with the [code](errors.md) `{thing.code}`.\n")
-        lines += [*_internal_note(thing), *_members(thing)]
+        lines += _members(thing)
     return lines
 
 

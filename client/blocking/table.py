@@ -76,7 +76,7 @@ class Table(BlockingWrapper):
     def _batches(self, form: str) -> Iterator[pa.RecordBatch]:
         inner = self._inner
         converter = inner.converter(form)
-        chunks: Any = self._slices(inner.chunks(), 1)
+        chunks: Any = self._items(inner.chunks())
         try:
             with closing(chunks):
                 for chunk in chunks:

@@ -21,8 +21,7 @@ from types import FrameType
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from ..errors import OttlaError
-from ..holders import calling_thread
-from ..native_threads import SimpleQueue, in_callers_thread, native_lock, new_event_loop, start_thread
+from ..native_threads import SimpleQueue, calling_thread, in_callers_thread, native_lock, new_event_loop, start_thread
 from ..signals import flush_at_sigterm
 
 log = logging.getLogger("ottla.client")

@@ -1,31 +1,12 @@
 """The base class of the blocking SDK's objects."""
 
-from collections import deque
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-from ..consume.reader import Decode
-from ..records import ConsumerRecord
 from .threads import LoopThread
 
 T = TypeVar("T")
-
-AHEAD_MAX = 100
-"""The number of records that are fetched from the event loop's thread at a time."""
-
-
-def decode_records(
-    decode: Decode, records: Sequence[ConsumerRecord[Any, Any]]
-) -> tuple[list[ConsumerRecord[Any, Any] | None], Exception | None]:
-    """Decode records in the calling thread, up to the first error. Returns the decoded records and that error."""
-    result: list[ConsumerRecord[Any, Any] | None] = []
-    for record in records:
-        try:
-            result.append(decode(record))
-        except Exception as error:
-            return result, error
-    return result, None
 
 
 class BlockingWrapper:
@@ -58,29 +39,10 @@ class BlockingWrapper:
     ) -> None:
         self._background.run(lambda: self._inner.__aexit__(kind, error, trace))
 
-    def _slices(self, iterator: AsyncIterator[T], count: int, found: "deque[T] | None" = None) -> Iterator[T]:
-        """Iterate over an async generator, fetching ``count`` items at a time.
-
-        The generator must yield them without long waits. ``found`` is the queue for items that were not returned yet.
-        """
-        here: deque[T] = deque() if found is None else found
-
-        async def some() -> BaseException | None:
-            try:
-                while len(here) < count:
-                    here.append(await anext(iterator))
-            except (StopAsyncIteration, Exception) as error:
-                return error
-            return None
-
+    def _items(self, iterator: AsyncIterator[T]) -> Iterator[T]:
+        """Iterate over an async generator."""
         try:
-            while True:
-                end = self._background.run(some)
-                while here:
-                    yield here.popleft()
-                if isinstance(end, StopAsyncIteration):
-                    return
-                if end is not None:
-                    raise end
+            while (item := self._background.run(lambda: anext(iterator, None))) is not None:
+                yield item
         finally:
             self._background.clean_up(iterator.aclose)  # type: ignore[attr-defined]

@@ -4,6 +4,7 @@ import math
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
+from ottla.common.durations import seconds_from_zero
 from ottla.log.model import TopicId, TopicPartition
 
 from ..cluster.metadata import Cluster
@@ -83,11 +84,10 @@ def check_flag(name: str, value: Any) -> None:
         raise ConfigError(f"{name} is {value!r:.100}.", hint="Give True or False.")
 
 
-def check_batches(max_records: Any, max_wait: Any) -> None:
-    """Check the arguments of ``batches``."""
+def check_batches(max_records: Any, max_wait: Any) -> float:
+    """Check the arguments of ``batches``. Returns ``max_wait`` in seconds."""
     check_whole("max_records", max_records)
-    if max_wait != 0 or isinstance(max_wait, bool):
-        check_number("max_wait", max_wait)
+    return seconds_from_zero("max_wait", max_wait)
 
 
 def pair(key: Any) -> TopicPartition:

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.errors import CorruptBatch
-from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicIdPartition
+from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicIdPartition, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import (
     INITIAL_EPOCH,
@@ -33,10 +33,15 @@ PrefetchItem = FetchedBatch | FetchFailure
 
 
 class FetchBuffer:
-    """A queue of batches and errors in the order of their arrival. ``changed`` is set when an item is added."""
+    """A queue of batches and errors in the order of their arrival. ``changed`` is set when an item is added.
+
+    While a concurrent ``run`` handles a partition, ``pop`` sets its items aside. These do not count in
+    ``buffered_bytes``, so slow partitions leave the space to the others. ``partition_bytes`` still limits each.
+    """
 
     def __init__(self) -> None:
         self._items: deque[PrefetchItem] = deque()
+        self._aside: dict[TopicPartition, deque[PrefetchItem]] = {}
         self.changed = asyncio.Event()
         self.buffered_bytes = 0
 
@@ -55,10 +60,32 @@ class FetchBuffer:
         """Remove and return the next item, or None. Items of an older generation are skipped."""
         while self._items:
             item = self._items.popleft()
+            if self._aside and (aside := self._aside.get(item.partition.key)) is not None:
+                aside.append(item)
+                self.buffered_bytes -= _size(item)
+                continue
             self._count(item, -1)
             if item.generation == item.partition.generation:
                 return item
         return None
+
+    def set_aside(self, key: TopicPartition) -> None:
+        """Let ``pop`` return no items of this partition until ``put_in_line``."""
+        self._aside[key] = deque()
+
+    def is_aside(self, key: TopicPartition) -> bool:
+        """Return whether ``pop`` passes over this partition."""
+        return key in self._aside
+
+    def put_in_line(self, key: TopicPartition) -> None:
+        """Undo ``set_aside``. The items come first, since they have arrived before all others."""
+        self._restore(self._aside.pop(key))
+        self.changed.set()
+
+    def _restore(self, aside: deque[PrefetchItem]) -> None:
+        self.buffered_bytes += sum(map(_size, aside))
+        self._items.extendleft(reversed(aside))
+        aside.clear()
 
     def peek(self) -> PrefetchItem | None:
         """Return the item that ``pop`` would return."""
@@ -81,6 +108,9 @@ class FetchBuffer:
         """Drop all items of these partitions."""
         kept: deque[PrefetchItem] = deque()
         dropped = set(partitions)
+        for partition in dropped:
+            if aside := self._aside.get(partition.key):
+                self._restore(aside)
         for item in self._items:
             if item.partition in dropped:
                 self._count(item, -1)
@@ -90,6 +120,8 @@ class FetchBuffer:
 
     def clear(self) -> None:
         """Drop all items, and wake the reader."""
+        for aside in self._aside.values():
+            self._restore(aside)
         while self._items:
             self._count(self._items.popleft(), -1)
         self.changed.set()
@@ -103,6 +135,10 @@ class FetchBuffer:
         if isinstance(item, FetchedBatch):
             item.partition.buffered_bytes += sign * item.batch.size_bytes
             self.buffered_bytes += sign * item.batch.size_bytes
+
+
+def _size(item: PrefetchItem) -> int:
+    return item.batch.size_bytes if isinstance(item, FetchedBatch) else 0
 
 
 # --- fetch exchange ---------------------------------------------------------------------------------------------------

@@ -187,14 +187,18 @@ class Fetcher:
         self.check()
         if self._denied:
             self._retry_denied()
+        before_bytes = self.read_ahead.buffered_bytes
         item = self.read_ahead.pop()
         if isinstance(item, FetchFailure):
             raise self._reported(item.partition, item.error)
-        if item is not None:
+        if item is not None or self.read_ahead.buffered_bytes < before_bytes:
             self._schedule()
+        if item is not None:
             return item
         for partition in self.partitions.values():
-            if partition.failure is not None and not partition.paused and not partition.held:
+            if partition.failure is None or partition.paused or partition.held:
+                continue
+            if not self.read_ahead.is_aside(partition.key):
                 raise self._reported(partition, partition.failure)
         return None
 

@@ -3,7 +3,8 @@
 import logging
 from bisect import bisect_left
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import islice
 from operator import length_hint
 from typing import Any, Literal, NamedTuple
@@ -22,6 +23,8 @@ from .fetcher import Fetcher
 from .options import FetchedBatch, PartitionState
 
 log = logging.getLogger("ottla.client")
+
+_new_tuple: Callable[..., ConsumerRecord[Any, Any]] = tuple.__new__
 
 
 # --- batch iterator ---------------------------------------------------------------------------------------------------
@@ -162,6 +165,7 @@ class RecordReader:
         self._fetcher = fetcher
         self._clock = clock
         self._decoding = decoding
+        self._decoded: Decode = partial(decoded, decoding)
         self._plain = decoding == Decoding()
         self._learns = decoding.learns
         self._unlearnt = False  # the current batch has schemas that are not known yet
@@ -180,7 +184,7 @@ class RecordReader:
         """The batch whose records are being returned, or the last one."""
         return self._opened
 
-    def here(self) -> Iterator[ConsumerRecord[Any, Any]]:
+    def buffered(self) -> Iterator[ConsumerRecord[Any, Any]]:
         """Iterate over the rest of the current batch, without waiting.
 
         The iterator also ends if the partition seeks elsewhere. Raises UndecodableRecord, which repeats until the
@@ -192,8 +196,8 @@ class RecordReader:
         return opened.rows if self._is_bare else self._each_decoded(opened)
 
     def take(self) -> ConsumerRecord[Any, Any] | None:
-        """Return the next record of the current batch, or None. Raises as ``here`` does."""
-        return next(self.here(), None)
+        """Return the next record of the current batch, or None. Raises as ``buffered`` does."""
+        return next(self.buffered(), None)
 
     def _each_decoded(self, opened: BatchIterator) -> Iterator[ConsumerRecord[Any, Any]]:
         while (record := opened.peek()) is not None:
@@ -225,6 +229,12 @@ class RecordReader:
             found.values,
             found.headers,
         )
+
+    async def next_columns(self, max_records: int) -> RecordColumns[Any, Any]:
+        """Do what ``take_columns`` does, after waiting for a record without a timeout."""
+        while (found := self.take_columns(max_records)) is None:
+            await self.open_next()
+        return found
 
     async def more_columns(self, max_records: int, max_wait: float) -> AsyncGenerator[RecordColumns[Any, Any], None]:
         """Iterate over further columns, until they have ``max_records`` or ``max_wait`` seconds have passed."""
@@ -262,26 +272,24 @@ class RecordReader:
         self._plain = self._is_bare = True
         return self._decoded
 
-    def _decoded(self, record: ConsumerRecord[Any, Any]) -> ConsumerRecord[Any, Any] | None:
-        return decoded(self._decoding, record)
-
-    async def next(self) -> ConsumerRecord[Any, Any]:
-        """Return the next record. Waits for it without a timeout."""
-        while (record := self.take()) is None:
-            await self.turn()
-        return record
+    @contextmanager
+    def undecoded(self) -> Iterator[Decode | None]:
+        """Do what ``decode_elsewhere`` does, until the end of the block."""
+        was_plain = self._plain
+        try:
+            yield self.decode_elsewhere()
+        finally:
+            self._plain = self._is_bare = was_plain
 
     async def poll(self, timeout_s: float | None) -> ConsumerRecord[Any, Any] | None:
         """Return the next record, or None if there is none within ``timeout_s``."""
-        if timeout_s is None:
-            return await self.next()
-        deadline_s = self._clock.monotonic() + timeout_s
+        deadline_s = self._clock.monotonic() + (timeout_s or 0.0)
         while (record := self.take()) is None:
-            if not await self.turn(max(0.0, deadline_s - self._clock.monotonic())):
+            if not await self.open_next(timeout_s and max(0.0, deadline_s - self._clock.monotonic())):
                 break
         return record
 
-    async def turn(self, timeout_s: float | None = None) -> bool:
+    async def open_next(self, timeout_s: float | None = None) -> bool:
         """Open the next batch. Returns False after ``timeout_s``. Raises as ``Fetcher.next`` and ``open`` do.
 
         Before a batch with schemas is read, this fetches them. If that fails, the next call tries again.
@@ -321,8 +329,10 @@ class RecordReader:
         deadline_s = self._clock.monotonic() + (max_wait or 0.0)
         try:
             while True:
-                batch += islice(self.here(), max_records - len(batch))
+                batch += islice(self.buffered(), max_records - len(batch))
                 if len(batch) >= max_records or max_wait is None or self._fetcher.memory is not None:
+                    return
+                if not max_wait and self._fetcher.read_ahead.peek() is None:  # saves a timer and a turn of the loop
                     return
                 fetched = await self._fetcher.next(max(0.0, deadline_s - self._clock.monotonic()))
                 if fetched is None:
@@ -331,6 +341,23 @@ class RecordReader:
                 await self.learn()
         except Exception:  # interceptors may raise anything
             return  # return the records so far; the next read raises the error again
+
+    async def fill_from_partition(self, batch: list[ConsumerRecord[Any, Any]], max_records: int) -> None:
+        """Add the rest of the current batch, and whole batches that follow it, until there are ``max_records``.
+
+        No batch stays open, so the next read may be for another partition.
+        """
+        assert self._opened is not None
+        partition = self._opened.partition
+        try:
+            batch += self.buffered()
+            while len(batch) < max_records and (fetched := self._fetcher.more_of(partition)) is not None:
+                self.open(fetched)
+                await self.learn()
+                batch += self.buffered()
+        except OttlaError:  # the partition's next read raises the error again
+            if self._unlearnt and partition.position is not None:
+                self._fetcher.seek(partition, partition.position)
 
     def open(self, fetched: FetchedBatch | None) -> None:
         """Decode a batch and make it the current one. Raises CorruptBatchError, and ConfigError without its codec.
@@ -382,23 +409,24 @@ class RecordReader:
 
 def decoded(decoding: Decoding, record: ConsumerRecord[Any, Any]) -> ConsumerRecord[Any, Any] | None:
     """Return the record that the user sees, or None if it is skipped. Raises UndecodableRecord, BadInterceptor."""
-    key: Any = record.key
-    value: Any = record.value
+    key_codec, value_codec = decoding.key, decoding.value
+    topic, partition, offset, timestamp_ms, key, value, headers = record
     what = "key"
     try:
-        if decoding.key is not None and key is not None:
-            key = decoding.key.decode(key)
+        if key_codec is not None and key is not None:
+            key = key_codec.decode(key)
         what = "value"
-        if decoding.value is not None and value is not None:
-            value = decoding.value.decode(value)
+        if value_codec is not None and value is not None:
+            value = value_codec.decode(value)
     except Exception as error:  # the codec may be the user's and raise anything
-        failure = UndecodableRecord(record.topic, record.partition, record.offset, what, error)
+        failure = UndecodableRecord(topic, partition, offset, what, error)
         if decoding.on_error == "raise":
             raise failure from error
         if decoding.on_error != "skip":
             decoding.on_error(failure)
         return None
-    result = record if key is record.key and value is record.value else record._replace(key=key, value=value)
+    # This takes a fifth of the time of ``_replace``, which costs more than decoding JSON.
+    result = _new_tuple(ConsumerRecord, (topic, partition, offset, timestamp_ms, key, value, headers))
     for interceptor in decoding.interceptors:
         result = interceptor(result)
         if not isinstance(result, ConsumerRecord) or result[:3] != record[:3]:

@@ -1,274 +1,387 @@
-"""Tracks the records that the user's handler has received but not finished, which automatic commits must not pass."""
+"""The state of each record of a consumer, from its fetch until the application has finished it.
+
+Kafka's consumer keeps one position for each partition, and counts all that ``poll`` has returned as processed at the
+next ``poll``. This one commits in the background and hands records to other threads, so it has two states between the
+fetch buffer and the committable offset. ``UnfinishedRecords`` alone changes them:
+
+    state      the record is                                   position   commit     a revocation
+    FETCHED    in the log, the fetch buffer or the open batch  before it  before it  drops it
+    PENDING    in a ``Delivery``, but not shown yet            before it  before it  withdraws it
+    IN_FLIGHT  with the application                            after it   before it  waits for it
+    FINISHED   processed, or skipped by ``on_error``           after it   after it   commits it
+
+    event                                                method       FETCHED    PENDING    IN_FLIGHT
+    a list is collected, or records go to a thread       collecting   PENDING
+    the application gets the record                      deliver      IN_FLIGHT  IN_FLIGHT
+    its handler returns, or it calls ``commit``          acknowledge                        FINISHED
+    a loop requests more                                 finish                  FETCHED    FINISHED
+    pause, revocation, close, or a cancelled read        withdraw                FETCHED
+    its handler fails, or its loop is interrupted        rewind                  FETCHED    FETCHED
+    seek, or the partition is lost                       forget                  dropped    dropped
+
+Going back to FETCHED is a seek. ``run`` knows how its handler has ended. Of a loop that is only inferred, by the
+``holder`` (holders.py).
+
+Invariants: In each partition the states follow the offsets: FINISHED, IN_FLIGHT, PENDING, FETCHED. A partition's
+records are in at most one delivery, so it is processed in order. All methods run in the event loop, except
+``Delivery.each`` and ``Delivery.acknowledge``.
+"""
 
 import asyncio
-import contextlib
-from collections.abc import Collection
-from typing import Any
+import logging
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from typing import Any, Protocol
 
 from ottla.common.clock import Clock
-from ottla.log.model import TopicPartition
+from ottla.log.model import Offset, TopicPartition
 
 from ..records import ConsumerRecord, RecordColumns
+from .fetcher import Fetcher
+from .options import PartitionState
+from .reader import Decode
+
+log = logging.getLogger("ottla.client")
+
+Record = ConsumerRecord[Any, Any]
+Key = tuple[str, int]
 
 
-class Lease:
-    """A list of records that the handler received together.
+class Delivery:
+    """Records on their way to the application. Two indices give their states, so a transition is one assignment.
 
-    ``index`` is the record that the handler works on; all before it are finished. -1 means that the handler has not
-    reached the first record, which may still be being decoded.
+        records[:finished]  FINISHED    records[finished:delivered]  IN_FLIGHT    records[delivered:]  PENDING
 
-    With ``one_by_one`` the handler sees one record at a time, and later ones can still be taken back. ``taken_back``
-    has, by partition, the index from which the handler skips the records.
+    ``withdrawn`` has, by partition, the index from which the records no longer belong to the delivery.
 
-    With ``filling`` the list is still being collected. The handler has none of the records, and may never get them.
-
-    Another thread may advance ``index`` and then call ``shows``. Records that it reached before a ``take_back`` stay
-    with it, however late it calls. A record reached during the ``take_back`` may be handled and also read again.
+    No lock is needed. The application's thread raises ``delivered`` and then reads ``withdrawn``, and the event loop
+    copies ``delivered`` into ``withdrawn`` in one step. So a record is either shown or withdrawn.
     """
 
-    __slots__ = ("done", "filling", "index", "one_by_one", "records", "taken_back")
+    __slots__ = ("delivered", "finished", "is_collecting", "records", "withdrawn")
 
-    def __init__(
-        self, records: list[ConsumerRecord[Any, Any]], *, one_by_one: bool = False, filling: bool = False
-    ) -> None:
+    def __init__(self, records: list[Record], delivered: int = 0) -> None:
         self.records = records
-        self.filling = filling
-        self.index = 0
-        self.done = -1  # the index of a finished record that the handler has not moved on from
-        self.one_by_one = one_by_one
-        self.taken_back: dict[TopicPartition, int] = {}
+        self.finished = 0
+        self.delivered = delivered
+        self.withdrawn: dict[Key, int] = {}
+        self.is_collecting = False  # while it is, the list grows, and withdrawn records are removed from it
 
-    def unfinished(self, key: TopicPartition) -> list[int]:
-        """Return the partition's unfinished offsets in order, without the records that were taken back."""
-        index = self.index
-        end = self.taken_back.get(key, len(self.records))
-        begin = index + (self.done == index)
-        return [record.offset for record in self.records[begin:end] if (record.topic, record.partition) == key]
+    def each(self, decode: Decode | None, on_progress: Callable[[], object]) -> Iterator[Record]:
+        """Deliver the records one by one. Each is finished when the next is requested.
 
-    def is_handling(self, key: TopicPartition) -> bool:
-        """Return whether the handler is working on a record of the partition."""
-        index = self.index
-        end = index + 1 if self.one_by_one else len(self.records)
-        begin = index + (self.done == index)
-        return any((record.topic, record.partition) == key for record in self.records[begin:end])
+        A record that ``decode`` refuses stays pending. ``on_progress`` is called if a revocation may be waiting.
+        """
+        withdrawn = self.withdrawn
+        for index, stored in enumerate(self.records):
+            if withdrawn and not self.has(index):
+                continue
+            record = stored if decode is None else decode(stored)
+            self.delivered = end = index + 1
+            if record is not None and (not withdrawn or self.has(index)):
+                yield record
+            self.finished = end
+            if withdrawn:
+                on_progress()
 
-    def behind(self, key: TopicPartition) -> int | None:
-        """Return the partition's first offset that the handler has not seen yet, or None."""
-        if self.filling:
-            return self._first(key, 0)
-        if not self.one_by_one or key in self.taken_back:
-            return None
-        return self._first(key, self.index + 1)
+    def acknowledge(self) -> None:
+        """Finish the records in flight."""
+        self.finished = self.delivered
 
-    def _first(self, key: TopicPartition, index: int) -> int | None:
-        later = self.records[index:]
-        return next((record.offset for record in later if (record.topic, record.partition) == key), None)
+    def has(self, index: int) -> bool:
+        """Return whether the record at ``index`` was not withdrawn."""
+        return index < self.withdrawn.get(self.records[index][:2], len(self.records))
 
-    def shows(self, index: int) -> bool:
-        """Return whether the handler may see the record at ``index``, i.e. it was not taken back."""
-        record = self.records[index]
-        return index < self.taken_back.get(TopicPartition(record.topic, record.partition), len(self.records))
+    def between(self, begin: int, end: int | None = None) -> list[Record]:
+        """Return the records at these indices, without the withdrawn ones."""
+        if not self.withdrawn:
+            return self.records[begin:end]
+        return [self.records[index] for index in range(len(self.records))[begin:end] if self.has(index)]
 
-    def take_back(self, keys: Collection[TopicPartition]) -> dict[TopicPartition, list[int]]:
-        """Withhold these partitions' later records from the handler. Returns their offsets by partition."""
-        first, unseen = self.index + 1, {}
-        for key in set(keys) - set(self.taken_back) if self.one_by_one else ():
-            self.taken_back[key] = first
-            offsets = [record.offset for record in self.records[first:] if (record.topic, record.partition) == key]
-            if offsets:
-                unseen[key] = offsets
-        return unseen
+    def count(self, pending: list[Record]) -> int:
+        """Return the number of records that these stand for."""
+        return len(pending)
 
-    def drop(self, keys: Collection[TopicPartition]) -> int:
-        """Remove the records of these partitions from a list that is being filled. Returns their number."""
-        kept = [record for record in self.records if (record.topic, record.partition) not in keys]
-        dropped = len(self.records) - len(kept)
-        self.records[:] = kept
-        return dropped
-
-    @property
-    def ahead(self) -> int:
-        """The number of records that the handler has still to see."""
-        if self.filling:
-            return len(self.records)
-        return sum(map(self.shows, range(self.index + 1, len(self.records)))) if self.one_by_one else 0
+    def withdraw(self, keys: Collection[Key]) -> tuple[list[Record], int]:
+        """Take out the pending records of these partitions. Returns them, and their ``count``."""
+        present = {key for record in self.records if (key := record[:2]) in keys and key not in self.withdrawn}
+        if self.is_collecting:
+            taken = [record for record in self.records if record[:2] in present]
+            self.records[:] = [record for record in self.records if record[:2] not in present]
+        else:
+            for key in present:
+                self.withdrawn[key] = self.delivered
+            taken = [each for index, each in enumerate(self.records) if each[:2] in present and not self.has(index)]
+        return taken, self.count(taken)
 
 
-class ColumnLease(Lease):
-    """Columns that are being collected. ``records`` has the first record of each partition, which stands for all."""
+class ColumnDelivery(Delivery):
+    """Records as columns. ``records`` has the first record of each partition, which stands for all."""
 
-    __slots__ = ("_columns",)
+    __slots__ = ("columns",)
 
     def __init__(self) -> None:
-        super().__init__([], filling=True)
-        self._columns: dict[TopicPartition, RecordColumns[Any, Any]] = {}
-
-    @property
-    def columns(self) -> list[RecordColumns[Any, Any]]:
-        """The columns of each partition."""
-        return list(self._columns.values())
+        super().__init__([])
+        self.columns: dict[Key, RecordColumns[Any, Any]] = {}
 
     def add(self, more: RecordColumns[Any, Any]) -> None:
         """Add the next records of a partition."""
-        key = TopicPartition(more.topic, more.partition)
-        if key in self._columns:
-            self._columns[key].extend(more)
-        else:
-            self._columns[key] = more
+        if (columns := self.columns.setdefault(more[:2], more)) is more:
             self.records.append(next(more.records()))
+        else:
+            columns.extend(more)
 
-    def drop(self, keys: Collection[TopicPartition]) -> int:
-        super().drop(keys)
-        return sum(len(self._columns.pop(key).offsets) for key in keys if key in self._columns)
+    def count(self, pending: list[Record]) -> int:
+        return sum(len(self.columns[record[:2]].offsets) for record in pending)
+
+    def withdraw(self, keys: Collection[Key]) -> tuple[list[Record], int]:
+        taken, count = super().withdraw(keys)
+        for record in taken:
+            del self.columns[record[:2]]
+        return taken, count
+
+
+class LoopOutcome(Protocol):
+    """What is known of the task or thread whose loop has the records in flight. See ``holders.Holder``."""
 
     @property
-    def ahead(self) -> int:
-        return sum(len(columns.offsets) for columns in self._columns.values())
+    def interruption(self) -> BaseException | None:
+        """The cancellation or exception that has interrupted the loop, or None."""
+
+    def has_finished(self) -> bool:
+        """Return whether the loop has ended normally, now that the caller closes the consumer."""
+
+    def note_cancellation(self) -> None:
+        """Count a cancellation that is in progress as an interruption."""
 
 
-_Current = tuple[ConsumerRecord[Any, Any] | None, Lease | None, int]
-"""What the handler works on: a single record, or a lease and the index in it."""
+handled_delivery: ContextVar[Delivery | None] = ContextVar("handled_delivery", default=None)
+"""In a handler of ``run``, the delivery of its record."""
+
+
+def first_offsets(records: list[Record]) -> dict[Key, int]:
+    """Return the offset of the first of these records in each partition."""
+    return {record[:2]: record.offset for record in reversed(records)}
 
 
 class UnfinishedRecords:
-    """The unfinished records of one consumer: either a single ``record`` or a lease.
+    """The pending and in-flight records of one consumer.
 
-    The consumer may replace ``record`` with the next one of the same batch. Before it reads anything else it must call
-    ``finish``.
+    A loop, or ``run`` without concurrency, has one delivery at a time. A concurrent ``run`` has one for each partition.
     """
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, fetcher: Fetcher, clock: Clock) -> None:
+        self._fetcher = fetcher
         self._clock = clock
-        self.record: ConsumerRecord[Any, Any] | None = None
-        self._lease: Lease | None = None
-        self._forgotten: set[TopicPartition] = set()
-        self._watched: object = None
+        # The fast path of loops: the one record in flight, in place of a delivery. Assigning the next record of the
+        # open batch finishes it.
+        self.record: Record | None = None
+        self._delivery: Delivery | None = None
+        self._concurrent: dict[Delivery, TopicPartition] = {}
+        self.concurrency = 0  # of the current call of ``run``; 0 without one
+        self.holder: LoopOutcome | None = None
+        self.in_transaction = False  # its end decides, and not the holder
+        self.on_idle: Callable[[], object] = lambda: None
+        self._withdrawn_count = 0
+        self._progress: asyncio.Event | None = None  # exists while a revocation waits
+        self._aborted_at: _Progress | None = None
+        self._lost_at: _Progress | None = None
+        self._watched: _Progress | None = None
         self._watched_s = 0.0
-        self._moved: asyncio.Event | None = None  # set while ``free_of`` waits
-        self._marked: _Current | None = None
-        self._lost: _Current | None = None
-        self._given_back = 0
 
-    @property
-    def unshown(self) -> int:
-        """The number of records that were taken from the reader, but not shown to the handler."""
-        return self._given_back + (0 if self._lease is None else self._lease.ahead)
+    # --- transitions --------------------------------------------------------------------------------------------------
 
-    def mark(self) -> None:
-        """Remember what the handler works on, for ``is_at_mark``."""
-        self._marked = self._current()
+    @contextmanager
+    def collecting(self, delivery: Delivery) -> Iterator[None]:
+        """Make the records of a delivery pending, also those that the block adds. An exception withdraws them."""
+        if self.concurrency > 1:
+            key = self._concurrent[delivery] = TopicPartition(*delivery.records[0][:2])
+            self._fetcher.read_ahead.set_aside(key)
+        else:
+            self._delivery = delivery
+        delivery.is_collecting = True
+        try:
+            yield
+        except BaseException:
+            self.rewind(delivery)
+            raise
+        finally:
+            delivery.is_collecting = False
 
-    def is_at_mark(self) -> bool:
-        """Return whether the handler has received nothing else since ``mark``."""
-        return self._is_current(self._marked)
+    def deliver(self, delivery: Delivery, count: int) -> None:
+        """Put the first ``count`` records of a delivery in flight together, and withdraw the others."""
+        delivery.delivered = count
+        if count < len(delivery.records):
+            self._withdraw(delivery, self._fetcher.partitions)
 
-    def lose(self, keys: Collection[TopicPartition]) -> None:
-        """Ignore the unfinished records of these partitions, which the consumer no longer owns."""
-        if not (self._lease is not None and self._lease.filling) and any(map(self._is_handling, keys)):
-            self._lost = self._current()
-        self.forget(keys)
-
-    def has_lost_records(self) -> bool:
-        """Return whether the handler works on records of a partition that the consumer has lost since."""
-        return self._is_current(self._lost)
-
-    def _current(self) -> _Current:
-        return self.record, self._lease, self._lease.index if self._lease else 0
-
-    def _is_current(self, noted: _Current | None) -> bool:
-        if noted is None:
-            return False
-        record, lease, index = noted
-        return record is self.record and lease is self._lease and (lease is None or lease.index == index)
-
-    def give_back(self, count: int) -> None:
-        """Count records that were taken from the reader, but will not be shown to the handler."""
-        self._given_back += count
-
-    def lease(self, lease: Lease) -> None:
-        """Note that the handler received these records."""
-        self.record = None
-        self._lease = lease
+    def acknowledge(self) -> None:
+        """Finish the records in flight. In a concurrent ``run``, that is only the record of the calling handler."""
+        if self.record is not None:
+            self.record = self._aborted_at = self._lost_at = None
+        own = handled_delivery.get()
+        if (delivery := own if own in self._concurrent else self._delivery) is not None:
+            delivery.acknowledge()
+        self.note_progress()
 
     def finish(self) -> None:
-        """Note that the handler has finished all its records."""
-        self.record = self._lease = self._marked = self._lost = None
-        if self._forgotten:
-            self._forgotten.clear()
-        self.moved()
+        """Finish the records of a loop that requests more, and withdraw those that it has not reached."""
+        if (delivery := self._delivery) is not None:
+            self.deliver(delivery, delivery.delivered)
+        self.record = self._delivery = self.holder = self._aborted_at = self._lost_at = None
+        self.note_progress()
+        self.on_idle()
 
-    def show_done(self) -> None:
-        """Note that the handler has finished all records that it has seen so far."""
-        lease = self._lease
-        if lease is not None and lease.filling:
-            return
-        if lease is None or not lease.one_by_one:
+    def withdraw(self, keys: Collection[Key]) -> None:
+        """Fetch the pending records of these partitions again. The application does not get them meanwhile."""
+        for delivery in self._deliveries():
+            self._withdraw(delivery, keys)
+
+    def _withdraw(self, delivery: Delivery, keys: Collection[Key]) -> None:
+        taken, count = delivery.withdraw(keys)
+        self._withdrawn_count += count
+        self._seek(first_offsets(taken))
+
+    def rewind(self, delivery: Delivery | None = None) -> dict[Key, int]:
+        """End a delivery, by default the only one, and fetch its unfinished records again. Returns their offsets."""
+        if delivery is not None and delivery is not self._delivery and delivery not in self._concurrent:
+            return {}
+        delivery = delivery or self._delivery or Delivery([self.record] if self.record else [], delivered=1)
+        offsets = first_offsets(delivery.between(delivery.finished))
+        if offsets:
+            self._withdrawn_count += delivery.withdraw(offsets)[1]
+            self._seek(offsets)
+        if (key := self._concurrent.pop(delivery, None)) is None:
+            self._delivery = None
             self.finish()
         else:
-            lease.done = lease.index
-            self.moved()
+            self._fetcher.read_ahead.put_in_line(key)
+            self.note_progress()
+        return offsets
+
+    def forget(self, keys: Collection[Key]) -> None:
+        """Drop the unfinished records of partitions that continue at another offset, or in another consumer."""
+        if self.record is not None and self.record[:2] in keys:
+            self.record = None
+        for delivery in self._deliveries():
+            self._withdrawn_count += delivery.withdraw(keys)[1]
+            delivery.withdrawn.update({key: 0 for key in delivery.withdrawn if key in keys})
+        self.note_progress()
+
+    def _seek(self, offsets: dict[Key, int]) -> None:
+        for key, offset in offsets.items():
+            self._fetcher.seek(self._fetcher.partitions[TopicPartition(*key)], Offset(offset))
+
+    # --- the outcome of a loop ----------------------------------------------------------------------------------------
+
+    def note_cancellation(self) -> None:
+        """Count the loop as interrupted if its task is being cancelled."""
+        if self.holder is not None:
+            self.holder.note_cancellation()
+
+    def rewind_if_interrupted(self) -> None:
+        """Fetch the records of a loop again if its task or thread was cancelled or has failed."""
+        if self.holder is None or self.in_transaction or (error := self.holder.interruption) is None:
+            return
+        if (offsets := self.rewind()) and isinstance(error, Exception):
+            (topic, number), offset = min(offsets.items())
+            message = "The handler of %s-%d at offset %d has failed, so the group reads it again."
+            log.error(message, topic, number, offset, exc_info=error)
+
+    def acknowledge_at_close(self) -> None:
+        """Finish the records in flight, unless another task or thread was interrupted at them, or still has them."""
+        self.note_cancellation()
+        self.rewind_if_interrupted()
+        if self.concurrency:
+            if handled_delivery.get() in self._deliveries():
+                self.acknowledge()
+        elif self.holder is None or self.holder.has_finished():
+            self.acknowledge()
+
+    # --- offsets ------------------------------------------------------------------------------------------------------
+
+    def _deliveries(self) -> list[Delivery]:
+        return [*self._concurrent] if self._delivery is None else [self._delivery, *self._concurrent]
+
+    def pending(self) -> list[Record]:
+        """Return the pending records."""
+        return [record for delivery in self._deliveries() for record in delivery.between(delivery.delivered)]
+
+    def _in_flight(self) -> list[Record]:
+        found = [record for each in self._deliveries() for record in each.between(each.finished, each.delivered)]
+        return found if self.record is None else [self.record, *found]
+
+    def offsets(self) -> dict[Key, int]:
+        """Return, by partition, the offset of the first unfinished record. No automatic commit may pass it."""
+        found = [record for delivery in self._deliveries() for record in delivery.between(delivery.finished)]
+        return first_offsets(found if self.record is None else [self.record, *found])
+
+    def positions(self, partitions: Iterable[PartitionState]) -> dict[TopicPartition, int | None]:
+        """Return the offset of the application's next record in these partitions, or None while it is looked up."""
+        pending = first_offsets(self.pending())
+        return {partition.key: pending.get(partition.key, partition.position) for partition in partitions}
 
     @property
-    def is_shown_one_by_one(self) -> bool:
-        """Whether the handler gets its records one at a time, and so may have seen only some of them."""
-        return self._lease is not None and self._lease.one_by_one
+    def undelivered_count(self) -> int:
+        """The number of records that have left the reader, but have not reached the application."""
+        return self._withdrawn_count + sum(each.count(each.between(each.delivered)) for each in self._deliveries())
 
-    def moved(self) -> None:
-        """Wake ``free_of``, because the handler has moved on."""
-        if self._moved is not None:
-            self._moved.set()
+    # --- rebalances and transactions ----------------------------------------------------------------------------------
 
-    def first_of(self, key: TopicPartition) -> int | None:
-        """Return the partition's first unfinished offset, or None if the handler has finished all its records."""
-        if key in self._forgotten:
-            return None
-        record = self.record
-        if record is not None:
-            return record.offset if (record.topic, record.partition) == key else None
-        unfinished = self._lease.unfinished(key) if self._lease is not None else None
-        return unfinished[0] if unfinished else None
+    def note_progress(self) -> None:
+        """Wake ``wait_until_finished``."""
+        if self._progress is not None:
+            self._progress.set()
 
-    def unseen(self, key: TopicPartition) -> int | None:
-        """Return the partition's first offset that the handler has received but not seen, or None."""
-        return None if self._lease is None or key in self._forgotten else self._lease.behind(key)
-
-    def take_back(self, keys: Collection[TopicPartition]) -> dict[TopicPartition, int]:
-        """Withhold the unseen records of these partitions. Returns, by partition, the first withheld offset."""
-        unseen = {} if self._lease is None else self._lease.take_back(keys)
-        self._given_back += sum(map(len, unseen.values()))
-        return {key: offsets[0] for key, offsets in unseen.items()}
-
-    def forget(self, keys: Collection[TopicPartition]) -> None:
-        """Ignore the unfinished records of these partitions, which were revoked or are read from another offset."""
-        if self._lease is not None and self._lease.filling:
-            self._given_back += self._lease.drop(keys)
-        elif self.record is not None or self._lease is not None:
-            self._forgotten.update(keys)
-        self.moved()
-
-    async def free_of(self, keys: Collection[TopicPartition], timeout_s: float) -> None:
-        """Wait until the handler works on none of these partitions, for at most ``timeout_s``."""
-        with contextlib.suppress(TimeoutError):
+    async def wait_until_finished(self, keys: Collection[Key], timeout_s: float) -> None:
+        """Wait until no record of these partitions is in flight, for at most ``timeout_s``."""
+        with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
-                while any(self._is_handling(key) for key in keys):
-                    self._moved = asyncio.Event()
-                    await self._moved.wait()
-        self._moved = None
+                while self._has_in_flight(keys):
+                    self._progress = asyncio.Event()
+                    await self._progress.wait()
+        self._progress = None
 
-    def _is_handling(self, key: TopicPartition) -> bool:
-        if key in self._forgotten:
-            return False
-        if self.record is not None:
-            return (self.record.topic, self.record.partition) == key
-        return self._lease is not None and self._lease.is_handling(key)
+    def _has_in_flight(self, keys: Collection[Key]) -> bool:
+        return any(record[:2] in keys for record in self._in_flight())
 
-    def held_s(self) -> float:
-        """Return roughly how long the handler has worked on its current record, measured from the first call."""
-        now_s = self._clock.monotonic()
-        lease = self._lease
-        held: object = self.record
-        if held is None and lease is not None:
-            held = lease.records[lease.index] if lease.index < len(lease.records) else None
-        if held is not self._watched or held is None:
-            self._watched, self._watched_s = held, now_s
+    def lose(self, keys: Collection[Key]) -> None:
+        """Forget the records of partitions that the consumer no longer owns."""
+        had_records = self._has_in_flight(keys)
+        self.forget(keys)
+        if had_records:
+            self._lost_at = self._now()
+
+    def has_lost_records(self) -> bool:
+        """Return whether the application still works on records of a partition that was lost."""
+        return self._is_now(self._lost_at)
+
+    def note_abort(self) -> None:
+        """Note that the transaction of the application's records was aborted."""
+        self._aborted_at = self._now()
+
+    def has_aborted_records(self) -> bool:
+        """Return whether the application has received nothing since ``note_abort``."""
+        return self._is_now(self._aborted_at)
+
+    def in_flight_s(self) -> float:
+        """Return how long the current record or list has been in flight, measured from the first call that saw it.
+
+        Those of a concurrent ``run`` do not count, since they hold up only their own partitions.
+        """
+        now_s, delivery = self._clock.monotonic(), self._delivery
+        is_idle = self.record is None and (delivery is None or delivery.finished == delivery.delivered)
+        if is_idle or not self._is_now(self._watched):
+            self._watched, self._watched_s = None if is_idle else self._now(), now_s
         return now_s - self._watched_s
+
+    def _now(self) -> "_Progress":
+        return self.record or self._delivery, 0 if self._delivery is None else self._delivery.delivered
+
+    def _is_now(self, noted: "_Progress | None") -> bool:
+        current, delivered = self._now()
+        return noted is not None and noted[0] is current and noted[1] == delivered
+
+
+_Progress = tuple[Record | Delivery | None, int]
+"""What the application has received last: a single record, or a delivery and its ``delivered``."""

@@ -16,11 +16,9 @@ from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.metadata import Cluster
 from ..cluster.tasks import CallbackFailed
 from ..consume.fetcher import Fetcher
-from ..consume.options import ConsumerOptions, PartitionState, consumer_closed
-from ..consume.reader import Decoding, RecordReader
+from ..consume.options import PartitionState, consumer_closed
 from ..consume.unfinished_records import UnfinishedRecords
-from ..errors import CommitUnknown, OttlaError
-from ..holders import Holder
+from ..errors import CommitUnknown, ConfigError, OttlaError
 from .commits import CommitFailed, Commits, MemberIdentity, NoCommits, OffsetAndMetadata, commit_in_transaction
 from .membership import Membership, PartitionNames, RebalanceListener
 from .options import GroupOptions, OnPartitions
@@ -34,7 +32,7 @@ log = logging.getLogger("ottla.client")
 class Consumed:
     """A group consumer's participation in an open transaction. ``fail`` makes the transaction abort-only.
 
-    Exactly one of ``keep``, ``put_back`` and ``lose_track`` ends it.
+    Exactly one of ``keep``, ``rewind`` and ``lose_track`` ends it.
     """
 
     def __init__(
@@ -55,8 +53,9 @@ class Consumed:
         parts = self._assigned
         if parts.fetcher.closed:
             raise consumer_closed()
+        positions = parts.unfinished.positions(parts.fetcher.partitions.values())
         for key, partition in parts.fetcher.partitions.items():
-            offset = self._position(partition)
+            offset = positions[key]
             if offset is None:
                 continue
             offset = min(offset, self.up_to.get(key, offset))
@@ -86,23 +85,22 @@ class Consumed:
         if self._offsets:
             parts.commits.count += 1
             parts.commits.latencies_s.append(latency_s)
-        parts.unfinished.show_done()
+        parts.unfinished.acknowledge()
         self._end()
 
-    def put_back(self) -> None:
+    def rewind(self) -> None:
         """Rewind to return all records again, because the transaction was aborted."""
         parts = self._assigned
         parts.rewound_from = {}
-        if parts.unfinished.has_lost_records():
-            parts.unfinished.mark()
+        positions = parts.unfinished.positions(parts.fetcher.partitions.values())
         for key, partition in parts.fetcher.partitions.items():
             offset = partition.restart_at
-            if offset is not None and (position := self._position(partition)) != offset:
-                parts.rewound_from[key] = position
-                parts.take_back([partition])
-                parts.unfinished.forget((key,))
+            if offset is not None and positions[key] != offset:
+                parts.rewound_from[key] = positions[key]
                 parts.fetcher.seek(partition, offset)
-                parts.unfinished.mark()  # see ``GroupPartitions.take_part``
+        if parts.rewound_from or parts.unfinished.has_lost_records():
+            parts.unfinished.forget(parts.rewound_from)
+            parts.unfinished.note_abort()  # see ``GroupPartitions.take_part``
         self._end()
 
     def lose_track(self, reason: BaseException) -> None:
@@ -115,12 +113,9 @@ class Consumed:
         self._assigned.end(ended)
         self._end()
 
-    def _position(self, partition: PartitionState) -> int | None:
-        unseen = self._assigned.unfinished.unseen(partition.key)
-        return partition.position if unseen is None else unseen
-
     def _end(self) -> None:
         self._assigned.consumed = None
+        self._assigned.unfinished.in_transaction = False
         self._over.set()
 
     async def until_over(self, timeout_s: float) -> None:
@@ -157,17 +152,17 @@ class GroupPartitions:
         cluster: Cluster,
         group: str | None,
         start: str,
-        options: ConsumerOptions,
         group_options: GroupOptions,
         join: MakeMembership,
-        decoding: Decoding,
+        fetcher: Fetcher,
+        unfinished: UnfinishedRecords,
     ) -> None:
         self._cluster = cluster
         self._start = start
         self._options = group_options
-        self.fetcher = Fetcher(cluster, options)
-        self.reader = RecordReader(self.fetcher, cluster.clock, decoding)
-        self.unfinished = UnfinishedRecords(cluster.clock)
+        self.fetcher = fetcher
+        self.unfinished = unfinished
+        unfinished.on_idle = self._resume_after_slow_handler
         self._coordinator = coordinator = GroupCoordinatorClient(cluster, group or "")
         self.membership = join(coordinator, self)
         self._in_group = group is not None
@@ -179,61 +174,19 @@ class GroupPartitions:
         self.rewound_from: dict[TopicPartition, int | None] = {}  # the positions before the last abort
         self.last_commit_error: OttlaError | None = None
         self.failure: CallbackFailed | None = None
-        self.watches_holder = True
-        self._holder: Holder | None = None  # of the unfinished records
         self._slow = False  # whether the handler exceeds max_poll_interval_s, so that all partitions are held back
         self._in_transit: set[TopicPartition] = set()  # being assigned or revoked, and held back until that is done
 
     # --- the handler -------------------------------------------------------------------------------------------------
 
-    def hand_to(self, holder: Holder | None) -> None:
-        """Note who has received the unfinished records, or that nobody has any."""
-        self._holder = holder if self.watches_holder else None
-
-    def note_cancellation(self) -> None:
-        """Count the unfinished records as interrupted if their task is being cancelled."""
-        if self._holder is not None:
-            self._holder.note_cancellation()
-
-    def finish_at_close(self) -> None:
-        """Count the unfinished records as finished, unless their holder was interrupted or still works on them."""
-        self.note_cancellation()
-        self.rewind_interrupted()
-        if self._holder is None or self._holder.has_finished():
-            self.unfinished.show_done()
-
-    def rewind_interrupted(self) -> None:
-        """Return the unfinished records again if their holder was interrupted. An open transaction decides itself."""
-        if self._holder is None or self.consumed is not None or (error := self._holder.interruption) is None:
-            return
-        if (rewound := self.rewind()) and isinstance(error, Exception):
-            log.error("The handler of %s has failed, so the group reads it again.", rewound[0], exc_info=error)
-
-    def rewind(self) -> list[str]:
-        """Make the unfinished records the next to be read. Returns the first of each partition, for a message."""
-        partitions = list(self.fetcher.partitions.values())
-        self.take_back(partitions)
-        rewound = []
-        for partition in partitions:
-            if (offset := self.unfinished.first_of(partition.key)) is not None:
-                self.fetcher.seek(partition, Offset(offset))
-                rewound.append(f"{partition.topic}-{partition.number} at offset {offset}")
-        self._holder = None
-        self.unfinished.finish()
-        return rewound
-
-    def handler_is_back(self) -> None:
-        """Note that the handler requests more records, so its previous ones are finished."""
-        if self.unfinished.is_shown_one_by_one:
-            self.take_back(list(self.fetcher.partitions.values()))
-        self.unfinished.finish()
+    def _resume_after_slow_handler(self) -> None:
         if self._slow:
             self._slow = False
             self.fetcher.resume(self._stable_partitions(), held_back=True)
 
     def _check_handler(self) -> None:
         """Pause all partitions of a slow handler. It stays in the group, but its buffers are freed."""
-        if not self._slow and self.unfinished.held_s() > self._options.max_poll_interval_s:
+        if not self._slow and self.unfinished.in_flight_s() > self._options.max_poll_interval_s:
             self._slow = True
             self.fetcher.pause(self._stable_partitions(), held_back=True)
 
@@ -246,12 +199,12 @@ class GroupPartitions:
     def finished(self, keys: Iterable[TopicPartition]) -> dict[TopicPartition, OffsetAndMetadata]:
         """Return the positions after the finished records of these partitions, without those already committed."""
         offsets: dict[TopicPartition, OffsetAndMetadata] = {}
+        unfinished = self.unfinished.offsets()
         for key in sorted(keys):
             partition = self.fetcher.partitions.get(key)
             if partition is None or partition.position is None:
                 continue
-            offset = self.unfinished.first_of(key)
-            offset = partition.position if offset is None else offset
+            offset = unfinished.get(key, partition.position)
             if self.commits.stored.get(key) != offset:
                 offsets[key] = OffsetAndMetadata(offset, partition.trail.before(offset), partition.target.topic_id)
         return offsets
@@ -269,7 +222,7 @@ class GroupPartitions:
         options = self._options
         while True:
             await asyncio.sleep(options.commit_interval_s)
-            self.rewind_interrupted()  # a rebalance would wait for them
+            self.unfinished.rewind_if_interrupted()  # a rebalance would wait for them
             self._check_handler()
             if self.auto_commit:
                 await self.try_commit(self.finished(self.fetcher.partitions), options.commit_timeout_s)
@@ -295,8 +248,13 @@ class GroupPartitions:
             raise consumer_closed()
         if self.consumed is not None:
             raise OttlaError("the consumer is part of another open transaction.", code="OTTLA-TXN-BUSY")
-        self.rewind_interrupted()
-        if self.unfinished.is_at_mark() and not self._has_caught_up():
+        if self.unfinished.concurrency > 1:
+            raise ConfigError(
+                "a transaction commits the positions of all partitions, which other handlers of run() still work on.",
+                hint="Leave concurrency out, or commit one partition with Transaction.commit_offsets.",
+            )
+        self.unfinished.rewind_if_interrupted()
+        if self.unfinished.has_aborted_records() and not self._has_caught_up():
             raise OttlaError(
                 "the last transaction was aborted, so the consumer will return its records again.",
                 code="OTTLA-READ-AGAIN",
@@ -308,6 +266,7 @@ class GroupPartitions:
                 stored = self.commits.stored.get(key)
                 partition.restart_at = partition.restart_at if stored is None else Offset(stored)
         self.consumed = Consumed(self, self._coordinator, fail)
+        self.unfinished.in_transaction = True
         if self.unfinished.has_lost_records():  # their offsets cannot be committed, so the new owner reads them again
             fail(CommitFailed("the group has given partitions to others before the transaction began."))
         return self.consumed
@@ -389,12 +348,12 @@ class GroupPartitions:
         options = self._options
         partitions = [self.fetcher.partitions[key] for key in sorted(keys)]
         self._in_transit |= keys
-        self.take_back(partitions)
+        self.unfinished.withdraw(keys)
         self.fetcher.pause(partitions, held_back=True)
         clock = self._cluster.clock
         # Both waits share one deadline, which leaves a part of the rebalance timeout for the commit.
         until_s = clock.monotonic() + options.max_poll_interval_s * LEFT_MARGIN
-        await self.unfinished.free_of(keys, until_s - clock.monotonic())
+        await self.unfinished.wait_until_finished(keys, until_s - clock.monotonic())
         if self.consumed is not None:
             await self.consumed.until_over(until_s - clock.monotonic())
         offsets = self.finished(keys) if self.auto_commit else {}
@@ -404,7 +363,6 @@ class GroupPartitions:
         """Drop these partitions at once, because others own them already."""
         if self.consumed is not None and keys:
             self.consumed.fail(CommitFailed("the group has given partitions to others before the transaction ended."))
-        self.unfinished.take_back(keys)
         self.unfinished.lose(keys)
         self._let_go(keys)
         await self.run_callback(self._options.on_lost, keys)
@@ -418,13 +376,6 @@ class GroupPartitions:
             return topic is not None and topic.topic_id not in (None, assigned_id)
 
         return frozenset(filter(is_recreated, keys))
-
-    def take_back(self, partitions: list[PartitionState]) -> None:
-        """Take back decoded records that the handler has not seen, so that they are read again."""
-        unseen = self.unfinished.take_back([partition.key for partition in partitions])
-        behind = [self.fetcher.partitions[key] for key in unseen]
-        for partition in behind:
-            self.fetcher.seek(partition, Offset(unseen[partition.key]))
 
     def _let_go(self, keys: PartitionNames) -> None:
         self.fetcher.remove(keys)

@@ -147,7 +147,7 @@ async def test_a_revocation_waits_for_the_end_of_the_block(client: ottla.Client)
         async with client.transaction("share", consumer=first) as tx:
             for _ in range(4):
                 tx.send_nowait("share", (await anext(first)).value)
-            first._assigned.handler_is_back()  # It has finished its last record, but not the block.
+            first._unfinished.finish()  # It has finished its last record, but not the block.
             await second.start()
             await shared.until_taken_back()
             assert not shared.revoked.is_set()

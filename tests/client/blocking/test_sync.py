@@ -8,7 +8,6 @@ import socket
 import threading
 from collections.abc import Iterator
 from datetime import UTC, datetime
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,13 +16,12 @@ import ottla.client as asyncio_sdk
 from ottla.client import admin, client, consumer, group_consumer, producer, sync, transaction
 from ottla.client.blocking.threads import LoopThread
 from ottla.client.cluster.late_imports import LateAttribute
-from ottla.client.consume.unfinished_records import Lease, UnfinishedRecords
+from ottla.client.consume.unfinished_records import Delivery
 from ottla.client.errors import OttlaError, TopicNotFound
 from ottla.client.queue import queue
 from ottla.client.records import ConsumerRecord
-from ottla.client.sync import GroupConsumer, connect
+from ottla.client.sync import connect
 from ottla.client.testing import LocalCluster, cluster
-from ottla.common.clock import SystemClock
 from ottla.log.model import TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from tests.client.consumers import fill
@@ -42,10 +40,9 @@ PAIRS = [
     (queue.Queue, sync.Queue),
 ]
 NOT_FOR_USERS = {
-    consumer.Consumer: {"take_back", "decode_elsewhere", "stretches_to_end", "limit_memory"}
+    consumer.Consumer: {"handed_over", "decode_elsewhere", "stretches_to_end", "limit_memory"}
     | {"continue_at", "leader_epoch", "failure", "take_records"},
-    group_consumer.GroupConsumer: {"take_lease", "lease_moved", "show", "decode_elsewhere", "take_part"}
-    | {"run_failed", "commit_finished"},
+    group_consumer.GroupConsumer: {"decode_elsewhere", "take_part"} | {"run_failed", "commit_finished"},
     producer.Producer: {"encoded", "send_encoded", "encoded_columns", "send_encoded_columns"},
     queue.Queue: {"settle", "entered", "interrupted"},
     transaction.Transaction: {"encoded", "send_encoded", "encoded_columns", "send_encoded_columns"},
@@ -227,45 +224,31 @@ def test_ctrl_c_ends_a_wait(fake: FakeCluster) -> None:
             next(consumer)
 
 
-class LoopBetween(Lease):
-    """A lease whose records behind the handler's are taken back right after its ``index`` becomes ``at``."""
+class LoopBetween(Delivery):
+    """A delivery whose pending records are withdrawn right after the record at the index ``at`` is delivered."""
 
-    def __init__(self, hand: UnfinishedRecords, at: int) -> None:
-        self.hand, self.at, self.taken = hand, at, {}
-        super().__init__([ConsumerRecord("t", 0, offset, 1, None, b"", ()) for offset in range(4)], one_by_one=True)
-        self.index = -1
-        hand.lease(self)
+    def __init__(self, at: int) -> None:
+        self.at, self.taken = at, []
+        super().__init__([ConsumerRecord("t", 0, offset, 1, None, b"", ()) for offset in range(4)])
 
     @property
-    def index(self) -> int:
+    def delivered(self) -> int:
         return self.went_to
 
-    @index.setter
-    def index(self, index: int) -> None:
-        self.went_to = index
-        if index == self.at > 0:
-            self.taken = self.hand.take_back({KEY})
+    @delivered.setter
+    def delivered(self, count: int) -> None:
+        self.went_to = count
+        if count - 1 == self.at > 0:
+            self.taken, _ = self.withdraw({KEY})
 
 
 @pytest.mark.parametrize("at", [0, 1, 2])
 def test_a_record_that_is_revoked_while_the_handler_advances_to_it_is_handled_or_read_again(at: int) -> None:
-    hand = UnfinishedRecords(SystemClock())
-    lease = LoopBetween(hand, at)
-
-    def run(make: object) -> Lease:
-        if lease.went_to == 3:
-            raise LookupError("it is through")
-        if at == 0:  # after the lease was made, and before the handler has seen it
-            lease.taken = hand.take_back({KEY})
-        return lease
-
-    background = SimpleNamespace(run=run, call_soon=lambda call: None, mirrors=set())
-    consumer = GroupConsumer(SimpleNamespace(lease_moved=None, take_lease=print), background)
-    handled = []
-    with contextlib.suppress(LookupError):
-        while True:
-            handled.append(next(consumer).offset)
-    assert handled == list(range(lease.taken[KEY])), "and what is read again begins there"
+    delivery = LoopBetween(at)
+    if at == 0:  # after the delivery was made, and before the handler has seen it
+        delivery.taken, _ = delivery.withdraw({KEY})
+    handled = [record.offset for record in delivery.each(None, lambda: None)]
+    assert handled == list(range(delivery.taken[0].offset)), "and what is read again begins there"
 
 
 def test_a_stopped_loop_leaves_no_socket_open() -> None:

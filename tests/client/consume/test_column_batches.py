@@ -6,7 +6,7 @@ import pytest
 
 from ottla.client import sync
 from ottla.client.client import connect
-from ottla.client.consume.unfinished_records import ColumnLease, UnfinishedRecords
+from ottla.client.consume.unfinished_records import ColumnDelivery, UnfinishedRecords
 from ottla.client.records import RecordColumns
 from ottla.common.clock import SystemClock
 from ottla.log.model import TopicPartition
@@ -60,12 +60,12 @@ def test_partitions_that_are_lost_meanwhile_are_left_out() -> None:
     def columns(partition: int, offset: int) -> RecordColumns[bytes, bytes]:
         return RecordColumns("t", partition, [offset, offset + 1], [1, 1], [None, None], [b"x", b"y"], [(), ()])
 
-    hand, lease = UnfinishedRecords(SystemClock()), ColumnLease()
-    hand.lease(lease)
-    for partition, offset in ((0, 5), (1, 5), (0, 7)):
-        lease.add(columns(partition, offset))
-    assert [hand.first_of(TopicPartition("t", partition)) for partition in (0, 1, 2)] == [5, 5, None]
-    hand.forget([TopicPartition("t", 0)])
-    lease.add(columns(0, 1))  # assigned again, from the last commit
-    assert {found.partition: found.offsets for found in lease.columns} == {0: [1, 2], 1: [5, 6]}
-    assert hand.unshown == 8, "four are lost, and four are not handed out yet"
+    unfinished, delivery = UnfinishedRecords(None, SystemClock()), ColumnDelivery()
+    with unfinished.collecting(delivery):
+        for partition, offset in ((0, 5), (1, 5), (0, 7)):
+            delivery.add(columns(partition, offset))
+        assert unfinished.offsets() == {("t", 0): 5, ("t", 1): 5}
+        unfinished.forget([TopicPartition("t", 0)])
+        delivery.add(columns(0, 1))  # assigned again, from the last commit
+    assert {found.partition: found.offsets for found in delivery.columns.values()} == {0: [1, 2], 1: [5, 6]}
+    assert unfinished.undelivered_count == 8, "four are lost, and four are not handed out yet"

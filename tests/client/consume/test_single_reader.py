@@ -58,7 +58,7 @@ async def test_columns_are_refused_to_a_second_reader_too() -> None:
         topic = cluster.create("t")
         async with client.consumer("t", group="g", **QUICK) as consumer:
             first = asyncio.ensure_future(anext(consumer.columns()))
-            await until(lambda: consumer._alone._waits)
+            await until(lambda: consumer._guard._waits)
             for read in (consumer.columns(), consumer.batches()):
                 with pytest.raises(ConsumerBusy):
                     await soon(anext(read))
@@ -75,7 +75,7 @@ async def test_who_asks_while_another_waits_is_refused(waits: str, way: str, gro
         topic = cluster.create("t")
         async with client.consumer("t", **grouped) as consumer:
             first = asyncio.ensure_future(READS[waits](consumer))
-            await until(lambda: consumer._alone._waits)
+            await until(lambda: consumer._guard._waits)
             with pytest.raises(ConsumerBusy):
                 await soon(READS[way](consumer))
             fill(topic, 0, 1)
@@ -127,7 +127,7 @@ async def test_a_consumer_goes_from_task_to_task(grouped: dict[str, Any]) -> Non
                 break
             assert await asyncio.create_task(some_of_a_loop(8)) == list(range(12, 20))
             waiting = asyncio.create_task(consumer.__anext__())
-            await until(lambda: consumer._alone._waits)
+            await until(lambda: consumer._guard._waits)
             waiting.cancel()
             await asyncio.wait([waiting])
             await consumer.seek("t", 0, offset=3)

@@ -3,8 +3,6 @@
 from types import SimpleNamespace
 from typing import Any
 
-from ottla.client.consume.options import ConsumerOptions
-from ottla.client.consume.reader import Decoding
 from ottla.client.group.commits import OffsetAndMetadata
 from ottla.client.group.options import GroupOptions
 from ottla.client.group.partitions import LATE_S, GroupPartitions
@@ -43,12 +41,11 @@ async def test_a_late_response_is_requested_again() -> None:
         cluster,  # type: ignore[arg-type]
         "g",
         "earliest",
-        ConsumerOptions(),
         GroupOptions(on_assigned=reported.append),
         lambda coordinator, reader: membership,  # type: ignore[arg-type,return-value]
-        Decoding(),
+        SimpleNamespace(add=lambda begun: None, resume=lambda begun, held_back: None),  # type: ignore[arg-type]
+        SimpleNamespace(),  # type: ignore[arg-type]
     )
-    parts.fetcher = SimpleNamespace(add=lambda begun: None, resume=lambda begun, held_back: None)  # type: ignore[assignment]
     parts.commits = Stopped(clock, LATE_S + 0.1)  # type: ignore[assignment]
     assert await parts.assign(MINE) == frozenset()
     assert not reported

@@ -203,7 +203,7 @@ GROUPS = {
         "KIP-447",
     ),
     "revokes_under_the_handler": Bug(
-        put(UnfinishedRecords, "free_of", _waits_for_no_handler),
+        put(UnfinishedRecords, "wait_until_finished", _waits_for_no_handler),
         "A partition is released after the handler has finished its records",
         "KIP-848",
     ),

@@ -1,0 +1,253 @@
+"""The ways to read that consumers with and without a group share. consume/unfinished_records.py has their rules."""
+
+import asyncio
+import logging
+import sys
+from abc import ABC, abstractmethod
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, Generic, Self, TypeVar, cast
+
+from ottla.common.durations import Duration, seconds_from_zero
+
+from .cluster.metadata import Cluster
+from .consume.arguments import check_batches
+from .consume.fetcher import Fetcher
+from .consume.options import ConsumerOptions, PartitionState, consumer_closed
+from .consume.reader import Decode, Decoding, RecordReader
+from .consume.runner import Runner
+from .consume.single_reader import ReaderGuard
+from .consume.unfinished_records import Delivery, UnfinishedRecords
+from .handlers import Around, with_hook
+from .holders import Holder, Loop, current_holder
+from .records import ConsumerRecord, K, RecordColumns, V
+from .signals import stopping_on_sigterm
+
+log = logging.getLogger("ottla.client")
+
+T = TypeVar("T")
+
+
+class BaseConsumer(ABC, Generic[K, V]):
+    """Reads the partitions that a subclass adds to the fetcher."""
+
+    def __init__(self, cluster: Cluster, options: ConsumerOptions, decoding: Decoding | None, name: str) -> None:
+        options.check()
+        self._cluster = cluster
+        self._options = options
+        self._name = name  # for the log
+        self._started_s = cluster.clock.monotonic()
+        self._fetcher = Fetcher(cluster, options)
+        self._reader = RecordReader(self._fetcher, cluster.clock, decoding or Decoding())
+        self._unfinished = UnfinishedRecords(self._fetcher, cluster.clock)
+        self._guard = ReaderGuard()
+        self._watches_loops = False  # whether the records of an interrupted loop are read again
+        self.is_stopped = False
+
+    @abstractmethod
+    async def start(self) -> None:
+        """Start to fetch. Idempotent."""
+
+    @abstractmethod
+    async def close(self) -> None:
+        """Stop fetching. Idempotent."""
+
+    @property
+    def closed(self) -> bool:
+        """Whether ``close`` was called."""
+        return self._fetcher.closed
+
+    async def __aenter__(self) -> Self:
+        try:
+            await self.start()
+        except BaseException:
+            await self.close()
+            raise
+        return self
+
+    def _shut(self) -> None:
+        """Deliver no more records."""
+        self._guard.needs_check = True
+        self._unfinished.withdraw(self._fetcher.partitions)
+        self._fetcher.shut()
+
+    def decode_elsewhere(self) -> Decode | None:
+        """Leave decoding to another thread, as ``RecordReader.decode_elsewhere`` does."""
+        return self._reader.decode_elsewhere()
+
+    def _position(self, partition: PartitionState) -> int | None:
+        return self._unfinished.positions((partition,))[partition.key]
+
+    # --- run ----------------------------------------------------------------------------------------------------------
+
+    async def run(
+        self,
+        handler: Callable[[ConsumerRecord[K, V]], Awaitable[object] | object],
+        *,
+        concurrency: int = 1,
+        stop_on_sigterm: bool | None = None,
+        around: Around[ConsumerRecord[K, V]] | None = None,
+    ) -> None:
+        """Call ``handler`` with each record, until ``stop``, SIGTERM or a cancellation.
+
+        Up to ``concurrency`` partitions are handled at once, and the records of each one after the other. A handler
+        that is no coroutine function runs in a thread. ``around`` is a hook, as for ``Queue.run``.
+
+        A record is finished only when the handler returns. If it or reading fails, ``run`` logs that, waits for the
+        handlers of other partitions, and raises it. The record is then the next to be read. So it is after a
+        cancellation, such as that of Ctrl-C, which cancels all handlers.
+
+        SIGTERM calls ``stop``, and a second one raises SystemExit. By default that applies unless the program, or its
+        web server, has a handler of its own for the signal.
+
+        Example:
+
+            def handle(record):
+                print(record.value)
+                consumer.stop()  # otherwise it waits for more records
+
+            async with client.consumer("orders", group="audit") as consumer:
+                await consumer.run(handle)
+        """
+        hooked, runner = with_hook(handler, around), Runner(self, concurrency)
+        loop = asyncio.get_running_loop()
+        with stopping_on_sigterm(stop_on_sigterm, self.stop, partial(loop.call_soon_threadsafe, sys.exit)):
+            await runner.run(hooked)
+        await self._after_run()
+
+    def stop(self) -> None:
+        """Let ``run`` return after the current records. Returns at once. Any thread or signal handler may call this."""
+        self.is_stopped = True
+
+    async def _after_run(self) -> None:
+        """Called when ``run`` ends normally."""
+
+    def _log_failure(self, record: ConsumerRecord[Any, Any] | None, error: BaseException) -> None:
+        if isinstance(error, Exception) and not self.closed:  # ``run`` may be in a task that nobody awaits
+            where = "" if record is None else f" at {record.topic}-{record.partition}, offset {record.offset}"
+            log.error("The consumer of %s has stopped%s.", self._name, where, exc_info=error)
+
+    # --- single records -----------------------------------------------------------------------------------------------
+
+    async def _ready(self) -> None:
+        """Prepare a read, which ends the previous one."""
+        if self._guard.needs_check:
+            await self.start()
+            self._guard.check()
+        self._unfinished.rewind_if_interrupted()
+        self._unfinished.finish()
+
+    def _holder(self) -> Holder | None:
+        return current_holder() if self._watches_loops else None
+
+    def _loop(self, begin: Callable[[Loop], AsyncGenerator[T, None]]) -> AsyncGenerator[T, None]:
+        return Loop.over(begin, self._unfinished.note_cancellation)
+
+    def __aiter__(self) -> AsyncIterator[ConsumerRecord[K, V]]:
+        return self._loop(self._records)
+
+    async def _records(self, loop: Loop) -> AsyncGenerator[ConsumerRecord[K, V], None]:
+        """Do the same as repeated ``__anext__`` calls, but without a coroutine for each record."""
+        await self._ready()
+        self._guard.enter(loop)
+        unfinished = self._unfinished
+        while True:
+            unfinished.holder = self._holder()
+            for record in self._reader.buffered():
+                unfinished.record = record
+                yield record
+            unfinished.finish()  # a revocation that waits for this has already ended the batch
+            with self._guard:
+                await self._reader.open_next()
+
+    def __anext__(self) -> Coroutine[Any, Any, ConsumerRecord[K, V]]:
+        """Return the next record, and mark the previous one as finished. Waits without a timeout.
+
+        Raises CorruptBatchError, UndecodableRecord, LogTruncated, TopicNotFound, or RequestFailed with
+        OFFSET_OUT_OF_RANGE. After each of these, ``seek`` continues the consumer. Also raises the error that ended the
+        membership in a group, and ConsumerBusy if another task reads.
+        """
+        # The holder is the caller, and not the short task in which ``asyncio.wait_for`` may run the coroutine.
+        return cast("Coroutine[Any, Any, ConsumerRecord[K, V]]", self._next_record(self._holder(), None))
+
+    async def poll(self, timeout_s: Duration) -> ConsumerRecord[K, V] | None:
+        """Return the next record, or None if there is none within ``timeout_s``. The previous one is then finished.
+
+        Raises as iteration does.
+        """
+        return await self._next_record(self._holder(), seconds_from_zero("timeout_s", timeout_s))
+
+    async def _next_record(self, holder: Holder | None, timeout_s: float | None) -> ConsumerRecord[K, V] | None:
+        await self._ready()
+        record = self._reader.take()
+        if record is None:
+            with self._guard:
+                record = await self._reader.poll(timeout_s)
+        self._unfinished.record, self._unfinished.holder = record, holder
+        return record
+
+    # --- lists of records ---------------------------------------------------------------------------------------------
+
+    def batches(self, max_records: int = 500, max_wait: Duration = 0.2) -> AsyncIterator[list[ConsumerRecord[K, V]]]:
+        """Iterate over lists of 1 to ``max_records`` records.
+
+        A list ends when it is full, or ``max_wait`` seconds after its first record. There is no timeout for the first
+        record. In a group, its records are finished when the next list is requested.
+        """
+        return self._items(partial(self._next_batch, max_records, check_batches(max_records, max_wait)))
+
+    def columns(self, max_records: int = 5_000) -> AsyncIterator[RecordColumns[K, V]]:
+        """Iterate over records as columns: lists of 1 to ``max_records`` keys, values and so on, of one partition.
+
+        This is the fastest way to read, because no object is created for each record. It waits only for the first
+        record of each item. In a group, the records of an item are finished when the next item is requested.
+        """
+        check_batches(max_records, 0)
+        return self._items(partial(self._next_columns, max_records))
+
+    def _items(self, read: Callable[[], Awaitable[T | None]]) -> AsyncIterator[T]:
+        """Iterate over the results of ``read``. One is empty if all its records were withdrawn while it waited."""
+
+        async def items(loop: Loop) -> AsyncGenerator[T, None]:
+            await self._ready()
+            self._guard.enter(loop)
+            while True:
+                if item := await read():
+                    yield item
+
+        return self._loop(items)
+
+    async def _next_columns(self, max_records: int) -> RecordColumns[K, V] | None:
+        if self._reader.decodes or self._reader.learns:
+            return RecordColumns.of(batch) if (batch := await self._next_batch(max_records, None)) else None
+        await self._ready()
+        with self._guard:
+            found = await self._reader.next_columns(max_records)
+        # The first record stands for all of them, since they are finished together.
+        self._unfinished.record, self._unfinished.holder = next(found.records()), self._holder()
+        return found
+
+    async def _next_batch(
+        self, max_records: int, max_wait: float | None, timeout_s: float | None = None
+    ) -> list[ConsumerRecord[K, V]]:
+        delivery = await self._next_delivery(max_records, max_wait, timeout_s)
+        self._unfinished.deliver(delivery, len(delivery.records))
+        return delivery.records.copy()  # the application may change its list
+
+    async def _next_delivery(self, max_records: int, max_wait: float | None, timeout_s: float | None) -> Delivery:
+        """Return pending records, or none if the first does not come within ``timeout_s``."""
+        await self._ready()
+        with self._collecting(delivery := Delivery([])):
+            if (first := self._reader.take() or await self._reader.poll(timeout_s)) is not None:
+                delivery.records.append(first)
+                await self._reader.fill(delivery.records, max_records, max_wait)
+        return delivery
+
+    @contextmanager
+    def _collecting(self, delivery: Delivery) -> Iterator[None]:
+        with self._guard, self._unfinished.collecting(delivery):
+            yield
+            if self.closed:  # by another task
+                raise consumer_closed()
+        self._unfinished.holder = self._holder()
