@@ -31,7 +31,14 @@ from .administration.configs import alter_configs, checked_configs, describe_con
 from .administration.delete_records import delete_records, start_of
 from .administration.group_admin import GroupAdmin
 from .administration.permissions import check_permission
-from .administration.queues import QueueDescription, describe_queue, pause_queue, set_queue
+from .administration.queues import (
+    DeadLetterDescription,
+    QueueDescription,
+    RetriedJobs,
+    describe_queue,
+    pause_queue,
+    set_queue,
+)
 from .administration.reassignment import (
     Changed,
     ReplicasAdded,
@@ -454,7 +461,7 @@ class Admin(GroupAdmin, SecurityAdmin):
     # --- queues ------------------------------------------------------------------------------------------------------
 
     async def describe_queue(self, topic: str, group: str) -> QueueDescription:
-        """Return the jobs of a topic for a group: waiting, held, delayed. Raises TopicNotFound."""
+        """Return the jobs of a topic for a group: waiting, held, delayed; and its workers. Raises TopicNotFound."""
         return await describe_queue(self._cluster, topic, group)
 
     async def set_queue(
@@ -494,6 +501,36 @@ class Admin(GroupAdmin, SecurityAdmin):
     async def pause_queue(self, topic: str, group: str, *, paused: bool = True) -> bool:
         """Pause or resume the delivery of a topic's jobs to a group. Returns False if that changes nothing."""
         return await pause_queue(self._cluster, topic, group, paused=paused)
+
+    async def list_dead_letters(
+        self,
+        topic: str | None = None,
+        group: str | None = None,
+        *,
+        application: str | None = None,
+        connector: str | None = None,
+        limit: int | None = None,
+    ) -> list[DeadLetterDescription]:
+        """Return the dead letters that were not retried: of a queue, a Streams ``application`` or a ``connector``.
+
+        Each has the ``topic``, ``partition``, ``offset``, ``key`` and ``value`` of what failed, the ``reason`` and the
+        ``attempts``. ``record`` is the record in the dead-letter topic. At most ``limit`` are read. Raises
+        TopicNotFound, and ConfigError if a queue's group has no dead-letter topic.
+        """
+        from .dead_letters import list_dead_letters
+
+        return await list_dead_letters(self._cluster, topic, group, application, connector, limit=limit)
+
+    async def retry_dead_letters(self, topic: str, group: str) -> RetriedJobs:
+        """Deliver the dead jobs of a queue to its group again, with all their attempts.
+
+        The result counts the jobs that were ``retried``, that were ``not_dead`` any more, and that retention had
+        ``deleted``. ``failed`` counts the others by error. Raises as ``list_dead_letters`` does.
+        """
+        from .dead_letters import QueueDeadJobs
+
+        jobs = QueueDeadJobs(self._cluster, topic, group)
+        return await jobs.retry(await jobs.read(bytes_max=0))
 
     async def group_config(self, group: str) -> tuple[ConfigEntry, ...]:
         """Return all configs of a group. It need not exist."""

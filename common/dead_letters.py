@@ -1,6 +1,19 @@
 """Connect, Streams and queues record their retries as a group's committed offsets in the dead-letter topic."""
 
 _SUFFIX = "-retried"
+CONNECT_HEADER = "__connect.errors."
+STREAMS_HEADERS = ("__streams.errors.", "ottla.streams.")
+"""The prefixes of the headers that describe why a record failed. Those with underscores are Kafka's."""
+
+
+def application_topic(name: str) -> str:
+    """Return the dead-letter topic of a Streams application."""
+    return f"dlq.streams-{name}"
+
+
+def connector_topic(name: str) -> str:
+    """Return the dead-letter topic of a connector."""
+    return f"dlq.connect-{name}"
 
 
 def retry_group(owner: str) -> str:

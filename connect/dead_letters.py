@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ottla.client import Client, ConfigError, ConsumerRecord, NotAuthorized, OttlaError, TopicNotFound, murmur2
+from ottla.client.spi.dead_letters import error_headers, retried_offsets, waiting_records
 from ottla.client.table_headers import TABLE, TableHeader, header, parse_table
 from ottla.common.dead_letters import retry_group
 
@@ -152,19 +153,9 @@ def _group(name: str) -> str:
     return retry_group(dead_letter_topic(name))
 
 
-async def _retried_offsets(client: Client, name: str) -> dict[int, int]:
-    try:
-        partitions = (await client.admin.describe_group(_group(name))).partitions
-        return {each.partition: each.committed or 0 for each in partitions}
-    except OttlaError as error:
-        if error.code != "OTTLA-GROUP-ID-NOT-FOUND":
-            raise
-        return {}
-
-
 async def expired_dead_letters(client: Client, name: str) -> int:
     """Return how many dead letters were deleted without a retry, at most: transaction markers have offsets, too."""
-    done = await _retried_offsets(client, name)
+    done = await retried_offsets(client.cluster, dead_letter_topic(name), _group(name))
     try:
         async with client.consumer(dead_letter_topic(name)) as consumer:
             starts = await consumer.beginning_offsets()
@@ -192,19 +183,12 @@ async def _handled_offsets(client: Client, name: str, dead_letters: Sequence[Dea
 
 async def waiting_dead_letters(client: Client, name: str) -> list[DeadLetter]:
     """Return the dead letters of a connector that were not retried yet, with the timestamps of their records."""
-    done = await _retried_offsets(client, name)
-    try:
-        async with client.consumer(dead_letter_topic(name)) as consumer:
-            found = [_parse_dead_letter(record) async for record in consumer.read_to_end()]
-    except TopicNotFound:
-        return []
-    return [
-        dead_letter for dead_letter in found if dead_letter.record.offset >= done.get(dead_letter.record.partition, 0)
-    ]
+    records = await waiting_records(client.cluster, dead_letter_topic(name), _group(name))
+    return [_parse_dead_letter(record) for record in records]
 
 
 def _parse_dead_letter(record: ConsumerRecord[bytes, bytes]) -> DeadLetter:
-    about = {key.removeprefix(PREFIX): (value or b"").decode("utf-8", "replace") for key, value in record.headers}
+    about = error_headers(record, PREFIX)
     if about.get("timestamp", "").isdecimal():
         record = record._replace(timestamp_ms=int(about["timestamp"]))
     return DeadLetter(record, about.get("topic", ""), about.get("exception.message", ""))

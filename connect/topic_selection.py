@@ -9,7 +9,8 @@ from ottla.client import Client, ConfigError, TopicNotFound
 from ottla.client.captured_tables import TABLES_TOPIC
 from ottla.client.spi.cluster import matching
 
-from .tasks.offset_store import OFFSETS, dead_letter_topic
+from .tasks.dead_letters import dead_letter_topic
+from .tasks.offset_store import OFFSETS
 
 log = logging.getLogger("ottla.connect")
 

@@ -21,6 +21,8 @@ DEAD_LETTER_HEADER = "__dlq.errors."
 """The prefix of the headers that describe why a job was dead-lettered, as in Kafka."""
 ACQUISITION_HEADER = "ottla-taking"
 """A header of a dead letter: how often the job was acquired, whether that counts as an attempt or not."""
+INCOMPLETE_HEADER = "ottla-incomplete"
+"""A header of a dead letter that lacks the key, value and headers of its job, because its topic refuses that size."""
 REASON_LOST = "the reason was lost when the partition's leader changed"
 """The message of a dead letter that a later leader writes, if the cluster's level is too low to store reasons."""
 BLOCKED_MAX = 20_000

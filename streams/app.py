@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypedDict, TypeVar, Unpack, overload
 
 from ottla.client import Codec, ConfigError
+from ottla.common.dead_letters import application_topic
 from ottla.common.durations import Duration
 
 from .arguments import check_name, duration_ms, duration_or_zero_ms
@@ -126,7 +127,7 @@ class App(Queries):
     @property
     def dead_letters(self) -> str:
         """The dead-letter topic, for records that a function could not handle."""
-        return f"dlq.streams-{self.name}"
+        return application_topic(self.name)
 
     @property
     def old_records(self) -> TopicLimits:

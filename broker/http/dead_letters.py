@@ -7,12 +7,13 @@ from contextlib import suppress
 import structlog
 
 from ottla.client.client import Client
-from ottla.client.errors import OttlaError, TopicExists
+from ottla.client.errors import OttlaError, RecordTooLarge, TopicExists
 from ottla.client.producer import Producer
+from ottla.client.spi.dead_letters import raise_dead_letter_limit
 from ottla.common.backoff import Backoff
 from ottla.log.batch.batch_format import Record
 from ottla.log.model import Offset
-from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER, REASON_LOST
+from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER, INCOMPLETE_HEADER, REASON_LOST
 
 from ..errors import ApiError
 from ..share.record_states import InFlightRecord
@@ -76,15 +77,25 @@ class DeadLetterWriter:
             "delivery.count": str(job.attempts),
             "message": job.reason or REASON_LOST,
         }
-        headers = [] if record is None else [(name, value) for name, value in record.headers]
-        headers += [(DEAD_LETTER_HEADER + name, value.encode()) for name, value in about.items()]
+        headers: list[tuple[str, bytes | None]] = [
+            (DEAD_LETTER_HEADER + name, value.encode()) for name, value in about.items()
+        ]
         headers.append((ACQUISITION_HEADER, str(job.acquisition).encode()))
-        await self._send(topic, record, headers)
+        with suppress(RecordTooLarge):
+            return await self._send(topic, record, headers)
+        await raise_dead_letter_limit(client, topic)
+        await client.cluster.current_topic(topic)  # another node may have raised it just now
+        try:
+            await self._send(topic, record, headers)
+        except RecordTooLarge as error:  # a retry reads the job's own record, so it needs no copy
+            await self._send(topic, None, [*headers, (INCOMPLETE_HEADER, b"true")])
+            group = share_partition.key.group
+            log.warning("queue.dead_letter_without_copy", topic=topic, group=group, offset=offset, problem=str(error))
 
     async def _send(self, topic: str, record: Record | None, headers: list[tuple[str, bytes | None]]) -> None:
         assert self._producer is not None
-        key, value = (None, None) if record is None else (record.key, record.value)
-        await self._producer.send(topic, value, key=key, headers=headers)
+        key, value, own = (None, None, ()) if record is None else (record.key, record.value, record.headers)
+        await self._producer.send(topic, value, key=key, headers=[*own, *headers])
 
     async def close(self) -> None:
         """Close the producer."""

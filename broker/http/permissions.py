@@ -104,6 +104,11 @@ ROUTES: Mapping[tuple[str, str], RouteProtection | ClusterPermission] = {
         for verb in ("pause", "resume", "stop", "restart")
     },
     ("GET", f"{_QUEUE}/dead-letters"): RouteProtection.IN_CALLERS_NAME,
+    ("POST", f"{_QUEUE}/dead-letters/retry"): RouteProtection.IN_CALLERS_NAME,
+    **{
+        ("GET", f"{owner}/dead-letters/records"): RouteProtection.IN_CALLERS_NAME
+        for owner in (_QUEUE, _CONNECTOR, "/v1/streams/{application}")
+    },
     ("GET", "/v1/streams"): RouteProtection.IN_CALLERS_NAME,
     ("GET", "/v1/streams/{application}"): RouteProtection.IN_CALLERS_NAME,
     ("GET", "/v1/mirrors"): RouteProtection.IN_CALLERS_NAME,

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from ottla.client.errors import RequestFailed
 from ottla.common.command_errors import NotFound, UsageProblem, check_complete, incomplete
 from ottla.common.messages import counted, eprint, some_of, visible
+from ottla.protocol.message import SHARE
 
 from ..cluster.status import CLEAR, REDRAW_S
 from ..incomplete import leaderless_partitions
@@ -17,6 +18,7 @@ from ..options import confirm
 from ..output import Output, show_document, show_rows, show_table
 from ..records.positions import parse_position
 from ..sdk import with_client
+from .queues import count_dead_letters, dead_letters_text
 
 if TYPE_CHECKING:
     from ottla.client.administration.group_descriptions import GroupDescription, GroupList, OffsetChange
@@ -50,11 +52,19 @@ def list_all(servers: str, output: Output) -> None:
 
 def show(servers: str, name: str, watch: bool, output: Output) -> None:
     """Print a group's total lag, and a row for each partition. With ``watch``, repeat this every second."""
+
+    async def describe(client: "Client") -> "tuple[GroupDescription, dict[str, int | None] | None]":
+        group = await client.admin.describe_group(name)
+        if group.group_type != SHARE:
+            return group, None
+        topics = dict.fromkeys(each.topic for each in group.partitions)
+        return group, {topic: await count_dead_letters(client, topic, name) for topic in topics}
+
     while True:
-        described = _of_group(servers, name, lambda client: client.admin.describe_group(name))
+        described, dead_letters = _of_group(servers, name, describe)
         if watch and sys.stdout.isatty():
             sys.stdout.write(CLEAR)
-        show_description(described, output)
+        show_description(described, output, dead_letters)
         if not watch:
             if unknown := [f"{each.topic}-{each.partition}" for each in described.partitions if each.end is None]:
                 raise incomplete(f"the lag lacks that of {some_of(unknown)}, whose end offset is unknown.")
@@ -174,13 +184,15 @@ def _change(change: "OffsetChange") -> dict[str, Any]:
     }
 
 
-def show_description(group: "GroupDescription", output: Output) -> None:
-    """Print a group's total lag, a row for each partition, and one for each member."""
+def show_description(
+    group: "GroupDescription", output: Output, dead_letters: "dict[str, int | None] | None" = None
+) -> None:
+    """Print a group's total lag, a row for each partition, and one for each member. Queues have ``dead_letters``."""
     from ottla.client.administration.group_descriptions import classic_members, group_document
 
     document = group_document(group)
     if output is not Output.table:
-        show_document(document, output)
+        show_document(document if dead_letters is None else {**document, "dead_letters": dead_letters}, output)
         return
     mixed = classic_members(group)
     print(
@@ -191,6 +203,10 @@ def show_description(group: "GroupDescription", output: Output) -> None:
         rows = document["partitions"]
         pending = ("pending",) if any(row["pending"] is not None for row in rows) else ()
         show_table(rows, (*PARTITION_COLUMNS, *pending), SPARE_COLUMNS)
+    if dead_letters:
+        print()
+        rows = [{"topic": topic, "dead_letters": dead_letters_text(count)} for topic, count in dead_letters.items()]
+        show_table(rows, ("topic", "dead_letters"))
     if group.members:
         print()
         counts = (None if member.partitions is None else len(member.partitions) for member in group.members)

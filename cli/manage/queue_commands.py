@@ -23,7 +23,7 @@ def queue_app() -> typer.Typer:
     )(_ls)
     app.command(
         "show",
-        help="Show the jobs of a queue: waiting, held by workers, delayed.",
+        help="Show the workers and the jobs of a queue: waiting, held, delayed, dead.",
         epilog=examples("ottla queue show jobs -g workers -w"),
     )(_show)
     app.command(

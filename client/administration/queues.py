@@ -1,6 +1,8 @@
 """Describes queues, and changes them."""
 
-from collections.abc import Iterable, Sequence
+import asyncio
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from ottla.log.model import BrokerId
@@ -25,9 +27,13 @@ from ..cluster.metadata import Cluster
 from ..consume.offsets import send_to_leaders
 from ..consume.starts import Start, share_group_start
 from ..errors import ConfigError, OttlaError, RequestFailed, error_for
+from ..records import ConsumerRecord
 from .configs import alter_group_configs, describe_configs
+from .group_descriptions import GroupMember
+from .share_groups import queue_workers
 
 TIMEOUT_S = 10.0
+WORKERS_TIMEOUT_S = 3.0
 PAUSED = "share.paused.topics"
 
 
@@ -55,12 +61,16 @@ class QueuePartition(NamedTuple):
 
 
 class QueueDescription(NamedTuple):
-    """The jobs of one topic for one group. ``keys`` has those that block the most jobs, if the user may read them."""
+    """The jobs of one topic for one group. ``keys`` has those that block the most jobs, if the user may read them.
+
+    ``workers`` is None if the group's coordinator did not respond.
+    """
 
     topic: str
     group: str
     partitions: tuple[QueuePartition, ...]
     keys: tuple[BlockingKey, ...] = ()
+    workers: tuple[GroupMember, ...] | None = None
 
     @property
     def waiting(self) -> int:
@@ -93,6 +103,44 @@ class QueueDescription(NamedTuple):
         return min((each.oldest_ms for each in self.partitions if each.oldest_ms is not None), default=None)
 
 
+class DeadLetterDescription(NamedTuple):
+    """A job or record that has failed: where it came from, the ``reason``, and the number of ``attempts``.
+
+    ``record`` is its copy in the dead-letter topic. A record of a source connector has no ``offset``, and connectors
+    count no attempts. ``acquisition`` is how often a job was delivered.
+    """
+
+    topic: str
+    partition: int | None
+    offset: int | None
+    reason: str
+    attempts: int | None
+    record: ConsumerRecord[bytes, bytes]
+    acquisition: int = 0
+
+    @property
+    def key(self) -> bytes | None:
+        """The key of the record."""
+        return self.record.key
+
+    @property
+    def value(self) -> bytes | None:
+        """The value of the record."""
+        return self.record.value
+
+
+class RetriedJobs(NamedTuple):
+    """How many dead jobs were ``retried``, were ``not_dead`` any more, and had been ``deleted`` from their topic.
+
+    ``failed`` counts the others by the name of the error. These stay dead letters, as the deleted ones may.
+    """
+
+    retried: int
+    not_dead: int
+    deleted: int
+    failed: Mapping[str, int]
+
+
 async def describe_queue(cluster: Cluster, topic: str, group: str) -> QueueDescription:
     """Return the jobs of a topic for a group. Raises TopicNotFound, and RequestFailed if the group does not read it."""
     known = await cluster.current_topic(topic)
@@ -109,8 +157,14 @@ async def describe_queue(cluster: Cluster, topic: str, group: str) -> QueueDescr
     missing = ErrorCode.GROUP_ID_NOT_FOUND.stable_code
     if all(isinstance(response, OttlaError) and response.code == missing for response in responses.values()):
         raise RequestFailed(ErrorCode.GROUP_ID_NOT_FOUND, f"no workers of {group} have used {topic} as a queue")
+    workers = None
+    with suppress(OttlaError, TimeoutError):
+        async with asyncio.timeout(WORKERS_TIMEOUT_S):
+            workers = await queue_workers(cluster, topic, group)
     partitions = tuple(_partition(number, responses[number]) for number in numbers)
-    return QueueDescription(topic, group, partitions, tuple(sorted(keys, key=lambda each: -each.blocked)[:KEYS_SHOWN]))
+    return QueueDescription(
+        topic, group, partitions, tuple(sorted(keys, key=lambda each: -each.blocked)[:KEYS_SHOWN]), workers
+    )
 
 
 async def _describe(
@@ -250,6 +304,7 @@ def queue_document(found: QueueDescription, now_ms: int) -> dict[str, Any]:
         "dying": found.dying,
         "blocked": found.blocked,
         "oldest_s": _age_s(found.oldest_ms, now_ms),
+        "workers": None if found.workers is None else [_worker_document(each) for each in found.workers],
         "partitions": [
             {
                 "partition": each.partition,
@@ -285,6 +340,10 @@ def queue_document(found: QueueDescription, now_ms: int) -> dict[str, Any]:
             for each in found.keys
         ],
     }
+
+
+def _worker_document(worker: GroupMember) -> dict[str, Any]:
+    return {"worker": worker.member_id, "client": worker.client_id, "host": worker.host}
 
 
 def _age_s(time_ms: int | None, now_ms: int) -> float | None:

@@ -13,6 +13,8 @@ from ottla.protocol.share_groups import (
     AlterShareOffsetsResponse,
     DeleteShareOffsetsRequest,
     DeleteShareOffsetsResponse,
+    DescribedShareGroup,
+    DescribedShareMember,
     DescribeShareOffsetsRequest,
     DescribeShareOffsetsResponse,
     ShareGroupDescribeRequest,
@@ -28,24 +30,36 @@ from .group_requests import check_response, send_to_coordinator
 AT_ONCE = 16
 
 
-async def describe_share_group(cluster: Cluster, group: str) -> GroupDescription:
-    """Return a share group with its progress. Raises RequestFailed with GROUP_ID_NOT_FOUND."""
+async def _described(cluster: Cluster, group: str) -> DescribedShareGroup:
     (found,) = (
         await send_to_coordinator(cluster, group, ShareGroupDescribeRequest((group,)), ShareGroupDescribeResponse)
     ).groups
     check_response(found.error, found.message)
-    members = tuple(
-        GroupMember(
-            member.member_id,
-            None,
-            member.client_id,
-            member.member_epoch,
-            tuple((topic.topic, number) for topic in member.assignment for number in topic.partitions),
-            SHARE,
-            host=member.client_host or None,
-        )
-        for member in found.members
+    return found
+
+
+def _member(member: DescribedShareMember) -> GroupMember:
+    return GroupMember(
+        member.member_id,
+        None,
+        member.client_id,
+        member.member_epoch,
+        tuple((topic.topic, number) for topic in member.assignment for number in topic.partitions),
+        SHARE,
+        host=member.client_host or None,
     )
+
+
+async def queue_workers(cluster: Cluster, topic: str, group: str) -> tuple[GroupMember, ...]:
+    """Return the members of a share group that subscribe to a topic. Raises RequestFailed with GROUP_ID_NOT_FOUND."""
+    members = (await _described(cluster, group)).members
+    return tuple(_member(each) for each in members if topic in each.subscribed_topic_names)
+
+
+async def describe_share_group(cluster: Cluster, group: str) -> GroupDescription:
+    """Return a share group with its progress. Raises RequestFailed with GROUP_ID_NOT_FOUND."""
+    found = await _described(cluster, group)
+    members = tuple(map(_member, found.members))
     described = GroupDescription(group, SHARE, found.state, found.group_epoch, found.assignor, members, ())
     return replace(described, partitions=await _progress(cluster, group))
 

@@ -39,6 +39,8 @@ class Admin(BlockingWrapper):
     describe_queue = blocking(_admin.Admin.describe_queue)
     set_queue = blocking(_admin.Admin.set_queue)
     pause_queue = blocking(_admin.Admin.pause_queue)
+    list_dead_letters = blocking(_admin.Admin.list_dead_letters)
+    retry_dead_letters = blocking(_admin.Admin.retry_dead_letters)
     group_config = blocking(_admin.Admin.group_config)
     list_transactions = blocking(_admin.Admin.list_transactions)
     abort_transaction = blocking(_admin.Admin.abort_transaction)

@@ -4,15 +4,18 @@ from contextlib import suppress
 from typing import Any
 
 from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, Producer, RecordTooLarge
+from ottla.client.spi.dead_letters import raise_dead_letter_limit
 from ottla.client.spi.records import header_list, timestamp_error
+from ottla.common.dead_letters import CONNECT_HEADER, connector_topic
 
 from ..model import Bad, Headers, Record
 from ..secrets import hide
 from .encoding import encoded, headers_error
-from .offset_store import SourceOutputs, dead_letter_topic as dead_letter_topic, raise_dead_letter_limit
+from .offset_store import SourceOutputs
 from .progress import origin_of
 
-PREFIX = "__connect.errors."
+dead_letter_topic = connector_topic
+PREFIX = CONNECT_HEADER
 """The prefix of the headers that describe the error."""
 SIZE = f"{PREFIX}value.bytes"
 """The header of dead letters whose value an earlier version has cut: the size of the whole one."""

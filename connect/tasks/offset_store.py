@@ -42,7 +42,9 @@ from ottla.client import (
     TopicNotFound,
     Transaction,
 )
+from ottla.client.spi.dead_letters import raise_dead_letter_limit
 from ottla.client.spi.records import header_list, header_size, smallest_batch_bytes, timestamp_error
+from ottla.common.dead_letters import connector_topic
 
 from ..model import Bad, Headers, Record, Records
 from .encoding import encoded, headers_error, position_of, position_value, unit_key
@@ -56,8 +58,6 @@ RECORDS_AT_ONCE, BYTES_AT_ONCE = 2_000, 4 << 20
 TRANSACTION_S = 30.0
 OVERHEAD_BYTES = 100
 """The approximate size of a stored record beyond its key and value."""
-DEAD_LETTER_BYTES_MAX = 30 << 20
-"""The ``max.message.bytes`` of a dead letter topic that needs it. A request has at most 32 MiB by default."""
 
 
 class SourceOutputs(Protocol):
@@ -224,7 +224,7 @@ class ClusterOffsetStore:
         async with self._client.transaction(self.transactional_id):
             pass  # aborts the open transaction of an earlier task, and fences that task
         if self.limits:  # a record that is too large for its topic is kept whole as a dead letter
-            dead_letters = dead_letter_topic(self._name)
+            dead_letters = connector_topic(self._name)
             if (limit := await raise_dead_letter_limit(self._client, dead_letters)) is not None:
                 self.limits[dead_letters] = limit
         self.partitions = copies = await _read_copies(self._client, self._name, self.offsets)
@@ -245,11 +245,6 @@ class ClusterOffsetStore:
             yield _Outputs(self._name, transaction, self)
 
 
-def dead_letter_topic(name: str) -> str:
-    """Return the name of a connector's dead letter topic."""
-    return f"dlq.connect-{name}"
-
-
 async def config_if_allowed(client: Client, topic: str, purpose: str) -> dict[str, str | None] | None:
     """Return the settings of a topic. If the user may not describe them, log that and return None."""
     try:
@@ -257,29 +252,6 @@ async def config_if_allowed(client: Client, topic: str, purpose: str) -> dict[st
     except NotAuthorized as error:
         log.warning("cannot %s of %s: %s", purpose, topic, error)
         return None
-
-
-async def raise_dead_letter_limit(client: Client, topic: str) -> int | None:
-    """Raise ``max.message.bytes`` of a topic of dead letters, unless it is set on the topic.
-
-    Returns the limit, or None if the user may not describe it.
-    """
-    setting = "max.message.bytes"
-    await client.cluster.topic(topic, auto_create=True)
-    if (config := await config_if_allowed(client, topic, f"raise {setting}")) is None:
-        await client.cluster.refresh((topic,))
-        return None
-    limit = int(config[setting] or 0)
-    if limit < DEAD_LETTER_BYTES_MAX and setting not in (await client.admin.describe_topic(topic)).configs:
-        try:
-            await client.admin.alter_topic_config(topic, {setting: DEAD_LETTER_BYTES_MAX})
-        except OttlaError as error:
-            if error.retriable:
-                raise
-            return limit
-        limit = DEAD_LETTER_BYTES_MAX
-    await client.cluster.refresh((topic,))
-    return limit
 
 
 async def create_compacted(client: Client, topic: str, partitions: int, *, validate_only: bool = False) -> None:

@@ -6,7 +6,8 @@ from collections import Counter, defaultdict
 from typing import Any, NamedTuple
 
 from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError, TopicNotFound
-from ottla.common.dead_letters import retry_group
+from ottla.client.spi.dead_letters import describe_dead_letter, error_headers, waiting_records
+from ottla.common.dead_letters import STREAMS_HEADERS, retry_group
 
 from ..app import App
 from ..registry.formats import FormatRecorder
@@ -20,8 +21,6 @@ from ..steps.step import Step, TaskContext
 from ..steps.topic_limits import TopicLimits, read_limits, with_event_times
 
 log = logging.getLogger("ottla.streams")
-
-PREFIXES = ("__streams.errors.", "ottla.streams.")
 
 
 class StepDeadLetter(NamedTuple):
@@ -53,32 +52,15 @@ def group_of(app: App) -> str:
 
 async def waiting_dead_letters(client: Client, app: App) -> list[StepDeadLetter]:
     """Return the dead letters that were not retried yet. Raises OttlaError."""
-    try:
-        group = await client.admin.describe_group(group_of(app))
-        done = {(found.topic, found.partition): found.committed or 0 for found in group.partitions}
-    except OttlaError as error:
-        if error.code != "OTTLA-GROUP-ID-NOT-FOUND":
-            raise
-        done = {}
-    try:
-        async with client.consumer(app.dead_letters) as consumer:
-            found = [record async for record in consumer.read_to_end()]
-    except TopicNotFound:
-        return []
-    return [_dead_letter(record) for record in found if record.offset >= done.get((record.topic, record.partition), 0)]
+    return [_dead_letter(each) for each in await waiting_records(client.cluster, app.dead_letters, group_of(app))]
 
 
 def _dead_letter(record: InputRecordOrigin) -> StepDeadLetter:
-    about: dict[str, str] = {}
-    for name, content in record.headers:
-        for prefix in PREFIXES:
-            if name.startswith(prefix):
-                about[name.removeprefix(prefix)] = (content or b"").decode("utf-8", "replace")
-    headers = tuple(header for header in record.headers if not header[0].startswith(PREFIXES))
+    about, error = error_headers(record, *STREAMS_HEADERS), describe_dead_letter(record).reason
+    headers = tuple(header for header in record.headers if not header[0].startswith(STREAMS_HEADERS))
     location = about.get("topic", ""), int(about.get("partition", -1)), int(about.get("offset", -1))
     time_ms = int(about["timestamp"]) if about.get("timestamp", "").lstrip("-").isdecimal() else record.timestamp_ms
     origin: InputRecordOrigin = ConsumerRecord(*location, time_ms, record.key, record.value, headers)
-    error = f"{about.get('exception', '?')}: {about.get('message', '')}".rstrip(": ")
     step, attempts = about.get("step", ""), int(about.get("attempts", 1))
     return StepDeadLetter(record.partition, record.offset, step, error, attempts, origin, "incomplete" not in about)
 

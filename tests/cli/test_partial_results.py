@@ -9,10 +9,11 @@ from types import SimpleNamespace
 import pytest
 
 from ottla.cli.main import run
-from ottla.cli.manage import partitions, queues
+from ottla.cli.manage import partitions
 from ottla.cli.records import consume
-from ottla.client import OttlaError, admin, connect
+from ottla.client import ConsumerRecord, OttlaError, admin, connect
 from ottla.client.administration import group_admin
+from ottla.client.administration.queues import DeadLetterDescription
 from ottla.client.testing import LocalCluster, cluster
 from ottla.common.progress import Bar
 from ottla.protocol.error_codes import ErrorCode
@@ -119,14 +120,15 @@ async def test_records_that_could_not_be_printed_fail_the_command(monkeypatch: p
 def test_dead_jobs_that_are_not_given_back_fail_the_command(
     servers: LocalCluster, monkeypatch: pytest.MonkeyPatch, error: str, code: int
 ) -> None:
-    async def letters(*_: object) -> list[queues.QueueDeadLetter]:
-        return [queues.QueueDeadLetter(0, offset, 1, 1, 0, "", None, ("dlq.bills", 0), offset) for offset in (0, 1)]
+    async def letters(*_: object, **__: object) -> list[DeadLetterDescription]:
+        stored = [ConsumerRecord("dlq.bills", 0, offset, 0, None, None, ()) for offset in (0, 1)]
+        return [DeadLetterDescription("bills", 0, each.offset, "", 1, each, 1) for each in stored]
 
     async def revive(*_: object) -> dict[tuple[int, int], ErrorCode]:
         return {(0, 0): ErrorCode.NONE, (0, 1): ErrorCode[error]}
 
-    monkeypatch.setattr(queues, "_read_dead_letters", letters)
-    monkeypatch.setattr("ottla.client.administration.queues.revive_jobs", revive)
+    monkeypatch.setattr("ottla.client.dead_letters.QueueDeadJobs.read", letters)
+    monkeypatch.setattr("ottla.client.dead_letters.revive_jobs", revive)
     assert run(["queue", "dead", "bills", "-g", "workers", "--retry", "-y", "--servers", servers.servers[0]]) == code
 
 

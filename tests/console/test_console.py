@@ -305,7 +305,14 @@ def test_a_queue_shows_its_jobs(page: Page, servers: LocalCluster) -> None:
     assert page.request.post(f"{lease}/settle", data={"reject": [rejected]}).ok
     expect(dead_letters.get_by_role("link")).to_have_text("1")
     page.goto(url(servers, "groups"))
-    expect(page.get_by_role("row", name=re.compile("^senders share .* 2$"))).to_be_visible()
+    expect(page.get_by_role("row", name=re.compile("^senders share Stable 1 2$"))).to_be_visible()
+    page.goto(url(servers, "groups/senders"))
+    expect(page.locator(".facts > div").filter(has_text="Workers").locator("dd")).to_have_text("1")
+    expect(page.get_by_role("row", name="mails-0@0 no address")).to_be_visible()
+    page.get_by_role("button", name="Retry dead jobs").click()
+    page.get_by_role("dialog").get_by_role("button", name="Retry").click()
+    expect(page.get_by_role("dialog")).to_contain_text("Retried: 1.")
+    expect(dead_letters).to_have_text("none")
 
 
 def test_keys_lead_through_the_screens(page: Page, servers: LocalCluster) -> None:

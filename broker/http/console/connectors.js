@@ -1,7 +1,7 @@
 // The connectors of the workers: what they copy, and whether they do.
 import { Action, Command, Confirm, Dialog, Loaded, Problem, Sort, go, html, link, usePages, usePoll, useRefusal, useState } from './parts.js';
 import { send } from './api.js';
-import { Dead, Topics } from './programs.js';
+import { Dead, DeadLetters, Topics } from './programs.js';
 import { whole } from './text.js';
 
 const TONES = { RUNNING: 'good', FAILED: 'bad', RESTARTING: 'warn', UNASSIGNED: 'warn' };
@@ -83,11 +83,12 @@ export function Connector({ name, query }) {
         <div><dt>${found.type === 'sink' ? 'Sink' : 'Source'}</dt><dd class="wrap">${found.use}</dd></div>
         ${found.type === 'sink' && html`<div><dt>Lag</dt><dd><a href=${link('groups', `connect-${name}`)}>${whole(found.lag)}</a></dd></div>`}
         <${Dead} count=${found.dead_letters} topic=${`dlq.connect-${name}`} /></dl>
+      <${DeadLetters} owner=${`v1/connectors/${encodeURIComponent(name)}`} count=${found.dead_letters} />
       <${Tasks} tasks=${found.tasks} />
       <h2>${found.type === 'sink' ? 'Reads' : 'Writes'}</h2><${Topics} names=${found.topics} none="No topic yet." />
       ${found.type === 'source' && html`<${Positions} name=${name} group=${group} />`}
       <h2>Settings</h2><table class="words"><tbody>${Object.entries(found.config).map(([key, value]) => html`<tr class="row" key=${key}><td>${key}</td><td class="mono">${value}</td></tr>`)}</tbody></table>
-      <p class="soft">To change them, edit the file and run: <code>ottla connect apply FILE${option(group)}</code>. To see and retry dead letters: <code>ottla connect dead ${name}</code></p>`}<//>
+      <p class="soft">To change them, edit the file and run: <code>ottla connect apply FILE${option(group)}</code>. To retry dead letters: <code>ottla connect dead ${name} --retry</code></p>`}<//>
     ${verb === 'rm' ? html`<${Confirm} title=${`Remove ${name}?`} name=${name} action="Remove the connector" command=${`ottla connect rm ${name}${option(group)}`} close=${close}
         run=${async () => { await send('DELETE', `v1/connectors/${encodeURIComponent(name)}?${of(group)}`); go('connectors'); }}><p>What it has written stays. A replication slot or MQTT session is dropped, and what waits there is lost. To keep it, stop the connector instead.</p><//>`
       : verb && html`<${Change} name=${name} verb=${verb} group=${group} close=${close} done=${poll.refresh} />`}`;

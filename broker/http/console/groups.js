@@ -78,7 +78,8 @@ export function Group({ name }) {
   return html`<div class="head"><h1>${name}</h1><${Action} refusal=${ofSeek} onClick=${() => setDialog('seek')}>Reset offsets<//><${Action} refusal=${ofDelete} class="danger" onClick=${() => setDialog('delete')}>Delete<//></div>
     <${Loaded} of=${poll}>${(group) => {
     const names = Object.fromEntries(group.members.map((each) => [each.member, each.instance || each.client || each.member]));
-    const unowned = group.members.some((each) => each.partitions === null) ? 'unknown' : 'unassigned';
+    let unowned = group.members.some((each) => each.partitions === null) ? 'unknown' : 'unassigned';
+    if (group.type === 'share' && group.members.length > 0) unowned = 'shared';
     return html`<dl class="facts"><div><dt>State</dt><dd>${group.state}</dd></div><div><dt>Members</dt><dd>${whole(group.members.length)}</dd></div>
         <${Stat} name="Lag" value=${whole(group.lag)} series=${history} /></dl>
       ${group.partitions.length === 0 ? html`<p class="empty">This group has committed nothing yet.</p>` : html`<${Paged} rows=${mostLagFirst(group.partitions)} noun="partitions, by lag">${(page) => html`<table>

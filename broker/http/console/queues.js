@@ -1,8 +1,9 @@
-import { Loaded, Paged, html, link, usePoll } from './parts.js';
+import { Action, Command, Dialog, Loaded, Paged, Problem, html, link, usePoll, useRefusal, useState } from './parts.js';
+import { send } from './api.js';
+import { DeadLetters } from './programs.js';
 import { duration, whole } from './text.js';
 
-function DeadLetters({ queue }) {
-  const { data } = usePoll(`${queue}/dead-letters`);
+function DeadCount({ data }) {
   let shown = 'none';
   if (!data) shown = '–';
   else if (data.topic === null) shown = 'not kept';
@@ -10,20 +11,45 @@ function DeadLetters({ queue }) {
   return html`<div><dt>Dead letters</dt><dd class=${data?.count ? 'warn' : ''}>${shown}</dd></div>`;
 }
 
+function Retry({ path, topic, group, close, done }) {
+  const [error, setError] = useState(null);
+  const [result, setResult] = useState(null);
+  const [busy, setBusy] = useState(false);
+  const run = async (event) => {
+    event.preventDefault();
+    setBusy(true);
+    try { setResult(await send('POST', `${path}/dead-letters/retry`)); setError(null); done(); } catch (failed) { setError(failed); }
+    setBusy(false);
+  };
+  return html`<${Dialog} title=${`Retry the dead jobs of ${topic}?`} close=${close}><form onSubmit=${run}><${Problem} error=${error} />
+    <p>The workers of ${group} get them again, with all their attempts.</p>
+    ${result && html`<p role="status">Retried: ${whole(result.retried)}.${result.not_dead > 0 && ` Retried before: ${whole(result.not_dead)}.`}${result.more && ' There are more.'}</p>
+      ${result.deleted > 0 && html`<p class="note bad">Deleted from ${topic}, and so not retried: ${whole(result.deleted)}.</p>`}
+      ${Object.entries(result.failed).map(([name, count]) => html`<p class="note bad" key=${name}>Refused with ${name}: ${whole(count)}.</p>`)}`}
+    <${Command}>ottla queue dead ${topic} -g ${group} --retry<//>
+    <menu><button type="button" onClick=${close}>${result ? 'Close' : 'Cancel'}</button>${(!result || result.more) && html`<button class="main" disabled=${busy}>Retry</button>`}</menu></form><//>`;
+}
+
 // The jobs of one topic for a group of workers.
 export function Jobs({ topic, group }) {
   const path = `v1/queues/${encodeURIComponent(topic)}/groups/${encodeURIComponent(group)}`;
   const poll = usePoll(path);
+  const dead = usePoll(`${path}/dead-letters`);
+  const refusal = useRefusal('read', `group:${group}`);
+  const [isRetrying, setRetrying] = useState(false);
   return html`<h2>Jobs in <a href=${link('topics', topic)}>${topic}</a></h2><${Loaded} of=${poll}>${(queue) => html`<dl class="facts">
+      <div><dt>Workers</dt><dd>${queue.workers ? whole(queue.workers.length) : 'unknown'}</dd></div>
       <div><dt>Waiting</dt><dd>${whole(queue.waiting)}</dd></div><div><dt>In progress</dt><dd>${whole(queue.held)}</dd></div>
-      <div><dt>Delayed</dt><dd>${whole(queue.delayed)}</dd></div><${DeadLetters} queue=${path} />
+      <div><dt>Delayed</dt><dd>${whole(queue.delayed)}</dd></div><${DeadCount} data=${dead.data} />
       <div><dt>Oldest job</dt><dd>${queue.oldest_s === null ? '–' : duration(queue.oldest_s)}</dd></div></dl>
     ${queue.jobs.length > 0 && html`<${Paged} rows=${queue.jobs} noun="jobs in progress">${(page) => html`<table><thead><tr><th>Job</th><th class="number">Attempt</th><th class="number">Lock expires in</th><th>Worker</th></tr></thead>
       <tbody>${page.map((job) => html`<tr class="row" key=${`${job.partition}-${job.offset}`}><td class="mono">${job.partition}-${job.offset}</td>
-        <td class="number">${job.attempt}</td><td class="number">${duration(job.lock_s)}</td><td class="mono wrap">${job.worker ?? html`<span class="soft">by HTTP</span>`}</td></tr>`)}</tbody></table>`}<//>`}
+        <td class="number">${job.attempt}</td><td class="number">${duration(job.lock_s)}</td><td class="mono wrap">${job.worker ?? html`<span class="soft">unknown</span>`}</td></tr>`)}</tbody></table>`}<//>`}
     ${queue.keys.length > 0 && html`<table><thead><tr><th>Blocking key</th><th>Its first job</th><th class="number">Jobs behind it</th></tr></thead>
       <tbody>${queue.keys.map((each) => html`<tr key=${`${each.partition}-${each.offset}`}><td class="mono wrap">${each.key}</td>
         <td class="mono">${each.partition}-${each.offset}</td><td class="number">${whole(each.blocked)}</td></tr>`)}</tbody></table>`}
     <p class="soft">To pause and resume delivery: <code>ottla queue pause ${topic} -g ${group}</code>, <code>ottla queue resume</code></p>
-    <p class="soft">To list dead letters: <code>ottla queue dead ${topic} -g ${group}</code>. Add <code>--retry</code> to retry them.</p>`}<//>`;
+    <${DeadLetters} owner=${path} count=${dead.data?.count} />
+    ${dead.data?.count > 0 && html`<p><${Action} refusal=${refusal} onClick=${() => setRetrying(true)}>Retry dead jobs<//></p>`}`}<//>
+    ${isRetrying && html`<${Retry} path=${path} topic=${topic} group=${group} close=${() => setRetrying(false)} done=${dead.refresh} />`}`;
 }

@@ -1,6 +1,6 @@
 // Streams applications: their workers and tasks, and what they read, keep and write.
 import { Loaded, Sort, html, link, usePages, usePoll } from './parts.js';
-import { Dead, Topics } from './programs.js';
+import { Dead, DeadLetters, Topics } from './programs.js';
 import { whole } from './text.js';
 
 const TONES = { running: 'good', loading: 'warn', stopped: 'soft' };
@@ -34,6 +34,7 @@ export function Application({ name }) {
     const tasks = workers.flatMap((worker) => worker.tasks.map((task) => ({ ...task, worker })));
     return html`<dl class="facts"><div><dt>State</dt><dd class=${TONES[state]}>${state}</dd></div><div><dt>Workers</dt><dd>${whole(workers.length)}</dd></div>
         <div><dt>Lag</dt><dd>${lag === null ? 'unknown' : html`<a href=${link('groups', name)}>${whole(lag)}</a>`}</dd></div><${Dead} count=${dead} topic=${`dlq.streams-${name}`} /></dl>
+      <${DeadLetters} owner=${`v1/streams/${encodeURIComponent(name)}`} count=${dead} />
       <h2>Topology</h2><table class="words"><thead><tr><th>Source topics</th><th>State stores</th><th>Sink topics</th></tr></thead>
         <tbody>${parts.map((part) => html`<tr class="row" key=${part.reads.join()}><td><${Topics} names=${part.reads} /></td><td>${part.stores.join(', ') || html`<span class="soft">–</span>`}</td><td><${Topics} names=${part.writes} /></td></tr>`)}</tbody></table>
       <h2>Tasks</h2>${tasks.length === 0 ? html`<p class="soft">No worker runs. Start one with the program's file: <code>ottla streams run FILE</code></p>` : html`<table class="words">

@@ -6,7 +6,7 @@ import msgspec
 
 from ottla.client.administration.group_descriptions import GroupDescription
 from ottla.client.errors import OttlaError, RequestFailed
-from ottla.common.dead_letters import retry_group
+from ottla.common.dead_letters import application_topic, retry_group
 from ottla.protocol.error_codes import ErrorCode
 from ottla.streams.management import WorkerEntry, WorkerRegistry, application_names, is_restoring, registry_topic
 
@@ -143,7 +143,7 @@ async def _describe(context: RestContext, name: str) -> ApplicationState | None:
         application=name,
         state="stopped" if not running else "loading" if is_loading else "running",
         lag=None if group is None else group.lag,
-        dead_letters=await waiting_dead_letters(context, now, f"dlq.streams-{name}", retry_group(name)),
+        dead_letters=await waiting_dead_letters(context, now, application_topic(name), retry_group(name)),
         workers=[_worker(entry) for entry in running],
         parts=[
             StreamsPart(reads=list(part.topics), stores=list(part.stores), writes=list(part.outputs))

@@ -1,13 +1,12 @@
-"""Counts the dead letters of connectors, applications and queues that were not retried yet."""
+"""Counts and lists the waiting dead letters of connectors, applications and queues, and retries those of queues."""
 
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
 
 import msgspec
 
-from ottla.client.errors import OttlaError
+from ottla.client.dead_letters import DEAD_LETTER_TOPIC, QueueDeadJobs, list_dead_letters, retried_offsets
 from ottla.client.records import ConsumerRecord
 from ottla.common.dead_letters import queue_retry_group
-from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import DEAD_LETTER_HEADER
 
 from .cluster import Nothing
@@ -41,7 +40,7 @@ class QueueDeadLetters(msgspec.Struct, kw_only=True):
 async def count_dead_jobs(context: RestContext, query: Nothing, *, topic: str, group: str) -> QueueDeadLetters:
     """Count the dead letters of a queue."""
     configs = {entry.name: entry.value for entry in await (await context.admin()).group_config(group)}
-    stored_in, retried = configs.get("errors.deadletterqueue.topic.name"), queue_retry_group(topic, group)
+    stored_in, retried = configs.get(DEAD_LETTER_TOPIC), queue_retry_group(topic, group)
     if not stored_in:
         return QueueDeadLetters(topic=None, count=0)
     found = (await context.around.metrics.now()).topics.get(stored_in)
@@ -71,14 +70,7 @@ async def waiting_dead_letters(context: RestContext, now: ClusterSample, topic: 
 
 async def _not_retried(context: RestContext, topic: str, retried: str | None) -> list[_DeadLetter]:
     dead_letters: list[_DeadLetter] = await context.follow(topic, list, _note)
-    done: dict[int, int] = {}
-    if dead_letters and retried is not None:
-        try:
-            group = await (await context.admin()).describe_group(retried)
-            done = {each.partition: each.committed or 0 for each in group.partitions if each.topic == topic}
-        except OttlaError as error:
-            if error.code != ErrorCode.GROUP_ID_NOT_FOUND.stable_code:
-                raise
+    done = await retried_offsets((await context.client()).cluster, topic, retried) if dead_letters and retried else {}
     return [each for each in dead_letters if each.offset >= done.get(each.partition, 0)]
 
 
@@ -86,3 +78,81 @@ def _note(dead_letters: list[_DeadLetter], record: ConsumerRecord[bytes, bytes])
     headers = dict(record.headers)
     job = tuple(headers.get(DEAD_LETTER_HEADER + name) for name in ("topic", "group", "partition", "offset"))
     dead_letters.append(_DeadLetter(record.partition, record.offset, job))
+
+
+# --- lists and retries ------------------------------------------------------------------------------------------------
+
+SHOWN_BYTES = 200
+RETRIED_MAX = 5_000
+
+
+class DeadLetterQuery(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
+    """How many of the dead letters are listed."""
+
+    limit: Annotated[int, msgspec.Meta(ge=1, le=1_000)] = 100
+
+
+class DeadLetterRow(msgspec.Struct):
+    """A job or record that has failed. ``key`` and ``value`` have its first 200 bytes, as text."""
+
+    topic: str
+    partition: int | None
+    offset: int | None
+    reason: str
+    attempts: int | None
+    key: str | None
+    value: str | None
+
+
+class DeadLetterList(msgspec.Struct):
+    """The first dead letters that were not retried."""
+
+    dead_letters: list[DeadLetterRow]
+
+
+class DeadJobsRetried(msgspec.Struct):
+    """How many dead jobs were ``retried``, were ``not_dead`` any more, or had been ``deleted`` from their topic.
+
+    ``failed`` counts the others by error. With ``more``, another request retries further ones.
+    """
+
+    retried: int
+    not_dead: int
+    deleted: int
+    failed: dict[str, int]
+    more: bool
+
+
+async def _listed(context: RestContext, query: DeadLetterQuery, **owner: str) -> DeadLetterList:
+    def text(data: bytes | None) -> str | None:
+        return None if data is None else data.decode(errors="replace")
+
+    found = await list_dead_letters((await context.client()).cluster, **owner, limit=query.limit, bytes_max=SHOWN_BYTES)
+    return DeadLetterList([DeadLetterRow(*each[:5], text(each.key), text(each.value)) for each in found])
+
+
+async def list_dead_jobs(context: RestContext, query: DeadLetterQuery, *, topic: str, group: str) -> DeadLetterList:
+    """List the dead letters of a queue."""
+    return await _listed(context, query, topic=topic, group=group)
+
+
+async def list_application_dead_letters(
+    context: RestContext, query: DeadLetterQuery, *, application: str
+) -> DeadLetterList:
+    """List the dead letters of a streams application."""
+    return await _listed(context, query, application=application)
+
+
+async def list_connector_dead_letters(
+    context: RestContext, query: DeadLetterQuery, *, connector: str
+) -> DeadLetterList:
+    """List the dead letters of a connector."""
+    return await _listed(context, query, connector=connector)
+
+
+async def retry_dead_jobs(context: RestContext, query: Nothing, *, topic: str, group: str) -> DeadJobsRetried:
+    """Deliver up to 5,000 dead jobs of a queue to its group again."""
+    jobs = QueueDeadJobs((await context.client()).cluster, topic, group)
+    letters = await jobs.read(RETRIED_MAX, bytes_max=0)
+    done = await jobs.retry(letters)
+    return DeadJobsRetried(done.retried, done.not_dead, done.deleted, dict(done.failed), len(letters) == RETRIED_MAX)

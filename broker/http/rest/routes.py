@@ -15,7 +15,17 @@ from .clients import ClientList, MetricsOfClient, ReportingList
 from .cluster import Figures, HistoryQuery, Nothing
 from .connectors import ConnectorList, ConnectorQuery, ConnectorState, OfWorkers, SourcePositions
 from .context import ListQuery, PartQuery, RestContext
-from .dead_letters import QueueDeadLetters, count_dead_jobs
+from .dead_letters import (
+    DeadJobsRetried,
+    DeadLetterList,
+    DeadLetterQuery,
+    QueueDeadLetters,
+    count_dead_jobs,
+    list_application_dead_letters,
+    list_connector_dead_letters,
+    list_dead_jobs,
+    retry_dead_jobs,
+)
 from .documents import (
     ClusterState,
     Done,
@@ -84,6 +94,19 @@ TABLE: tuple[Route, ...] = (
     Route("DELETE", GROUP, topics.delete_group, DryRun, None, Done),
     Route("POST", f"{GROUP}/offsets", topics.seek, DryRun, SeekTo, OffsetMoves),
     Route("GET", f"{QUEUE}/dead-letters", count_dead_jobs, Nothing, None, QueueDeadLetters),
+    Route("GET", f"{QUEUE}/dead-letters/records", list_dead_jobs, DeadLetterQuery, None, DeadLetterList),
+    Route("POST", f"{QUEUE}/dead-letters/retry", retry_dead_jobs, Nothing, None, DeadJobsRetried),
+    Route(
+        "GET", f"{CONNECTOR}/dead-letters/records", list_connector_dead_letters, DeadLetterQuery, None, DeadLetterList
+    ),
+    Route(
+        "GET",
+        "/v1/streams/{application}/dead-letters/records",
+        list_application_dead_letters,
+        DeadLetterQuery,
+        None,
+        DeadLetterList,
+    ),
     Route("GET", "/v1/connectors", connectors.list_connectors, ConnectorQuery, None, ConnectorList),
     Route("GET", CONNECTOR, connectors.show_connector, OfWorkers, None, ConnectorState),
     Route("DELETE", CONNECTOR, connectors.remove, OfWorkers, None, Done),

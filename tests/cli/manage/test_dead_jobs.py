@@ -8,12 +8,17 @@ from urllib.request import urlopen
 import pytest
 
 from ottla.cli.main import run
-from ottla.cli.manage import queues
-from ottla.client import connect
+from ottla.client import ConsumerRecord, connect, dead_letters
+from ottla.client.administration.queues import DeadLetterDescription
 from ottla.client.errors import NotAuthorized
 from ottla.client.testing import cluster
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import REASON_LOST
+
+
+def letter(acquisition, reason, offset, job=7):
+    stored = ConsumerRecord("dlq.t", 0, offset, offset, None, None, ())
+    return DeadLetterDescription("t", 0, job, reason, 1, stored, acquisition)
 
 
 async def work(servers, group, new, rejected):
@@ -52,9 +57,16 @@ def test_a_retry_does_not_repeat_the_jobs_of_an_earlier_one(capsys, monkeypatch)
         values = sorted(row["value"] for row in json.loads(dead(group, "-o", "json")))
         with urlopen(f"http://{servers.servers[0]}/v1/queues/mails/groups/{group}/dead-letters") as response:
             assert json.load(response) == {"topic": "dlq.mails", "count": len(values), "exact": True}
+        assert shown("queue", "show", "mails", "-g", group)["dead_letters"] == len(values)
+        assert shown("group", "show", group)["dead_letters"] == {"mails": len(values)}
+        assert [row["dead_letters"] for row in shown("queue", "ls") if row["group"] == group] == [len(values)]
         return values
 
-    monkeypatch.setattr(queues, "JOBS_PER_REQUEST", 1)
+    def shown(*command):
+        assert run([*command, "-o", "json"]) == 0
+        return json.loads(capsys.readouterr().out)
+
+    monkeypatch.setattr(dead_letters, "JOBS_PER_REQUEST", 1)
     with cluster(1) as servers:
         monkeypatch.setenv("OTTLA_SERVERS", servers.servers[0])
         assert run(["topic", "create", "mails", "--partitions", "1"]) == 0
@@ -80,22 +92,21 @@ def test_a_retry_does_not_repeat_the_jobs_of_an_earlier_one(capsys, monkeypatch)
     ],
 )
 def test_a_dead_letter_stays_listed_while_its_retry_can_succeed(results, offset):
-    letters = [queues.QueueDeadLetter(0, number, 1, 1, 0, "", None, ("dlq.t", 0), number) for number in range(3)]
+    letters = [letter(1, "", number, job=number) for number in range(3)]
     codes = {(0, number): ErrorCode[name] for number, name in enumerate(results.split())}
-    assert queues.offsets_after_retry(letters, codes) == {("dlq.t", 0): offset}
+    assert dead_letters.offsets_after_retry(letters, codes) == {("dlq.t", 0): offset}
 
 
-async def test_a_user_who_cannot_record_retries_is_told_the_grant(capsys):
-    client = AsyncMock()
-    client.admin.describe_group.side_effect = NotAuthorized(ErrorCode.GROUP_AUTHORIZATION_FAILED, "refused")
-    assert await queues._retried_offsets(client, "mails", "senders") == {}
-    assert "ottla acl grant USER read group:senders:mails-retried" in capsys.readouterr().err
+async def test_a_user_who_cannot_record_retries_is_told_the_grant(capsys, monkeypatch):
+    refused = NotAuthorized(ErrorCode.GROUP_AUTHORIZATION_FAILED, "refused")
+    monkeypatch.setattr(dead_letters, "retried_offsets", AsyncMock(side_effect=refused))
+    assert await dead_letters.QueueDeadJobs(None, "mails", "senders", print)._retried("dlq.mails") == {}
+    assert "ottla acl grant USER read group:senders:mails-retried" in capsys.readouterr().out
+    with pytest.raises(NotAuthorized):  # a program reads no warnings
+        await dead_letters.QueueDeadJobs(None, "mails", "senders")._retried("dlq.mails")
 
 
 def test_of_two_dead_letters_of_a_job_the_one_with_the_reason_is_shown():
-    def letter(acquisition, reason, offset):
-        return queues.QueueDeadLetter(0, 7, 1, acquisition, offset, reason, None, ("dlq.t", 0), offset)
-
     twice = [letter(1, "no address", 0), letter(1, REASON_LOST, 1)]
-    assert queues._newest_of_each_job(twice) == twice[:1]
-    assert queues._newest_of_each_job([*twice, letter(2, REASON_LOST, 2)]) == [letter(2, REASON_LOST, 2)]
+    assert dead_letters.newest_of_each_job(twice) == twice[:1]
+    assert dead_letters.newest_of_each_job([*twice, letter(2, REASON_LOST, 2)]) == [letter(2, REASON_LOST, 2)]

@@ -49,6 +49,7 @@ async def test_an_idle_worker_is_listed_and_protects_its_group_until_it_leaves(c
             (member,) = await members(client, "idle")
         listed = {each.group_id: (each.state, each.members) for each in (await admin.list_groups()).groups}
         assert listed["idle"] == ("Stable", 1)
+        assert (await admin.describe_queue("idle", "idle")).workers == (member,)
         for change in changes:
             with pytest.raises(ottla.RequestFailed, match=f"1 worker: {member.member_id} at 127.0.0.1") as refused:
                 await change()

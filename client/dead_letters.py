@@ -1,0 +1,273 @@
+"""Reads the dead letters of queues, Streams applications and connectors, and retries those of queues.
+
+A dead letter is a record in a dead-letter topic, whose headers say where it came from and why it failed. A retry
+deletes none. It commits offsets of a *retry group* in that topic instead, and the dead letters from there on *wait*.
+A queue needs that too: below its start offset, a share partition cannot tell a job that is done from a dead one.
+
+An application's dead letters are retried by its own steps, and a connector's by the rules of ``connect.dead_letters``.
+"""
+
+import asyncio
+import shlex
+from collections import Counter
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
+from contextlib import aclosing
+from typing import Any
+
+from ottla.common.dead_letters import (
+    CONNECT_HEADER,
+    STREAMS_HEADERS,
+    application_topic,
+    connector_topic,
+    queue_retry_group,
+    retry_group,
+)
+from ottla.log.model import TopicPartitionKey
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER, REASON_LOST, DeadJob
+from ottla.protocol.message import pieces
+
+from .administration.configs import describe_configs
+from .administration.group_admin import GroupAdmin
+from .administration.queues import DeadLetterDescription, RetriedJobs, describe_queue, revive_jobs
+from .cluster.metadata import Cluster
+from .consume.options import ConsumerOptions
+from .consumer import Consumer
+from .errors import ConfigError, NotAuthorized, OttlaError, TopicNotFound
+from .records import ConsumerRecord
+
+StoredDeadLetter = ConsumerRecord[bytes, bytes]
+Warn = Callable[[str], object]
+RECORDS_PER_TURN = 500
+
+
+# --- all owners -------------------------------------------------------------------------------------------------------
+
+
+async def retried_offsets(cluster: Cluster, topic: str, group: str) -> dict[int, int]:
+    """Return by partition the offset before which a retry group's dead letters were retried. Raises OttlaError."""
+    try:
+        partitions = (await GroupAdmin(cluster).describe_group(group)).partitions
+    except OttlaError as error:
+        if error.code != ErrorCode.GROUP_ID_NOT_FOUND.stable_code:
+            raise
+        return {}
+    return {each.partition: each.committed or 0 for each in partitions if each.topic == topic}
+
+
+async def _read_from(cluster: Cluster, topic: str, retried: Mapping[int, int]) -> AsyncGenerator[StoredDeadLetter]:
+    consumer: Consumer[bytes, bytes] = Consumer(cluster, topic, "earliest", None, ConsumerOptions())
+    try:
+        async with consumer:
+            if retried:
+                ends = await consumer.end_offsets()
+                for partition, start in (await consumer.beginning_offsets()).items():
+                    if retried.get(partition, 0) > start:
+                        await consumer.seek(topic, partition, min(retried[partition], ends[partition]))
+            async for record in consumer.read_to_end():
+                if record.offset >= retried.get(record.partition, 0):
+                    yield record
+                if record.offset % RECORDS_PER_TURN == 0:  # a node runs this for its console
+                    await asyncio.sleep(0)
+    except TopicNotFound:  # the first dead letter creates it
+        return
+
+
+async def waiting_records(cluster: Cluster, topic: str, group: str) -> list[StoredDeadLetter]:
+    """Return the dead letters that a retry group has not passed, each partition in order. Raises OttlaError."""
+    return [record async for record in _read_from(cluster, topic, await retried_offsets(cluster, topic, group))]
+
+
+def error_headers(record: ConsumerRecord[Any, Any], *prefixes: str) -> dict[str, str]:
+    """Return the headers that describe a failure, without their prefixes. Of several with a name, the last counts."""
+    return {
+        name.removeprefix(prefix): (value or b"").decode(errors="replace")
+        for name, value in record.headers
+        for prefix in prefixes
+        if name.startswith(prefix)
+    }
+
+
+def _number(text: str | None) -> int | None:
+    return int(text) if text and text.isascii() and text.isdigit() and len(text) < 20 else None
+
+
+def describe_dead_letter(record: StoredDeadLetter) -> DeadLetterDescription:
+    """Return a dead letter of an application or a connector."""
+    if record.topic.startswith(connector_topic("")):
+        about = error_headers(record, CONNECT_HEADER)
+        reason = about.get("exception.message", "")
+    else:
+        about = error_headers(record, *STREAMS_HEADERS)
+        reason = f"{about.get('exception', '?')}: {about.get('message', '')}".rstrip(": ")
+    partition, offset, attempts = (_number(about.get(name)) for name in ("partition", "offset", "attempts"))
+    return DeadLetterDescription(about.get("topic", ""), partition, offset, reason, attempts, record)
+
+
+def _shortened(letter: DeadLetterDescription, bytes_max: int | None) -> DeadLetterDescription:
+    if bytes_max is None:
+        return letter
+    key, value = (part and part[:bytes_max] for part in (letter.key, letter.value))
+    return letter._replace(record=letter.record._replace(key=key, value=value, headers=()))
+
+
+async def _collect(
+    records: AsyncGenerator[StoredDeadLetter],
+    describe: Callable[[StoredDeadLetter], DeadLetterDescription | None],
+    limit: int | None,
+    bytes_max: int | None,
+) -> list[DeadLetterDescription]:
+    found = []
+    async with aclosing(records):
+        async for record in records:
+            if (letter := describe(record)) is not None:
+                found.append(_shortened(letter, bytes_max))
+                if len(found) == limit:
+                    break
+    return found
+
+
+async def list_dead_letters(
+    cluster: Cluster,
+    topic: str | None = None,
+    group: str | None = None,
+    application: str | None = None,
+    connector: str | None = None,
+    *,
+    limit: int | None = None,
+    bytes_max: int | None = None,
+) -> list[DeadLetterDescription]:
+    """Return the dead letters that wait. With ``bytes_max``, keys and values are cut, and headers left out."""
+    if limit is not None and (type(limit) is not int or limit < 1):
+        raise ConfigError(f"limit is {limit!r:.100}.", hint="Give a number of dead letters from 1.")
+    match topic, group, application, connector:
+        case str(topic), str(group), None, None:
+            return newest_of_each_job(await QueueDeadJobs(cluster, topic, group).read(limit, bytes_max))
+        case None, None, str(name), None:
+            stored_in, retried = application_topic(name), retry_group(name)
+        case None, None, None, str(name):
+            stored_in, retried = connector_topic(name), retry_group(connector_topic(name))
+        case _:
+            hint = "Give a topic and a group, or application=NAME, or connector=NAME."
+            raise ConfigError("it is not clear whose dead letters are meant.", hint=hint)
+    records = _read_from(cluster, stored_in, await retried_offsets(cluster, stored_in, retried))
+    return await _collect(records, describe_dead_letter, limit, bytes_max)
+
+
+# --- queues -----------------------------------------------------------------------------------------------------------
+
+DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
+JOBS_PER_REQUEST = 200
+RETRIED = ErrorCode.NONE, ErrorCode.INVALID_RECORD_STATE
+JobResults = Mapping[tuple[int | None, int | None], ErrorCode]
+"""The result of a retry for each partition and offset."""
+
+
+class NoDeadLetterTopic(ConfigError):
+    """A group drops its failed jobs."""
+
+
+class QueueDeadJobs:
+    """The dead jobs of one topic for one group. The methods raise OttlaError.
+
+    With ``warn``, a user needs no permission for the retry group, and is told that jobs may then be retried twice.
+    """
+
+    def __init__(self, cluster: Cluster, topic: str, group: str, warn: Warn | None = None) -> None:
+        self._cluster = cluster
+        self._topic = topic
+        self._group = group
+        self._warn = warn
+        self._retry_group = queue_retry_group(topic, group)
+
+    async def read(self, limit: int | None = None, bytes_max: int | None = None) -> list[DeadLetterDescription]:
+        """Return the dead letters that wait, each partition in order. A job may have several."""
+        configs = {entry.name: entry.value for entry in await describe_configs(self._cluster, group=self._group)}
+        if not (stored_in := configs.get(DEAD_LETTER_TOPIC)):
+            await describe_queue(self._cluster, self._topic, self._group)  # a mistyped group has no settings either
+            raise NoDeadLetterTopic(
+                f"{self._group} has no dead-letter topic, so its failed jobs are dropped",
+                hint=f"Name one: ottla queue set -g {self._group} --dead-letters dlq.{self._topic}",
+            )
+        found = []
+        if await self._exists(stored_in):
+            records = _read_from(self._cluster, stored_in, await self._retried(stored_in))
+            found = await _collect(records, self._describe, limit, bytes_max)
+        if not found:  # the topic may be mistyped. The dead letters of a deleted topic are still listed
+            await self._cluster.topic(self._topic)
+        return found
+
+    async def _exists(self, topic: str) -> bool:
+        try:
+            await self._cluster.current_topic(topic, timeout_s=0)
+        except TopicNotFound:
+            return False
+        return True
+
+    async def _retried(self, stored_in: str) -> dict[int, int]:
+        try:
+            return await retried_offsets(self._cluster, stored_in, self._retry_group)
+        except (NotAuthorized, ConfigError) as error:
+            if self._warn is None:
+                raise
+            self._warn(f"warning: jobs that were retried before are included: {error.args[0]}")
+            if isinstance(error, NotAuthorized):  # it names `describe`, which does not suffice to record a retry
+                resource = shlex.quote(f"group:{self._retry_group}")
+                self._warn(f"A super user can prevent that: ottla acl grant USER read {resource}")
+            return {}
+
+    def _describe(self, record: StoredDeadLetter) -> DeadLetterDescription | None:
+        """Return a record as a dead letter of this queue, or None if it is another one."""
+        about = error_headers(record, DEAD_LETTER_HEADER)
+        partition, offset, attempts = (_number(about.get(name)) for name in ("partition", "offset", "delivery.count"))
+        if (about.get("topic"), about.get("group")) != (self._topic, self._group):
+            return None
+        if partition is None or offset is None or attempts is None:
+            return None
+        acquisition = _number(error_headers(record, ACQUISITION_HEADER).get("")) or attempts
+        reason = about.get("message", "")
+        return DeadLetterDescription(self._topic, partition, offset, reason, attempts, record, acquisition)
+
+    async def retry(self, letters: Sequence[DeadLetterDescription]) -> RetriedJobs:
+        """Deliver the jobs of ``read`` again, and record that. Those that are waiting or held stay as they are."""
+        admin = GroupAdmin(self._cluster)
+        if self._warn is None and letters:  # a retry that is not recorded would be repeated by the next one
+            last = letters[-1].record
+            await admin.set_offsets(self._retry_group, {(last.topic, last.partition): "latest"}, validate_only=True)
+        jobs = [
+            DeadJob(each.partition or 0, each.offset or 0, each.acquisition) for each in newest_of_each_job(letters)
+        ]
+        jobs.sort(key=lambda job: -job.offset)  # nodes of 0.2.0 refuse the dead jobs that follow a revived one
+        results: dict[tuple[int | None, int | None], ErrorCode] = {}
+        for some in pieces(jobs, JOBS_PER_REQUEST):
+            results.update((await revive_jobs(self._cluster, self._topic, self._group, some)).items())
+        try:
+            if offsets := offsets_after_retry(letters, results):
+                await admin.set_offsets(self._retry_group, offsets)
+        except OttlaError as error:
+            if self._warn is None:
+                raise
+            self._warn(f"warning: this retry was not recorded, so the next one runs these jobs again: {error.args[0]}")
+        counts = Counter(results.values())
+        retried, not_dead, deleted = (counts.pop(code, 0) for code in (*RETRIED, ErrorCode.OFFSET_OUT_OF_RANGE))
+        return RetriedJobs(retried, not_dead, deleted, {code.name: count for code, count in counts.items()})
+
+
+def newest_of_each_job(letters: Iterable[DeadLetterDescription]) -> list[DeadLetterDescription]:
+    """Return one dead letter for each job, the oldest first."""
+    # After a failover, both leaders may have written the dead letter, and only the first may have known its reason.
+    ordered = sorted(letters, key=lambda each: (each.acquisition, each.reason != REASON_LOST))
+    newest = {(each.partition, each.offset): each for each in ordered}
+    return sorted(newest.values(), key=lambda each: each.record.timestamp_ms)
+
+
+def offsets_after_retry(letters: Iterable[DeadLetterDescription], results: JobResults) -> dict[TopicPartitionKey, int]:
+    """Return the offsets after the retried dead letters. They pass none whose retry can still succeed."""
+    offsets, blocked = {}, set()
+    for each in letters:
+        result, stored_in = results[each.partition, each.offset], (each.record.topic, each.record.partition)
+        if result in RETRIED and stored_in not in blocked:
+            offsets[stored_in] = each.record.offset + 1
+        elif result is not ErrorCode.OFFSET_OUT_OF_RANGE:
+            blocked.add(stored_in)
+    return offsets
