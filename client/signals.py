@@ -30,8 +30,9 @@ class _Sigterm:
             stop(None if self.count == 1 else 0.0)
 
     def restore(self) -> None:
-        """Give the signal back to the handler that had it before."""
-        signal.signal(signal.SIGTERM, signal.SIG_DFL if self.previous is None else self.previous)
+        """Give the signal back to the handler that had it before, unless the program has set another since."""
+        if signal.getsignal(signal.SIGTERM) in (self, signal.SIG_DFL):
+            signal.signal(signal.SIGTERM, signal.SIG_DFL if self.previous is None else self.previous)
 
     def after_fork(self) -> None:
         """Let SIGTERM end a forked process, as ``multiprocessing`` expects."""
@@ -107,13 +108,18 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_flush_and_die.after_fork)
 
 
-def _is_sigterm_unhandled() -> bool:
+def is_sigterm_unhandled() -> bool:
     """Return whether SIGTERM would kill the process, or only stop its workers, and this thread may change that.
 
     A server such as uvicorn has a handler of its own, without which it would never shut down.
     """
     is_main = threading.current_thread() is threading.main_thread()
     return is_main and signal.getsignal(signal.SIGTERM) in (signal.SIG_DFL, _sigterm, _flush_and_die)
+
+
+def has_stoppable_workers() -> bool:
+    """Return whether a ``run`` that SIGTERM stops has not returned yet."""
+    return bool(_sigterm.stops)
 
 
 @contextmanager
@@ -144,4 +150,4 @@ def stopping_on_sigterm(
     def on_signal(grace_s: float | None) -> None:
         stop() if grace_s is None else exit_with(128 + signal.SIGTERM)
 
-    return stopped_by_sigterm(on_signal) if (_is_sigterm_unhandled() if wanted is None else wanted) else nullcontext()
+    return stopped_by_sigterm(on_signal) if (is_sigterm_unhandled() if wanted is None else wanted) else nullcontext()

@@ -60,15 +60,19 @@ class QueuePartition(NamedTuple):
     is_stalled: bool = False
 
 
-class QueueDescription(NamedTuple):
+class _QueueElements(NamedTuple):
+    topic: str
+    group: str
+    partitions: tuple[QueuePartition, ...]
+
+
+class QueueDescription(_QueueElements):
     """The jobs of one topic for one group. ``keys`` has those that block the most jobs, if the user may read them.
 
     ``workers`` is None if the group's coordinator did not respond.
     """
 
-    topic: str
-    group: str
-    partitions: tuple[QueuePartition, ...]
+    # These are no elements of the tuple, which programs may unpack.
     keys: tuple[BlockingKey, ...] = ()
     workers: tuple[GroupMember, ...] | None = None
 
@@ -162,9 +166,9 @@ async def describe_queue(cluster: Cluster, topic: str, group: str) -> QueueDescr
         async with asyncio.timeout(WORKERS_TIMEOUT_S):
             workers = await queue_workers(cluster, topic, group)
     partitions = tuple(_partition(number, responses[number]) for number in numbers)
-    return QueueDescription(
-        topic, group, partitions, tuple(sorted(keys, key=lambda each: -each.blocked)[:KEYS_SHOWN]), workers
-    )
+    found = QueueDescription(topic, group, partitions)
+    found.keys, found.workers = tuple(sorted(keys, key=lambda each: -each.blocked)[:KEYS_SHOWN]), workers
+    return found
 
 
 async def _describe(

@@ -1,7 +1,6 @@
 """The worker of a queue in the blocking SDK (sync.py)."""
 
 from collections.abc import Callable
-from contextlib import nullcontext
 from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Self
@@ -11,8 +10,8 @@ from ottla.common.durations import Duration
 from ..handlers import Around, with_hook
 from ..queue import job as _job, queue as _queue
 from ..queue.runner import GRACE_S, grace_of
+from ..queue.sigterm import finishing_at_sigterm
 from ..records import K, V
-from ..signals import stopped_by_sigterm
 from .threads import LoopThread, blocking
 from .wrapper import BlockingWrapper
 
@@ -83,11 +82,11 @@ class Queue(BlockingWrapper, Generic[K, V]):
         timeout_s: Duration | None = None,
         rate: float | None = None,
         limit: int | None = None,
-        stop_on_sigterm: bool = False,
+        stop_on_sigterm: bool | None = None,
         grace_s: Duration = GRACE_S,
         around: Around[Job[K, V]] | None = None,
     ) -> None:
-        """Call ``handler`` with each job, in up to ``concurrency`` threads, until ``stop`` or Ctrl-C.
+        """Call ``handler`` with each job, in up to ``concurrency`` threads, until ``stop``, SIGTERM or Ctrl-C.
 
         The rest is as in the asyncio version. A thread cannot be cancelled: after ``timeout_s`` the job stays locked
         until its handler returns, and then counts as failed.
@@ -107,8 +106,8 @@ class Queue(BlockingWrapper, Generic[K, V]):
             return hooked(Job(job, self._background))
 
         options = {"concurrency": concurrency, "timeout_s": timeout_s, "rate": rate, "limit": limit, "grace_s": grace_s}
-        with stopped_by_sigterm(partial(self._soon, self._inner._stop_by_signal)) if stop_on_sigterm else nullcontext():
-            self._background.run(lambda: self._inner.run(handle, **options))
+        with finishing_at_sigterm(stop_on_sigterm, partial(self._soon, self._inner._stop_by_signal), grace_of(grace_s)):
+            self._background.run(lambda: self._inner.run(handle, stop_on_sigterm=False, **options))
 
     def stop(self, *, grace_s: Duration | None = None) -> None:
         """Take no more jobs, as in the asyncio version. Any thread or signal handler may call this."""

@@ -5,7 +5,7 @@ import logging
 import weakref
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from functools import partial
 from math import inf
 from types import TracebackType
@@ -18,6 +18,7 @@ from ottla.protocol.message import FEW_MAX, pieces
 
 from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.metadata import Cluster
+from ..cluster.tasks import despite_cancellation
 from ..consume.reader import Decoding, decoded
 from ..consume.starts import Start, share_group_start
 from ..errors import LockLost, OttlaError, TopicNotFound, error_for
@@ -25,11 +26,11 @@ from ..handlers import Around, describe, with_hook
 from ..holders import Holder, current_holder
 from ..records import K, V
 from ..serializers import UndecodableRecord
-from ..signals import stopped_by_sigterm
 from .job import AcquiredJob, Job, QueueTopic, check_postponing
 from .job_fetcher import OnAcknowledged
 from .runner import GRACE_S, JobSource, Outcomes, Runner, grace_of, run_options
 from .shared_fetcher import QueueCallbacks, SharedFetcher, SharedFetchers
+from .sigterm import finishing_at_sigterm, let_others_finish
 
 log = logging.getLogger("ottla.client")
 
@@ -168,7 +169,10 @@ class Queue(Generic[K, V]):
             if task is not None:
                 task.cancel()
         with self._cluster.closing():
-            await self._fetcher.leave(self._worker, RECALL_S if self._has_waited else None)
+            await despite_cancellation(self._leave(self._fetcher))
+
+    async def _leave(self, fetcher: SharedFetcher) -> None:
+        await fetcher.leave(self._worker, RECALL_S if self._has_waited else None)
         if self._unconfirmed:
             self.outcomes.unconfirmed += self._unconfirmed
             log.warning("Jobs that are done may run again, because the cluster did not respond: %d.", self._unconfirmed)
@@ -533,7 +537,7 @@ class Queue(Generic[K, V]):
         timeout_s: Duration | None = None,
         rate: float | None = None,
         limit: int | None = None,
-        stop_on_sigterm: bool = False,
+        stop_on_sigterm: bool | None = None,
         grace_s: Duration = GRACE_S,
         around: Around[Job[K, V]] | None = None,
     ) -> None:
@@ -544,8 +548,10 @@ class Queue(Generic[K, V]):
         coroutine function runs in a thread. One that takes longer than ``timeout_s`` fails; it is cancelled unless it
         is in a thread. At most ``rate`` jobs begin per second, and the call returns after ``limit`` jobs.
 
-        After ``stop``, running jobs have ``grace_s`` to end. With ``stop_on_sigterm`` that signal calls ``stop``, and a
-        second one ends the grace period.
+        After ``stop``, running jobs have ``grace_s`` to end. SIGTERM calls ``stop``, and a second one ends the
+        grace period. By default that is so if the program has no handler of its own, and the signal then ends the
+        program 5 s after its workers have returned. With ``stop_on_sigterm=True`` it is always so, and the program goes
+        on. False leaves the signal alone.
 
         ``around`` is called with each job, and returns a context manager. The handler runs in its block, in the same
         thread or task. An exception of the hook fails the job.
@@ -560,7 +566,9 @@ class Queue(Generic[K, V]):
                 await queue.run(pack, concurrency=4)
         """
         hooked = with_hook(handler, around)
-        runner = Runner(self._source, hooked, run_options(concurrency, timeout_s, grace_s, rate, limit))
+        options = run_options(concurrency, timeout_s, grace_s, rate, limit)
+        await let_others_finish(stop_on_sigterm)
+        runner = Runner(self._source, hooked, options)
         loop = asyncio.get_running_loop()
 
         def stop(seconds: float | None) -> None:
@@ -571,7 +579,7 @@ class Queue(Generic[K, V]):
         assert self._fetcher is not None
         self._reads_ahead &= rate is None and limit is None
         before = self.outcomes.interrupted
-        with stopped_by_sigterm(stop) if stop_on_sigterm else nullcontext():
+        with finishing_at_sigterm(stop_on_sigterm, stop, options.grace_s):
             self._runners.add(runner)
             try:
                 await runner.run(self._fetcher.job_fetcher.flush_acknowledgements)

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 
 from ottla.common.durations import Duration, seconds_from_zero, seconds_of
 
+from ..cluster.tasks import despite_cancellation
 from ..errors import ConfigError, LockLost, OttlaError
 from ..handlers import TURN_S, HandlerThreads, Outcome, completed, describe, end_if_forked, is_async, needs_await
 from .job import Job, JobInThread
@@ -167,10 +168,13 @@ class Runner:
                 task.cancel()
             if self._threads is not None:
                 self._threads.close()
-            _, left = await asyncio.wait(tasks, timeout=CANCEL_S)
-            self._source.outcomes.interrupted += len(left)
-            if left:
-                log.warning("%d handlers have not ended %g s after their cancellation.", len(left), CANCEL_S)
+            await despite_cancellation(self._until_ended(tasks))
+
+    async def _until_ended(self, tasks: "list[asyncio.Future[Any]]") -> None:
+        _, left = await asyncio.wait(tasks, timeout=CANCEL_S)
+        self._source.outcomes.interrupted += len(left)
+        if left:
+            log.warning("%d handlers have not ended %g s after their cancellation.", len(left), CANCEL_S)
 
     @property
     def _is_cancelled(self) -> bool:

@@ -16,6 +16,10 @@ from .surface import FILE, SECTIONS
 RELEASES = {file.parent.name: file for file in sorted(Path(__file__).parent.glob(f"*/{FILE}"))}
 CHANGED_DEFAULTS = {"settings": {"offsets.topic.num.partitions": None}}
 """Defaults that were changed on purpose. The changelog names each of them."""
+CHANGED_ARGUMENTS = {
+    f"ottla.client.{sdk}Queue.run": {"stop_on_sigterm=False": "stop_on_sigterm=None"} for sdk in ("", "sync.")
+}
+"""The same for the arguments of functions."""
 
 
 def read(release: str) -> dict[str, Surface]:
@@ -27,6 +31,8 @@ def problems(release: str, section: str, now: Surface) -> list[str]:
     released = read(release).get(section, {})
     for name, default in CHANGED_DEFAULTS.get(section, {}).items():
         released[name]["default"] = default
+    for name in CHANGED_ARGUMENTS.keys() & released.keys():
+        released[name]["arguments"] = [CHANGED_ARGUMENTS[name].get(each, each) for each in released[name]["arguments"]]
     return [f"{section}: {problem}" for problem in broken(released, now, release)]
 
 
