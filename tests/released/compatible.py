@@ -135,7 +135,9 @@ def _positions(value: Sequence[str], now: Sequence[str]) -> Iterator[str]:
 
 
 def _elements(value: Sequence[str], now: Sequence[str]) -> Iterator[str]:
-    """The rule for a tuple: programs also use its elements by number."""
+    """The rule for a tuple: programs also use its elements by number. Properties, such as ".name", may be added."""
+    value = [name.lstrip(".") for name in value]
+    now = [name.lstrip(".") for name in now if not name.startswith(".") or name[1:] in value]
     if list(value) != list(now[: len(value)]):
         yield f"its elements are ({', '.join(now)}) and were ({', '.join(value)})"
 

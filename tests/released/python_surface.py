@@ -268,6 +268,7 @@ def _results(path: str, hint: Any, within: tuple[type, ...]) -> Iterator[tuple[s
             continue
         members = _member_names(kind) - set(fields)
         key = "elements" if issubclass(kind, tuple) else "attributes"
+        members = {f".{name}" for name in members} if key == "elements" else members
         yield f"{path} gives{f' ({place})' if place else ''}", {"is": "result", key: [*fields, *sorted(members)]}
         hints = _hints(kind)
         for name in fields:

@@ -69,6 +69,7 @@ def test_a_call_may_not_take_less_or_something_else(arguments: list[str], reason
             "the labels are by, to and were to",
         ),
         ({"is": "named tuple", "elements": ["a", "b"]}, {"is": "named tuple", "elements": ["b", "a"]}, "its elements"),
+        ({"is": "result", "elements": ["a", "c"]}, {"is": "result", "elements": ["a", ".b"]}, "its elements"),
         ({"is": "class", "fields": ["a", "b=1"]}, {"is": "class", "fields": ["a", "b=2"]}, "the default of b is 2"),
     ],
 )
