@@ -100,7 +100,7 @@ class Queue(Generic[K, V]):
         self._runners: set[Runner] = set()
         self.outcomes = Outcomes()  # of all calls of ``run``
         self._source = JobSource(
-            self._next_job, self._finish, partial(self._acknowledge, how=GIVE_BACK), {}, self.outcomes
+            self._next_job, self._finish, partial(self._acknowledge, how=GIVE_BACK), {}, self.outcomes, self._ready
         )
 
     @property

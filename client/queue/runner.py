@@ -10,7 +10,7 @@ import inspect
 import logging
 import os
 import signal
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sized
 from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
@@ -101,6 +101,7 @@ class JobSource(NamedTuple):
     give_back: Callable[[AnyJob], None]
     running: dict[JobId, "asyncio.Future[bool]"]
     outcomes: Outcomes
+    prefetched: Sized
 
 
 class Runner:
@@ -207,7 +208,9 @@ class Runner:
                         self._source.give_back(job)
                         break
                     await self._handle(job)
-                    if task.cancelling() or monotonic() > self._turn_ends_s:  # that must not reach the next job
+                    # A cancellation must not reach the next job. Without a prefetched one, ``take`` yields anyway, and
+                    # its request then carries the acknowledgement.
+                    if task.cancelling() or (self._source.prefetched and monotonic() > self._turn_ends_s):
                         await self._yield()
                 except asyncio.CancelledError:
                     if self._is_cancelled:
