@@ -5,6 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from ottla.common.durations import Duration, seconds_from_zero
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import (
@@ -246,8 +247,8 @@ async def set_queue(
     group: str,
     *,
     attempts: int | None,
-    lock_s: float | None,
-    retry_s: tuple[float, float] | None,
+    lock_s: Duration | None,
+    retry_s: tuple[Duration, Duration] | None,
     dead_letters: str | None,
     start: Start | None,
     ordered: bool | None = None,
@@ -288,9 +289,9 @@ async def pause_queue(cluster: Cluster, topic: str, group: str, *, paused: bool)
     return True
 
 
-def _ms(name: str, seconds: object) -> int:
-    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds < 2**31 / 1000:
-        raise ConfigError(f"{name} is {seconds!r:.100}.", hint="Give seconds.")
+def _ms(name: str, given: Duration) -> int:
+    if (seconds := seconds_from_zero(name, given)) >= 2**31 / 1000:
+        raise ConfigError(f"{name} is {given!r:.100}.", hint="The maximum is 24 days.")
     return int(seconds * 1000)
 
 

@@ -3,10 +3,10 @@
 import inspect
 import logging
 from collections.abc import Coroutine, Iterator
-from datetime import timedelta
 from types import TracebackType
 from typing import Any, Generic, NamedTuple, Protocol, Self, cast
 
+from ottla.common.durations import Duration, seconds_from_zero
 from ottla.log.batch.batch_format import Header
 from ottla.log.batch.records import batches_in
 from ottla.log.model import TopicId
@@ -66,7 +66,9 @@ class Retry(Exception):
 
     counts = True  # also for a subclass that does not call this constructor
 
-    def __init__(self, why: str = "", *, reason: str = "", delay_s: float | None = None, counts: bool = True) -> None:
+    def __init__(
+        self, why: str = "", *, reason: str = "", delay_s: Duration | None = None, counts: bool = True
+    ) -> None:
         if why and reason:
             raise TypeError("Retry got two reasons: why is the former name of reason.")
         super().__init__(reason or why)
@@ -194,7 +196,7 @@ class Job(JobFields[K, V]):
         """Acknowledge the job. Raises LockLost if its lock has ended."""
         await self._acknowledger.settle(self, ACK, None, "")
 
-    async def retry(self, *, delay_s: float | None = None, reason: str = "", counts: bool = True) -> None:
+    async def retry(self, *, delay_s: Duration | None = None, reason: str = "", counts: bool = True) -> None:
         """Give the job back, to be tried again after ``delay_s``. None is the group's back-off. Raises LockLost.
 
         After the last attempt it goes to the dead letters, with the reason. With ``counts=False`` this attempt does not
@@ -268,7 +270,7 @@ class JobInThread(Job[Any, Any]):
         return self._noted(super().ack())
 
     def retry(
-        self, *, delay_s: float | None = None, reason: str = "", counts: bool = True
+        self, *, delay_s: Duration | None = None, reason: str = "", counts: bool = True
     ) -> Coroutine[Any, Any, None]:
         return self._noted(super().retry(delay_s=delay_s, reason=reason, counts=counts))
 
@@ -300,15 +302,13 @@ def check_postponing(level: int) -> None:
         )
 
 
-def delay_ms_of(delay_s: float | timedelta | None) -> int | None:
+def delay_ms_of(delay_s: Duration | None) -> int | None:
     """Return a delay in milliseconds. Raises ConfigError."""
     if delay_s is None:
         return None
-    if isinstance(delay_s, timedelta):
-        delay_s = delay_s.total_seconds()
-    if isinstance(delay_s, bool) or not isinstance(delay_s, int | float) or not 0 <= delay_s < 2**31 / 1000:
-        raise ConfigError(f"delay_s is {delay_s!r:.100}.", hint="Give seconds, up to 24 days.")
-    return int(delay_s * 1000)
+    if (seconds := seconds_from_zero("delay_s", delay_s)) >= 2**31 / 1000:
+        raise ConfigError(f"delay_s is {delay_s!r:.100}.", hint="The maximum is 24 days.")
+    return int(seconds * 1000)
 
 
 # --- acquired jobs ----------------------------------------------------------------------------------------------------
