@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from ottla.common.durations import Duration
 from ottla.common.randomness import new_id
 from ottla.log.model import BrokerId, Offset, TopicId
 from ottla.protocol.admin import (
@@ -68,7 +69,7 @@ from .cluster.metadata import check_topic_name
 from .consume.arguments import check_integer, check_producer
 from .consume.offsets import list_offsets, offsets_for_time
 from .consume.starts import Start
-from .errors import OttlaError, TopicNotFound, error_for
+from .errors import OttlaError, TopicExists, TopicNotFound, error_for
 from .produce.transactional_id import abort_abandoned
 
 TIMEOUT_S = 30.0
@@ -161,16 +162,24 @@ class Admin(GroupAdmin, SecurityAdmin):
         partitions: int | None = None,
         replication: int | None = None,
         config: Mapping[str, object] | None = None,
+        *,
+        exist_ok: bool = False,
     ) -> TopicMetadata:
         """Create a topic. None means the cluster's default. Raises TopicExists, ConfigError, RequestFailed.
+
+        With ``exist_ok``, an existing topic is returned as it is, whatever its partitions and config are.
 
         Example:
 
             await client.admin.create_topic("refunds", partitions=6)
         """
-        await self._change(
-            self._creation(name, partitions, replication, config), done_already=ErrorCode.TOPIC_ALREADY_EXISTS
-        )
+        try:
+            await self._change(
+                self._creation(name, partitions, replication, config), done_already=ErrorCode.TOPIC_ALREADY_EXISTS
+            )
+        except TopicExists:
+            if not exist_ok:
+                raise
         return await self._cluster.current_topic(name)
 
     async def validate_topic(
@@ -469,8 +478,8 @@ class Admin(GroupAdmin, SecurityAdmin):
         group: str,
         *,
         attempts: int | None = None,
-        lock_s: float | None = None,
-        retry_s: tuple[float, float] | None = None,
+        lock_s: Duration | None = None,
+        retry_s: tuple[Duration, Duration] | None = None,
         dead_letters: str | None = None,
         start: Start | None = None,
         ordered: bool | None = None,

@@ -12,15 +12,16 @@ from .cluster.bulk_loading import without_collector
 
 with without_collector():
     from ottla.common.clock import Clock
+    from ottla.common.durations import Duration
     from ottla.common.randomness import RandomSource
     from ottla.protocol.topic_patterns import BadPattern, check_pattern
 
-    from .cluster.connect_options import parse_servers, reach
+    from .cluster.connect_options import default_servers, parse_servers, reach
     from .cluster.late_imports import LateAttribute, late_import
     from .cluster.login import Login, TokenFunction
     from .cluster.metadata import Cluster
     from .cluster.option_names import check_names, fields_of, only_known_arguments
-    from .cluster.tasks import awaited, name_of, named
+    from .cluster.tasks import CLEANUP_S, awaited, despite_cancellation, name_of, named
     from .cluster.tls import scheme_of
     from .consume.arguments import Subscribed, chosen_functions, chosen_topics
     from .consume.options import ConsumerOptions, check_name
@@ -30,6 +31,7 @@ with without_collector():
     from .errors import ConfigError, DeliveryFailed
     from .group.options import GroupOptions
     from .group_consumer import GroupConsumer
+    from .interrupts import hide_sdk_frames
     from .metrics import ClientMetrics, Latencies
     from .pattern_consumer import PatternConsumer
     from .produce.encoding import OnSend, RecordEncoding
@@ -59,7 +61,7 @@ ValueKind = TypeExpression[V] | Codec[V] | NeedsCluster[V]
 
 @only_known_arguments
 def connect(
-    servers: str | Iterable[str],
+    servers: str | Iterable[str] | None = None,
     *,
     user: str | None = None,
     password: str | None = None,
@@ -72,6 +74,8 @@ def connect(
     chance: RandomSource | None = None,
 ) -> "Client":
     """Create a client for a cluster. ``servers`` has some of its nodes, as ``"host:port,host:port"`` or a list.
+
+    Without ``servers``, it uses the environment variable OTTLA_SERVERS, or else 127.0.0.1:7080, as the commands do.
 
     The client logs in with ``user`` and ``password``, or with a ``token``. In place of a token, you may give a function
     or coroutine function that returns one: it is called for each connection, in a thread of its own, and so can renew
@@ -94,7 +98,7 @@ def connect(
     """
     if random_source is not None and chance is not None:
         raise ConfigError("chance is the former name of random_source.", hint="Give only random_source.")
-    addresses = parse_servers(servers)
+    addresses = parse_servers(default_servers() if servers is None else servers)
     credentials, tls = reach(addresses, user=user, password=password, token=token, ca=ca, cert=cert, key=key)
 
     def cluster(clock: Clock | None = None, rng: RandomSource | None = None) -> Cluster:
@@ -154,6 +158,7 @@ class Client:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        hide_sdk_frames(error)
         try:
             await self.close()
         except DeliveryFailed:  # it is logged, and must not replace the block's own exception
@@ -191,7 +196,7 @@ class Client:
         transactional_id: str,
         *,
         consumer: GroupConsumer[Any, Any] | None = None,
-        timeout_s: float = 60,
+        timeout_s: Duration = 60,
         key: KeyKind[K] = bytes,  # type: ignore[assignment]
         value: ValueKind[V] = bytes,  # type: ignore[assignment]
         interceptors: Iterable[OnSend] = (),
@@ -237,7 +242,7 @@ class Client:
         topic: str | Iterable[str],
         *,
         group: str,
-        start: str = ...,
+        start: Start = ...,
         key: KeyKind[K] = ...,
         value: ValueKind[V] = ...,
         on_error: OnError = ...,
@@ -251,7 +256,7 @@ class Client:
         *,
         pattern: str,
         group: str | None = ...,
-        start: str = ...,
+        start: Start = ...,
         key: KeyKind[K] = ...,
         value: ValueKind[V] = ...,
         on_error: OnError = ...,
@@ -265,7 +270,7 @@ class Client:
         topic: str,
         *,
         group: None = ...,
-        start: str | int = ...,
+        start: Start = ...,
         partitions: Iterable[int] | None = ...,
         key: KeyKind[K] = ...,
         value: ValueKind[V] = ...,
@@ -280,7 +285,7 @@ class Client:
         *,
         pattern: str | None = None,
         group: str | None = None,
-        start: str | int = "earliest",
+        start: Start = "earliest",
         partitions: Iterable[int] | None = None,
         key: KeyKind[K] = bytes,  # type: ignore[assignment]
         value: ValueKind[V] = bytes,  # type: ignore[assignment]
@@ -290,12 +295,16 @@ class Client:
     ) -> Consumer[K, V] | GroupConsumer[K, V]:
         """Create a consumer. Its type depends on ``group`` and ``pattern``.
 
-        * Without a group, a Consumer reads one topic. ``start`` is "earliest", "latest" or an offset. ``partitions``
-          selects some partitions; None means all, including future ones. ``options`` are the fields of ConsumerOptions.
-        * With a ``group``, a GroupConsumer reads its assigned partitions of one or several topics. ``start`` is for
-          partitions without a committed offset: "earliest" or "latest". ``options`` may also be fields of GroupOptions.
+        * Without a group, a Consumer reads one topic. ``partitions`` selects some partitions; None means all, including
+          future ones. ``options`` are the fields of ConsumerOptions.
+        * With a ``group``, a GroupConsumer reads its assigned partitions of one or several topics. ``start`` is only
+          for partitions without a committed offset. ``options`` may also be fields of GroupOptions.
         * ``pattern`` replaces the topic. It is an RE2 regular expression that must match whole topic names, including
           those of future topics. Without a group, the result is a PatternConsumer.
+
+        ``start`` is "earliest", "latest", a time such as "-1h" or "2026-11-01T00:00Z", a datetime, a timedelta before
+        now, an offset, or offsets by partition number or by (topic, partition). It is fixed when the block is entered.
+        Partitions that the offsets leave out, and future ones, are read from their beginning.
 
         ``key`` and ``value`` are types or codecs (see ``serializers``). ``on_error`` is "raise", "skip" or a function,
         for undecodable records. Each interceptor may change the records that the user gets. Raises ConfigError.
@@ -465,6 +474,9 @@ class Client:
         They close as if their ``async with`` blocks were cancelled, so producers flush for at most 5 s. Raises the
         errors of callbacks, and DeliveryFailed as ``Producer.close`` does.
         """
+        await despite_cancellation(self._close(), 2 * CLEANUP_S)  # first the consumers, and then the producers
+
+    async def _close(self) -> None:
         consumers = [each for each in (*self._consumers, *self._queues) if not each.closed]
         try:
             leave = (consumer.__aexit__(asyncio.CancelledError, None, None) for consumer in consumers)

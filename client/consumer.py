@@ -28,21 +28,15 @@ from .consume.offsets import list_offsets, offsets_for_time
 from .consume.options import ConsumerOptions, LogTruncated, PartitionState, consumer_closed
 from .consume.reader import Decoding, corrupt
 from .consume.runner import DELIVERY_RECORDS
+from .consume.start_offsets import StartOffsets
+from .consume.starts import Start
 from .consume.unfinished_records import Delivery
 from .errors import ConfigError, OttlaError, TopicNotFound
+from .interrupts import hide_sdk_frames
 from .metrics import ConsumerMetrics
 from .records import ConsumerRecord, K, V
 
-__all__ = ["Consumer", "ConsumerOptions", "ConsumerRecord", "LogTruncated", "check_start", "corrupt"]
-
-
-def check_start(start: str | int) -> None:
-    """Check the initial position of a consumer without a group. Raises ConfigError."""
-    wrong_type = not isinstance(start, int) or isinstance(start, bool)
-    if start not in (EARLIEST, LATEST) if isinstance(start, str) else wrong_type:
-        raise ConfigError(f"start is {start!r}.", hint='Give "earliest", "latest" or an offset.')
-    if isinstance(start, int):
-        check_offset(start)
+__all__ = ["Consumer", "ConsumerOptions", "ConsumerRecord", "LogTruncated", "corrupt"]
 
 
 class Consumer(BaseConsumer[K, V]):
@@ -61,24 +55,22 @@ class Consumer(BaseConsumer[K, V]):
         self,
         cluster: Cluster,
         topic: str,
-        start: str | int,
+        start: Start,
         partitions: Iterable[int] | None,
         options: ConsumerOptions,
         decoding: Decoding | None = None,
     ) -> None:
         super().__init__(cluster, options, decoding, f"topic {topic}")
-        start = with_plain_end(start)
-        check_start(start)
         numbers = chosen_partitions(partitions)
         self.topic = topic
         self._topic_id: TopicId | None = None
-        self._start = start
+        self._start = StartOffsets(cluster, start, options, has_one_topic=True)
         self._numbers = numbers
 
     # --- lifecycle ----------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Look up the topic and start to fetch. Idempotent. Raises TopicNotFound, ConnectFailed."""
+        """Look up the topic and ``start``, and begin to fetch. Idempotent. Raises TopicNotFound, ConnectFailed."""
         await self._found()
 
     async def _found(self) -> TopicId:
@@ -89,16 +81,17 @@ class Consumer(BaseConsumer[K, V]):
         topic = await self._cluster.current_topic(self.topic, timeout_s=self._options.request_timeout_s)
         topic_id, count = topic.topic_id, len(topic.partitions)
         assert topic_id is not None
-        self._check_open()  # another task may have closed it meanwhile
         numbers = range(count) if self._numbers is None else self._numbers
         for number in numbers:
             if not 0 <= number < count:
                 raise TopicNotFound(f"{self.topic} has partitions 0 to {count - 1}, not {number}.")
+        await self._start.look_up([self.topic], numbers)
+        self._check_open()  # another task may have closed it meanwhile
         if self._topic_id is None:
             self._topic_id = topic_id
             if self._numbers is None:
                 self._fetcher.growing[self.topic] = topic_id
-            self._fetcher.add(PartitionState(self.topic, topic_id, number, self._start) for number in numbers)
+            self._fetcher.add(self._start.state_of(self.topic, topic_id, number) for number in numbers)
         return topic_id
 
     def _check_open(self) -> None:
@@ -118,6 +111,7 @@ class Consumer(BaseConsumer[K, V]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        hide_sdk_frames(error)
         await self.close()
 
     # --- reading -----------------------------------------------------------------------------------------------------
@@ -156,8 +150,8 @@ class Consumer(BaseConsumer[K, V]):
     async def read_to_end(self, ends: Mapping[int, int] | None = None) -> AsyncIterator[ConsumerRecord[K, V]]:
         """Iterate over all records up to the current ends of the partitions, then stop.
 
-        ``ends`` can set lower end offsets by partition. Raises as iteration does, and if no records arrive for
-        ``request_timeout_s``.
+        That includes all transactions that this client has committed. ``ends`` can set lower end offsets by partition.
+        Raises as iteration does, and if no records arrive for ``request_timeout_s``.
         """
         async with aclosing(self.stretches_to_end(ends)) as stretches:
             async for records in stretches:

@@ -23,11 +23,14 @@ from .consume.arguments import Subscribed, by_pair, check_batches, check_offset,
 from .consume.offsets import look_up
 from .consume.options import ConsumerOptions, NotAssigned, PartitionState, check_name, consumer_closed
 from .consume.reader import Decoding
+from .consume.start_offsets import StartOffsets
+from .consume.starts import Start
 from .consume.unfinished_records import ColumnDelivery
 from .errors import ConfigError, ConnectFailed, OttlaError
 from .group.commits import OffsetAndMetadata
 from .group.options import GroupOptions
 from .group.partitions import Consumed, GroupPartitions, MakeMembership, in_callback
+from .interrupts import hide_sdk_frames
 from .metrics import ConsumerMetrics
 from .records import ConsumerRecord, K, RecordColumns, V
 
@@ -63,7 +66,7 @@ class GroupConsumer(BaseConsumer[K, V]):
         cluster: Cluster,
         subscribed: Subscribed,
         group: str | None,
-        start: str,
+        start: Start,
         options: ConsumerOptions,
         group_options: GroupOptions,
         join: MakeMembership,
@@ -74,13 +77,13 @@ class GroupConsumer(BaseConsumer[K, V]):
         if group == "":
             raise ConfigError("group is empty.", hint="Give a name, or leave it out.")
         check_name("group", "" if group is None else group, 255)
-        start = with_plain_end(start)
-        if not isinstance(start, str) or start not in (EARLIEST, LATEST):
-            raise ConfigError(f"start is {start!r}.", hint='In a group, give "earliest" or "latest".')
+        self._start = StartOffsets(cluster, start, options, has_one_topic=len(subscribed.topics) == 1)
         self._subscribed = subscribed
         self.group = group
         self._group_options = group_options
-        self._assigned = GroupPartitions(cluster, group, start, group_options, join, self._fetcher, self._unfinished)
+        self._assigned = GroupPartitions(
+            cluster, group, self._start, group_options, join, self._fetcher, self._unfinished
+        )
         self._commits, self._membership = self._assigned.commits, self._assigned.membership
         self._fetcher.continues_without = self._continues_without
         self._watches_loops = True
@@ -90,7 +93,7 @@ class GroupConsumer(BaseConsumer[K, V]):
     # --- lifecycle ----------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Look up the topics and start to join the group. Idempotent.
+        """Look up the topics and ``start``, and begin to join the group. Idempotent.
 
         Raises TopicNotFound, ConnectFailed, or OTTLA-CLOSED if the consumer is closed.
         """
@@ -106,6 +109,7 @@ class GroupConsumer(BaseConsumer[K, V]):
                 await self._cluster.refresh(self._subscribed.topics)  # a cached topic may have been recreated
             for topic in self._subscribed.topics:
                 await self._cluster.topic(topic, timeout_s=self._options.request_timeout_s)
+        await self._start.look_up(self._subscribed.topics)
         if self.closed:  # another task may have closed it meanwhile
             raise consumer_closed()
         if not self._started:
@@ -177,6 +181,7 @@ class GroupConsumer(BaseConsumer[K, V]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        hide_sdk_frames(error)
         if kind is None:
             self._unfinished.acknowledge_at_close()
         interrupted = kind is not None and not issubclass(kind, Exception)

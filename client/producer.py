@@ -6,13 +6,17 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import datetime
 from functools import partial
 from types import TracebackType
 from typing import Any, Generic, NamedTuple, Self, TypeVar, cast
 
+from ottla.common.durations import Duration, seconds_from_zero
+
 from .cluster.metadata import Cluster
+from .cluster.tasks import despite_cancellation
 from .errors import BufferFull, DeliveryTimeout, OttlaError
+from .interrupts import hide_sdk_frames
 from .metrics import ProducerCounters, ProducerMetrics
 from .produce.accumulator import Accumulator, DeliveryProgress, SharedResult
 from .produce.appender import Appender, PendingBatch
@@ -246,6 +250,7 @@ class Producer(SendsColumns[K, V]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        hide_sdk_frames(error)
         if kind is None:
             await self.close()
         else:  # the block's own exception is raised, and failed records are only logged
@@ -256,19 +261,22 @@ class Producer(SendsColumns[K, V]):
         """Whether ``close`` was called."""
         return self._closing
 
-    async def close(self, *, timeout_s: float | None = None) -> None:
+    async def close(self, *, timeout_s: Duration | None = None) -> None:
         """Flush, for at most ``timeout_s`` or the delivery timeout. Records that are left then fail. Idempotent.
 
-        Raises DeliveryFailed as ``flush`` does.
+        After a cancellation, the flush continues for at most 5 s. Raises DeliveryFailed as ``flush`` does.
         """
         flushed = self._failures.flushed
-        await self._close(timeout_s)
+        await self._close(None if timeout_s is None else seconds_from_zero("timeout_s", timeout_s))
         self._check_failures(flushed)
 
     async def _close(self, timeout_s: float | None) -> None:
         if self._closing:
             return
         self._cluster.check_loop()
+        await despite_cancellation(self._flush_and_stop(timeout_s), CANCELLED_FLUSH_S)
+
+    async def _flush_and_stop(self, timeout_s: float | None) -> None:
         try:
             async with asyncio.timeout(timeout_s):
                 await self._drain()
@@ -308,7 +316,7 @@ class Producer(SendsColumns[K, V]):
         partition: int | None = None,
         timestamp_ms: int | None = None,
         *,
-        delay_s: float | timedelta | None = None,
+        delay_s: Duration | None = None,
         deliver_at: datetime | None = None,
     ) -> RecordMetadata:
         """Send one record and wait for its acknowledgement. If the buffer is full, wait for space first.
@@ -400,7 +408,7 @@ class Producer(SendsColumns[K, V]):
         partition: int | None = None,
         timestamp_ms: int | None = None,
         *,
-        delay_s: float | timedelta | None = None,
+        delay_s: Duration | None = None,
         deliver_at: datetime | None = None,
     ) -> RecordFuture:
         """Send one record and return a future with the result of ``send``.
@@ -565,6 +573,9 @@ class Producer(SendsColumns[K, V]):
     def _on_stored(self, batch: PendingBatch, base_offset: int | None, log_append_time_ms: int | None) -> None:
         topic = self._placement.names[batch.target.topic_id]
         self._tally.stored(len(batch.waiters), self._cluster.clock.monotonic() - batch.begun_s)
+        if self._transaction is not None and base_offset is not None:
+            ends = self._transaction.ends
+            ends[batch.target] = max(ends.get(batch.target, 0), base_offset + len(batch.waiters))
         batch.set_results(RecordMetadata, topic, base_offset, log_append_time_ms)
         self._appender.note_resolved(topic, batch)
         self._progress.note()

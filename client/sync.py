@@ -25,11 +25,11 @@ from types import SimpleNamespace, TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, overload
 
 from ottla.common.clock import Clock
+from ottla.common.durations import Duration
 from ottla.common.randomness import RandomSource
 
 from . import client as _client
 from .blocking.consumer import Consumer, GroupConsumer
-from .blocking.interrupts import hide_sdk_frames
 from .blocking.producer import Producer, Transaction
 from .blocking.threads import CallbackThread, LoopThread
 from .blocking.wrapper import BlockingWrapper
@@ -124,7 +124,7 @@ _LATE_MODULES = {"Admin": "admin", "Job": "queue", "Queue": "queue"}
 
 @only_known_arguments
 def connect(
-    servers: str | Iterable[str],
+    servers: str | Iterable[str] | None = None,
     *,
     user: str | None = None,
     password: str | None = None,
@@ -198,8 +198,6 @@ class Client(BlockingWrapper):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if isinstance(error, KeyboardInterrupt):
-            hide_sdk_frames(trace)
         self._close(lambda: self._inner.__aexit__(kind, error, trace))
 
     def producer(
@@ -234,7 +232,7 @@ class Client(BlockingWrapper):
         transactional_id: str,
         *,
         consumer: GroupConsumer[Any, Any] | None = None,
-        timeout_s: float = 60,
+        timeout_s: Duration = 60,
         key: KeyKind[K] = bytes,  # type: ignore[assignment]
         value: ValueKind[V] = bytes,  # type: ignore[assignment]
         interceptors: Iterable[OnSend] = (),
@@ -259,7 +257,7 @@ class Client(BlockingWrapper):
         topic: str | Iterable[str],
         *,
         group: str,
-        start: str = ...,
+        start: Start = ...,
         key: KeyKind[K] = ...,
         value: ValueKind[V] = ...,
         on_error: OnError = ...,
@@ -273,7 +271,7 @@ class Client(BlockingWrapper):
         *,
         pattern: str,
         group: str | None = ...,
-        start: str = ...,
+        start: Start = ...,
         key: KeyKind[K] = ...,
         value: ValueKind[V] = ...,
         on_error: OnError = ...,
@@ -287,7 +285,7 @@ class Client(BlockingWrapper):
         topic: str,
         *,
         group: None = ...,
-        start: str | int = ...,
+        start: Start = ...,
         partitions: Iterable[int] | None = ...,
         key: KeyKind[K] = ...,
         value: ValueKind[V] = ...,
@@ -302,7 +300,7 @@ class Client(BlockingWrapper):
         *,
         pattern: str | None = None,
         group: str | None = None,
-        start: str | int = "earliest",
+        start: Start = "earliest",
         partitions: Iterable[int] | None = None,
         key: KeyKind[K] = bytes,  # type: ignore[assignment]
         value: ValueKind[V] = bytes,  # type: ignore[assignment]

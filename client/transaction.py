@@ -23,24 +23,27 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import closing
-from datetime import datetime, timedelta
+from datetime import datetime
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
+from ottla.common.durations import Duration, seconds_of
 from ottla.protocol.committed_offsets import TransactionOf
 
 from .cluster.coordinator import GroupCoordinatorClient
 from .cluster.metadata import Cluster
-from .consume.arguments import by_pair, check_number, check_offset
+from .cluster.tasks import despite_cancellation
+from .consume.arguments import by_pair, check_offset
 from .consume.options import check_name
 from .errors import BufferFull, ConfigError, Fenced, OttlaError, TransactionAborted
 from .group.commits import OffsetAndMetadata, commit_in_transaction
 from .group.partitions import Consumed
 from .group_consumer import GroupConsumer
+from .interrupts import hide_sdk_frames
 from .limits import SECONDS_MAX
 from .produce.encoding import EncodedColumns, HeadersLike, OutgoingColumns, RecordEncoding
 from .produce.options import ProducerOptions, with_delivery
-from .produce.transactional_id import CurrentTransaction, TransactionalId
+from .produce.transactional_id import ABORT_S, CurrentTransaction, TransactionalId
 from .producer import Backlog, Encoded, HandedOver, Producer, RecordFuture, RecordMetadata, SendsColumns
 from .records import K, V
 
@@ -67,7 +70,7 @@ class Transaction(SendsColumns[K, V]):
         transactional_id: TransactionalId,
         options: ProducerOptions,
         encoding: RecordEncoding,
-        timeout_s: float,
+        timeout_s: Duration,
         on_producer: Callable[[Producer[K, V]], None],
         consumer: GroupConsumer[Any, Any] | None = None,
         on_commit: Callable[[float], None] | None = None,
@@ -75,7 +78,7 @@ class Transaction(SendsColumns[K, V]):
         options.check()
         if not options.is_idempotent:
             raise ConfigError('a transaction needs acks="all" and idempotence.', hint="Leave these options out.")
-        check_number("timeout_s", timeout_s)
+        timeout_s = seconds_of("timeout_s", timeout_s)
         if timeout_s > SECONDS_MAX:
             raise ConfigError(f"timeout_s is {timeout_s}.", hint=f"The maximum is {SECONDS_MAX}, i.e. 24 days.")
         if consumer is not None and (not isinstance(consumer, GroupConsumer) or consumer.group is None):
@@ -125,6 +128,7 @@ class Transaction(SendsColumns[K, V]):
         assert producer is not None
         try:
             if error is not None:
+                hide_sdk_frames(error)
                 await self._abort(opened, error)
                 return
             began_s = self._cluster.clock.monotonic()
@@ -133,12 +137,17 @@ class Transaction(SendsColumns[K, V]):
             except BaseException as failure:
                 await self._abort(opened, failure)
                 raise
-            await self._commit(began_s)
+            await self._complete(self._commit(opened, began_s))
         finally:
             self._open = self._producer = None
             self._id.release()
 
-    async def _commit(self, began_s: float) -> None:
+    async def _complete(self, end: Coroutine[Any, Any, None]) -> None:
+        """Await the commit or the abort. A transaction without either would block readers until its timeout."""
+        with self._cluster.closing():
+            await despite_cancellation(end, ABORT_S + 1)
+
+    async def _commit(self, opened: CurrentTransaction, began_s: float) -> None:
         consumed = self._consumed
         try:
             if self._is_empty:
@@ -153,6 +162,7 @@ class Transaction(SendsColumns[K, V]):
             if consumed is not None:
                 consumed.lose_track(unknown)
             raise
+        self._cluster.note_commit(opened.ends)
         latency_s = self._cluster.clock.monotonic() - began_s
         if self._on_commit is not None and not self._is_empty:
             self._on_commit(latency_s)
@@ -181,6 +191,9 @@ class Transaction(SendsColumns[K, V]):
         failure = opened.fail(error)
         if error is failure and isinstance(failure.__cause__, OttlaError) and not failure.retriable:
             self._id.log_refusal(failure)
+        await self._complete(self._stop_and_abort(failure, error))
+
+    async def _stop_and_abort(self, failure: TransactionAborted, error: BaseException) -> None:
         assert self._stopping is not None
         try:
             await asyncio.wait([self._stopping])
@@ -236,7 +249,7 @@ class Transaction(SendsColumns[K, V]):
         partition: int | None = None,
         timestamp_ms: int | None = None,
         *,
-        delay_s: float | timedelta | None = None,
+        delay_s: Duration | None = None,
         deliver_at: datetime | None = None,
     ) -> RecordMetadata:
         """Send one record in the transaction, and wait for its acknowledgement.
@@ -296,7 +309,7 @@ class Transaction(SendsColumns[K, V]):
         partition: int | None = None,
         timestamp_ms: int | None = None,
         *,
-        delay_s: float | timedelta | None = None,
+        delay_s: Duration | None = None,
         deliver_at: datetime | None = None,
     ) -> RecordFuture:
         """Send one record in the transaction, and return a future with the result of ``send``.

@@ -33,3 +33,16 @@ def seconds_from_zero(name: str, given: Duration) -> float:
     """Return a duration, which may be 0, in seconds. Raises ConfigError."""
     is_zero = given in (0, "0", timedelta(0)) or (isinstance(given, str) and given in _ZERO_TEXTS)
     return 0.0 if is_zero and not isinstance(given, bool) else seconds_of(name, given)
+
+
+def convert_durations(options: object, *names: str) -> None:
+    """Turn the text or timedelta in these fields of a frozen dataclass into a number of the unit in their names."""
+    for name in names:
+        if isinstance(given := getattr(options, name), str | timedelta):
+            seconds = seconds_from_zero(name, given)
+            object.__setattr__(options, name, _milliseconds(seconds) if name.endswith("_ms") else seconds)
+
+
+def _milliseconds(seconds: float) -> float:
+    found = round(seconds * 1000, 3)
+    return int(found) if found.is_integer() else found

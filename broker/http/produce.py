@@ -242,6 +242,7 @@ class TransactionWriter:
         name = self._free.pop() if self._free else next(self._names)
         refused = ""
         is_fenced = False
+        client.cluster.reads_own_commits = False  # the reads of other callers share it
         try:
             async with client.transaction(
                 name, timeout_s=self._timeout_s, linger_ms=0, wait_for_space=False

@@ -8,6 +8,7 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
+from ottla.common.durations import Duration, seconds_of
 from ottla.common.randomness import new_id
 from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.error_codes import ErrorCode
@@ -217,14 +218,14 @@ class SecurityAdmin:
         """
         return await list_refusals(self._cluster, forget=forget)
 
-    async def add_token(self, user: str, *, expires_s: float) -> str:
+    async def add_token(self, user: str, *, expires_s: Duration) -> str:
         """Return a new token, with which programs can log in as a user for ``expires_s`` seconds.
 
         The token cannot be retrieved later. Raises RequestFailed with RESOURCE_NOT_FOUND if there is no such user.
         """
         rng, now_ms = self._cluster.rng, self._cluster.clock.now_ms()
         raw = rng.token_bytes(TOKEN_BYTES)
-        until_ms = now_ms + int(expires_s * 1000)
+        until_ms = now_ms + int(seconds_of("expires_s", expires_s) * 1000)
         request = AddTokenRequest(hashlib.sha256(raw).digest(), _user(user), until_ms, new_id(rng))
         await _change(self._cluster, request, ConfigsAltered)
         return urlsafe_b64encode(raw).decode().rstrip("=")

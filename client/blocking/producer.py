@@ -3,10 +3,12 @@
 from collections.abc import Iterable, Sequence
 from concurrent.futures import Future
 from contextvars import ContextVar
-from datetime import datetime, timedelta
+from datetime import datetime
 from functools import partial
 from operator import length_hint
 from typing import Any, Generic, Self
+
+from ottla.common.durations import Duration
 
 from .. import producer as _producer, transaction as _transaction
 from ..produce.appender import header_list
@@ -43,7 +45,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         partition: int | None = None,
         timestamp_ms: int | None = None,
         *,
-        delay_s: float | timedelta | None = None,
+        delay_s: Duration | None = None,
         deliver_at: datetime | None = None,
     ) -> RecordMetadata:
         """Send one record and wait for its acknowledgement. Raises as the asyncio version does.
@@ -69,7 +71,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         partition: int | None = None,
         timestamp_ms: int | None = None,
         *,
-        delay_s: float | timedelta | None = None,
+        delay_s: Duration | None = None,
         deliver_at: datetime | None = None,
     ) -> "Future[RecordMetadata]":
         """Send one record and return a future with the result of ``send``, including errors of invalid records.

@@ -54,6 +54,11 @@ def reach(
 DEFAULT_PORT = 7080
 
 
+def default_servers() -> str:
+    """Return the servers of a program that names none."""
+    return os.environ.get("OTTLA_SERVERS") or f"127.0.0.1:{DEFAULT_PORT}"
+
+
 def parse_servers(servers: str | Iterable[str]) -> tuple[Address, ...]:
     """Parse a comma-separated string or a sequence of addresses. The default port is 7080. Raises ConfigError."""
     texts = servers.split(",") if isinstance(servers, str) else _several(servers)

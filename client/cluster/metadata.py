@@ -255,6 +255,9 @@ class Cluster:
         self._moving: asyncio.Task[None] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None  # the first to use the client; it owns all streams
         self._closing: set[asyncio.Future[None]] = set()
+        # The offsets after the records of the transactions that this client has committed, until they are stable.
+        self.unstable_commits: dict[TopicIdPartition, int] = {}
+        self.reads_own_commits = True
 
     def check_loop(self) -> asyncio.AbstractEventLoop:
         """Return the running event loop. Raises OTTLA-OTHER-LOOP if the client was first used in another one."""
@@ -601,6 +604,11 @@ class Cluster:
     def drop(self, connection: Connection) -> None:
         """Close a connection that does not respond. Its open requests fail with ConnectionLost at once."""
         self._streams.drop(connection)
+
+    def note_commit(self, ends: dict[TopicIdPartition, int]) -> None:
+        """Let later lookups of offsets wait until a transaction with these end offsets is readable."""
+        for target, end in ends.items() if self.reads_own_commits else ():
+            self.unstable_commits[target] = max(end, self.unstable_commits.get(target, 0))
 
     @contextmanager
     def closing(self) -> Iterator[None]:

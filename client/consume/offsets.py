@@ -8,7 +8,15 @@ from typing import TypeVar
 from ottla.log.model import BrokerId, TopicId, TopicIdPartition, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import PIECE, pieces
-from ottla.protocol.offsets import AT_TIME, LATEST, ListOffsetsRequest, ListOffsetsResponse, OffsetQuery, OffsetResult
+from ottla.protocol.offsets import (
+    AT_TIME,
+    EARLIEST,
+    LATEST,
+    ListOffsetsRequest,
+    ListOffsetsResponse,
+    OffsetQuery,
+    OffsetResult,
+)
 from ottla.protocol.requests import ErrorResponse
 
 from ..cluster.backoff import backoff_s
@@ -18,6 +26,7 @@ from ..errors import NotAuthorized, OttlaError, TopicNotFound, error_for
 from .options import PartitionState
 
 REQUEST_TIMEOUT_S = 5.0
+MARKER_WAIT_S, MARKER_WAIT_MAX_S = 0.002, 0.1
 
 Result = TypeVar("Result")
 OffsetResults = dict[int, OffsetResult | OttlaError]
@@ -38,8 +47,9 @@ async def list_offsets(
     """Look up the offset of each partition at ``position``, with retries for ``timeout_s``.
 
     ``position`` is ``earliest``, ``latest``, ``max_time``, or ``time`` with a ``timestamp_ms``. If ``committed`` is
-    true, the log ends at the first record of an open transaction. If a leader is unreachable or refuses, the
-    partition's result is the error. The function itself raises nothing.
+    true, the log ends at the first record of an open transaction, and the lookup waits until that is after this
+    client's commits. If a leader is unreachable or refuses, the partition's result is the error. The function
+    itself raises nothing.
     """
     targets = (TopicIdPartition(topic_id, number) for number in partitions)
     found = await list_offsets_of(
@@ -69,7 +79,60 @@ async def list_offsets_of(
     committed: bool = False,
 ) -> dict[TopicIdPartition, OffsetResult | OttlaError]:
     """Do what ``list_offsets`` does, for partitions of any topics. These share the requests."""
+    hidden: Results[OffsetResult] = {}
+    if committed and position != EARLIEST and timeout_s and cluster.unstable_commits:
+        hidden = await _wait_for_own_commits(cluster, targets := list(targets), timeout_s)
+        targets = [target for target in targets if target not in hidden]
+    return hidden | await _list_offsets(cluster, targets, position, timeout_s, timestamp_ms, committed)
 
+
+async def _wait_for_own_commits(
+    cluster: Cluster, targets: list[TopicIdPartition], timeout_s: float
+) -> Results[OffsetResult]:
+    """Wait until the last stable offsets have passed this client's commits. Returns the errors of those that have not.
+
+    A commit is confirmed before its markers are written, and an older open transaction also hides its records.
+    """
+    ends = {target: cluster.unstable_commits[target] for target in targets if target in cluster.unstable_commits}
+    deadline_s, pause_s = cluster.clock.monotonic() + timeout_s, MARKER_WAIT_S
+    errors: Results[OffsetResult] = {}
+    while ends:
+        left_s = max(0.0, deadline_s - cluster.clock.monotonic())
+        # The last round reads the high watermark, since an unclean election may have removed the records for good.
+        for target, found in (await _list_offsets(cluster, ends, LATEST, left_s, None, left_s > 0)).items():
+            if isinstance(found, OttlaError):
+                errors[target] = found
+            elif left_s and (found.offset or 0) < ends[target]:
+                continue
+            elif not left_s and (found.offset or 0) >= ends[target]:
+                errors[target] = _not_stable(cluster, target, timeout_s)
+            elif cluster.unstable_commits.get(target) == ends[target]:
+                del cluster.unstable_commits[target]
+            del ends[target]
+        if ends:
+            await asyncio.sleep(min(pause_s, left_s))
+            pause_s = min(2 * pause_s, MARKER_WAIT_MAX_S)
+    return errors
+
+
+def _not_stable(cluster: Cluster, target: TopicIdPartition, timeout_s: float) -> OttlaError:
+    return OttlaError(
+        f"{cluster.topic_name(target.topic_id)}-{target.partition}: the records that this client has committed were "
+        f"not readable within {timeout_s:g} s.",
+        code="OTTLA-REQUEST-TIMED-OUT",
+        retriable=True,
+        hint="An older transaction is probably still open: ottla txn ls.",
+    )
+
+
+async def _list_offsets(
+    cluster: Cluster,
+    targets: Iterable[TopicIdPartition],
+    position: str,
+    timeout_s: float,
+    timestamp_ms: int | None,
+    committed: bool,
+) -> Results[OffsetResult]:
     async def send(broker: BrokerId, some: Sequence[TopicIdPartition]) -> Results[OffsetResult]:
         epochs = ((target, cluster.leader(*target)) for target in some)
         queries = [

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
+from ottla.common.durations import convert_durations
 from ottla.log.batch.pieces import Piece
 from ottla.log.batch.records import RecordBatch
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition, TopicPartition
@@ -127,6 +128,9 @@ class ConsumerOptions:
     def committed(self) -> bool:
         """Whether only records of committed transactions are returned."""
         return self.isolation == "read_committed"
+
+    def __post_init__(self) -> None:
+        convert_durations(self, "max_wait_ms", "request_timeout_s")
 
     def check(self) -> None:
         """Check all options. Raises ConfigError."""

@@ -2,7 +2,6 @@
 
 import functools
 import json
-import os
 import secrets
 from collections.abc import Sequence
 from datetime import datetime, timedelta
@@ -14,10 +13,10 @@ from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.utils import timezone
 
 from .. import sync
+from ..cluster.connect_options import default_servers
 from ..outbox.writer import AutocommitOutbox
 from .tasks_api import BaseTaskBackend, base, signals
 
-SERVERS = "127.0.0.1:7080"
 DELIVERY_TIMEOUT_S = 15
 """A request gets the error before gunicorn kills its worker, which it does after 30 s."""
 LATER = ".later"
@@ -45,7 +44,7 @@ class OttlaBackend(BaseTaskBackend):
                     f'TASKS["{alias}"]["OPTIONS"] has {name}={value!r:.100}. The options are servers, database and '
                     "prefix, which are strings, and outbox, which is True or False."
                 )
-        servers = self.options.get("servers") or os.environ.get("OTTLA_SERVERS") or SERVERS
+        servers = self.options.get("servers") or default_servers()
         self.servers: str = servers if isinstance(servers, str) else ",".join(servers)
         self.queue_names: list[str] = list(params.get("QUEUES") or self.queues)  # in their order, unlike ``queues``
         self._database: str = self.options.get("database", DEFAULT_DB_ALIAS)

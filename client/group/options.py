@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
+from ottla.common.durations import convert_durations
 from ottla.log.model import TopicPartition
 
 from ..consume.arguments import check_flag, check_function, check_number
@@ -12,6 +13,7 @@ from ..errors import ConfigError
 from ..limits import SECONDS_MAX
 from .assignors import ASSIGNORS, Assignor
 
+DURATIONS = "commit_interval_s", "commit_timeout_s", "max_poll_interval_s", "session_timeout_s"
 OnPartitions = Callable[[frozenset[TopicPartition]], Awaitable[None] | None]
 """A rebalance callback: a function or coroutine function that gets the affected partitions."""
 
@@ -48,6 +50,9 @@ class GroupOptions:
     on_revoked: OnPartitions | None = None
     on_lost: OnPartitions | None = None
 
+    def __post_init__(self) -> None:
+        convert_durations(self, *DURATIONS)
+
     def check(self) -> None:
         """Check all options. Raises ConfigError."""
         if self.protocol not in ("consumer", "classic"):
@@ -61,7 +66,7 @@ class GroupOptions:
         check_flag("auto_commit", self.auto_commit)
         for name in ("on_assigned", "on_revoked", "on_lost"):
             check_function(name, getattr(self, name))
-        for name in ("commit_interval_s", "commit_timeout_s", "max_poll_interval_s", "session_timeout_s"):
+        for name in DURATIONS:
             check_number(name, getattr(self, name))
         for name in ("max_poll_interval_s", "session_timeout_s"):
             if getattr(self, name) > SECONDS_MAX:

@@ -10,13 +10,13 @@ from contextvars import ContextVar
 from ottla.log.model import Offset, TopicPartition
 from ottla.protocol.committed_offsets import FetchedOffset, TransactionOf
 from ottla.protocol.message import PIECE, pieces
-from ottla.protocol.offsets import EARLIEST
 
 from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.metadata import Cluster
 from ..cluster.tasks import CallbackFailed
 from ..consume.fetcher import Fetcher
 from ..consume.options import PartitionState, consumer_closed
+from ..consume.start_offsets import StartOffsets
 from ..consume.unfinished_records import UnfinishedRecords
 from ..errors import CommitUnknown, ConfigError, OttlaError
 from .commits import CommitFailed, Commits, MemberIdentity, NoCommits, OffsetAndMetadata, commit_in_transaction
@@ -144,14 +144,14 @@ MakeMembership = Callable[[GroupCoordinatorClient, RebalanceListener], Membershi
 class GroupPartitions:
     """The partitions of one group consumer. It is the RebalanceListener that the consumer's membership controls.
 
-    ``start`` is the initial position of partitions without a committed offset.
+    ``start`` has the initial position of partitions without a committed offset.
     """
 
     def __init__(
         self,
         cluster: Cluster,
         group: str | None,
-        start: str,
+        start: StartOffsets,
         group_options: GroupOptions,
         join: MakeMembership,
         fetcher: Fetcher,
@@ -296,7 +296,7 @@ class GroupPartitions:
             topic = self._cluster.known_topic(key.topic)
             if topic is None or topic.topic_id is None:
                 continue
-            partition = PartitionState(key.topic, topic.topic_id, key.partition, self._start)
+            partition = self._start.state_of(key.topic, topic.topic_id, key.partition, in_group=self._in_group)
             commit = committed.get(key)
             # An offset with another topic id belongs to a deleted topic of the same name.
             if commit is not None and commit.offset is not None and commit.topic_id in (None, topic.topic_id):
@@ -307,8 +307,6 @@ class GroupPartitions:
             begun.append(partition)
         started = frozenset(partition.key for partition in begun)
         self._in_transit |= started
-        if not self._in_group:
-            self._start = EARLIEST  # partitions that appear later are read from their beginning
         self.fetcher.add(begun)
         await self.run_callback(self._options.on_assigned, started)
         self._in_transit -= started

@@ -3,10 +3,11 @@
 import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any, Generic
 
 from ottla.common.clock import SystemClock
+from ottla.common.durations import Duration
 from ottla.protocol.error_codes import ErrorCode
 
 from ..errors import ConfigError, RecordTooLarge, RequestFailed
@@ -61,7 +62,7 @@ class Outbox(Generic[K, V]):
         headers: HeadersLike = None,
         *,
         timestamp_ms: int | None = None,
-        delay_s: float | timedelta | None = None,
+        delay_s: Duration | None = None,
         deliver_at: datetime | None = None,
     ) -> None:
         """Write a record in the transaction of ``connection``. The other arguments are those of ``Producer.send``.
@@ -83,7 +84,7 @@ class Outbox(Generic[K, V]):
         headers: HeadersLike = None,
         *,
         timestamp_ms: int | None = None,
-        delay_s: float | timedelta | None = None,
+        delay_s: Duration | None = None,
         deliver_at: datetime | None = None,
     ) -> None:
         """Write a record as ``send`` does, with an asynchronous connection.
@@ -131,7 +132,7 @@ class Outbox(Generic[K, V]):
         key: K | None,
         headers: HeadersLike,
         timestamp_ms: int | None,
-        delay_s: float | timedelta | None,
+        delay_s: Duration | None,
         deliver_at: datetime | None,
     ) -> Row:
         """Encode a record, and refuse now whatever the relay would have to refuse after the commit."""

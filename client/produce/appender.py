@@ -72,16 +72,26 @@ class RecordEncoder:
 
 # --- sizes ------------------------------------------------------------------------------------------------------------
 
-HeadersLike = Mapping[str, bytes | None] | Sequence[Header] | None
+HeadersLike = Mapping[str, bytes | str | None] | Sequence[tuple[str, bytes | str | None]] | None
 
 
 def header_list(headers: HeadersLike) -> tuple[Header, ...]:
-    """Convert headers from a mapping or a sequence to a tuple in the same order."""
+    """Convert headers from a mapping or a sequence to a tuple in the same order, with text as UTF-8."""
     if not headers:
         return ()
+    pairs: tuple[Any, ...]
     if type(headers) is list or type(headers) is tuple:  # the test for an abstract class is a Python call
-        return tuple(headers)
-    return tuple(headers.items() if type(headers) is dict or isinstance(headers, Mapping) else headers)
+        pairs = tuple(headers)
+    else:
+        pairs = tuple(headers.items() if type(headers) is dict or isinstance(headers, Mapping) else headers)
+    for _, content in pairs:
+        if isinstance(content, str):
+            return _with_encoded_text(pairs)
+    return pairs
+
+
+def _with_encoded_text(pairs: tuple[Any, ...]) -> tuple[Header, ...]:
+    return tuple([(name, content.encode() if isinstance(content, str) else content) for name, content in pairs])
 
 
 def content_size(content: bytes | None, what: str) -> int:

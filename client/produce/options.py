@@ -2,10 +2,11 @@
 
 import math
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any, Literal
 
 from ottla.common.clock import Clock
+from ottla.common.durations import Duration, convert_durations, seconds_from_zero
 from ottla.log.batch.compression import Compression, require_codec
 from ottla.protocol.jobs import DELIVER_AT
 from ottla.protocol.produce import ACKS_ALL, ACKS_LEADER, ACKS_NONE
@@ -64,6 +65,9 @@ class ProducerOptions:
         """Whether the producer is idempotent, with the default applied."""
         return self.acks_number == ACKS_ALL if self.idempotent is None else self.idempotent
 
+    def __post_init__(self) -> None:
+        convert_durations(self, "linger_ms", "delivery_timeout_s", "request_timeout_s")
+
     def check(self) -> None:
         """Check all options. Raises ConfigError."""
         if self.is_idempotent and self.acks_number != ACKS_ALL:
@@ -116,7 +120,7 @@ class ProducerOptions:
 
 
 def with_delivery(
-    headers: HeadersLike, delay_s: float | timedelta | None, deliver_at: datetime | None, clock: Clock
+    headers: HeadersLike, delay_s: Duration | None, deliver_at: datetime | None, clock: Clock
 ) -> HeadersLike:
     """Return the headers of a record that no worker gets before a time. Raises ConfigError."""
     if delay_s is not None and deliver_at is not None:
@@ -126,8 +130,7 @@ def with_delivery(
             raise ConfigError(f"deliver_at is {deliver_at!r:.100}.", hint="Give a datetime.")
         time_ms = int(deliver_at.timestamp() * 1000)
     else:
-        seconds = delay_s.total_seconds() if isinstance(delay_s, timedelta) else delay_s
-        if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds <= 1000 * SECONDS_MAX:
-            raise ConfigError(f"delay_s is {delay_s!r:.100}.", hint="Give seconds, or a timedelta.")
+        if delay_s is None or (seconds := seconds_from_zero("delay_s", delay_s)) > 1000 * SECONDS_MAX:
+            raise ConfigError(f"delay_s is {delay_s!r:.100}.", hint="The maximum is 68 years.")
         time_ms = clock.now_ms() + int(seconds * 1000)
     return (*header_list(headers), (DELIVER_AT, b"%d" % max(0, time_ms)))

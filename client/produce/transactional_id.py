@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from ottla.log.model import ProducerEpoch, ProducerIdAndEpoch
+from ottla.log.model import ProducerEpoch, ProducerIdAndEpoch, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.transactions import (
     EndTransactionRequest,
@@ -308,6 +308,7 @@ class CurrentTransaction:
         self.transactional_id = transactional_id
         self.identity = identity
         self.failure: TransactionAborted | None = None
+        self.ends: dict[TopicIdPartition, int] = {}  # the offset after its last stored record
         self._on_failure = on_failure
 
     def fail(self, cause: BaseException) -> TransactionAborted:

@@ -9,6 +9,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.offsets import EARLIEST, LATEST
 
 from ..cluster.metadata import Cluster
+from ..cluster.tasks import despite_cancellation
 from ..consume.fetcher import Fetcher
 from ..consume.offsets import look_up, offsets_for_time
 from ..consume.options import ConsumerOptions, FetchedBatch, PartitionState
@@ -167,7 +168,7 @@ async def read_range(
             yield chunk
     finally:
         reader.close()
-        await fetcher.close()
+        await despite_cancellation(fetcher.close())
 
 
 def _empty(state: PartitionState) -> RecordColumns[bytes, bytes]:

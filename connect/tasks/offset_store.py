@@ -211,6 +211,7 @@ class ClusterOffsetStore:
 
     def __init__(self, client: Client, name: str, group: str = "connect", offsets: str = OFFSETS) -> None:
         self._client = client
+        client.cluster.reads_own_commits = False  # a dead worker's open transaction must not fail other reads
         self._name = name
         self.transactional_id = f"{group}-{name}"
         self.group = group

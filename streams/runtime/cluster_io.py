@@ -179,6 +179,7 @@ class ClusterTransactionalIO(GroupInputs):
 
     @asynccontextmanager
     async def begin(self) -> AsyncIterator[ClusterTransactionOutputs]:
+        self._client.cluster.reads_own_commits = False  # restoring waits for open transactions itself
         transaction = self._client.transaction(self._transactional_id, consumer=self._consumer, timeout_s=TRANSACTION_S)
         try:
             async with transaction as opened:

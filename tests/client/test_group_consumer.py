@@ -397,7 +397,7 @@ async def test_everything_read_ahead_stays_within_one_bound() -> None:
 
 @pytest.mark.parametrize(
     "options",
-    [{"partitions": [0]}, {"start": 5}, {"commit_interval_s": 0}, {"instance_id": ""}, {"max_poll_interval": 3}],
+    [{"partitions": [0]}, {"start": -5}, {"commit_interval_s": 0}, {"instance_id": ""}, {"max_poll_interval": 3}],
 )
 async def test_wrong_options_are_refused(options: dict[str, Any]) -> None:
     client = connect(NOBODY)

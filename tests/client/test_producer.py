@@ -379,7 +379,7 @@ def quickly() -> Callable[[Awaitable[object]], Awaitable[object]]:
         ({"value": 7}, "value is int, not bytes"),
         ({"value": bytearray(b"v")}, "value is bytearray, not bytes"),
         ({"value": b"v", "key": "k"}, r"key is str, not bytes\. Encode it: key\.encode\(\)"),
-        ({"value": b"v", "headers": {"h": "x"}}, "header value is str, not bytes"),
+        ({"value": b"v", "headers": {"h": 7}}, "header value is int, not bytes"),
         ({"value": b"v", "headers": [(b"h", b"x")]}, "a header's name is bytes, not str"),
     ],
 )

@@ -3,6 +3,8 @@
 from types import SimpleNamespace
 from typing import Any
 
+from ottla.client.consume.options import ConsumerOptions
+from ottla.client.consume.start_offsets import StartOffsets
 from ottla.client.group.commits import OffsetAndMetadata
 from ottla.client.group.options import GroupOptions
 from ottla.client.group.partitions import LATE_S, GroupPartitions
@@ -40,7 +42,7 @@ async def test_a_late_response_is_requested_again() -> None:
     parts = GroupPartitions(
         cluster,  # type: ignore[arg-type]
         "g",
-        "earliest",
+        StartOffsets(cluster, "earliest", ConsumerOptions(), has_one_topic=True),  # type: ignore[arg-type]
         GroupOptions(on_assigned=reported.append),
         lambda coordinator, reader: membership,  # type: ignore[arg-type,return-value]
         SimpleNamespace(add=lambda begun: None, resume=lambda begun, held_back: None),  # type: ignore[arg-type]

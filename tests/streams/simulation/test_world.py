@@ -140,7 +140,7 @@ def test_replaced_timestamps_are_counted_and_logged_once(caplog: pytest.LogCaptu
     ("change", "error"),
     [
         ({"key": "x" * 2_000_000}, "RecordTooLarge.*over the limit of 1048588"),
-        ({"headers": (("name", "text"),)}, "header value is str"),
+        ({"headers": (("name", 7),)}, "header value is int"),
         ({"timestamp_ms": None}, "the event time is None"),
         ({"key": None}, "the topic out is compacted"),
     ],

@@ -1,0 +1,98 @@
+"""The first position of each partition of a consumer, from its ``start``.
+
+"latest" and times are looked up when the consumer starts, and not when a partition is first fetched or assigned. So no
+record that is sent afterwards is skipped. Partitions that are created later are read from their beginning.
+"""
+
+import logging
+from collections.abc import Collection
+
+from ottla.log.model import Offset, TopicId, TopicIdPartition, TopicPartition
+from ottla.protocol.offsets import EARLIEST, LATEST, OffsetResult
+
+from ..cluster.metadata import Cluster
+from ..errors import ConfigError, TopicNotFound
+from .fetcher import LOOKUP_TIMEOUT_S
+from .offsets import list_offsets_of, offsets_for_time
+from .options import ConsumerOptions, PartitionState
+from .starts import Start, Time, parse_start
+
+log = logging.getLogger("ottla.client")
+
+
+class StartOffsets:
+    """Creates the state of partitions without a committed offset. Call ``look_up`` first."""
+
+    def __init__(self, cluster: Cluster, start: Start, options: ConsumerOptions, *, has_one_topic: bool) -> None:
+        self._cluster = cluster
+        self._options = options
+        self._start = parse_start(start)
+        if isinstance(self._start, dict) and not has_one_topic and any(isinstance(key, int) for key in self._start):
+            raise ConfigError("start has a partition without its topic.", hint='Give pairs: {("orders", 0): 42}.')
+        self._found: dict[TopicIdPartition, str | int] = {}
+
+    async def look_up(self, topics: Collection[str], numbers: Collection[int] | None = None) -> None:
+        """Fix the positions in topics whose metadata is known, or only in some partitions. Raises OttlaError."""
+        start = self._start
+        if start == EARLIEST:
+            return
+        known = [(name, self._cluster.known_topic(name)) for name in topics]
+        targets = {
+            TopicPartition(name, number): TopicIdPartition(topic.topic_id, number)
+            for name, topic in known
+            if topic is not None and topic.topic_id is not None
+            for number in (range(len(topic.partitions)) if numbers is None or isinstance(start, dict) else numbers)
+        }
+        if isinstance(start, dict):
+            for key, offset in start.items():
+                named = TopicPartition(next(iter(topics)), key) if isinstance(key, int) else key
+                if named not in targets:
+                    raise TopicNotFound(f"start names {named}, which is no partition of this consumer's topics.")
+                self._found[targets[named]] = offset
+        elif isinstance(start, Time):
+            await self._look_up_time(targets.values(), start.timestamp_ms(self._cluster.clock.now_ms()))
+        elif start == LATEST:
+            await self._look_up_ends(targets)
+        else:
+            self._found = dict.fromkeys(targets.values(), start)
+
+    async def _look_up_time(self, targets: Collection[TopicIdPartition], timestamp_ms: int) -> None:
+        timeout_s, committed = self._options.request_timeout_s, self._options.committed
+        by_topic: dict[TopicId, list[int]] = {}
+        for topic_id, number in targets:
+            by_topic.setdefault(topic_id, []).append(number)
+        for topic_id, numbers in by_topic.items():
+            found = await offsets_for_time(
+                self._cluster, topic_id, numbers, timestamp_ms, timeout_s=timeout_s, committed=committed
+            )
+            self._found |= {TopicIdPartition(topic_id, number): offset for number, offset in found.items()}
+
+    async def _look_up_ends(self, targets: dict[TopicPartition, TopicIdPartition]) -> None:
+        """One partition without a leader must not keep the consumer from the others, so the fetcher tries it again."""
+        timeout_s = min(LOOKUP_TIMEOUT_S, self._options.request_timeout_s)
+        ends = await list_offsets_of(
+            self._cluster, targets.values(), LATEST, timeout_s=timeout_s, committed=self._options.committed
+        )
+        late = []
+        for key, target in targets.items():
+            end = ends[target]
+            offset = end.offset if isinstance(end, OffsetResult) else None
+            self._found.setdefault(target, LATEST if offset is None else offset)
+            if not isinstance(end, OffsetResult) and end.retriable:  # reading raises the other errors
+                late.append((key, end))
+        if late:
+            message = 'In %d partitions "latest" is looked up later, and records until then are skipped. %s: %s'
+            log.warning(message, len(late), *late[0])
+
+    def state_of(self, topic: str, topic_id: TopicId, number: int, *, in_group: bool = False) -> PartitionState:
+        """Return a partition at its first position."""
+        target = TopicIdPartition(topic_id, number)
+        start = self._found.get(target, EARLIEST)
+        if self._start == LATEST:  # a group that never commits must not go back there after each rebalance
+            self._found[target] = LATEST
+        if isinstance(start, str) or isinstance(self._start, int | dict):
+            return PartitionState(topic, topic_id, number, start)
+        # A member may get the partition days later, when retention has deleted that offset.
+        state = PartitionState(topic, topic_id, number, LATEST if self._start == LATEST and not in_group else EARLIEST)
+        state.looked_up(Offset(start))
+        return state

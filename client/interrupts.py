@@ -1,0 +1,36 @@
+"""Shortens the traceback of Ctrl-C, so that it has only the user's lines, as that of ``sleep`` does."""
+
+import asyncio
+import sys
+from types import TracebackType
+
+
+def hide_sdk_frames(error: BaseException | None) -> None:
+    """Remove the SDK's frames from Ctrl-C or a cancellation, which ``asyncio.run`` prints as the cause of Ctrl-C.
+
+    The frames of an interrupted handler stay. Other errors are not changed.
+    """
+    seen = set()
+    while isinstance(error, KeyboardInterrupt | asyncio.CancelledError) and id(error) not in seen:
+        seen.add(id(error))
+        if (trace := error.__traceback__) is not None and (len(seen) > 1 or _package(trace) != "ottla"):
+            error.__traceback__ = _without_sdk(trace)
+        error = error.__context__
+
+
+def _without_sdk(trace: TracebackType | None) -> TracebackType | None:
+    kept: list[TracebackType] = []
+    is_in_sdk = False
+    while trace is not None:
+        if _package(trace) not in sys.stdlib_module_names:  # its frames belong to their caller
+            is_in_sdk = _package(trace) == "ottla"
+        if not is_in_sdk:
+            kept.append(trace)
+        trace = trace.tb_next
+    for each in reversed(kept):
+        each.tb_next, trace = trace, each
+    return trace
+
+
+def _package(trace: TracebackType) -> str:
+    return str(trace.tb_frame.f_globals.get("__name__")).partition(".")[0]
