@@ -16,7 +16,7 @@ with without_collector():
     from ottla.common.randomness import RandomSource
     from ottla.protocol.topic_patterns import BadPattern, check_pattern
 
-    from .cluster.connect_options import default_servers, parse_servers, reach
+    from .cluster.connect_options import DEFAULT_SERVERS, default_servers, parse_servers, reach
     from .cluster.late_imports import LateAttribute, late_import
     from .cluster.login import Login, TokenFunction
     from .cluster.metadata import Cluster
@@ -61,7 +61,7 @@ ValueKind = TypeExpression[V] | Codec[V] | NeedsCluster[V]
 
 @only_known_arguments
 def connect(
-    servers: str | Iterable[str] | None = None,
+    servers: str | Iterable[str] = DEFAULT_SERVERS,
     *,
     user: str | None = None,
     password: str | None = None,
@@ -98,7 +98,7 @@ def connect(
     """
     if random_source is not None and chance is not None:
         raise ConfigError("chance is the former name of random_source.", hint="Give only random_source.")
-    addresses = parse_servers(default_servers() if servers is None else servers)
+    addresses = parse_servers(default_servers() if servers is DEFAULT_SERVERS else servers)
     credentials, tls = reach(addresses, user=user, password=password, token=token, ca=ca, cert=cert, key=key)
 
     def cluster(clock: Clock | None = None, rng: RandomSource | None = None) -> Cluster:

@@ -34,6 +34,7 @@ from .blocking.producer import Producer, Transaction
 from .blocking.threads import CallbackThread, LoopThread
 from .blocking.wrapper import BlockingWrapper
 from .client import KeyKind, ValueKind
+from .cluster.connect_options import DEFAULT_SERVERS
 from .cluster.late_imports import LateAttribute, late_import
 from .cluster.login import TokenFunction
 from .cluster.option_names import only_known_arguments
@@ -124,7 +125,7 @@ _LATE_MODULES = {"Admin": "admin", "Job": "queue", "Queue": "queue"}
 
 @only_known_arguments
 def connect(
-    servers: str | Iterable[str] | None = None,
+    servers: str | Iterable[str] = DEFAULT_SERVERS,
     *,
     user: str | None = None,
     password: str | None = None,

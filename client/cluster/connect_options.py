@@ -52,6 +52,8 @@ def reach(
 # Parses server lists such as ``host:port,host:port``.
 
 DEFAULT_PORT = 7080
+DEFAULT_SERVERS = "$OTTLA_SERVERS"
+"""Stands for ``default_servers()``. None does not, since it is more likely a setting that the program has not found."""
 
 
 def default_servers() -> str:

@@ -154,7 +154,7 @@ async def test_a_classic_member_reads_the_partitions_that_its_topic_grows_by(mon
 
 async def test_what_a_consumer_by_pattern_cannot_do() -> None:
     async with cluster(nodes=1) as servers, connect(servers) as client:
-        for wrong in ({"pattern": "("}, {"pattern": "a", "partitions": [1]}, {"pattern": "a", "start": 5}):
+        for wrong in ({"pattern": "("}, {"pattern": "a", "partitions": [1]}, {"pattern": "a", "start": {0: 5}}):
             with pytest.raises(ConfigError):
                 client.consumer(**wrong)
         with pytest.raises(ConfigError):

@@ -315,7 +315,7 @@ def test_a_row_has_the_record_as_a_producer_encodes_it(memory: sqlite3.Connectio
         ({"value": {"number": 1}}, UnencodableRecord),
         ({"key": 1}, UnencodableRecord),
         ({"key": "k" * (1 << 20)}, RecordTooLarge),
-        ({"headers": {"name": "text"}}, TypeError),
+        ({"headers": {"name": 7}}, TypeError),
         ({"timestamp_ms": 1_700_000_000}, RequestFailed),
         ({"delay_s": -1}, ConfigError),
     ],

@@ -72,7 +72,7 @@ async def test_subclasses_of_bytes_and_str_are_accepted_and_mutable_buffers_are_
         for _ in range(2):
             producer.send_nowait(text("t"), data(b"v"), data(b"k"), MappingProxyType({text("é"): data(b"h")}))
         for wrong in (bytearray(b"k"), memoryview(b"k"), "k"):
-            for arguments in ((wrong, b"k"), (b"v", wrong), (b"v", b"k", {"h": wrong})):
+            for arguments in ((wrong, b"k"), (b"v", wrong), (b"v", b"k", {"h": 7 if wrong == "k" else wrong})):
                 with pytest.raises(TypeError, match="not bytes"):
                     producer.send_nowait("t", *arguments)
     stored = brokers.topics["t"].partitions[partition_for_key(b"k", 3)].records()

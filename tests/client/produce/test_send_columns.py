@@ -123,7 +123,7 @@ INVALID: dict[str, tuple[dict[str, Any], type[Exception]]] = {
     "a key in text": ({"keys": [b"a", "b"]}, TypeError),
     "too few keys": ({"keys": [b"a"]}, ValueError),
     "too many headers": ({"headers": [(), (), ()]}, ValueError),
-    "a header in text": ({"headers": [(), {"h": "x"}]}, TypeError),
+    "a number as a header": ({"headers": [(), {"h": 7}]}, TypeError),
     "too few times": ({"timestamps_ms": [10**12]}, ValueError),
     "a time in seconds": ({"timestamps_ms": [10**12, 1_700_000_000]}, RequestFailed),
     "a time in text": ({"timestamps_ms": [10**12, "1"]}, RequestFailed),

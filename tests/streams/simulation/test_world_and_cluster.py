@@ -184,7 +184,7 @@ REFUSED = [
     ("plain", {"timestamp_ms": -1}),
     ("plain", {"timestamp_ms": 1_700_000_000}),
     ("plain", {"timestamp_ms": 1.5}),
-    ("plain", {"headers": (("name", "text"),)}),
+    ("plain", {"headers": (("name", 7),)}),
     ("plain", {"headers": ((1, b""),)}),
     ("plain", {"key": b"x" * 1_048_500}),
     ("plain", {"partition": 1}),
