@@ -16,7 +16,7 @@ from .consume.arguments import check_batches
 from .consume.fetcher import Fetcher
 from .consume.options import ConsumerOptions, PartitionState, consumer_closed
 from .consume.reader import Decode, Decoding, RecordReader
-from .consume.runner import Runner
+from .consume.runner import ConsumerRunner
 from .consume.single_reader import ReaderGuard
 from .consume.unfinished_records import Delivery, UnfinishedRecords
 from .handlers import Around, with_hook
@@ -110,7 +110,7 @@ class BaseConsumer(ABC, Generic[K, V]):
             async with client.consumer("orders", group="audit") as consumer:
                 await consumer.run(handle)
         """
-        hooked, runner = with_hook(handler, around), Runner(self, concurrency)
+        hooked, runner = with_hook(handler, around), ConsumerRunner(self, concurrency)
         loop = asyncio.get_running_loop()
         with stopping_on_sigterm(stop_on_sigterm, self.stop, partial(loop.call_soon_threadsafe, sys.exit)):
             await runner.run(hooked)

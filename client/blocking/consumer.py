@@ -18,7 +18,7 @@ from .. import consumer as _consumer, group_consumer as _group_consumer
 from ..base_consumer import BaseConsumer
 from ..consume.arguments import check_batches
 from ..consume.reader import Decode
-from ..consume.runner import DELIVERY_RECORDS, Runner
+from ..consume.runner import DELIVERY_RECORDS, ConsumerRunner
 from ..consume.unfinished_records import Delivery
 from ..errors import ConfigError, OttlaError
 from ..handlers import Around, is_async, with_hook
@@ -86,7 +86,7 @@ class _BaseConsumer(BlockingWrapper, Generic[K, V]):
             raise ConfigError("the handler is a coroutine function.", hint=runner.USE_ASYNCIO)
         self._begin_read()
         with stopping_on_sigterm(stop_on_sigterm, self.stop, sys.exit):
-            runner.run(Runner(self._inner, concurrency), self._background, self._decode, hooked)
+            runner.run(ConsumerRunner(self._inner, concurrency), self._background, self._decode, hooked)
         self._background.run(self._inner._after_run)
 
     def stop(self) -> None:

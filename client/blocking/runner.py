@@ -6,7 +6,7 @@ from contextlib import closing, suppress
 from functools import partial
 
 from ..consume.reader import Decode
-from ..consume.runner import Runner
+from ..consume.runner import ConsumerRunner
 from ..consume.unfinished_records import Record, handled_delivery
 from ..errors import ConfigError, OttlaError
 from ..handlers import HandlerThreads, needs_await
@@ -15,7 +15,9 @@ from .threads import LoopThread
 USE_ASYNCIO = "Write the handler with def, or use ottla.client."
 
 
-def run(runner: Runner, background: LoopThread, decode: Decode | None, handler: Callable[[Record], object]) -> None:
+def run(
+    runner: ConsumerRunner, background: LoopThread, decode: Decode | None, handler: Callable[[Record], object]
+) -> None:
     """Run one worker in the calling thread, or several in threads of their own. Ctrl-C does not wait for those."""
     work = partial(_work, runner, background, decode)
     try:
@@ -38,7 +40,9 @@ async def _in_threads(count: int, work: Callable[..., None], handler: object) ->
         await asyncio.wait([threads.call(work, handler) for _ in range(count)])
 
 
-def _work(runner: Runner, background: LoopThread, decode: Decode | None, handler: Callable[[Record], object]) -> None:
+def _work(
+    runner: ConsumerRunner, background: LoopThread, decode: Decode | None, handler: Callable[[Record], object]
+) -> None:
     consumer = runner.consumer
     on_progress = partial(_soon, background, consumer._unfinished.note_progress)
     delivery = record = None

@@ -41,7 +41,7 @@ class RunningConsumer(Protocol):
     def _log_failure(self, record: Record | None, error: BaseException) -> None: ...
 
 
-class Runner:
+class ConsumerRunner:
     """Hands deliveries to the workers between ``begin`` and ``end``. ``error`` is the first error of any of them."""
 
     def __init__(self, consumer: RunningConsumer, concurrency: int) -> None:
