@@ -232,7 +232,7 @@ def _with_cli_hints(name: str, hint: str) -> Iterator[None]:
             raise NotFound(str(error.args[0]), hint=hint or "List all groups: ottla group ls") from error
         if error.error in (ErrorCode.NON_EMPTY_GROUP, ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC):
             error.hint = (
-                "Stop its members first. A static member stays until its session times out. "
+                "Stop its members first. One that is killed, static or uses HTTP stays until its session times out. "
                 f"To list them: ottla group show {name}"
             )
         raise

@@ -44,6 +44,8 @@ def test_a_planned_promotion_names_what_still_uses_the_source() -> None:
             assert "still gets records in payroll." in refusal
             assert "still in use in the source: shippers." in refusal
             assert "shippers" not in await s.b.refusal("payroll")
+        async with s.a.client.queue("shop", group="packers"):  # an idle worker
+            assert "still in use in the source: packers." in await s.b.refusal("shop")
         await s.b.promote("shop")
         assert (await origin(s.b, "shop")).is_planned
         assert await s.b.offsets("shippers") == await s.a.offsets("shippers")

@@ -9,6 +9,7 @@ from kio.schema.alter_share_group_offsets.v0.request import (
     AlterShareGroupOffsetsRequestPartition,
     AlterShareGroupOffsetsRequestTopic,
 )
+from kio.schema.delete_groups.v2.request import DeleteGroupsRequest
 from kio.schema.delete_share_group_offsets.v0.request import (
     DeleteShareGroupOffsetsRequest,
     DeleteShareGroupOffsetsRequestTopic,
@@ -97,6 +98,22 @@ def test_offsets_are_shown_changed_and_removed(servers: LocalCluster) -> None:
         assert [each.error_code for each in raw.ask(delete).responses] == [0]
         assert offsets(raw) == {}
         assert offsets(raw, "jobs") == dict.fromkeys((("jobs", 0), ("jobs", 1)), (-1, -1))
+
+
+def test_an_idle_worker_of_the_sdk_protects_its_group_from_kafkas_requests(servers: LocalCluster) -> None:
+    partition = AlterShareGroupOffsetsRequestPartition(partition_index=1, start_offset=2)
+    altered = AlterShareGroupOffsetsRequestTopic(topic_name="jobs", partitions=(partition,))
+    deleted = DeleteShareGroupOffsetsRequestTopic(topic_name="jobs")
+    with Raw(servers.kafka_servers[0]) as raw, sync.connect(servers) as client, client.queue("jobs", group="workers"):
+        for request in (
+            AlterShareGroupOffsetsRequest(group_id="workers", topics=(altered,)),
+            DeleteShareGroupOffsetsRequest(group_id="workers", topics=(deleted,)),
+        ):
+            refused = raw.ask(request)
+            assert refused.error_code == ErrorCode.NON_EMPTY_GROUP
+            assert refused.error_message.startswith("workers has 1 worker: worker-")
+        [result] = raw.ask(DeleteGroupsRequest(groups_names=("workers",))).results
+        assert result.error_code == ErrorCode.NON_EMPTY_GROUP
 
 
 def test_the_sdk_changes_progress_too(servers: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:

@@ -91,7 +91,7 @@ def test_a_dry_run_of_seek_reports_what_the_real_one_would(shell: Shell, act: st
         next(member)
         code, _, err = shell(f"group seek {GROUP} --to end {act}")
         stop = (
-            "Stop its members first. A static member stays until its session times out. "
+            "Stop its members first. One that is killed, static or uses HTTP stays until its session times out. "
             f"To list them: ottla group show {GROUP}\n"
         )
         assert (code, err) == (EXIT_FAILED, f"OTTLA-NON-EMPTY-GROUP: {GROUP} has members. {stop}")

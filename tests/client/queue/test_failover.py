@@ -89,3 +89,22 @@ async def test_every_job_is_done_while_nodes_restart(servers):
             working.cancel()
             await asyncio.wait([working])
     assert sum(done.values()) == 600, "no worker died, so that no job was done twice"
+
+
+async def test_a_postponed_job_and_an_idle_worker_outlast_the_leader_and_the_coordinator(servers):
+    async with asyncio.timeout(SECONDS_MAX), ottla.connect(servers) as client:
+        await until_all_serve(client)
+        await client.admin.create_topic("postponed", partitions=1)
+        async with client.producer() as producer:
+            await producer.send("postponed", b"job")
+        async with client.queue("postponed", group="waiting") as queue:
+            await (await queue.take()).retry(delay_s=3600, counts=False)
+            for node in {await leader_of(client, "postponed", 0), queue._coordinator._broker}:
+                await until_all_serve(client)
+                servers.kill(node)
+                found = await client.admin.describe_queue("postponed", "waiting")
+                assert (found.delayed, found.waiting) == (1, 0)
+                with pytest.raises(ottla.RequestFailed, match="waiting has 1 worker"):
+                    await client.admin.delete_group("waiting")
+                servers.start(node)
+        await client.admin.delete_group("waiting")
