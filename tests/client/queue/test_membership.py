@@ -87,6 +87,7 @@ async def test_heartbeats_write_nothing_and_go_on_while_a_handler_blocks_the_loo
     async with client.queue("blocked", group="blocked") as queue:
         epoch = (await client.admin.describe_group("blocked")).epoch
         await queue.run(block, limit=1)
+        assert queue.outcomes.done == 1
         assert (await client.admin.describe_group("blocked")).epoch == epoch
 
 
