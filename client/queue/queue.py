@@ -24,6 +24,7 @@ from ..consume.starts import Start, share_group_start
 from ..errors import LockLost, OttlaError, TopicNotFound, error_for
 from ..handlers import Around, describe, with_hook
 from ..holders import Holder, current_holder
+from ..interrupts import hide_sdk_frames
 from ..records import K, V
 from ..serializers import UndecodableRecord
 from .job import AcquiredJob, Job, QueueTopic, check_postponing
@@ -149,6 +150,7 @@ class Queue(Generic[K, V]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        hide_sdk_frames(error)
         if self._closed or self._fetcher is None:
             return
         self._closed = True
