@@ -13,6 +13,7 @@ import pytest
 import ottla.client.holders as holders
 from ottla.client import ConfigError, ConsumerBusy, UndecodableRecord, connect, sync
 from ottla.client.consume import runner
+from ottla.log.model import TopicPartition
 from tests.client.consumers import QUICK, SECONDS_MAX, fill, in_group, soon, take_away
 from tests.client.fake_broker import FakeCluster
 from tests.polling import until, wait_until
@@ -70,7 +71,8 @@ class Gate:
 
 
 @GROUPS
-async def test_a_slow_record_holds_up_only_its_partition(filled, group):
+async def test_a_slow_record_holds_up_only_its_partition(filled, group, monkeypatch):
+    monkeypatch.setattr(runner, "DELIVERY_RECORDS", STUCK_AT + 1)  # so that later batches stay in the buffer
     cluster, client = filled
     gate = Gate()
     async with running(client.consumer("t", group=group, **(QUICK if group else {})), gate, 2):
@@ -152,6 +154,21 @@ async def test_a_revocation_waits_for_all_handlers_and_starts_no_other(filled):
         gate.opened.set()
         await until(lambda: not consumer.assignment)
         assert committed(cluster) == [STUCK_AT + 1] * PARTITIONS == [len(done) for done in gate.done.values()]
+
+
+async def test_a_revocation_does_not_wait_for_the_next_record_of_another_partition(filled):
+    gate, consumer = Gate(), filled[1].consumer("t", group="g")
+
+    async def handle(record):
+        await (asyncio.Event().wait() if gate.opened.is_set() else gate(record))
+
+    async with running(consumer, handle, 1):
+        await until(lambda: gate.waiting)
+        revoking = asyncio.create_task(consumer._assigned.revoke(frozenset({TopicPartition("t", 0)})))
+        await until(lambda: consumer._assigned._in_transit)
+        gate.opened.set()
+        await soon(revoking)
+        assert committed(filled[0])[0] == STUCK_AT + 1
 
 
 @pytest.mark.parametrize("end", ["stop", "sigterm", "error"])
