@@ -4,23 +4,29 @@ import asyncio
 import logging
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Generic, Self, TypeVar, cast
 
 from ottla.common.durations import Duration, seconds_from_zero
+from ottla.log.model import TopicPartition
+from ottla.protocol.log_ends import with_plain_end
+from ottla.protocol.offsets import AT_TIME, EARLIEST, LATEST
 
 from .cluster.metadata import Cluster
 from .consume.arguments import check_batches
 from .consume.fetcher import Fetcher
+from .consume.offsets import look_up
 from .consume.options import ConsumerOptions, PartitionState, consumer_closed
 from .consume.reader import Decode, Decoding, RecordReader
 from .consume.runner import ConsumerRunner
 from .consume.single_reader import ReaderGuard
 from .consume.unfinished_records import Delivery, UnfinishedRecords
+from .errors import ConfigError
 from .handlers import Around, with_hook
 from .holders import Holder, Loop, current_holder
+from .metrics import ConsumerMetrics
 from .records import ConsumerRecord, K, RecordColumns, V
 from .signals import stopping_on_sigterm
 
@@ -251,3 +257,45 @@ class BaseConsumer(ABC, Generic[K, V]):
             if self.closed:  # by another task
                 raise consumer_closed()
         self._unfinished.holder = self._holder()
+
+    # --- offsets and metrics ------------------------------------------------------------------------------------------
+
+    async def _look_up(
+        self, partitions: Iterable[PartitionState], position: str, timestamp_ms: int | None = None
+    ) -> dict[TopicPartition, int | None]:
+        timeout_s, committed = self._options.request_timeout_s, self._options.committed
+        return await look_up(
+            self._cluster, partitions, position, timeout_s=timeout_s, timestamp_ms=timestamp_ms, committed=committed
+        )
+
+    async def _boundary_offsets(self, partitions: Iterable[PartitionState], position: str) -> dict[TopicPartition, int]:
+        if (position := with_plain_end(position)) not in (EARLIEST, LATEST):
+            raise ConfigError(f"offset is {position!r}.", hint='Give a number, "earliest" or "latest".')
+        found = await self._look_up(partitions, position)
+        return {key: offset for key, offset in found.items() if offset is not None}
+
+    async def _offsets_at(self, timestamps_ms: dict[PartitionState, int]) -> dict[TopicPartition, int | None]:
+        by_time: dict[int, list[PartitionState]] = {}
+        for partition, timestamp_ms in timestamps_ms.items():
+            by_time.setdefault(timestamp_ms, []).append(partition)
+        found: dict[TopicPartition, int | None] = {}
+        for timestamp_ms, partitions in by_time.items():
+            found |= await self._look_up(partitions, AT_TIME, timestamp_ms)
+        return found
+
+    def _lag(self) -> dict[TopicPartition, int | None]:
+        positions = self._unfinished.positions(self._fetcher.partitions.values())
+        return {key: partition.lag(positions[key]) for key, partition in self._fetcher.partitions.items()}
+
+    def _metrics(self, group: str | None, topics: tuple[str, ...], **of_commits: Any) -> ConsumerMetrics:
+        return ConsumerMetrics(
+            group=group,
+            topics=topics,
+            partitions=len(self._fetcher.partitions),
+            records_read=self._reader.records_read - self._unfinished.undelivered_count,
+            unreadable_records=self._reader.unreadable_records,
+            buffered_bytes=self._fetcher.read_ahead.buffered_bytes,
+            lag=sum(filter(None, self._lag().values())),
+            seconds=self._cluster.clock.monotonic() - self._started_s,
+            **of_commits,
+        )

@@ -7,8 +7,7 @@ from types import TracebackType
 
 from ottla.log.batch.records import RecordBatch
 from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicPartition
-from ottla.protocol.log_ends import with_plain_end
-from ottla.protocol.offsets import AT_TIME, EARLIEST, LATEST, OffsetResult
+from ottla.protocol.offsets import EARLIEST, LATEST
 
 from .base_consumer import BaseConsumer
 from .cluster.metadata import Cluster
@@ -24,7 +23,7 @@ from .consume.arguments import (
 )
 from .consume.fetcher import BatchMemory
 from .consume.last_records import seek_to_last
-from .consume.offsets import list_offsets, offsets_for_time
+from .consume.offsets import offsets_for_time
 from .consume.options import ConsumerOptions, LogTruncated, PartitionState, consumer_closed
 from .consume.reader import Decoding, corrupt
 from .consume.runner import DELIVERY_RECORDS
@@ -225,19 +224,7 @@ class Consumer(BaseConsumer[K, V]):
 
     def metrics(self) -> ConsumerMetrics:
         """Return the consumer's metrics."""
-        partitions = self._fetcher.partitions.values()
-        positions = self._unfinished.positions(partitions)
-        return ConsumerMetrics(
-            group=None,
-            topics=(self.topic,),
-            partitions=len(partitions),
-            records_read=self._reader.records_read - self._unfinished.undelivered_count,
-            unreadable_records=self._reader.unreadable_records,
-            buffered_bytes=self._fetcher.read_ahead.buffered_bytes,
-            lag=sum(partition.lag(positions[partition.key]) or 0 for partition in partitions),
-            commits=0,
-            seconds=self._cluster.clock.monotonic() - self._started_s,
-        )
+        return self._metrics(None, (self.topic,), commits=0)
 
     # --- positions ---------------------------------------------------------------------------------------------------
 
@@ -260,7 +247,7 @@ class Consumer(BaseConsumer[K, V]):
             raise ConfigError(f"this consumer reads {self.topic}, not {topic}.")
         target = self._partition(partition)
         if isinstance(offset, str):
-            offset = (await self._offsets((partition,), offset))[partition]
+            offset = (await self._offsets(offset, partition))[partition]
         check_offset(offset)
         self._unfinished.forget((target.key,))
         self._fetcher.seek(target, Offset(offset))
@@ -299,11 +286,11 @@ class Consumer(BaseConsumer[K, V]):
 
     async def beginning_offsets(self) -> dict[int, int]:
         """Return the first available offset of each partition. Raises OttlaError."""
-        return await self._offsets(self.partitions, EARLIEST)
+        return await self._offsets(EARLIEST)
 
     async def end_offsets(self) -> dict[int, int]:
         """Return the offset after the last readable record of each partition. Raises OttlaError."""
-        return await self._offsets(self.partitions, LATEST)
+        return await self._offsets(LATEST)
 
     async def offsets_for_times(self, timestamps_ms: Mapping[int, int]) -> dict[int, int | None]:
         """Return, by partition, the offset of the first record at or after a timestamp, or None without such a record.
@@ -311,27 +298,9 @@ class Consumer(BaseConsumer[K, V]):
         Timestamps are in milliseconds since 1970. Raises OttlaError.
         """
         check_times(timestamps_ms)
-        topic_id = await self._found()
-        by_time: dict[int, list[int]] = {}
-        for number, timestamp_ms in timestamps_ms.items():
-            self._partition(number)
-            by_time.setdefault(timestamp_ms, []).append(number)
-        offsets: dict[int, int | None] = {}
-        for timestamp_ms, numbers in by_time.items():
-            responses = await list_offsets(
-                self._cluster,
-                topic_id,
-                numbers,
-                AT_TIME,
-                timeout_s=self._options.request_timeout_s,
-                timestamp_ms=timestamp_ms,
-                committed=self._options.committed,
-            )
-            for number, response in responses.items():
-                if isinstance(response, OttlaError):
-                    raise response
-                offsets[number] = response.offset
-        return offsets
+        await self._found()
+        found = await self._offsets_at({self._partition(number): at_ms for number, at_ms in timestamps_ms.items()})
+        return {key.partition: offset for key, offset in found.items()}
 
     async def seek_to_time(self, timestamp_ms: int) -> None:
         """Continue each partition at its first record at or after a timestamp (milliseconds since 1970), or at its end.
@@ -351,28 +320,10 @@ class Consumer(BaseConsumer[K, V]):
         for number, offset in offsets.items():
             await self.seek(self.topic, number, offset)
 
-    async def _offsets(self, partitions: Iterable[int], position: str) -> dict[int, int]:
-        position = with_plain_end(position)
-        if position not in (EARLIEST, LATEST):
-            raise ConfigError(f"offset is {position!r}.", hint='Give a number, "earliest" or "latest".')
-        topic_id = await self._found()
-        numbers = tuple(partitions) or self.partitions
-        responses = await list_offsets(
-            self._cluster,
-            topic_id,
-            numbers,
-            position,
-            timeout_s=self._options.request_timeout_s,
-            committed=self._options.committed,
-        )
-        offsets: dict[int, int] = {}
-        for number, response in responses.items():
-            if isinstance(response, OttlaError):
-                raise response
-            assert isinstance(response, OffsetResult)
-            assert response.offset is not None
-            offsets[number] = response.offset
-        return offsets
+    async def _offsets(self, position: str, *numbers: int) -> dict[int, int]:
+        await self._found()
+        found = await self._boundary_offsets(map(self._partition, numbers or self.partitions), position)
+        return {key.partition: offset for key, offset in found.items()}
 
     def _partition(self, number: int) -> PartitionState:
         if not is_whole(number):

@@ -13,14 +13,12 @@ from typing import Any
 
 from ottla.common.durations import Duration
 from ottla.log.model import Offset, TopicPartition
-from ottla.protocol.log_ends import with_plain_end
-from ottla.protocol.offsets import AT_TIME, EARLIEST, LATEST
+from ottla.protocol.offsets import EARLIEST, LATEST
 
 from .base_consumer import BaseConsumer
 from .cluster.metadata import Cluster
 from .cluster.tasks import despite_cancellation
 from .consume.arguments import Subscribed, by_pair, check_batches, check_offset, check_times, pair
-from .consume.offsets import look_up
 from .consume.options import ConsumerOptions, NotAssigned, PartitionState, check_name, consumer_closed
 from .consume.reader import Decoding
 from .consume.start_offsets import StartOffsets
@@ -302,19 +300,12 @@ class GroupConsumer(BaseConsumer[K, V]):
 
     def metrics(self) -> ConsumerMetrics:
         """Return the consumer's metrics."""
-        partitions = self._fetcher.partitions.values()
-        return ConsumerMetrics(
-            group=self.group,
-            topics=self.topics,
-            partitions=len(partitions),
-            records_read=self._reader.records_read - self._unfinished.undelivered_count,
-            unreadable_records=self._reader.unreadable_records,
-            buffered_bytes=self._fetcher.read_ahead.buffered_bytes,
-            lag=sum(lag or 0 for lag in self.lag().values()),
+        return self._metrics(
+            self.group,
+            self.topics,
             commits=self._commits.count,
             commit_latency_ms_p50=self._commits.latencies_s.percentile_ms(50),
             commit_latency_ms_p99=self._commits.latencies_s.percentile_ms(99),
-            seconds=self._cluster.clock.monotonic() - self._started_s,
         )
 
     # --- positions ---------------------------------------------------------------------------------------------------
@@ -334,8 +325,7 @@ class GroupConsumer(BaseConsumer[K, V]):
         The end is None until the first response. For partitions that are not being fetched, because they are paused or
         their buffer is full, it is a few seconds old at most.
         """
-        positions = self._unfinished.positions(self._fetcher.partitions.values())
-        return {key: partition.lag(positions[key]) for key, partition in self._fetcher.partitions.items()}
+        return self._lag()
 
     async def seek(self, topic: str, partition: int, offset: int | str) -> None:
         """Continue at an offset, "earliest" or "latest". This also continues a partition that failed.
@@ -344,7 +334,7 @@ class GroupConsumer(BaseConsumer[K, V]):
         """
         target = self._partition(topic, partition)
         if isinstance(offset, str):
-            offset = (await self._boundary_offsets((target.key,), offset))[target.key]
+            offset = (await self._boundary_offsets((target,), offset))[target.key]
         check_offset(offset)
         target = self._partition(topic, partition)
         self._unfinished.forget((target.key,))
@@ -363,11 +353,11 @@ class GroupConsumer(BaseConsumer[K, V]):
 
     async def beginning_offsets(self) -> dict[TopicPartition, int]:
         """Return the first available offset of each assigned partition. Raises OttlaError."""
-        return await self._boundary_offsets(self._fetcher.partitions, EARLIEST)
+        return await self._boundary_offsets(self._named(()), EARLIEST)
 
     async def end_offsets(self) -> dict[TopicPartition, int]:
         """Return the offset after the last readable record of each assigned partition. Raises OttlaError."""
-        return await self._boundary_offsets(self._fetcher.partitions, LATEST)
+        return await self._boundary_offsets(self._named(()), LATEST)
 
     async def offsets_for_times(self, timestamps_ms: Mapping[tuple[str, int], int]) -> dict[TopicPartition, int | None]:
         """Return, by partition, the offset of the first record at or after a timestamp, or None without such a record.
@@ -376,32 +366,8 @@ class GroupConsumer(BaseConsumer[K, V]):
         """
         self._check_open()
         check_times(timestamps_ms)
-        found: dict[TopicPartition, int | None] = {}
-        for (topic, number), timestamp_ms in by_pair("timestamps_ms", timestamps_ms).items():
-            target = self._partition(topic, number)
-            found.update(await self._list_offsets((target,), AT_TIME, timestamp_ms))
-        return found
-
-    async def _boundary_offsets(self, keys: Iterable[TopicPartition], position: str) -> dict[TopicPartition, int]:
-        position = with_plain_end(position)
-        if position not in (EARLIEST, LATEST):
-            raise ConfigError(f"offset is {position!r}.", hint='Give a number, "earliest" or "latest".')
-        self._check_open()
-        found = await self._list_offsets([self._partition(*key) for key in keys], position, None)
-        return {key: offset for key, offset in found.items() if offset is not None}
-
-    async def _list_offsets(
-        self, partitions: Iterable[PartitionState], position: str, timestamp_ms: int | None
-    ) -> dict[TopicPartition, int | None]:
-        options = self._options
-        return await look_up(
-            self._cluster,
-            partitions,
-            position,
-            timeout_s=options.request_timeout_s,
-            timestamp_ms=timestamp_ms,
-            committed=options.committed,
-        )
+        given = by_pair("timestamps_ms", timestamps_ms)
+        return await self._offsets_at({self._partition(*key): at_ms for key, at_ms in given.items()})
 
     def _named(self, keys: tuple[tuple[str, int], ...]) -> list[PartitionState]:
         self._check_open()
