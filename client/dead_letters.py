@@ -29,7 +29,7 @@ from ottla.protocol.message import pieces
 
 from .administration.configs import describe_configs
 from .administration.group_admin import GroupAdmin
-from .administration.queues import DeadLetterDescription, RetriedJobs, describe_queue, revive_jobs
+from .administration.queues import ORDERED, DeadLetterDescription, RetriedJobs, describe_queue, revive_jobs
 from .cluster.metadata import Cluster
 from .consume.options import ConsumerOptions
 from .consumer import Consumer
@@ -179,6 +179,7 @@ class QueueDeadJobs:
         self._group = group
         self._warn = warn
         self._retry_group = queue_retry_group(topic, group)
+        self._is_ordered = False
 
     async def read(self, limit: int | None = None, bytes_max: int | None = None) -> list[DeadLetterDescription]:
         """Return the dead letters that wait, each partition in order. A job may have several."""
@@ -189,7 +190,7 @@ class QueueDeadJobs:
                 f"{self._group} has no dead-letter topic, so its failed jobs are dropped",
                 hint=f"Name one: ottla queue set -g {self._group} --dead-letters dlq.{self._topic}",
             )
-        found = []
+        found, self._is_ordered = [], configs.get(ORDERED) == "true"
         if await self._exists(stored_in):
             records = _read_from(self._cluster, stored_in, await self._retried(stored_in))
             found = await _collect(records, self._describe, limit, bytes_max)
@@ -237,7 +238,8 @@ class QueueDeadJobs:
         jobs = [
             DeadJob(each.partition or 0, each.offset or 0, each.acquisition) for each in newest_of_each_job(letters)
         ]
-        jobs.sort(key=lambda job: -job.offset)  # nodes of 0.2.0 refuse the dead jobs that follow a revived one
+        # Nodes of 0.2.0, which have no ordered queues, refuse the dead jobs that follow a revived one.
+        jobs.sort(key=lambda job: job.offset, reverse=not self._is_ordered)
         results: dict[tuple[int | None, int | None], ErrorCode] = {}
         for some in pieces(jobs, JOBS_PER_REQUEST):
             results.update((await revive_jobs(self._cluster, self._topic, self._group, some)).items())

@@ -38,6 +38,7 @@ CONSTANTS = {
     "bytes that one change of a group stores": "broker.server.coordinators.OFFSETS_TOPIC_CONFIGS",
     "bytes of a transaction's list of partitions": "broker.server.coordinators.TRANSACTION_TOPIC_CONFIGS",
     "delayed jobs of a partition": "broker.share.in_flight_state.DELAYED_MAX",
+    "blocked jobs in a partition of an ordered queue": "protocol.jobs.BLOCKED_MAX",
     "users": "raft.metadata.security.decisions.USERS_MAX",
     "ACL entries": "raft.metadata.security.decisions.ACLS_MAX",
     "tokens": "raft.metadata.security.decisions.TOKENS_MAX",

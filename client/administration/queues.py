@@ -35,7 +35,7 @@ from .share_groups import queue_workers
 
 TIMEOUT_S = 10.0
 WORKERS_TIMEOUT_S = 3.0
-PAUSED = "share.paused.topics"
+PAUSED, ORDERED = "share.paused.topics", "share.key.ordering.enable"
 
 
 class QueuePartition(NamedTuple):
@@ -270,7 +270,7 @@ async def set_queue(
     if start is not None:
         changes["share.auto.offset.reset"] = share_group_start(start)
     if ordered is not None:
-        changes["share.key.ordering.enable"] = ordered
+        changes[ORDERED] = ordered
     if rate is not None:
         changes["share.delivery.rate.limit"] = rate
     if changes:

@@ -82,5 +82,5 @@ def share_group_start(given: Start) -> str:
         return f"{BY_DURATION}PT{start.ms / 1000:.6f}S"
     raise ConfigError(
         f"start is {given!r:.100}, but a queue cannot begin at an offset or a fixed time.",
-        hint='Give "earliest", "latest", or a duration such as "-1h". To move its group there: ottla group seek.',
+        hint='Give "earliest", "latest", or a duration such as "-1h". To skip or repeat jobs: ottla group seek.',
     )

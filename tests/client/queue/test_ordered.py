@@ -9,6 +9,7 @@ import pytest
 
 import ottla.client as ottla
 from ottla.cli.main import run
+from ottla.client import dead_letters
 from tests.polling import until
 
 from .queues import client, servers
@@ -86,6 +87,26 @@ async def test_retried_dead_jobs_run_in_their_order(client, servers):
             async with await queue.take() as job:
                 offsets.append(job.offset)
     assert offsets == [0, 1, 2]
+
+
+async def test_a_retry_in_several_requests_begins_with_the_first_job(client, monkeypatch):
+    revive, taken = dead_letters.revive_jobs, []
+
+    async def revive_and_work(*arguments):
+        results = await revive(*arguments)
+        async with await queue.take() as job:
+            taken.append(job.offset)
+        return results
+
+    monkeypatch.setattr(dead_letters, "JOBS_PER_REQUEST", 1)
+    monkeypatch.setattr(dead_letters, "revive_jobs", revive_and_work)
+    await fill(client, "in-parts", [b"ann"] * 4)
+    async with client.queue("in-parts", group="in-parts") as queue:
+        for _ in range(3):
+            await (await queue.take()).reject("later")
+        await (await queue.take()).ack()
+        await client.admin.retry_dead_letters("in-parts", "in-parts")
+    assert taken == [0, 1, 2]
 
 
 async def test_a_rate_holds_for_all_leaders_until_it_is_removed(client, servers):
