@@ -1,7 +1,8 @@
 """Reads the states of a cluster's mirrors, which needs only the permission to read their topics."""
 
 import asyncio
-from collections.abc import Container, Iterator
+import shlex
+from collections.abc import Container, Iterator, Mapping
 from contextlib import contextmanager
 from typing import NamedTuple
 
@@ -93,7 +94,8 @@ def report_of(state: MirrorState, now_ms: int) -> MirrorReport:
     """Return the report for a state."""
     is_silent = now_ms - state.seen_ms > SILENT_S * 1000
     word = "promoting" if state.promotion else "promoted" if state.ended_ms else "stopped" if is_silent else "running"
-    topics = [_of_topic(name, topic) for name, topic in sorted(state.topics.items())]
+    problems = _topic_problems(state)
+    topics = [_of_topic(name, topic, problems) for name, topic in sorted(state.topics.items())]
     cut = state.cut
     return MirrorReport(
         state.name,
@@ -108,18 +110,24 @@ def report_of(state: MirrorState, now_ms: int) -> MirrorReport:
     )
 
 
-def _of_topic(name: str, topic: TopicStatus) -> TopicReport:
+def _topic_problems(state: MirrorState) -> dict[str, str]:
+    """Return what keeps each topic as a whole from following the source."""
+    return {name: notice.problem.rstrip(".") for notice in state.notices if notice.blocks for name in notice.topics}
+
+
+def _of_topic(name: str, topic: TopicStatus, problems: Mapping[str, str]) -> TopicReport:
     return TopicReport(
         name,
         len(topic.partitions),
         sum(max(0, each.source_end - each.copied) for each in topic.partitions),
-        next((each.problem for each in topic.partitions if each.problem), ""),
+        next((each.problem for each in topic.partitions if each.problem), problems.get(name, "")),
     )
 
 
 def _of_mirror(state: MirrorState, word: str) -> Iterator[Notice]:
     if state.promotion is not None:
-        remedy = "If its command has ended, finish it: ottla mirror promote"
+        option = "" if state.promotion.pattern is None else f" --topic {shlex.quote(state.promotion.pattern)}"
+        remedy = f"If its command has ended, finish it: ottla mirror promote{option}"
         yield Notice(f"The promotion of {some_of(state.promotion.topics)} has begun.", remedy, blocks=True)
     elif word == "stopped":
         remedy = "Start it: ottla mirror run. If the source is lost: ottla mirror promote --force"
@@ -177,9 +185,10 @@ async def describe_mirror(client: Client, name: str, topics: Container[str]) -> 
     rows, with_notices, size = [], {}, 0
     with _decoding(name):
         state = msgspec.msgpack.decode(value, type=_Outline)
+        problems = _topic_problems(state)
         for topic in sorted(state.topics):
             status = msgspec.msgpack.decode(state.topics[topic], type=TopicStatus)
-            rows.append(_of_topic(topic, status))
+            rows.append(_of_topic(topic, status, problems))
             if any(each.is_stopped or each.skipped for each in status.partitions):
                 with_notices[topic] = status
             if (size := size + len(state.topics[topic])) > BYTES_AT_ONCE:

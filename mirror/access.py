@@ -1,10 +1,13 @@
 """Follows the source's ACLs, quotas, users and tokens, and the configs of its groups.
 
 The mirror removes and changes only what it has created here, or has found equal to the source. The state lists these
-entries before they are created. Everything else belongs to this cluster, and is named if it differs.
+entries before they are created. After a failback, they include those that the source had got from this cluster, so
+that a user who was removed during the failover does not return. Everything else belongs to this cluster, and is named
+if it differs.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -16,7 +19,7 @@ from ottla.client.errors import OttlaError, error_for
 from ottla.common.messages import counted, some_of
 from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.message import pieces
-from ottla.protocol.mirror_state import Notice
+from ottla.protocol.mirror_state import MirrorState, Notice
 from ottla.protocol.security import requests
 from ottla.protocol.security.requests import AT_ONCE, AclEntry
 from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS
@@ -45,6 +48,13 @@ class AccessFollower:
         self._new_id = destination.nodes.new_id
         self._stored = stored
         self._found: list[Notice] = []  # in the running round
+
+    async def inherit(self, earlier: Iterable[MirrorState]) -> None:
+        """Count the entries as this mirror's own that mirrors in the other direction have copied."""
+        for other in earlier:
+            added = partial(_with_entries_of, other)
+            if added(self._stored.state) != self._stored.state:
+                await self._stored.update(added)
 
     async def follow(self, here: MetadataImage, there: MetadataImage | None, groups: Collection[str]) -> None:
         """Follow everything once. ``there`` is the metadata of an Ottla source. Raises OttlaError to be repeated."""
@@ -166,7 +176,10 @@ class AccessFollower:
         await self._follow_tokens(here.security, there.security, wanted)
         if others := sorted(theirs.keys() - wanted):
             problem = f"These users keep the passwords and rights that they have here: {some_of(others)}."
-            self._found.append(Notice(problem, "To get one from the source, remove it here: ottla user rm NAME"))
+            # The mirror logs in as a super user, and would lock itself out.
+            ordinary = [name for name in others if not ours[name].is_super]
+            remedy = f"To get {some_of(ordinary)} from the source, remove the user here: ottla user rm NAME"
+            self._found.append(Notice(problem, remedy if ordinary else ""))
 
     async def _follow_tokens(self, here: Security, there: Security, users: Collection[str]) -> None:
         now_ms = self._client.cluster.clock.now_ms()
@@ -215,6 +228,11 @@ class AccessFollower:
             for group, each in found.items()
             if isinstance(each, ResourceConfigs) and each.own
         }
+
+
+def _with_entries_of(other: MirrorState, state: MirrorState) -> MirrorState:
+    kinds = "acls", "quotas", "users", "tokens"
+    return replace(state, **{kind: getattr(state, kind) | getattr(other, kind) for kind in kinds})
 
 
 def _is_same(one: User, other: User) -> bool:

@@ -31,6 +31,7 @@ UNAVAILABLE_TIMEOUT_S = 60.0
 """After this time, cuts leave out the partitions that are unavailable. Until then the last complete cut stays."""
 POLL_S = 0.05
 REPORT_S = 2.0
+OPEN_TRANSACTION = "has an open transaction"
 
 
 class IncompleteCut(OttlaError):
@@ -154,7 +155,7 @@ class CutTaker:
                 self._note_incomplete()
             if self._clock.monotonic() >= report_s:
                 causes = [f" ({copy}: {copy.problem})" for copy in failing]
-                causes += [f" ({copy} has an open transaction)" for copy in behind if copy.end == copy.source_stable]
+                causes += [f" ({copy} {OPEN_TRANSACTION})" for copy in behind if copy.end == copy.source_stable]
                 cause = next(iter(causes), "")
                 await report(f"the next cut waits for the copy of {some_of([str(each) for each in behind])}{cause}")
                 report_s = self._clock.monotonic() + REPORT_S

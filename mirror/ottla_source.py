@@ -14,11 +14,12 @@ from ottla.client.cluster.login import Credentials, Login
 from ottla.client.cluster.metadata import Cluster
 from ottla.client.cluster.tls import scheme_of
 from ottla.client.errors import AuthenticationFailed, ConnectFailed, NotAuthorized, OttlaError
+from ottla.client.mirrors import read_state
 from ottla.log.model import TopicId
 from ottla.protocol.addresses import Address
 from ottla.protocol.backups import HeldForBackup, HoldForBackupRequest
-from ottla.protocol.mirror_state import GroupPosition
-from ottla.protocol.mirrors import TopicOrigin
+from ottla.protocol.mirror_state import GroupPosition, MirrorState
+from ottla.protocol.mirrors import TopicOrigin, is_state_topic, mirror_in
 
 from .destination import origins_of, writer_of
 from .groups import queue_states
@@ -65,6 +66,12 @@ class OttlaSource:
         topics = self.nodes.topics
         found = await origins_of(self.client, (each for each in wanted if each in topics))
         return {each: (origin, bool(writer_of(topics[each]))) for each, origin in found.items() if origin is not None}
+
+    async def mirrors_of(self, cluster_id: str) -> list[MirrorState]:
+        """Return the states of the source's own mirrors that have copied a cluster."""
+        names = [mirror_in(t.configs) for t in self.nodes.topics.values() if is_state_topic(t.name, t.configs)]
+        states = [(await read_state(self.client, name)).state for name in names]
+        return [state for state in states if state.source_id == cluster_id]
 
     async def queues(self) -> dict[str, list[GroupPosition]] | None:
         """Return the exact progress of all share groups, or None if the source's release cannot give it."""

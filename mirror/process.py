@@ -29,7 +29,7 @@ from .groups import GroupWriter, Unwritten
 from .ottla_source import OttlaSource, ottla_source
 from .schemas import SchemaFollower
 from .settings import MirrorSettings
-from .source import SourceCluster
+from .source import Key, SourceCluster
 from .stored import OwnedState, Replaced
 from .topics import MirrorLoop, TopicFollower
 
@@ -223,6 +223,8 @@ class MirrorProcess:
             await self._schemas.follow(is_due=True)
             there = None if self._ottla is None else (await self._ottla.nodes.read_metadata())[1]
             listed = {each.group_id for each in await self._source.groups()} | set(there.group_configs if there else ())
+            if self._ottla is not None:
+                await self._access.inherit(await self._ottla.mirrors_of(self._destination.cluster_id))
             await self._access.follow(here, there, self._followed_groups(listed))
             self._notices["source"] = await self._limits_of_source()
         self._last_s["settings"] = began_s
@@ -268,7 +270,7 @@ class MirrorProcess:
         is_whole &= not any(notice.blocks for notice in self._all_notices(self._stored.state))
 
         def store(state: MirrorState) -> MirrorState:
-            if state.promotion is not None or not state.promoted.isdisjoint(cut.topics):
+            if _is_overtaken(cut, state):
                 raise OttlaError("a promotion has begun.", retriable=True)
             # A topic that is not copied any more keeps all its records at a promotion.
             others = {name: (None,) * len(each.partitions) for name, each in state.topics.items()}
@@ -303,7 +305,8 @@ class MirrorProcess:
             )
         copies = {copy.key: copy for copy in view.starts if not copy.is_removed}
         ends = {key: copy.end for key, copy in copies.items() if not copy.is_stopped}
-        unwritten = await self._destination.retrying(partial(self._groups.follow, cut, ends, self._unwritten))
+        if (unwritten := await self._destination.retrying(partial(self._write_groups, cut, ends))) is None:
+            raise OttlaError("a promotion has begun.", retriable=True)
         self._unwritten = set()
         self._notices["groups"] = _notices_of(unwritten)
         starts = {copy: each.start for copy in copies.values() if (each := cut.topics[copy.key[0]][copy.key[1]])}
@@ -311,6 +314,15 @@ class MirrorProcess:
         if self._is_due("forks", FORKS_S):
             await self._store_forks(cut)
             self._last_s["forks"] = self._clock.monotonic()
+
+    async def _write_groups(self, cut: Cut, ends: Mapping[Key, int]) -> Unwritten | None:
+        """Return None if a promotion has fenced this process in some of the cut's topics, which no retry changes."""
+        try:
+            return await self._groups.follow(cut, ends, self._unwritten)
+        except OttlaError:
+            if _is_overtaken(cut, await self._refresh()):
+                return None
+            raise
 
     async def _trim(self, starts: Mapping[PartitionCopy, int]) -> None:
         appends = (LogAppend(copy.target, None, start) for copy, start in starts.items())
@@ -359,6 +371,10 @@ class MirrorProcess:
         check = Check(request_id, tuple(sorted(written)), active)
         await self._stored.update(lambda state: replace(state, check=check, notices=self._all_notices(state)))
         log.info("Checked the source for a promotion: %s in use.", counted(len(active), "group"))
+
+
+def _is_overtaken(cut: Cut, state: MirrorState) -> bool:
+    return state.promotion is not None or not state.promoted.isdisjoint(cut.topics)
 
 
 def _is_check_due(state: MirrorState) -> bool:

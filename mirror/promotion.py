@@ -14,6 +14,7 @@ Each step can be repeated, so the same command finishes one that was interrupted
 """
 
 import asyncio
+import logging
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import NamedTuple
@@ -29,15 +30,20 @@ from ottla.protocol.mirror_state import NO_EPOCH, MirrorState, PartitionCut, Pro
 from ottla.protocol.mirrors import STATE_PREFIX, MirroredLog, OriginChange, TopicOrigin
 from ottla.protocol.topic_patterns import matching
 
+from .cuts import OPEN_TRANSACTION
 from .destination import Destination, StateStore, id_of, mirror_of, origins_of, partitions_of, writer_of
 from .groups import GroupWriter, Unwritten
 from .registries import set_mode
 from .removal import Removal, stamp_of
 
+log = logging.getLogger("ottla.mirror")
+
 POLL_S = 0.1
 PROCESS_TIMEOUT_S = 15.0
 """A process that has not stored the state for so long does not run."""
 WAIT_S = 120.0
+TRANSACTION_S = 960.0
+"""By default, Kafka lets a transaction last up to 15 minutes. Flink keeps one open between two checkpoints."""
 FORCE = "If the source is lost: ottla mirror promote --force"
 
 
@@ -83,7 +89,8 @@ async def _await_process(
 ) -> MirrorState:
     """Wait for the mirror's process. Raises NotReady if it does not run, or has a problem."""
     clock, state = destination.clock, store.state
-    began_s = heard_s = clock.monotonic()
+    began_s = heard_s = awaited_s = clock.monotonic()
+    awaited = ""
     while not is_done(state):
         await asyncio.sleep(POLL_S)
         seen_ms, state, now_s = state.seen_ms, await store.refresh(), clock.monotonic()
@@ -94,7 +101,14 @@ async def _await_process(
         if now_s - heard_s > PROCESS_TIMEOUT_S and not state.rewinds:
             problem = f"{what}: the process of the mirror does not run, or waits for the source."
             raise NotReady(problem, hint=f"Start it with ottla mirror run, and try again. {FORCE}")
-        if now_s - began_s > (PROCESS_TIMEOUT_S if state.problem else WAIT_S):
+        if OPEN_TRANSACTION in state.problem:
+            if awaited != (awaited := state.problem):
+                log.warning("Waiting, because %s.", state.problem)
+                awaited_s = now_s
+            if now_s - awaited_s > TRANSACTION_S:
+                raise NotReady(f"{what}: {state.problem}.", hint="Abort it in the source, and try again.")
+            began_s = now_s
+        elif now_s - began_s > (PROCESS_TIMEOUT_S if state.problem else WAIT_S):
             problem = state.problem.rstrip(".") or "the mirror's process has not finished yet"
             raise NotReady(f"{what}: {problem}.", hint=f"See: ottla mirror show. {FORCE}")
     return state
@@ -174,9 +188,11 @@ def _uncopied(state: MirrorState, topics: Collection[str]) -> list[str]:
 # --- the promotion ----------------------------------------------------------------------------------------------------
 
 
-async def begin(destination: Destination, store: StateStore, topics: tuple[str, ...], *, is_forced: bool) -> None:
+async def begin(
+    destination: Destination, store: StateStore, topics: tuple[str, ...], pattern: str | None, *, is_forced: bool
+) -> None:
     """Store a promotion, unless one has begun. Raises OttlaError."""
-    promotion = Promotion(topics, is_forced, stamp_of(destination.clock.now_ms()))
+    promotion = Promotion(topics, is_forced, stamp_of(destination.clock.now_ms()), pattern=pattern)
 
     def change(state: MirrorState) -> MirrorState:
         if state.promotion is not None or not state.promoted.isdisjoint(topics):

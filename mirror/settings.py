@@ -83,6 +83,11 @@ class MirrorSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         candidates = [name for name in names if not name.startswith(STATE_PREFIX)]
         return _matching_any(self.topics, candidates) - _matching_any(self.exclude, candidates)
 
+    def unmatched(self, names: list[str]) -> list[str]:
+        """Return the patterns of ``topics`` and ``exclude`` that match none of these topics."""
+        patterns = (*_several(self.topics), *_several(self.exclude))
+        return [pattern for pattern in patterns if pattern != ".*" and not matching(pattern, names)]
+
     def excluded_groups(self, names: Iterable[str]) -> set[str]:
         """Return those of these groups that the mirror leaves out."""
         return _matching_any(self.exclude_groups, list(names))

@@ -148,6 +148,10 @@ class TopicFollower:
             Notice(f"{each_of(sorted(topics))} {problem}.", remedy, blocks, tuple(sorted(topics)))
             for (problem, remedy, blocks), topics in self._problems.items()
         ]
+        if unmatched := self._settings.unmatched(names):
+            problem = f"No topic of the source matches {some_of([repr(each) for each in unmatched])}."
+            remedy = 'A pattern is a regular expression for the whole name. Give several as a list: ["a.*", "b.*"]'
+            self.notices.append(Notice(problem, remedy, blocks=not selected))
         self._seen = shape
         return not before.issuperset(self._copier.copies.values())
 

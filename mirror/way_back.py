@@ -34,10 +34,10 @@ from .groups import local_progress
 from .kafka_client import SourceUnavailable, refusal
 from .promotion import NotReady
 from .removal import AbortedBatches, is_saved, read_batches
-from .source import Key, SourceCluster
+from .source import TOPIC, Key, ResourceConfigs, SourceCluster
 
 BATCH_BYTES = 256 << 10
-RECORD_OVERHEAD = 32
+RECORD_OVERHEAD, BATCH_OVERHEAD = 32, 128
 CONCURRENCY = 8
 PRODUCE_TIMEOUT = timedelta(seconds=10)
 GRANTS = "In Kafka, allow Write on the topics and Read on the groups"
@@ -159,7 +159,11 @@ class WayBack:
             key: _Sender(destination, self._kafka, key, self._store.state.returns[key[0]], topics[key[0]].fork(key[1]))
             for key in targets
         }
-        sends = (partial(each.send, described[targets[key]], sorted(offsets[key])) for key, each in senders.items())
+        limits = await destination.retrying(partial(self._batch_limits, list(topics)))
+        sends = (
+            partial(each.send, described[targets[key]], sorted(offsets[key]), limits.get(key[0], BATCH_BYTES))
+            for key, each in senders.items()
+        )
         await bounded_gather(CONCURRENCY, sends)
         for (group, group_type), some in progress.items():
             translated = [replace(e, offset=senders[e.topic, e.partition].translated[e.offset]) for e in some]
@@ -167,6 +171,14 @@ class WayBack:
         done = {name: replace(self._store.state.returns[name], is_done=True) for name in topics}
         await self._store.update(lambda state: replace(state, returns=state.returns | done))
         return Returned(sum(each.count for each in senders.values()), len(progress))
+
+    async def _batch_limits(self, topics: list[str]) -> dict[str, int]:
+        """Return the bytes of records in a batch, for the topics whose configs Kafka shows."""
+        return {
+            name: min(BATCH_BYTES, int(each.values["max.message.bytes"]) - BATCH_OVERHEAD)
+            for name, each in (await self._kafka.configs(TOPIC, topics)).items()
+            if isinstance(each, ResourceConfigs) and "max.message.bytes" in each.values
+        }
 
     async def _begin(self, topics: Collection[str], ends: Mapping[Key, int]) -> None:
         destination = self._destination
@@ -225,11 +237,11 @@ class _Sender:
         self._base = producer.ends[key[1]]  # the offset in Kafka of the first record
         self._sent: int | None = None  # the records that Kafka has; None: unknown
 
-    async def send(self, log: DescribedLog, offsets: list[int]) -> None:
+    async def send(self, log: DescribedLog, offsets: list[int], batch_bytes: int) -> None:
         """Send the records, and translate these ascending offsets."""
         self.translated = {offset: offset for offset in offsets if offset <= self._fork}
         waiting = offsets[len(self.translated) :]
-        async for records, codec in self._pieces(log):
+        async for records, codec in self._pieces(log, batch_bytes):
             numbers = [record.offset for record in records]
             while waiting and waiting[0] <= numbers[-1]:
                 offset = waiting.pop(0)
@@ -238,7 +250,7 @@ class _Sender:
             self.count += len(records)
         self.translated |= dict.fromkeys(waiting, self._base + self.count)
 
-    async def _pieces(self, log: DescribedLog) -> AsyncIterator[tuple[list[Record], Compression]]:
+    async def _pieces(self, log: DescribedLog, batch_bytes: int) -> AsyncIterator[tuple[list[Record], Compression]]:
         """Yield the committed records since the fork, as many at a time as fit into a batch."""
         aborted, start = AbortedBatches(log), max(self._fork, log.start)
         records, size, codec = list[Record](), 0, Compression.NONE
@@ -248,7 +260,7 @@ class _Sender:
                 for record in (record for record in batch.records() if record.offset >= start):
                     length = RECORD_OVERHEAD + len(record.key or b"") + len(record.value or b"")
                     length += sum(len(name) + len(value or b"") + 4 for name, value in record.headers)
-                    if records and size + length > BATCH_BYTES:
+                    if records and size + length > batch_bytes:
                         yield records, codec
                         records, size = [], 0
                     records.append(record)

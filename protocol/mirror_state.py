@@ -117,6 +117,7 @@ class Promotion(msgspec.Struct, frozen=True):
     is_forced: bool
     stamp: str
     is_saved: bool = False
+    pattern: str | None = None  # of the command, so that its repetition promotes nothing else
 
 
 class Divergence(msgspec.Struct, array_like=True, frozen=True):

@@ -56,7 +56,7 @@ async def promote(client: Client, name: str | None, pattern: str | None, *, is_f
     if not is_forced:
         eprint("Checking that the source is quiet, and that everything is copied.")
         topics = await promotion.check(destination, store, pattern)
-    await promotion.begin(destination, store, topics, is_forced=is_forced)
+    await promotion.begin(destination, store, topics, pattern, is_forced=is_forced)
     _report(await promotion.finish(destination, store), destination.clock.now_ms())
 
 

@@ -235,11 +235,22 @@ def test_topics_that_cannot_be_copied_are_named_and_prevent_a_promotion() -> Non
         assert "again was deleted and created again" in refusal
         assert "taken is not copied, because a topic of that name has other records here" in refusal
         assert "gone" not in refusal
+        assert [each.topic for each in (await s.b.report()).topics if "created again" in each.problem] == ["again"]
         assert [await s.b.values(name) for name in await s.b.topics()] == [[b"old"], [b"old"], [b"old"], [b"own"]]
         for name in ("again", "taken"):
             await s.b.admin.delete_topic(name)
         await s.b.promote()
         assert (await s.b.values("again"), await s.b.values("gone")) == ([b"new", b"records"], [b"old"])
+
+    two_sites(story)
+
+
+def test_a_pattern_that_matches_no_topic_is_named() -> None:
+    async def story(s: Sites) -> None:
+        await s.a.admin.create_topic("t1", 1)
+        s.mirror(topics="t1.*,t2.*")
+        await s.b.until_named("No topic of the source matches 't1.*,t2.*'")
+        assert all(each.blocks for each in (await s.b.report()).notices)
 
     two_sites(story)
 

@@ -182,6 +182,15 @@ async def check_logins(address: str, directory: Path) -> None:
             await source.refresh()
 
 
+def limit_batches(servers: str) -> None:
+    """Let Kafka accept each record of a return, but not all in one batch."""
+    from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
+
+    entry = ConfigEntry("max.message.bytes", "170", incremental_operation=AlterConfigOpType.SET)
+    admin = AdminClient({"bootstrap.servers": servers})
+    done(admin.incremental_alter_configs([ConfigResource("topic", "orders", incremental_configs=[entry])]))
+
+
 def forgotten_producer(servers: str) -> None:
     producer = confluent.Producer({"bootstrap.servers": servers})
     producer.produce("orders", b"forgotten", partition=0)
@@ -242,6 +251,7 @@ async def test_a_move_keeps_all_offsets_and_the_way_back_repeats_no_record(
         await asyncio.to_thread(forgotten_producer, old)
         refused = await asyncio.to_thread(mirror, "return", str(file), "-y")
         assert "only Kafka has the offsets" in refused.stderr
+        await asyncio.to_thread(limit_batches, old)
         for _ in range(2):
             returned = await asyncio.to_thread(mirror, "return", str(file), "--append", "-y")
             assert "these topics stay here, because Kafka lacks them: only-here" in returned.stderr

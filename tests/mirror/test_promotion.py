@@ -65,6 +65,90 @@ def test_a_planned_promotion_names_what_still_uses_the_source() -> None:
     two_sites(story)
 
 
+def test_a_team_waits_for_the_open_transaction_of_another() -> None:
+    async def story(s: Sites) -> None:
+        for name in ("shop", "other"):
+            await s.a.admin.create_topic(name, 1)
+        s.mirror()
+        await s.b.next_cut()
+        async with s.a.client.transaction("flink") as transaction:
+            await transaction.send("other", b"open")
+            promoting = asyncio.create_task(s.b.promote("shop"))
+            await asyncio.sleep(40)
+            assert not promoting.done()
+        await promoting
+        assert (await s.b.report()).promoted == ["shop"]
+
+    two_sites(story)
+
+
+def test_a_promotion_between_a_cut_and_its_groups_delays_no_cut(monkeypatch) -> None:
+    follow, overtakes = groups.GroupWriter.follow, []
+
+    async def overtaken(*arguments):
+        if overtakes:
+            await overtakes.pop()()
+        return await follow(*arguments)
+
+    monkeypatch.setattr(groups.GroupWriter, "follow", overtaken)
+
+    async def story(s: Sites) -> None:
+        for name in ("shop", "other"):
+            await s.a.admin.create_topic(name, 1)
+        s.mirror()
+        await s.b.next_cut()
+        await s.a.admin.set_offsets("g", {("shop", 0): 0})
+        overtakes.append(lambda: s.spawn(s.b, "operator", lambda _: s.b.promote("shop", force=True)).task)
+        await s.b.until(lambda: is_promoted(s.b), "promoted")
+        await s.b.next_cut(seconds=15)
+
+    async def is_promoted(site: Site) -> bool:
+        return bool((await site.report()).promoted)
+
+    two_sites(story)
+
+
+def test_an_interrupted_promotion_is_finished_with_its_pattern(monkeypatch) -> None:
+    async def interrupted(*arguments):
+        raise OttlaError("interrupted")
+
+    monkeypatch.setattr(promotion, "finish", interrupted)
+
+    async def story(s: Sites) -> None:
+        await s.a.admin.create_topic("shop.orders", 1)
+        s.mirror()
+        await s.b.next_cut()
+        await s.b.refusal("shop.*")
+        assert "finish it: ottla mirror promote --topic 'shop.*'" in await s.b.problems()
+
+    two_sites(story)
+
+
+def test_users_and_permissions_that_a_failover_has_changed_stay_so_after_the_failback() -> None:
+    async def story(s: Sites) -> None:
+        await s.a.admin.create_topic("t", 1)
+        for site in (s.a, s.b):
+            await site.admin.add_user("admin", f"the password of {site.kafka}", is_super=True)
+        for user in ("left", "stays"):
+            await s.a.admin.add_user(user, "a long password")
+            await s.a.admin.grant(user, "read", "topic:t")
+        s.mirror()
+        await s.b.until_named("they have here: admin")
+        assert "user rm" not in await s.b.problems(), "the mirror may log in as this user"
+        await s.b.promote(force=True)
+        await s.a.admin.add_user("own", "a long password")
+        await s.b.admin.remove_user("left")
+        await s.b.admin.revoke("stays")
+        await s.b.admin.change_user("stays", password="a new long password")
+        s.mirror(s.b)
+        await s.a.next_cut()
+        assert [each.name for each in await s.a.admin.list_users()] == ["admin", "own", "stays"]
+        assert await s.a.admin.list_acls() == await s.b.admin.list_acls()
+        assert "stays" not in await s.a.problems()
+
+    two_sites(story)
+
+
 def test_a_group_that_has_moved_early_is_not_set_back() -> None:
     async def story(s: Sites) -> None:
         await s.a.admin.create_topic("t", 1)
