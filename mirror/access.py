@@ -4,6 +4,9 @@ The mirror removes and changes only what it has created here, or has found equal
 entries before they are created. After a failback, they include those that the source had got from this cluster, so
 that a user who was removed during the failover does not return. Everything else belongs to this cluster, and is named
 if it differs.
+
+Once some topics are promoted, the source may lock out the clients that have moved. So from then on, a change that takes
+something away is only named, unless it is an ACL of other topics.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
@@ -48,6 +51,7 @@ class AccessFollower:
         self._new_id = destination.nodes.new_id
         self._stored = stored
         self._found: list[Notice] = []  # in the running round
+        self._promoted: set[str] = set()  # those that still exist
 
     async def inherit(self, earlier: Iterable[MirrorState]) -> None:
         """Count the entries as this mirror's own that mirrors in the other direction have copied."""
@@ -58,7 +62,7 @@ class AccessFollower:
 
     async def follow(self, here: MetadataImage, there: MetadataImage | None, groups: Collection[str]) -> None:
         """Follow everything once. ``there`` is the metadata of an Ottla source. Raises OttlaError to be repeated."""
-        self._found = []
+        self._found, self._promoted = [], {name for name in self._stored.state.promoted if name in here.topics}
         parts: dict[str, Callable[[], Awaitable[None]]] = {
             "acls": lambda: self._follow_acls(here.security, there),
             "quotas": lambda: self._follow_quotas(here),
@@ -77,6 +81,11 @@ class AccessFollower:
         await self._follow_group_configs(here, there, groups)
         self.notices = self._found
 
+    def _name_withheld(self, change: str, names: Iterable[str], command: str) -> None:
+        if shown := sorted(names):
+            problem = f"The source has {change} {some_of(shown)}. That is not copied after a promotion."
+            self._found.append(Notice(problem, f"If it is also meant for the clients here: {command}"))
+
     # --- ACLs --------------------------------------------------------------------------------------------------------
 
     async def _follow_acls(self, here: Security, there: MetadataImage | None) -> None:
@@ -87,6 +96,9 @@ class AccessFollower:
         if not wanted <= owned:
             await self._stored.update(lambda state: replace(state, acls=state.acls | wanted))
         gone, new = (owned & present) - wanted, wanted - present
+        kept = self._withheld(gone, "allow", "removed the ACLs", "ottla acl revoke")
+        denials = self._withheld(new, "deny", "added the ACLs", "ottla acl grant --deny")
+        wanted, gone, new = (wanted | kept) - denials, gone - kept, new - denials
         # In this order, no moment allows more than both the old and the new entries do.
         await self._delete_acls(each for each in gone if each.permission == "allow")
         refused = await self._create_acls(each for each in new if each.permission == "deny")
@@ -104,6 +116,21 @@ class AccessFollower:
         if is_checked and here.shown_mode != "on":
             problem = "The source checks permissions, but this cluster is open: every client may do everything."
             self._found.append(Notice(problem, "Secure it: ottla secure trial, then ottla secure on"))
+
+    def _withheld(self, entries: Iterable[AclEntry], permission: str, change: str, command: str) -> set[AclEntry]:
+        """Name and return the changed entries that would take a permission from clients that have moved."""
+        found = {each for each in entries if each.permission == permission and self._concerns_moved(each)}
+        self._name_withheld(change, map(shown_acl, found), command)
+        return found
+
+    def _concerns_moved(self, entry: AclEntry) -> bool:
+        """Return whether an entry may apply to clients that have moved here."""
+        promoted = self._promoted
+        if entry.resource_type != "topic" or (entry.name, entry.pattern_type) == ("*", "literal"):
+            return bool(promoted)
+        if entry.pattern_type == "prefixed":
+            return any(name.startswith(entry.name) for name in promoted)
+        return entry.name in promoted
 
     async def _create_acls(self, entries: Iterable[AclEntry], at_once: int = AT_ONCE) -> list[tuple[AclEntry, str]]:
         """Create entries, and return those that this cluster refuses, with the reason."""
@@ -136,10 +163,13 @@ class AccessFollower:
             for entity in sorted(owned.union(wanted))
             if (limits := wanted.get(entity, {})) != dict(present.get(entity, {}))
         ]
+        if self._promoted:
+            self._name_withheld("changed the quotas of", (_shown(each.entity) for each in changes), "ottla quota set")
+            return
         for some in pieces(changes, AT_ONCE):
             request = requests.AlterQuotasRequest(some, self._new_id())
             for failure in (await send_change(self._client, request, requests.QuotasAltered)).failed:
-                entity = " with ".join(f"{kind} {name or '*'}" for kind, name in some[failure.number].entity)
+                entity = _shown(some[failure.number].entity)
                 self._found.append(Notice(f"The quota of {entity} is not copied: {failure.message}."))
         if not owned <= wanted.keys():
             await self._stored.update(lambda state: replace(state, quotas=frozenset(wanted)))
@@ -169,11 +199,14 @@ class AccessFollower:
             request = requests.AlterUsersRequest(changes, self._new_id())
             for failure in (await send_change(self._client, request, requests.UsersAltered)).failed:
                 raise error_for(failure.error, failure.message)
-        for name in sorted((owned - wanted) & ours.keys()):
+        gone = (owned - wanted) & ours.keys()
+        kept = gone if self._promoted else set()
+        self._name_withheld("removed the users", kept, "ottla user rm NAME")
+        for name in sorted(gone - kept):
             await send_change(self._client, requests.RemoveUserRequest(name, self._new_id()), ConfigsAltered)
-        if not owned <= wanted:
-            await self._stored.update(lambda state: replace(state, users=frozenset(wanted)))
-        await self._follow_tokens(here.security, there.security, wanted)
+        if not owned <= wanted | kept:
+            await self._stored.update(lambda state: replace(state, users=frozenset(wanted | kept)))
+        await self._follow_tokens(here.security, there.security, wanted, kept)
         if others := sorted(theirs.keys() - wanted):
             problem = f"These users keep the passwords and rights that they have here: {some_of(others)}."
             # The mirror logs in as a super user, and would lock itself out.
@@ -181,14 +214,18 @@ class AccessFollower:
             remedy = f"To get {some_of(ordinary)} from the source, remove the user here: ottla user rm NAME"
             self._found.append(Notice(problem, remedy if ordinary else ""))
 
-    async def _follow_tokens(self, here: Security, there: Security, users: Collection[str]) -> None:
+    async def _follow_tokens(
+        self, here: Security, there: Security, users: Collection[str], kept: Collection[str]
+    ) -> None:
+        """Follow the tokens of ``users``. Those of the ``kept`` ones, which the source has removed, stay."""
         now_ms = self._client.cluster.clock.now_ms()
         for digest, token in sorted(there.tokens.items()):
             if token.user in users and token.expires_at_ms > now_ms and digest not in here.tokens:
                 added = requests.AddTokenRequest(digest, token.user, token.expires_at_ms, self._new_id())
                 await send_change(self._client, added, ConfigsAltered)
         owned = self._stored.state.tokens
-        for some in pieces(sorted((owned - there.tokens.keys()) & here.tokens.keys()), AT_ONCE):
+        gone = (owned - there.tokens.keys()) & here.tokens.keys()
+        for some in pieces(sorted(each for each in gone if here.tokens[each].user not in kept), AT_ONCE):
             await send_change(self._client, requests.RemoveTokensRequest(some, self._new_id()), ConfigsAltered)
         if owned != there.tokens.keys():
             await self._stored.update(lambda state: replace(state, tokens=frozenset(there.tokens)))
@@ -233,6 +270,10 @@ class AccessFollower:
 def _with_entries_of(other: MirrorState, state: MirrorState) -> MirrorState:
     kinds = "acls", "quotas", "users", "tokens"
     return replace(state, **{kind: getattr(state, kind) | getattr(other, kind) for kind in kinds})
+
+
+def _shown(entity: Iterable[tuple[str, str | None]]) -> str:
+    return " with ".join(f"{kind} {name or '*'}" for kind, name in entity)
 
 
 def _is_same(one: User, other: User) -> bool:

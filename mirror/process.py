@@ -232,7 +232,7 @@ class MirrorProcess:
     def _followed_groups(self, groups: set[str]) -> set[str]:
         """Return the groups whose configs follow the source: after a partial promotion, those of mirrored topics."""
         state = self._stored.state
-        if state.promoted:
+        if not state.promoted.isdisjoint(self._destination.topics):
             groups &= set(() if state.cut is None else (*state.cut.groups, *state.cut.queues))
         return groups - self._settings.excluded_groups(groups)
 

@@ -125,10 +125,14 @@ SubjectVersion = tuple[str, int]
 
 
 class Differences(NamedTuple):
-    """What this registry lacks of another one: versions in the order of their import, and soft deletions."""
+    """What this registry lacks of another one: versions in the order of their import, and soft deletions.
+
+    ``own`` has the versions here that the other one lacks, or has with another id.
+    """
 
     missing: list[dict[str, Any]]
     outdated: list[SubjectVersion]
+    own: list[SubjectVersion]
 
 
 async def differences(cluster: Cluster, theirs: RegistryContent) -> Differences:
@@ -149,7 +153,8 @@ async def differences(cluster: Cluster, theirs: RegistryContent) -> Differences:
         for subject_version, _ in reversed(versions)
         if subject_version in theirs.deleted and not ours.get(subject_version, (0, False))[1]
     ]
-    return Differences(missing, outdated)
+    ids = {subject_version: version["id"] for subject_version, version in versions}
+    return Differences(missing, outdated, sorted(key for key, (number, _) in ours.items() if ids.get(key) != number))
 
 
 async def import_versions(cluster: Cluster, lacking: Differences) -> None:

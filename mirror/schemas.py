@@ -2,8 +2,10 @@
 
 from msgspec.structs import replace
 
+from ottla.client.administration.schemas import SchemaRefused
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError
+from ottla.common.messages import some_of
 from ottla.protocol.message import SCHEMA_TOPIC
 from ottla.protocol.mirror_state import Notice
 
@@ -54,15 +56,18 @@ class SchemaFollower:
         is_changed = end is not None and end != self._imported_end
         if not is_changed and not (is_due and (end is None or self.notices)):
             return
+        await self._try_import()
+        self._imported_end = end
+
+    async def _try_import(self) -> None:
         try:
             await self._import()
             self.notices = []
         except OttlaError as error:
             if isinstance(error, Replaced) or (error.retriable and not self._settings.registry):
                 raise
-            remedy = f"Records with these ids cannot be decoded here. Correct that. {SKIP}"
-            self.notices = [Notice(f"The schemas are not copied: {error}", remedy, blocks=True)]
-        self._imported_end = end
+            remedy = f"Records with these ids cannot be decoded here. {error.hint or 'Correct that.'} {SKIP}"
+            self.notices = [Notice(f"The schemas are not copied: {error.args[0]}", remedy, blocks=True)]
 
     async def _import(self) -> None:
         if self._settings.registry or self._ottla is None:
@@ -75,6 +80,15 @@ class SchemaFollower:
         if state.ended_ms or state.promotion is not None:
             raise OttlaError("a promotion is running.", retriable=True)
         await registries.set_mode(self._cluster, "IMPORT")
-        await registries.import_versions(self._cluster, lacking)
+        try:
+            await registries.import_versions(self._cluster, lacking)
+        except SchemaRefused as refused:
+            if lacking.own:
+                own = some_of([f"{subject} -v {version}" for subject, version in lacking.own])
+                refused.hint = (
+                    f"Delete the versions that only this cluster has, as from a drill: {own}. Run for each, and then "
+                    "again with --for-good: ottla schema rm SUBJECT -v VERSION."
+                )
+            raise
         for subject, settings in theirs.settings.items():
             await registries.set_config(self._cluster, subject, settings)

@@ -12,6 +12,7 @@ from ottla.client.mirrors import MirrorReport, TopicReport, describe_mirrors
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import counted, some_of, visible
 from ottla.protocol.mirror_state import Notice
+from ottla.protocol.mirrors import STATE_PREFIX
 
 from ..output import Output, show_document, show_table
 from ..sdk import require_permission
@@ -23,7 +24,9 @@ async def show(client: Client, name: str | None, output: Output) -> None:
     """Print the report of one mirror, or of all. Raises NotFound if there is none."""
     reports = [each for each in await describe_mirrors(client) if name in (None, each.name)]
     if not reports:
-        await require_permission(client, "describe", "topic")  # otherwise its state may be hidden
+        await require_permission(client, "read", "topic", STATE_PREFIX + (name or "main"))  # or its state is hidden
+        if name is None:
+            await require_permission(client, "describe", "topic")
         raise NotFound("this cluster has no mirror." if name is None else f"there is no mirror {name}.", hint=START)
     if output is not Output.table:
         show_document([_document(each) for each in reports], output)

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from ottla.client import OttlaError
+from ottla.client.administration.schemas import ask_registry
 from ottla.client.origins import origin_of
 from ottla.mirror import groups, promotion, removal
 
@@ -145,6 +146,59 @@ def test_users_and_permissions_that_a_failover_has_changed_stay_so_after_the_fai
         assert [each.name for each in await s.a.admin.list_users()] == ["admin", "own", "stays"]
         assert await s.a.admin.list_acls() == await s.b.admin.list_acls()
         assert "stays" not in await s.a.problems()
+
+    two_sites(story)
+
+
+def test_a_team_that_is_locked_out_of_the_source_keeps_its_permissions_here() -> None:
+    async def story(s: Sites) -> None:
+        a, b = s.a.admin, s.b.admin
+        for team in ("shop", "payroll"):
+            await a.create_topic(f"{team}.t", 1)
+            await a.add_user(team, "a long password")
+            await a.grant(team, "write", f"topic:{team}.*")
+        await a.grant("shop", "read", "group:shop")
+        s.mirror()
+        await s.b.next_cut()
+        await s.b.promote("shop.*")
+        of_shop = [each for each in await b.list_acls() if each.principal == "User:shop"]
+        for team in ("shop", "payroll"):
+            await a.revoke(team)
+        await a.grant("shop", "write", "topic:shop.t", deny=True)
+        await a.set_quota({"producer_byte_rate": 1}, user="shop")
+        await a.remove_user("shop")
+        await s.b.until_named("removed the users shop")
+        assert (list(await b.list_acls()), await b.list_quotas(), len(await b.list_users())) == (of_shop, (), 2)
+        for text in ("removed the ACLs allow User:shop", "added the ACLs deny User:shop", "quotas of user shop"):
+            assert text in await s.b.problems()
+        await s.b.resync(promoted=True)
+        await s.b.until(lambda: has_users(s.b, 1), "without the user")
+        assert await b.list_acls() == await a.list_acls()
+
+    async def has_users(site: Site, count: int) -> bool:
+        return len(await site.admin.list_users()) == count
+
+    two_sites(story)
+
+
+def test_a_schema_of_a_drill_is_named_when_its_id_collides() -> None:
+    async def add(site: Site, kind: str) -> None:
+        await ask_registry(site.client.cluster, "POST", "subjects", kind, "versions", body={"schema": f'"{kind}"'})
+
+    async def story(s: Sites) -> None:
+        await s.a.admin.create_topic("t", 1)
+        await add(s.a, "int")
+        s.mirror()
+        await s.b.next_cut()
+        await s.b.promote(force=True)
+        await add(s.b, "float")
+        await add(s.a, "long")
+        await s.b.resync(promoted=True)
+        await s.b.until_named("as from a drill: float -v 1.")
+        for query in (None, {"permanent": "true"}):
+            await ask_registry(s.b.client.cluster, "DELETE", "subjects", "float", "versions", "1", query=query)
+        await s.b.promote()
+        assert (await ask_registry(s.b.client.cluster, "GET", "schemas", "ids", "2"))["schema"] == '"long"'
 
     two_sites(story)
 

@@ -104,8 +104,11 @@ def register(
             table, subject, schema, wanted, "IMPORT" if validate_only else mode
         )  # a dry run cannot set the mode
     if mode != "READWRITE":
-        hint = "Schemas need ids here. If no copy runs: ottla schema set mode=READWRITE" if mode == "IMPORT" else ""
-        raise RegistryError(42205, f"{subject[:200]} is in mode {mode}", hint)
+        hint = (
+            "Schemas need ids here. While a mirror runs, add them in its source. If neither a mirror nor a copy runs: "
+            "ottla schema set mode=READWRITE"
+        )
+        raise RegistryError(42205, f"{subject[:200]} is in mode {mode}", hint if mode == "IMPORT" else "")
     if found:
         raise RegistryError(409, explained(subject, table.config(subject).compatibility_level or "", found))
     number = before[-1].version + 1 if before else 1
