@@ -207,6 +207,9 @@ class AccessFollower:
         if not owned <= wanted | kept:
             await self._stored.update(lambda state: replace(state, users=frozenset(wanted | kept)))
         await self._follow_tokens(here.security, there.security, wanted, kept)
+        if own := sorted(ours.keys() - theirs.keys() - gone):
+            problem = f"This cluster has users that the source lacks: {some_of(own)}."
+            self._found.append(Notice(problem, "They stay, and a failback copies them. To remove one: ottla user rm"))
         if others := sorted(theirs.keys() - wanted):
             problem = f"These users keep the passwords and rights that they have here: {some_of(others)}."
             # The mirror logs in as a super user, and would lock itself out.
@@ -227,8 +230,8 @@ class AccessFollower:
         gone = (owned - there.tokens.keys()) & here.tokens.keys()
         for some in pieces(sorted(each for each in gone if here.tokens[each].user not in kept), AT_ONCE):
             await send_change(self._client, requests.RemoveTokensRequest(some, self._new_id()), ConfigsAltered)
-        if owned != there.tokens.keys():
-            await self._stored.update(lambda state: replace(state, tokens=frozenset(there.tokens)))
+        if owned != (copied := frozenset(digest for digest, token in there.tokens.items() if token.user in users)):
+            await self._stored.update(lambda state: replace(state, tokens=copied))
 
     # --- configs of groups -------------------------------------------------------------------------------------------
 

@@ -294,12 +294,18 @@ class StateStore:
             return self.state
 
     async def update(self, change: Callable[[MirrorState], MirrorState]) -> MirrorState:
-        """Store ``change(state)``, and return it. The function may be called again, also with its own result."""
+        """Store ``change(state)``, and return it.
 
-        async def attempt() -> MirrorState:
+        The function may be called again, also with its own result. An error that it raises ends the update at once.
+        """
+
+        async def attempt() -> MirrorState | OttlaError:
             if self._end is None:
                 self.state, self._end = await read_state(self._destination.client, self._name)
-            state = change(self.state)
+            try:
+                state = change(self.state)
+            except OttlaError as refused:
+                return refused
             end, self._end = self._end, None
             builder = BatchBuilder(Compression.ZSTD)
             builder.append(None, encode_state(state), timestamp_ms=-1 if state.ended_ms else state.whole_ms)
@@ -309,4 +315,6 @@ class StateStore:
             return state
 
         async with self._turn:
-            return await self._destination.retrying(attempt)
+            if isinstance(outcome := await self._destination.retrying(attempt), OttlaError):
+                raise outcome
+            return outcome

@@ -35,6 +35,7 @@ from .destination import Destination, StateStore, id_of, mirror_of, origins_of, 
 from .groups import GroupWriter, Unwritten
 from .registries import set_mode
 from .removal import Removal, stamp_of
+from .topics import PROMOTED_LATER
 
 log = logging.getLogger("ottla.mirror")
 
@@ -79,6 +80,16 @@ def chosen_topics(destination: Destination, state: MirrorState, pattern: str | N
     if pattern is not None and not matching(pattern, (*names, *state.promoted)):
         raise NotFound(f"no topic of the mirror {state.name} matches {pattern}.", hint="List them: ottla mirror show")
     return tuple(names) if pattern is None else matching(pattern, names)
+
+
+def check_promoted(state: MirrorState, pattern: str | None) -> None:
+    """Raise NotReady if promoted topics that match are not the current ones, so that no script goes on."""
+    for notice in state.notices:
+        if PROMOTED_LATER in notice.problem and matching(pattern or ".*", notice.topics):
+            raise NotReady(f"nothing was promoted: {notice.problem}", hint=f"{notice.remedy}, and promote it then.")
+    if returned := matching(pattern or ".*", state.returns):
+        problem = f"{each_of(returned)} is read-only, because its return to Kafka has begun."
+        raise NotReady(problem, hint="If that was interrupted, finish it: ottla mirror return")
 
 
 # --- requests to the mirror's process ---------------------------------------------------------------------------------
@@ -146,7 +157,8 @@ async def resync(destination: Destination, store: StateStore, topics: tuple[str,
         await store.update(lambda s: replace(s, resync_wanted=tuple(n for n in s.resync_wanted if n not in topics)))
         raise
     if left := [name for name in topics if name in state.promoted]:
-        raise NotReady(f"{each_of(left)} is still promoted: the source lacks the topic from which it was copied.")
+        problem = f"{each_of(left)} is still promoted: the source lacks the topic from which it was copied."
+        raise NotReady(problem, hint="The others are copied again. Delete these here, and repeat this command.")
     return [name for name in state.saved if name not in before.saved]
 
 

@@ -30,7 +30,7 @@ QuotaEntity = tuple[tuple[str, str], ...]
 TOPIC, BROKER, GROUP = 2, 4, 32
 """The types of resources that have configs."""
 _OWN_CONFIG_SOURCES = (1, 8)  # DYNAMIC_TOPIC_CONFIG and DYNAMIC_GROUP_CONFIG
-_DESCRIBE = 1 << 8
+_WRITE, _DESCRIBE = 1 << 4, 1 << 8
 _ANY = 1
 _TIMESTAMPS = {"start": -2, "end": -1}
 _READING_PROTOCOLS = ("", "consumer", "share", "streams")
@@ -93,7 +93,7 @@ class SourceCluster:
             self.kafka.brokers = {each.node_id: Address(each.host, each.port) for each in found.brokers}
             self.topics = {each.name: _topic(each) for each in found.topics if each.partitions}
 
-    async def _metadata(self, names: Iterable[str] | None) -> Any:
+    async def _metadata(self, names: Iterable[str] | None, *, with_operations: bool = False) -> Any:
         topics = None if names is None else [{"topic_id": None, "name": name} for name in names]
         try:
             return await self.kafka.ask_any(
@@ -101,7 +101,7 @@ class SourceCluster:
                 12,
                 topics=topics,
                 allow_auto_topic_creation=False,
-                include_topic_authorized_operations=False,
+                include_topic_authorized_operations=with_operations,
             )
         except NotSupported as error:
             hint = "Copy from an older one with the connector kafka-source."
@@ -113,6 +113,13 @@ class SourceCluster:
         cluster = await self.kafka.ask_any("describe_cluster", 0, include_cluster_authorized_operations=True)
         sees_groups = not cluster.error_code and bool(cluster.cluster_authorized_operations & _DESCRIBE)
         return probe.topics[0].error_code != ErrorCode.TOPIC_AUTHORIZATION_FAILED, sees_groups
+
+    async def unwritable(self, names: Iterable[str]) -> list[str]:
+        """Return the topics to which the user may not write."""
+        found = [
+            each for some in pieces(names, PIECE) for each in (await self._metadata(some, with_operations=True)).topics
+        ]
+        return sorted(each.name for each in found if not each.topic_authorized_operations & _WRITE)
 
     def leader(self, key: Key) -> int:
         """Return the leader of a partition as far as it is known, or -1."""

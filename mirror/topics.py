@@ -2,7 +2,7 @@
 
 | the topic here                                         | what happens                                          |
 |--------------------------------------------------------|-------------------------------------------------------|
-| is missing                                             | it is created, unless it was promoted and deleted     |
+| is missing                                             | it is created; if it was promoted, only by a resync   |
 | is mirrored, and its origin is the source's topic      | it is copied                                          |
 | is mirrored, and the source's topic is another one     | it stays as it is                                     |
 | was promoted after the source's topic                  | it stays, and later records of the source are named   |
@@ -47,6 +47,7 @@ from .stored import OwnedState
 log = logging.getLogger("ottla.mirror")
 
 EXCLUDE = "Or leave it out with the setting exclude."
+PROMOTED_LATER = "was promoted in the source after the promotion here"
 _EVERYTHING = 2**62
 
 
@@ -214,7 +215,8 @@ class TopicFollower:
             else:
                 found.promoted[name] = own
         elif name in state.promoted:
-            pass  # it was deleted on one side
+            remedy = "To copy it again, delete it here if it exists, and run: ottla mirror resync --promoted"
+            self._name(name, "is not copied, because it was promoted and then deleted", remedy, blocks=False)
         elif state.ended_ms:
             self._name(name, "is in the source, but was not copied before the promotion", "", blocks=False)
         elif local is None:
@@ -235,7 +237,7 @@ class TopicFollower:
                     found.readers.setdefault(each.topic, set()).add(group.group_id)
         if (name in state.promoted or state.ended_ms) and name not in state.resync_wanted:
             remedy = "Unless that is a drill, make it a copy of the source again: ottla mirror resync --promoted"
-            self._name(name, "was promoted in the source after the promotion here", remedy, blocks=False)
+            self._name(name, PROMOTED_LATER, remedy, blocks=False)
         elif name in found.readers:
             groups = some_of(sorted(found.readers[name]))
             remedy = "If the source is the primary now, stop them. Members that were killed leave within a minute."
@@ -294,10 +296,10 @@ class TopicFollower:
             if state.promotion is not None:
                 raise OttlaError("a promotion is running.", retriable=True)
             state = replace(state, resync_wanted=tuple(name for name in state.resync_wanted if name not in asked))
-            if not new:
+            if not (again := new.keys() | (state.promoted.intersection(asked) - self._destination.topics.keys())):
                 return state
             rewinds = {name: Rewind(stamp, partitions) for name, partitions in new.items()} | state.rewinds
-            return replace(state, rewinds=rewinds, promoted=state.promoted - new.keys(), ended_ms=0)
+            return replace(state, rewinds=rewinds, promoted=state.promoted - again, ended_ms=0)
 
         if new or asked:
             await self._stored.update(begin)

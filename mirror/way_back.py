@@ -113,6 +113,9 @@ class WayBack:
         here = self._destination.topics
         if fewer := [name for name in topics if len(self._kafka.topics[name].leaders) != len(here[name].partitions)]:
             raise NotReady(f"{each_of(fewer)} has another number of partitions in Kafka.", hint="Add the missing ones.")
+        if denied := await self._kafka.unwritable(topics):
+            hint = f"{GRANTS}. Remove ACLs that deny this, such as those that have locked the clients out."
+            raise NotReady(f"Kafka does not let the mirror's user write to {some_of(denied)}.", hint=hint)
         keys = [(name, number) for name in topics for number in range(len(here[name].partitions))]
         ends = await self._kafka.offsets(keys, "end")
         if missing := [f"{name}-{number}" for name, number in keys if (name, number) not in ends]:

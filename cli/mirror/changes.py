@@ -48,6 +48,7 @@ async def promote(client: Client, name: str | None, pattern: str | None, *, is_f
         if pattern is None and not promotion.mirrored_topics(destination, store.state):
             return
     if not (topics := promotion.chosen_topics(destination, store.state, pattern)) and store.state.promoted:
+        promotion.check_promoted(store.state, pattern)
         eprint("These topics are promoted already." if pattern else "All topics of the mirror are promoted already.")
         return
     if not topics:
@@ -113,7 +114,7 @@ async def resync(client: Client, name: str | None, pattern: str | None, *, with_
     state = store.state
     stopped = [name for name, topic in state.topics.items() if any(each.is_stopped for each in topic.partitions)]
     promoted = state.promoted - state.returns.keys() if with_promoted else frozenset()
-    if not (topics := matching(pattern or ".*", {*stopped, *(promoted & destination.topics.keys())})):
+    if not (topics := matching(pattern or ".*", {*stopped, *promoted})):
         more = "" if with_promoted or not state.promoted else " To mirror promoted topics again, add --promoted."
         eprint(f"No such topic has a stopped partition.{more}")
         return
@@ -156,7 +157,8 @@ async def go_back(
             eprint(
                 f"Kafka has {counted(sent.records, 'more record')} in {counted(len(plan.topics), 'topic')}, and the "
                 f"offsets of {counted(sent.groups, 'group')}. Start the clients there.\n"
-                "Schemas, ACLs, users and configs that were changed here since the promotion were not sent."
+                "Schemas, ACLs, users and configs that were changed here since the promotion were not sent.\n"
+                "Offsets may be lower in Kafka, so first delete the state directories of Kafka Streams applications."
             )
             if plan.foreign:
                 eprint(f"Groups that had read later records here skip the offsets {some_of(plan.foreign)} in Kafka.")

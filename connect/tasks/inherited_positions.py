@@ -57,8 +57,9 @@ RESET = (
 
 REPLACED = (
     "the destination has the offsets {}, whose records were removed in a failback or resync. The topic has others at "
-    "these offsets, which the sink would skip."
+    "these offsets, which the sink would skip. The removed ones are in a topic named removed.*."
 )
+RUN = "Remove those records from the destination if they must not stay. Then run this in its database: {}"
 
 Offsets = Mapping[int, int]
 """The offset after the last written record of each partition of a topic."""
@@ -122,7 +123,7 @@ def _beyond(origin: TopicOrigin, topic_id: str, offsets: Offsets) -> dict[int, i
 
 
 def replaced_conflict(
-    origin: TopicOrigin | None, topic: str, number: int, stored: int, written: int | None, remedy: str
+    origin: TopicOrigin | None, topic: str, number: int, stored: int, written: int | None, sink: object
 ) -> ForkConflict | None:
     """Return a conflict if a destination's offset is among those that the topic itself has used twice.
 
@@ -132,7 +133,12 @@ def replaced_conflict(
     first, end = origin.replaced[number] if origin is not None and number < len(origin.replaced) else (0, 0)
     if not first < stored <= end or first < (written or 0) <= stored:
         return None
-    return ForkConflict(REPLACED, [f"{first} to {stored - 1} of {topic}-{number}"], remedy)
+    places = [f"{first} to {stored - 1} of {topic}-{number}"]
+    if statement := getattr(sink, "rewind_statement", ""):
+        return ForkConflict(
+            REPLACED, places, RUN, [statement.format(topic=topic, number=number, old=stored, new=first)]
+        )
+    return ForkConflict(REPLACED, places, getattr(sink, "rewind_hint", "Give the sink another destination."))
 
 
 # --- destinations that store the topic's id ---------------------------------------------------------------------------

@@ -32,7 +32,6 @@ from ..typed_sink import TypedSink
 from .calls import call
 from .encoding import position_value, unit_key
 from .inherited_positions import (
-    REWIND,
     AdoptsPositions,
     ForkConflict,
     SinkCommit,
@@ -296,8 +295,8 @@ class SinkPositions:
         )
         topics = {topic for topic, _ in unconfirmed}
         origins = {topic: await origin_of(self._client.cluster, ids[topic]) for topic in sorted(topics)}
-        remedy = f"{getattr(self._sink, 'rewind_hint', REWIND)} Or give the sink another destination."
-        found = (replaced_conflict(origins[key[0]], *key, stored[key], written.get(key), remedy) for key in unconfirmed)
+        sink = self._sink
+        found = (replaced_conflict(origins[key[0]], *key, stored[key], written.get(key), sink) for key in unconfirmed)
         if conflicts := [each for each in found if each is not None]:
             raise refusal(conflicts)
 

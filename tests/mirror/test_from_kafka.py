@@ -246,7 +246,7 @@ async def test_a_move_keeps_all_offsets_and_the_way_back_repeats_no_record(
         async with connect(servers) as client:
             await client.admin.create_topic("only-here", 1)
         refused = await asyncio.to_thread(mirror, "return", str(file), "-y")
-        assert "allow Write on the topics" in refused.stderr
+        assert "does not let the mirror's user write to orders, state." in refused.stderr
         grant(old, "WRITE TOPIC *", "READ GROUP *")
         await asyncio.to_thread(forgotten_producer, old)
         refused = await asyncio.to_thread(mirror, "return", str(file), "-y")

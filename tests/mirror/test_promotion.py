@@ -83,15 +83,16 @@ def test_a_team_waits_for_the_open_transaction_of_another() -> None:
     two_sites(story)
 
 
-def test_a_promotion_between_a_cut_and_its_groups_delays_no_cut(monkeypatch) -> None:
-    follow, overtakes = groups.GroupWriter.follow, []
+@pytest.mark.parametrize("step", ["delete", "follow"], ids=["before it is stored", "before its groups are written"])
+def test_a_promotion_during_a_cut_delays_no_other(step: str, monkeypatch) -> None:
+    follow, overtakes = getattr(groups.GroupWriter, step), []
 
     async def overtaken(*arguments):
         if overtakes:
             await overtakes.pop()()
         return await follow(*arguments)
 
-    monkeypatch.setattr(groups.GroupWriter, "follow", overtaken)
+    monkeypatch.setattr(groups.GroupWriter, step, overtaken)
 
     async def story(s: Sites) -> None:
         for name in ("shop", "other"):
@@ -130,12 +131,16 @@ def test_users_and_permissions_that_a_failover_has_changed_stay_so_after_the_fai
         await s.a.admin.create_topic("t", 1)
         for site in (s.a, s.b):
             await site.admin.add_user("admin", f"the password of {site.kafka}", is_super=True)
+            await site.admin.add_token("admin", expires_s=3_600)
+        await s.b.admin.add_user("drill", "a long password")
         for user in ("left", "stays"):
             await s.a.admin.add_user(user, "a long password")
             await s.a.admin.grant(user, "read", "topic:t")
         s.mirror()
         await s.b.until_named("they have here: admin")
-        assert "user rm" not in await s.b.problems(), "the mirror may log in as this user"
+        assert "user rm NAME" not in await s.b.problems(), "the mirror may log in as this user"
+        assert "users that the source lacks: drill." in await s.b.problems()
+        await s.b.admin.remove_user("drill")
         await s.b.promote(force=True)
         await s.a.admin.add_user("own", "a long password")
         await s.b.admin.remove_user("left")
@@ -146,6 +151,7 @@ def test_users_and_permissions_that_a_failover_has_changed_stay_so_after_the_fai
         assert [each.name for each in await s.a.admin.list_users()] == ["admin", "own", "stays"]
         assert await s.a.admin.list_acls() == await s.b.admin.list_acls()
         assert "stays" not in await s.a.problems()
+        assert [each.user for each in await s.a.admin.list_tokens()] == ["admin"]
 
     two_sites(story)
 
@@ -199,6 +205,8 @@ def test_a_schema_of_a_drill_is_named_when_its_id_collides() -> None:
             await ask_registry(s.b.client.cluster, "DELETE", "subjects", "float", "versions", "1", query=query)
         await s.b.promote()
         assert (await ask_registry(s.b.client.cluster, "GET", "schemas", "ids", "2"))["schema"] == '"long"'
+        await add(s.b, "float")
+        assert (await ask_registry(s.b.client.cluster, "GET", "subjects", "float", "versions", "latest"))["id"] == 3
 
     two_sites(story)
 
@@ -367,6 +375,22 @@ def test_a_drill_ends_with_a_standby_again(monkeypatch) -> None:
     assert "The group of the drill had read the removed offsets 1 to 1 of t-0" in " ".join(warnings)
 
 
+def test_a_topic_that_was_deleted_after_its_promotion_is_named_and_copied_again() -> None:
+    async def story(s: Sites) -> None:
+        await s.a.admin.create_topic("t", 1)
+        await s.a.send("t", b"1")
+        s.mirror()
+        await s.b.next_cut()
+        await s.b.promote(force=True)
+        await s.b.admin.delete_topic("t")
+        await s.b.until_named("t is not copied, because it was promoted and then deleted")
+        await s.b.resync(promoted=True)
+        await s.b.next_cut()
+        assert (await s.b.values("t"), await s.b.problems()) == ([b"1"], "")
+
+    two_sites(story)
+
+
 def test_a_forced_promotion_without_a_cut_says_so(monkeypatch) -> None:
     monkeypatch.setattr(promotion, "PROCESS_TIMEOUT_S", 3.0)
 
@@ -396,6 +420,7 @@ def test_a_drill_changes_nothing_at_a_primary_whose_promoted_mirror_still_runs()
         await s.b.promote(force=True)
         await s.b.send("new", b"drill")
         await s.a.until_named("new, old was promoted in the source")
+        assert "make it a copy of the source again" in await s.a.refusal()
         await s.a.send("new", b"2")
         await s.b.resync(promoted=True)
         await s.b.next_cut()

@@ -140,7 +140,7 @@ SubjectVersion = tuple[str, int]
 
 @dataclass(slots=True)
 class ContextIds:
-    """The ids of one context. An id never gets another meaning."""
+    """The ids of one context. Only an import gives another meaning to an id, after all its versions are gone."""
 
     highest: int = 0
     by_identity: dict[str, int] = field(default_factory=dict)
@@ -190,6 +190,8 @@ class SchemaTable:
         ids, subject_version = self._ids[context_of(subject)], (subject, version.version)
         if schema_id > ids.highest:
             ids.highest = schema_id
+        if ids.subject_versions.get(schema_id) == () and ids.by_identity.get(version.identity) != schema_id:
+            ids.by_identity = {each: former for each, former in ids.by_identity.items() if former != schema_id}
         ids.by_identity[version.identity] = schema_id
         ids.subject_versions[schema_id] = (
             (*ids.subject_versions[schema_id], subject_version)

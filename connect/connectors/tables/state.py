@@ -30,6 +30,9 @@ OFFSETS_COLUMNS = "sink text, topic text, number int, next bigint NOT NULL, PRIM
 PENDING_COLUMNS = "destination text, id text, row_key text, reason text, change text, PRIMARY KEY (destination, id)"
 PENDING_ROWS_MAX, PENDING_BYTES_MAX = 100_000, 64 << 20
 AT_ONCE = 100
+REWIND_STATEMENT = (
+    f"UPDATE {OFFSETS} SET next = {{new}} WHERE topic = '{{topic}}' AND number = {{number}} AND next = {{old}};"
+)
 _STORE = (
     f"INSERT INTO {OFFSETS} VALUES (?, ?, ?, ?) ON CONFLICT (sink, topic, number) DO UPDATE SET next = excluded.next"
 )

@@ -50,6 +50,7 @@ from .state import (
     OFFSETS,
     OFFSETS_COLUMNS,
     PENDING,
+    REWIND_STATEMENT,
     Fact,
     Facts,
     PendingChanges,
@@ -88,6 +89,7 @@ class TableSink(Sink):
     """Debezium's ``decimal.handling.mode``, for change events that have neither a schema nor Ottla's headers."""
 
     checks_topic_ids = refills_destination = applies_truncate = writes_rows = True
+    rewind_statement = REWIND_STATEMENT
     known_keys = cast("Mapping[str, tuple[str, ...]]", {})
     """The columns by which the rows of each topic were last identified."""
 

@@ -160,8 +160,13 @@ async def test_a_sink_stops_only_if_it_has_written_records_that_a_failback_has_r
 
     await client.admin.set_offsets(f"connect-{name}", {(name, 0): 1})  # as a mirror does
     await put(client, name, 4)
-    await refused(client, configured, f"offsets 1 to 3 of {name}-0, whose records were removed")
+    error = await refused(client, configured, f"offsets 1 to 3 of {name}-0, whose records were removed")
     assert destination.ids() == [0, 1, 2, 3]
+    if "file" in destination.settings:
+        with closing(sqlite3.connect(destination.settings["file"], isolation_level=None)) as database:
+            database.execute(error.hint.partition("database: ")[2])
+        await drain(client, configured)
+        assert destination.ids() == [0, 1, 1, 2, 2, 3, 3, 4]
 
 
 @pytest.mark.parametrize("destination", [*map(long, ("files", "sqlite", "iceberg")), POSTGRES], indirect=True)
