@@ -57,7 +57,8 @@ def _omitted_modes(modes: Mapping[str, str] | None) -> str:
 
 
 async def _take_over(cluster: Cluster, theirs: RegistryContent, *, dry_run: bool) -> str:
-    missing, outdated = lacking = await differences(cluster, theirs)
+    lacking = await differences(cluster, theirs)
+    missing, outdated = lacking.missing, lacking.outdated
     count = f"{len(missing)} of {len(theirs.versions)} versions"
     if dry_run:
         await _check_modes(cluster, missing, outdated)
