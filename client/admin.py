@@ -69,7 +69,7 @@ from .cluster.metadata import check_topic_name
 from .consume.arguments import check_integer, check_producer
 from .consume.offsets import list_offsets, offsets_for_time
 from .consume.starts import Start
-from .errors import OttlaError, TopicExists, TopicNotFound, error_for
+from .errors import NotAuthorized, OttlaError, TopicExists, TopicNotFound, error_for
 from .produce.transactional_id import abort_abandoned
 
 TIMEOUT_S = 30.0
@@ -180,6 +180,11 @@ class Admin(GroupAdmin, SecurityAdmin):
         except TopicExists:
             if not exist_ok:
                 raise
+        except NotAuthorized:
+            with suppress(TopicNotFound, NotAuthorized):
+                if exist_ok:
+                    return await self._cluster.current_topic(name)
+            raise
         return await self._cluster.current_topic(name)
 
     async def validate_topic(

@@ -179,18 +179,19 @@ class QueueDeadJobs:
         self._group = group
         self._warn = warn
         self._retry_group = queue_retry_group(topic, group)
-        self._is_ordered = False
+
+    async def _config(self, name: str) -> str | None:
+        return next((e.value for e in await describe_configs(self._cluster, group=self._group) if e.name == name), None)
 
     async def read(self, limit: int | None = None, bytes_max: int | None = None) -> list[DeadLetterDescription]:
         """Return the dead letters that wait, each partition in order. A job may have several."""
-        configs = {entry.name: entry.value for entry in await describe_configs(self._cluster, group=self._group)}
-        if not (stored_in := configs.get(DEAD_LETTER_TOPIC)):
+        if not (stored_in := await self._config(DEAD_LETTER_TOPIC)):
             await describe_queue(self._cluster, self._topic, self._group)  # a mistyped group has no settings either
             raise NoDeadLetterTopic(
                 f"{self._group} has no dead-letter topic, so its failed jobs are dropped",
                 hint=f"Name one: ottla queue set -g {self._group} --dead-letters dlq.{self._topic}",
             )
-        found, self._is_ordered = [], configs.get(ORDERED) == "true"
+        found = []
         if await self._exists(stored_in):
             records = _read_from(self._cluster, stored_in, await self._retried(stored_in))
             found = await _collect(records, self._describe, limit, bytes_max)
@@ -239,7 +240,7 @@ class QueueDeadJobs:
             DeadJob(each.partition or 0, each.offset or 0, each.acquisition) for each in newest_of_each_job(letters)
         ]
         # Nodes of 0.2.0, which have no ordered queues, refuse the dead jobs that follow a revived one.
-        jobs.sort(key=lambda job: job.offset, reverse=not self._is_ordered)
+        jobs.sort(key=lambda job: job.offset, reverse=await self._config(ORDERED) != "true")
         results: dict[tuple[int | None, int | None], ErrorCode] = {}
         for some in pieces(jobs, JOBS_PER_REQUEST):
             results.update((await revive_jobs(self._cluster, self._topic, self._group, some)).items())

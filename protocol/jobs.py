@@ -129,11 +129,15 @@ class TakeResult(Message):
 
 
 class TakeJobsResponse(Message, tag="take_jobs"):
-    """Response to TakeJobsRequest. The jobs are locked for ``lock_ms`` from now on."""
+    """Response to TakeJobsRequest. The jobs are locked for ``lock_ms`` from now on.
+
+    ``is_throttled`` means that further jobs wait only for the rate of their group.
+    """
 
     partitions: tuple[TakeResult, ...]
     lock_ms: int = 0
     settled: tuple[ErrorCode, ...] = ()
+    is_throttled: bool = False
 
 
 class StopWaitingRequest(Message, tag="stop_waiting"):

@@ -53,6 +53,7 @@ from ottla.protocol.share_groups import (
     ShareGroupDescribeRequest,
     ShareGroupDescribeResponse,
     ShareGroupHeartbeatRequest,
+    ShareGroupHeartbeatResponse,
 )
 from ottla.protocol.streams_groups import (
     DescribedStreamsGroup,
@@ -210,7 +211,7 @@ class GroupsApi:
         wait_applied: Callable[[int, float], Awaitable[None]],
         join: AddPartitions,
         create_topic: SendCreateTopic,
-        prepare_queue: Callable[[OpenQueueRequest], Awaitable[None]] | None = None,
+        prepare_queue: Callable[[OpenQueueRequest, bool], Awaitable[None]] | None = None,
     ) -> None:
         self._manager = manager
         self._coordinator = coordinator
@@ -247,13 +248,13 @@ class GroupsApi:
                 share = await self._described(request.group_ids, self._describe_share, DescribedShareGroup)
                 return ShareGroupDescribeResponse(share)
             case ShareGroupHeartbeatRequest():
-                return await self.share.handle(_with_host(request))
+                return await self._share_heartbeat(request)
             case DescribeShareOffsetsRequest() | AlterShareOffsetsRequest() | DeleteShareOffsetsRequest():
                 return await self.share.handle(request)
             case OpenQueueRequest():
                 try:
                     if self._prepare_queue is not None:
-                        await self._prepare_queue(request)
+                        await self._prepare_queue(request, False)
                 except ApiError as refused:
                     return OpenQueueResponse(refused.error, str(refused))
                 return await self.share.handle(request)
@@ -504,6 +505,15 @@ class GroupsApi:
         if not isinstance(group, ShareGroupState):
             raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no share group {group_id}")
         return describe_share_group(group)
+
+    async def _share_heartbeat(self, request: ShareGroupHeartbeatRequest) -> GroupResponse:
+        if self._prepare_queue is not None and (topics := request.subscribed_topic_names):
+            try:
+                await self._prepare_queue(OpenQueueRequest(request.group_id, topics), True)
+            except ApiError as refused:  # Kafka's consumers retry only after the errors of a coordinator
+                error = ErrorCode.COORDINATOR_NOT_AVAILABLE if refused.error.retriable else refused.error
+                return ShareGroupHeartbeatResponse(error, message=str(refused))
+        return await self.share.handle(_with_host(request))
 
     async def _delete(self, group_id: str, validate_only: bool) -> DeletedGroup:
         request = OffsetDeleteRequest(group_id, ())

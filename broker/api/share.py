@@ -99,7 +99,7 @@ class ShareApi:
                 TakeResult(share_partition.key.partition, ErrorCode.NONE, size, share_partition.made_ms, ranges)
             )
             batches += parts
-        return TakeJobsResponse(tuple(results), _lock_ms(fetched), fetched.acknowledged), batches
+        return TakeJobsResponse(tuple(results), _lock_ms(fetched), fetched.acknowledged, fetched.is_throttled), batches
 
     def _refusal(self, request: TakeJobsRequest, partition: int, refused: ApiError) -> TakeResult:
         leader, epoch = self._manager.leader_of(request.topic_id, partition)
@@ -202,7 +202,7 @@ def _described(share_partition: SharePartition) -> DescribedJobs:
 
 
 # --- new queues -------------------------------------------------------------------------------------------------------
-# The configs of share groups that are created for workers, not for Kafka's consumers.
+# The configs of share groups that are created for workers, or as ordered queues. Kafka's consumers expect others.
 
 DEAD_LETTERS = "dlq."
 TOPIC_NAME_MAX = 249
@@ -216,10 +216,13 @@ class QueueDefaults:
         self._coordinator = coordinator
         self._controller = controller
 
-    async def prepare(self, request: OpenQueueRequest) -> None:
+    async def prepare(self, request: OpenQueueRequest, is_for_kafka: bool) -> None:
         """Set the configs of a group that does not exist yet. Those that an operator has set stay. Raises ApiError."""
         group = request.group_id
+        known = self._manager.image.group_configs.get(group, {})
         if not request.topics or self._coordinator.coordinates(group):
+            return
+        if is_for_kafka and known.get("share.key.ordering.enable") != "true":
             return
         defaults = {
             "errors.deadletterqueue.topic.name": (DEAD_LETTERS + request.topics[0])[:TOPIC_NAME_MAX],
@@ -227,7 +230,6 @@ class QueueDefaults:
             "share.retry.delay.ms": "1000",
             "share.retry.delay.max.ms": "600000",
         }
-        known = self._manager.image.group_configs.get(group, {})
         changes = tuple(ConfigChange(name, "set", value) for name, value in defaults.items() if name not in known)
         if changes:
             await self._controller.decide(for_level(AlterGroupConfigs(group, changes), self._controller.level), "")

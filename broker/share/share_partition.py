@@ -115,6 +115,7 @@ class SharePartition:
         self.limits = limits
         self.in_flight: InFlightRecords | None = None
         self.made_ms = 0
+        self.is_throttled = False  # in the last call of ``has_jobs``, only the group's rate kept jobs back
         self.closed: ApiError | None = None
         self.used_s = context.clock.monotonic()
         self.reader = ShareLogReader(replica, context.delays)
@@ -266,7 +267,7 @@ class SharePartition:
 
     def has_jobs(self, wanted: int = 1, max_bytes: int = 0) -> bool:
         """Scan the log if needed, and return whether a job may be delivered now. See ``ShareLogReader.scan``."""
-        in_flight, limits = self.in_flight, self.limits()
+        in_flight, limits, self.is_throttled = self.in_flight, self.limits(), False
         if in_flight is None or self._awaits_load or self.replica.name.topic in limits.paused:
             return False
         if limits.ordered is (in_flight.order is None):
@@ -275,7 +276,9 @@ class SharePartition:
         is_enough = in_flight.has_available and (wanted == 1 or in_flight.has_enough(wanted))
         if not (is_enough or self._scan(in_flight, wanted, max_bytes, committed=limits.isolation_committed)):
             return False
-        return not limits.rate or self._context.permits(self.key.group, limits.rate).are_available(self._try_complete)
+        if limits.rate:
+            self.is_throttled = not self._context.permits(self.key.group, limits.rate).are_available(self._try_complete)
+        return not self.is_throttled
 
     def _scan(self, in_flight: InFlightRecords, wanted: int, max_bytes: int, *, committed: bool) -> bool:
         now_ms = self.clock.now_ms()

@@ -78,6 +78,7 @@ class ShareFetchResult(NamedTuple):
     refused: dict[SharePartitionKey, ApiError]
     available: list[SharePartitionKey]
     acknowledged: tuple[ErrorCode, ...]
+    is_throttled: bool = False
 
 
 class DelayedShareFetch:
@@ -500,7 +501,8 @@ class SharePartitionManager:
                 each.share_partition.give_back(each)
             raise
         sent = _begin_locks(acquired_records, errors, refused)
-        return ShareFetchResult(sent, refused, available, confirmed(acknowledgements, results, errors))
+        is_throttled = bool(self._permits) and any(each.is_throttled for each in found)
+        return ShareFetchResult(sent, refused, available, confirmed(acknowledgements, results, errors), is_throttled)
 
     async def _wait_for_reservation(self, fetch: ShareFetch) -> bool:
         """Let a fetch that does not wait for jobs learn whether its group's rate permits some now."""

@@ -181,7 +181,7 @@ def pause(servers: str, topic: str, group: str, *, paused: bool) -> None:
 
 # --- Dead letters -----------------------------------------------------------------------------------------------------
 
-DEAD_LETTER_COLUMNS = ("partition", "offset", "attempts", "died", "reason", "value")
+DEAD_LETTER_COLUMNS = ("partition", "offset", "attempts", "died", "reason", "key", "value")
 VALUE_MAX = 60
 COUNTED_MAX = 1_000
 """Dead letters are read to be counted, so a count ends here."""
@@ -227,15 +227,20 @@ def list_dead(servers: str, topic: str, group: str, output: Output) -> None:
 def _row(dead_letter: "DeadLetterDescription") -> dict[str, Any]:
     from datetime import UTC, datetime
 
-    value = None if dead_letter.value is None else dead_letter.value.decode(errors="replace")
     return {
         "partition": dead_letter.partition,
         "offset": dead_letter.offset,
         "attempts": dead_letter.attempts,
         "died": datetime.fromtimestamp(dead_letter.record.timestamp_ms / 1000, UTC).isoformat(timespec="seconds"),
         "reason": dead_letter.reason,
-        "value": value if value is None or len(value) <= VALUE_MAX else value[: VALUE_MAX - 3] + "...",
+        "key": _shortened(dead_letter.key),
+        "value": _shortened(dead_letter.value),
     }
+
+
+def _shortened(content: bytes | None) -> str | None:
+    text = None if content is None else content.decode(errors="replace")
+    return text if text is None or len(text) <= VALUE_MAX else text[: VALUE_MAX - 3] + "..."
 
 
 def retry_dead(servers: str, topic: str, group: str, *, yes: bool) -> None:

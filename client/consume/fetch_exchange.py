@@ -77,6 +77,13 @@ class FetchBuffer:
         """Return whether ``pop`` passes over this partition."""
         return key in self._aside
 
+    def has_others(self) -> bool:
+        """Return whether a partition that is not set aside has an item."""
+        return any(
+            item.generation == item.partition.generation and item.partition.key not in self._aside
+            for item in self._items
+        )
+
     def put_in_line(self, key: TopicPartition) -> None:
         """Undo ``set_aside``. The items come first, since they have arrived before all others."""
         self._restore(self._aside.pop(key))

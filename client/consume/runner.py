@@ -26,6 +26,8 @@ STOP_CHECK_S = 0.2
 """How soon an idle ``run`` notices ``stop``."""
 DELIVERY_RECORDS = 1000
 """The records that a worker or a blocking loop takes at a time. A change of threads costs as much as 100 records."""
+DELIVERY_S = 1.0
+"""If other partitions wait for a worker, a delivery ends after this time. Its other records are fetched again."""
 
 
 class RunningConsumer(Protocol):
@@ -54,6 +56,7 @@ class ConsumerRunner:
         self._reading = asyncio.Lock()
         self._reading_task: asyncio.Task[Any] | None = None
         self._until_end = ExitStack()
+        self._timers: dict[Delivery, asyncio.TimerHandle] = {}
 
     async def begin(self) -> None:
         """Become the consumer's only reader. Raises ConsumerBusy, and what its ``start`` raises."""
@@ -102,11 +105,21 @@ class ConsumerRunner:
                 await reader.fill(delivery.records, DELIVERY_RECORDS, 0.0)
             else:
                 await reader.fill_from_partition(delivery.records, DELIVERY_RECORDS)
+                self._limit_time(delivery)
         return delivery
+
+    def _limit_time(self, delivery: Delivery) -> None:
+        def check() -> None:
+            if not self._unfinished.yield_to_others(delivery):
+                self._limit_time(delivery)
+
+        self._timers[delivery] = asyncio.get_running_loop().call_later(DELIVERY_S, check)
 
     def release(self, delivery: Delivery | None) -> None:
         """End a worker's delivery. Idempotent."""
         if delivery is not None:
+            if (timer := self._timers.pop(delivery, None)) is not None:
+                timer.cancel()
             self._unfinished.rewind(delivery)
 
     def _is_over(self) -> bool:

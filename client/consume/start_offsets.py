@@ -56,6 +56,16 @@ class StartOffsets:
         else:
             self._found = dict.fromkeys(targets.values(), start)
 
+    async def refuse_beyond_ends(self) -> None:
+        """Raise ConfigError for a given offset that a partition has not reached. A group would commit it."""
+        if isinstance(self._start, int | dict):
+            timeout_s = min(LOOKUP_TIMEOUT_S, self._options.request_timeout_s)
+            for target, end in (await list_offsets_of(self._cluster, self._found, LATEST, timeout_s=timeout_s)).items():
+                if isinstance(end, OffsetResult) and end.offset is not None and int(self._found[target]) > end.offset:
+                    name = f"{self._cluster.topic_name(target.topic_id)}-{target.partition}"
+                    problem = f"start is the offset {self._found[target]}, but {name} ends at {end.offset}."
+                    raise ConfigError(problem, hint='Give a time as a datetime, or as text such as "-1h".')
+
     async def _look_up_time(self, targets: Collection[TopicIdPartition], timestamp_ms: int) -> None:
         timeout_s, committed = self._options.request_timeout_s, self._options.committed
         by_topic: dict[TopicId, list[int]] = {}

@@ -237,6 +237,13 @@ class UnfinishedRecords:
         for delivery in self._deliveries():
             self._withdraw(delivery, keys)
 
+    def yield_to_others(self, delivery: Delivery) -> bool:
+        """Withdraw the pending records of a concurrent delivery if other partitions wait. Returns whether it ends."""
+        if (key := self._concurrent.get(delivery)) is not None and self._fetcher.read_ahead.has_others():
+            self._withdraw(delivery, [key])
+            return True
+        return key is None
+
     def _withdraw(self, delivery: Delivery, keys: Collection[Key]) -> None:
         taken, count = delivery.withdraw(keys)
         self._withdrawn_count += count

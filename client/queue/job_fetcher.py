@@ -319,7 +319,7 @@ def _problem(error: ErrorCode, message: str, lock: Lock) -> OttlaError:
 
 # --- fetching ---------------------------------------------------------------------------------------------------------
 
-WAIT_MS = 30_000
+WAIT_MS, THROTTLED_WAIT_MS = 30_000, 1_000
 RESPONSE_TIMEOUT_S = 10.0
 """A leader responds this long after the end of the wait at the latest."""
 BYTES_MAX = 4 << 20
@@ -342,12 +342,14 @@ class LeaderAndTopic(NamedTuple):
 class _Leader:
     """The fetch state of one broker for one topic, and the partitions that it leads.
 
-    ``wait_id`` identifies its long poll for jobs, and ``watch_id`` its long poll that acquires none.
+    ``wait_id`` identifies its long poll for jobs, and ``watch_id`` its long poll that acquires none. It
+    ``is_throttled`` if its backlog waits for the group's rate. The topics of lower priority must then wait too.
     """
 
     source: LeaderAndTopic
     partitions: list[int] = field(default_factory=list)
     has_backlog: bool = True
+    is_throttled: bool = False
     is_fetching: bool = False
     wait_id: int = 0
     watch_id: int = 0
@@ -500,10 +502,10 @@ class JobFetcher:
         # More would leave few jobs for the next leader, whose request costs as much as one for many.
         per_leader = -(-wanted // len(preferred))
         for leader, count in _shared(min(unrequested, per_leader * len(free)), free):
-            self._begin_take(leader, count, waits=False)
+            self._begin_take(leader, count, waits=leader.is_throttled)
         if unrequested <= 0 and free:  # slots that wait elsewhere could get jobs here
             for other in self._leaders.values():
-                if other.wait_id:
+                if other.wait_id and not (other.is_throttled and other in preferred):
                     self._tasks.start("stop-waiting", self._stop_waiting(other))
 
     # --- requests -----------------------------------------------------------------------------------------------------
@@ -535,7 +537,7 @@ class JobFetcher:
             partitions,
             count,
             BYTES_MAX,
-            WAIT_MS if leader.wait_id else 0,
+            0 if not leader.wait_id else THROTTLED_WAIT_MS if leader.is_throttled else WAIT_MS,
             self._member,
             leader.wait_id,
             tuple([ack_range.item for ack_range in ack_ranges]),
@@ -545,7 +547,8 @@ class JobFetcher:
             response, body = await self._request(broker, request)
             ack_sender.on_responses(ack_ranges, response.settled)
             jobs = self._decode(rank, response, body)
-            leader.has_backlog = len(jobs) >= count or (bool(jobs) and bool(leader.wait_id))
+            leader.is_throttled = response.is_throttled and rank < len(self._topics) - 1
+            leader.has_backlog = len(jobs) >= count or (bool(jobs) and bool(leader.wait_id)) or leader.is_throttled
             leader.failures = 0
         except OttlaError as error:
             ack_sender.retry_later(ack_ranges)

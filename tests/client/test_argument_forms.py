@@ -4,6 +4,7 @@ import dataclasses
 import inspect
 import re
 from datetime import timedelta
+from unittest import mock
 
 import pytest
 
@@ -11,6 +12,7 @@ import ottla.client as ottla
 from ottla.client import sync
 from ottla.client.testing import cluster
 from ottla.protocol.addresses import Address
+from ottla.protocol.error_codes import ErrorCode
 from tests.nobody import NOBODY
 from tests.reference_pages import _internal_names
 
@@ -94,6 +96,11 @@ def test_a_topic_may_exist(client):
         assert len(client.admin.create_topic("twice", partitions, exist_ok=True).partitions) == 2
     with pytest.raises(ottla.TopicExists):
         client.admin.create_topic("twice")
+    refused = ottla.NotAuthorized(ErrorCode.TOPIC_AUTHORIZATION_FAILED, "may not create")
+    with mock.patch.object(ottla.Admin, "_change", side_effect=refused):
+        assert client.admin.create_topic("twice", exist_ok=True).name == "twice"
+        with pytest.raises(ottla.NotAuthorized):
+            client.admin.create_topic("missing", exist_ok=True)
 
 
 def test_the_environment_has_the_default_servers(monkeypatch):

@@ -73,6 +73,7 @@ async def test_latest_is_fixed_when_the_block_is_entered(servers, client, topic,
 async def test_all_consumers_accept_all_starts(client, topic, reader, form):
     at = datetime.now(UTC) - timedelta(hours=1)
     async with client.producer() as producer:
+        await producer.send(topic, b"", partition=0, timestamp_ms=1)
         for minutes in (-30, 30):
             await producer.send(topic, b"", partition=1, timestamp_ms=int(at.timestamp() + minutes * 60) * 1000)
     start = {
@@ -82,8 +83,8 @@ async def test_all_consumers_accept_all_starts(client, topic, reader, form):
         "text": at.isoformat(),
         "datetime": at,
         "offset": 1,
-        "numbers": {1: 1},
-        "pairs": {(topic, 1): 1},
+        "numbers": {0: 1, 1: 1},
+        "pairs": {(topic, 0): 1, (topic, 1): 1},
     }[form]
     if (reader, form) == ("pattern", "numbers"):
         with pytest.raises(ottla.ConfigError, match="without its topic"):
@@ -102,6 +103,11 @@ async def test_all_consumers_accept_all_starts(client, topic, reader, form):
 async def test_a_start_in_an_unknown_partition_is_refused(client, topic):
     with pytest.raises(ottla.TopicNotFound, match="start names"):
         await client.consumer(topic, start={2: 0}).start()
+
+
+async def test_a_group_commits_no_start_beyond_the_end(client, topic):
+    with pytest.raises(ottla.ConfigError, match="ends at"):
+        await client.consumer(topic, group=topic, start=1_800_000_000_000).start()
 
 
 # --- cleanup ----------------------------------------------------------------------------------------------------------

@@ -350,3 +350,20 @@ def test_a_revocation_waits_for_the_threads(fake):
         consumer.stop()
         thread.join()
     assert (committed(fake), len(done)) == ([STUCK_AT + 1] * PARTITIONS, (STUCK_AT + 1) * PARTITIONS)
+
+
+async def test_a_long_delivery_ends_if_other_partitions_wait(filled, monkeypatch):
+    monkeypatch.setattr(runner, "DELIVERY_S", 0.001)
+    _, client = filled
+    done, yields = defaultdict(list), set()
+
+    async def handle(record):
+        if record.offset == 0 and len(done) < 2:
+            done[record.partition] = []
+            await until(lambda: runner.handled_delivery.get().withdrawn)
+            yields.add(record.partition)
+        done[record.partition].append(record.offset)
+
+    async with running(client.consumer("t"), handle, concurrency=2):
+        await until(lambda: [*done.values()] == [ALL] * PARTITIONS)
+    assert len(yields) == 2

@@ -10,6 +10,8 @@ import pytest
 import ottla.client as ottla
 from ottla.cli.main import run
 from ottla.client import dead_letters
+from ottla.client.administration.group_requests import send_to_coordinator
+from ottla.protocol.share_groups import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
 from tests.polling import until
 
 from .queues import client, servers
@@ -105,8 +107,33 @@ async def test_a_retry_in_several_requests_begins_with_the_first_job(client, mon
         for _ in range(3):
             await (await queue.take()).reject("later")
         await (await queue.take()).ack()
-        await client.admin.retry_dead_letters("in-parts", "in-parts")
+        letters = await client.admin.list_dead_letters("in-parts", "in-parts")
+        await dead_letters.QueueDeadJobs(client.cluster, "in-parts", "in-parts").retry(letters)  # as the command does
     assert taken == [0, 1, 2]
+
+
+@pytest.mark.parametrize("ordered", [False, True])
+async def test_kafkas_consumers_create_an_ordered_group_with_the_defaults_of_queues(client, ordered):
+    name = f"java-{ordered}"
+    await fill(client, name, [b"ann"], ordered=ordered)
+    join = ShareGroupHeartbeatRequest(name, "member", 0, None, (name,))
+    assert not (await send_to_coordinator(client.cluster, name, join, ShareGroupHeartbeatResponse)).error
+    configs = {each.name: each.value for each in await client.admin.group_config(name)}
+    found = configs["share.auto.offset.reset"], configs["errors.deadletterqueue.topic.name"]
+    assert found == (("earliest", f"dlq.{name}") if ordered else ("latest", ""))
+
+
+async def test_a_rate_keeps_the_priorities_of_topics(client):
+    await fill(client, "normal", [None] * 12)
+    await fill(client, "urgent", [None] * 13, ordered=False, rate=50)
+    async with client.queue("urgent", group="urgent") as queue:  # a partition that is being loaded seems empty
+        await (await queue.take()).ack()
+    topics = []
+    async with client.queue(["urgent", "normal"], group="urgent") as queue:
+        for _ in range(14):
+            async with await queue.take() as job:
+                topics.append(job.topic)
+    assert topics == ["urgent"] * 12 + ["normal"] * 2
 
 
 async def test_a_rate_holds_for_all_leaders_until_it_is_removed(client, servers):
