@@ -32,8 +32,10 @@ QUEUE_SEARCHES: dict[str, SeedSearch] = {
         workload="jobs",
         test="tests/broker/share/test_in_flight_state.py::test_a_renewal_does_not_bring_back_a_lost_job",
     ),
-    "retry_releases_key": SeedSearch("delay", workload="ordered-jobs", seed=0, found_by="out-of-order"),
-    "new_leader_forgets_keys": SeedSearch("kill,rolling", workload="ordered-jobs", seed=0, found_by="out-of-order"),
+    "retry_releases_key": SeedSearch("delay", workload="ordered-jobs", seed=0, found_by="key-held-twice, out-of-order"),
+    "new_leader_forgets_keys": SeedSearch(
+        "kill,rolling", workload="ordered-jobs", seed=0, found_by="key-held-twice, out-of-order"
+    ),
     "update_deleted_too_soon": SeedSearch("kill,rolling", workload="jobs"),
 }
 QUEUE_TESTS: dict[str, str] = {
