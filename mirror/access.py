@@ -89,16 +89,16 @@ class AccessFollower:
     # --- ACLs --------------------------------------------------------------------------------------------------------
 
     async def _follow_acls(self, here: Security, there: MetadataImage | None) -> None:
-        if (wanted := await self._source.acls()) is None:
+        if (theirs := await self._source.acls()) is None:
             return
         present = {AclEntry(*msgspec.structs.astuple(each)) for each in here.acls}
         owned = self._stored.state.acls
-        if not wanted <= owned:
-            await self._stored.update(lambda state: replace(state, acls=state.acls | wanted))
-        gone, new = (owned & present) - wanted, wanted - present
+        if not theirs <= owned:
+            await self._stored.update(lambda state: replace(state, acls=state.acls | theirs))
+        gone, new = (owned & present) - theirs, theirs - present
         kept = self._withheld(gone, "allow", "removed the ACLs", "ottla acl revoke")
         denials = self._withheld(new, "deny", "added the ACLs", "ottla acl grant --deny")
-        wanted, gone, new = (wanted | kept) - denials, gone - kept, new - denials
+        wanted, gone, new = (theirs | kept) - denials, gone - kept, new - denials
         # In this order, no moment allows more than both the old and the new entries do.
         await self._delete_acls(each for each in gone if each.permission == "allow")
         refused = await self._create_acls(each for each in new if each.permission == "deny")
