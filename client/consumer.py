@@ -85,6 +85,7 @@ class Consumer(BaseConsumer[K, V]):
             if not 0 <= number < count:
                 raise TopicNotFound(f"{self.topic} has partitions 0 to {count - 1}, not {number}.")
         await self._start.look_up([self.topic], numbers)
+        await self._start.check_offsets(in_group=False)
         self._check_open()  # another task may have closed it meanwhile
         if self._topic_id is None:
             self._topic_id = topic_id

@@ -108,7 +108,7 @@ class GroupConsumer(BaseConsumer[K, V]):
             for topic in self._subscribed.topics:
                 await self._cluster.topic(topic, timeout_s=self._options.request_timeout_s)
         await self._start.look_up(self._subscribed.topics)
-        await self._start.refuse_beyond_ends()
+        await self._start.check_offsets(in_group=True)
         if self.closed:  # another task may have closed it meanwhile
             raise consumer_closed()
         if not self._started:

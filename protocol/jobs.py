@@ -266,3 +266,4 @@ class OpenQueueResponse(Message, tag="open_queue"):
     error: ErrorCode
     message: str = ""
     level: int = 0
+    lacks_dead_letters: bool = False  # although nobody has chosen that, as in a group that Kafka's clients have created

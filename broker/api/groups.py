@@ -211,7 +211,7 @@ class GroupsApi:
         wait_applied: Callable[[int, float], Awaitable[None]],
         join: AddPartitions,
         create_topic: SendCreateTopic,
-        prepare_queue: Callable[[OpenQueueRequest, bool], Awaitable[None]] | None = None,
+        prepare_queue: Callable[[OpenQueueRequest, bool], Awaitable[bool]] | None = None,
     ) -> None:
         self._manager = manager
         self._coordinator = coordinator
@@ -252,12 +252,7 @@ class GroupsApi:
             case DescribeShareOffsetsRequest() | AlterShareOffsetsRequest() | DeleteShareOffsetsRequest():
                 return await self.share.handle(request)
             case OpenQueueRequest():
-                try:
-                    if self._prepare_queue is not None:
-                        await self._prepare_queue(request, False)
-                except ApiError as refused:
-                    return OpenQueueResponse(refused.error, str(refused))
-                return await self.share.handle(request)
+                return await self._open_queue(request)
             case DeleteGroupsRequest():
                 deleted = [await self._delete(group_id, request.validate_only) for group_id in request.group_ids]
                 return DeleteGroupsResponse(tuple(deleted))
@@ -505,6 +500,15 @@ class GroupsApi:
         if not isinstance(group, ShareGroupState):
             raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no share group {group_id}")
         return describe_share_group(group)
+
+    async def _open_queue(self, request: OpenQueueRequest) -> GroupResponse:
+        try:
+            has_dead_letters = self._prepare_queue is None or await self._prepare_queue(request, False)
+        except ApiError as refused:
+            return OpenQueueResponse(refused.error, str(refused))
+        response = await self.share.handle(request)
+        assert isinstance(response, OpenQueueResponse)
+        return msgspec.structs.replace(response, lacks_dead_letters=not has_dead_letters)
 
     async def _share_heartbeat(self, request: ShareGroupHeartbeatRequest) -> GroupResponse:
         if self._prepare_queue is not None and (topics := request.subscribed_topic_names):

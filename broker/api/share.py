@@ -202,9 +202,10 @@ def _described(share_partition: SharePartition) -> DescribedJobs:
 
 
 # --- new queues -------------------------------------------------------------------------------------------------------
-# The configs of share groups that are created for workers, or as ordered queues. Kafka's consumers expect others.
+# The configs of share groups that are created for workers, or with an order or a rate. Kafka has other defaults.
 
-DEAD_LETTERS = "dlq."
+DEAD_LETTERS, DEAD_LETTER_CONFIG = "dlq.", "errors.deadletterqueue.topic.name"
+NOT_IN_KAFKA = ("share.key.ordering.enable", "share.delivery.rate.limit")
 TOPIC_NAME_MAX = 249
 
 
@@ -216,16 +217,18 @@ class QueueDefaults:
         self._coordinator = coordinator
         self._controller = controller
 
-    async def prepare(self, request: OpenQueueRequest, is_for_kafka: bool) -> None:
-        """Set the configs of a group that does not exist yet. Those that an operator has set stay. Raises ApiError."""
+    async def prepare(self, request: OpenQueueRequest, is_for_kafka: bool) -> bool:
+        """Set the configs of a group that does not exist yet. Those that an operator has set stay. Raises ApiError.
+
+        Returns whether the group has a config for its dead letters.
+        """
         group = request.group_id
         known = self._manager.image.group_configs.get(group, {})
-        if not request.topics or self._coordinator.coordinates(group):
-            return
-        if is_for_kafka and known.get("share.key.ordering.enable") != "true":
-            return
+        is_left = is_for_kafka and known.keys().isdisjoint(NOT_IN_KAFKA)
+        if is_left or not request.topics or self._coordinator.coordinates(group):
+            return DEAD_LETTER_CONFIG in known
         defaults = {
-            "errors.deadletterqueue.topic.name": (DEAD_LETTERS + request.topics[0])[:TOPIC_NAME_MAX],
+            DEAD_LETTER_CONFIG: (DEAD_LETTERS + request.topics[0])[:TOPIC_NAME_MAX],
             "share.auto.offset.reset": request.start or EARLIEST,
             "share.retry.delay.ms": "1000",
             "share.retry.delay.max.ms": "600000",
@@ -233,3 +236,4 @@ class QueueDefaults:
         changes = tuple(ConfigChange(name, "set", value) for name, value in defaults.items() if name not in known)
         if changes:
             await self._controller.decide(for_level(AlterGroupConfigs(group, changes), self._controller.level), "")
+        return True

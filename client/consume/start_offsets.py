@@ -19,6 +19,8 @@ from .starts import Start, Time, parse_start
 
 log = logging.getLogger("ottla.client")
 
+AS_TIME = 'To give a time, use a datetime, or text such as "-1h".'
+
 
 class StartOffsets:
     """Creates the state of partitions without a committed offset. Call ``look_up`` first."""
@@ -56,15 +58,27 @@ class StartOffsets:
         else:
             self._found = dict.fromkeys(targets.values(), start)
 
-    async def refuse_beyond_ends(self) -> None:
-        """Raise ConfigError for a given offset that a partition has not reached. A group would commit it."""
-        if isinstance(self._start, int | dict):
-            timeout_s = min(LOOKUP_TIMEOUT_S, self._options.request_timeout_s)
-            for target, end in (await list_offsets_of(self._cluster, self._found, LATEST, timeout_s=timeout_s)).items():
-                if isinstance(end, OffsetResult) and end.offset is not None and int(self._found[target]) > end.offset:
-                    name = f"{self._cluster.topic_name(target.topic_id)}-{target.partition}"
-                    problem = f"start is the offset {self._found[target]}, but {name} ends at {end.offset}."
-                    raise ConfigError(problem, hint='Give a time as a datetime, or as text such as "-1h".')
+    async def check_offsets(self, *, in_group: bool) -> None:
+        """Warn of given offsets that their partitions have not reached. A group would commit them, so it gets the ends.
+
+        If that is so for all, the number may be a time, and a group raises ConfigError.
+        """
+        if not isinstance(self._start, int | dict) or not any(self._found.values()):
+            return
+        timeout_s = min(LOOKUP_TIMEOUT_S, self._options.request_timeout_s)
+        found = await list_offsets_of(self._cluster, self._found, LATEST, timeout_s=timeout_s)
+        ends = {
+            key: end.offset for key, end in found.items() if isinstance(end, OffsetResult) and end.offset is not None
+        }
+        if not (beyond := {key: end for key, end in ends.items() if int(self._found[key]) > end}):
+            return
+        target = min(beyond)
+        name = f"{self._cluster.topic_name(target.topic_id)}-{target.partition}"
+        problem = f"start is the offset {self._found[target]}, but {name} ends at {beyond[target]}."
+        if in_group and len(beyond) == len(self._found):
+            raise ConfigError(problem, hint=AS_TIME)
+        log.warning("%s %s", problem, "Such partitions begin at their ends." if in_group else AS_TIME)
+        self._found |= beyond if in_group else {}
 
     async def _look_up_time(self, targets: Collection[TopicIdPartition], timestamp_ms: int) -> None:
         timeout_s, committed = self._options.request_timeout_s, self._options.committed

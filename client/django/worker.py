@@ -17,7 +17,7 @@ from django.utils.module_loading import import_string
 from .. import sync
 from ..errors import NotAuthorized, TopicExists
 from ..handlers import completed, needs_await
-from ..queue.job import JobFields, Reject
+from ..queue.job import JobFields, Reject, Retry
 from ..queue.runner import Outcomes
 from . import fresh_connections
 from .tasks import LATER, OttlaBackend
@@ -71,6 +71,8 @@ class TaskWorker:
             if needs_await(returned):  # an ``async def`` under a plain decorator
                 returned = async_to_sync(completed)(returned)
         except BaseException as error:
+            if isinstance(error, Retry) and not error.counts:  # the task only waits, and has not finished
+                raise
             path = f"{type(error).__module__}.{type(error).__qualname__}"
             result.errors.append(base.TaskError(exception_class_path=path, traceback=traceback.format_exc()))
             _update(result, status=base.TaskResultStatus.FAILED, finished_at=timezone.now())

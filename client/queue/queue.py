@@ -39,6 +39,8 @@ AHEAD_S = 0.1
 """Jobs are read ahead that the handlers finish within this time."""
 AHEAD_MAX = 500
 OPEN_TIMEOUT_S = 30.0
+RESUMED_S = 0.25
+"""Jobs that arrive so soon after a pause of the process may have waited in its socket."""
 RENEWALS = 3
 """A lock is renewed after this part of its time."""
 UNUSED_S = 1.0
@@ -97,6 +99,7 @@ class Queue(Generic[K, V]):
         self._suspects: set[Job[K, V]] = set()  # the jobs here that limit how many this worker may have
         self._drains_to: int | None = None  # nothing is taken while more jobs run
         self._drain_until_s = self._drain_deadline_s = 0.0
+        self._running_s, self._resumed_s = inf, -inf  # when the process last ran, and last continued after a pause
         self._recalling: asyncio.Task[None] | None = None
         self._runners: set[Runner] = set()
         self.outcomes = Outcomes()  # of all calls of ``run``
@@ -146,6 +149,12 @@ class Queue(Generic[K, V]):
             if response.error:
                 raise error_for(response.error, response.message)
             self._level = response.level
+        if response.lacks_dead_letters:
+            log.warning(
+                "The group %s has no dead-letter topic, so its failed jobs are dropped. Name one: "
+                "ottla queue set -g %s --dead-letters dlq.%s",
+                *(self.group, self.group, self.topics[0]),
+            )
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -258,11 +267,19 @@ class Queue(Generic[K, V]):
             if together:
                 self._suspects.add(job)
         self._moved_s = self._cluster.clock.monotonic()
-        if self._stopped:
+        self._note_running(self._moved_s)
+        if self._stopped or self._moved_s < self._resumed_s + RESUMED_S:
             self._give_back_ready()
         elif self._suspects:
             self._isolate()
         self._dispatch()
+
+    def _note_running(self, now_s: float) -> None:
+        """After a pause of the process, begin no job that it has got before. Another worker may have finished it."""
+        if self._fetcher is not None and now_s - self._running_s > self._fetcher.lock_s * (1 - 1 / RENEWALS):
+            self._resumed_s = now_s
+            self._give_back_ready()
+        self._running_s = max(self._running_s, now_s)
 
     def _isolate(self) -> None:
         """Keep only as many jobs as the suspects allow, so that a job which kills this worker takes few with it.
@@ -320,9 +337,10 @@ class Queue(Generic[K, V]):
         assert self._fetcher is not None
         if self._failure is not None:
             raise self._failure
+        self._note_running(now_s := self._cluster.clock.monotonic())
         if self._ready and not self._waiting and not self._suspects:
             ready = self._ready.popleft()
-            self._in_progress[ready] = self._moved_s = self._cluster.clock.monotonic()
+            self._in_progress[ready] = self._moved_s = now_s
             return ready
         waiting: asyncio.Future[Job[K, V] | None] = asyncio.get_running_loop().create_future()
         self._waiting.append(waiting)
@@ -482,8 +500,9 @@ class Queue(Generic[K, V]):
         """Renew the locks of all jobs that this worker has, each after a third of its time."""
         clock = self._cluster.clock
         locks_s: dict[Job[K, V], float] = {}
+        self._running_s = clock.monotonic()
         while True:
-            now_s = clock.monotonic()
+            self._note_running(now_s := clock.monotonic())
             self._acknowledge_held(finishes=False)
             self._give_back_unused(now_s)
             self._limit_drain(now_s)

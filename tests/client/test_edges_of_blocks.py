@@ -105,9 +105,16 @@ async def test_a_start_in_an_unknown_partition_is_refused(client, topic):
         await client.consumer(topic, start={2: 0}).start()
 
 
-async def test_a_group_commits_no_start_beyond_the_end(client, topic):
+async def test_a_group_commits_no_start_beyond_the_end(client, topic, caplog):
     with pytest.raises(ottla.ConfigError, match="ends at"):
         await client.consumer(topic, group=topic, start=1_800_000_000_000).start()
+    async with client.consumer(topic, start=99):
+        assert "start is the offset 99" in caplog.text
+    async with client.producer() as producer:
+        await producer.send(topic, b"skipped", partition=0)
+        async with client.consumer(topic, group=topic, start=1) as consumer:
+            await producer.send(topic, b"first", partition=1)
+            assert (await consumer.poll(SECONDS_MAX)).value == b"first"
 
 
 # --- cleanup ----------------------------------------------------------------------------------------------------------

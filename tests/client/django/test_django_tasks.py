@@ -43,11 +43,18 @@ def plain(*args, **kwargs):
 async def coroutine(text):
     say("coroutine", text)
 
+from ottla.client import Retry
+
+postponed = []
+
 @task(takes_context=True)
 def fails_once(context):
     say("attempt", context.attempt)
     if context.attempt == 1:
         raise LookupError("no such customer")
+    if not postponed:
+        postponed.append(True)
+        raise Retry(delay_s=0, counts=False)
 
 @task
 def waits():
@@ -154,11 +161,12 @@ def next_output(worker):
 
 def test_tasks_run_with_their_arguments_and_are_retried(project):
     project.run("plain.enqueue(1, 'ü', more=[None, 0.5]); coroutine.enqueue('hello'); fails_once.enqueue()")
-    lines, errors = project.work(4)
+    lines, errors = project.work(5)
     assert sorted(lines, key=str) == [
         ["FAILED", ["builtins.LookupError"]],
         ["SUCCESSFUL", []],
         ["attempt", 1],
+        ["attempt", 2],
         ["attempt", 2],
         ["coroutine", "hello"],
         ["plain", [1, "ü"], {"more": [None, 0.5]}],

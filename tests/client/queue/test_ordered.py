@@ -2,7 +2,10 @@
 
 import asyncio
 import json
+import signal
+import sys
 from collections import defaultdict
+from subprocess import PIPE
 
 import aiohttp
 import pytest
@@ -113,14 +116,47 @@ async def test_a_retry_in_several_requests_begins_with_the_first_job(client, mon
 
 
 @pytest.mark.parametrize("ordered", [False, True])
-async def test_kafkas_consumers_create_an_ordered_group_with_the_defaults_of_queues(client, ordered):
+async def test_kafkas_consumers_create_an_ordered_group_with_the_defaults_of_queues(client, ordered, caplog):
     name = f"java-{ordered}"
-    await fill(client, name, [b"ann"], ordered=ordered)
+    await fill(client, name, [b"ann"], ordered=ordered or None)
     join = ShareGroupHeartbeatRequest(name, "member", 0, None, (name,))
     assert not (await send_to_coordinator(client.cluster, name, join, ShareGroupHeartbeatResponse)).error
     configs = {each.name: each.value for each in await client.admin.group_config(name)}
     found = configs["share.auto.offset.reset"], configs["errors.deadletterqueue.topic.name"]
     assert found == (("earliest", f"dlq.{name}") if ordered else ("latest", ""))
+    async with client.queue(name, group=name):
+        assert ("has no dead-letter topic" in caplog.text) is not ordered
+
+
+@pytest.mark.long
+async def test_a_worker_that_was_frozen_begins_no_job_that_another_has_finished(client, servers):
+    await fill(client, "thaw", [], lock_s=1)
+    program = (
+        "import sys, ottla.client.sync as ottla\n"
+        "with ottla.connect(sys.argv[1]) as client, client.queue('thaw', group='thaw') as queue:\n"
+        "    queue.run(lambda job: print(job.value.decode(), flush=True))"
+    )
+    worker = await asyncio.create_subprocess_exec(sys.executable, "-c", program, servers.servers[0], stdout=PIPE)
+
+    async def has(**counts):
+        found = await client.admin.describe_queue("thaw", "thaw")
+        return all(getattr(found, name) == count for name, count in counts.items())
+
+    try:
+        async with client.producer() as producer:
+            await producer.send("thaw", b"first", key=b"ann")
+            assert await worker.stdout.readline() == b"first\n"
+            await until(lambda: has(held=0))
+            worker.send_signal(signal.SIGSTOP)
+            await producer.send("thaw", b"old", key=b"ann")
+            async with client.queue("thaw", group="thaw") as queue:
+                await (await queue.take()).ack()
+            worker.send_signal(signal.SIGCONT)
+            await producer.send("thaw", b"new", key=b"ann")
+            assert await worker.stdout.readline() == b"new\n"
+    finally:
+        worker.kill()
+        await worker.wait()
 
 
 async def test_a_rate_keeps_the_priorities_of_topics(client):
