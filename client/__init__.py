@@ -37,6 +37,7 @@ if TYPE_CHECKING:
         BufferFull,
         CommitUnknown,
         ConfigError,
+        Conflict,
         ConnectFailed,
         CorruptBatchError,
         DeliveryFailed,
@@ -55,6 +56,7 @@ if TYPE_CHECKING:
     from .group.commits import CommitFailed
     from .group.options import GroupOptions
     from .group_consumer import GroupConsumer
+    from .keys import NEW
     from .outbox.writer import Outbox
     from .pattern_consumer import PatternConsumer
     from .produce.encoding import OutgoingRecord
@@ -71,6 +73,7 @@ if TYPE_CHECKING:
     from .transaction import Transaction
 
 __all__ = [
+    "NEW",
     "AclDecision",
     "AclEntry",
     "Admin",
@@ -85,6 +88,7 @@ __all__ = [
     "CommitFailed",
     "CommitUnknown",
     "ConfigError",
+    "Conflict",
     "ConnectFailed",
     "ConnectionLost",
     "Consumer",
@@ -172,6 +176,7 @@ _MODULES = {
     "GroupOptions": "ottla.client.group.options",
     "ListedGroup": "ottla.protocol.group_admin",
     "LogTruncated": "ottla.client.consume.options",
+    "NEW": "ottla.client.keys",
     "NodeDescription": "ottla.client.admin",
     "NotAssigned": "ottla.client.consume.options",
     "Outbox": "ottla.client.outbox.writer",

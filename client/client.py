@@ -3,7 +3,7 @@
 import asyncio
 import weakref
 from collections.abc import Callable, Iterable, Mapping
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, overload
@@ -32,13 +32,14 @@ with without_collector():
     from .group.options import GroupOptions
     from .group_consumer import GroupConsumer
     from .interrupts import hide_sdk_frames
+    from .keys import KeyCalls
     from .metrics import ClientMetrics, Latencies
     from .pattern_consumer import PatternConsumer
     from .produce.encoding import OnSend, RecordEncoding
     from .produce.options import ProducerOptions
     from .produce.transactional_id import TransactionalIds, check_transactional_id
     from .producer import CANCELLED_FLUSH_S, Producer
-    from .records import K, V
+    from .records import ConsumerRecord, K, V
     from .serializers import AnyCodec, Codec, NeedsCluster, codec_for
     from .tables import require_arrow
     from .transaction import Transaction
@@ -54,6 +55,7 @@ if TYPE_CHECKING:
 PRODUCER_ARGUMENTS = ("key", "value", "interceptors")
 TRANSACTION_ARGUMENTS = ("transactional_id", "consumer", "timeout_s", *PRODUCER_ARGUMENTS)
 GROUP_MAX = 255
+CODECS_MAX = 64
 CONSUMER_ARGUMENTS = ("topic", "group", "start", "pattern", "partitions", "key", "value", "on_error", "interceptors")
 KeyKind = TypeExpression[K] | Codec[K] | NeedsCluster[K]
 ValueKind = TypeExpression[V] | Codec[V] | NeedsCluster[V]
@@ -130,6 +132,8 @@ class Client:
         self._queues: weakref.WeakSet[Queue[Any, Any]] = weakref.WeakSet()
         self._consumers: set[Consumer[Any, Any] | GroupConsumer[Any, Any]] = set()
         self._transactional_ids = TransactionalIds(self.cluster)
+        self._key_calls = KeyCalls(cluster)
+        self._cached_codec = lru_cache(CODECS_MAX)(partial(_codec_in, cluster))
         self._another: Callable[[], Client] | None = None  # with the same arguments, for a forked process
         self._another_cluster: Callable[[], Cluster] | None = None  # for the thread that renews the locks of jobs
 
@@ -187,7 +191,7 @@ class Client:
         encoding = RecordEncoding(
             self._codec(key, "key"), self._codec(value, "value"), chosen_functions("interceptors", interceptors)
         )
-        created: Producer[K, V] = Producer(self.cluster, ProducerOptions(**options), encoding)
+        created: Producer[K, V] = Producer(self.cluster, ProducerOptions(**options), encoding, None, self._key_calls)
         self._producers.add(created)
         return created
 
@@ -436,8 +440,63 @@ class Client:
             on_progress=on_progress,
         )
 
+    async def get(
+        self,
+        topic: str,
+        key: K,
+        *,
+        wait_s: Duration = 0,
+        value: ValueKind[V] = bytes,  # type: ignore[assignment]
+        key_type: KeyKind[K] | None = None,
+        timeout_s: Duration = 30,
+    ) -> ConsumerRecord[K, V] | None:
+        """Return the newest record of a key, or None if it has none or was deleted. The topic needs ``key.index``.
+
+        It sees every write that was acknowledged before the call. If there is no value, it waits ``wait_s`` for one.
+        ``value`` is a type or a codec (see ``serializers``). The key is encoded as its own type is, or by ``key_type``.
+        Failures of nodes are retried for ``timeout_s``. Raises UndecodableRecord, TopicNotFound or another OttlaError.
+
+        Example:
+
+            await client.admin.create_topic("results", config={"key.index": "true"})
+            newest = await client.get("results", "job-17", value=dict)
+        """
+        return await self._key_calls.get(topic, key, self._key_decoding(key, key_type, value), wait_s, timeout_s)
+
+    async def history(
+        self,
+        topic: str,
+        key: K,
+        *,
+        start: int = 0,
+        limit: int | None = None,
+        value: ValueKind[V] = bytes,  # type: ignore[assignment]
+        key_type: KeyKind[K] | None = None,
+        timeout_s: Duration = 30,
+    ) -> list[ConsumerRecord[K, V]]:
+        """Return the records of a key, oldest first, including tombstones. The rest is as in ``get``.
+
+        To read a long history in parts, give a ``limit``, and continue with ``start`` at the last offset plus one.
+        """
+        decoding = self._key_decoding(key, key_type, value)
+        return await self._key_calls.history(topic, key, decoding, start, limit, timeout_s)
+
+    def _key_decoding(self, key: object, key_type: Any, value: Any) -> Decoding:
+        if key is None:
+            raise ConfigError("key is None.", hint="Records without a key are not indexed.")
+        if key_type is None:
+            key_type = str if isinstance(key, str) else bytes if isinstance(key, bytes) else type(key)
+        return Decoding(self._key_codec(key_type, "key"), self._key_codec(value, "value"))
+
+    def _key_codec(self, what: Any, flag: str) -> AnyCodec | None:
+        """Return ``_codec`` from a cache, because a codec is slow to make, and keeps the schemas that it has read."""
+        try:
+            return self._cached_codec(what, flag)
+        except TypeError:  # it is not hashable
+            return self._codec(what, flag)
+
     def _codec(self, what: Any, flag: str) -> AnyCodec | None:
-        return what.bound(self.cluster, flag) if isinstance(what, NeedsCluster) else codec_for(what, flag)
+        return _codec_in(self.cluster, what, flag)
 
     def _keep(self, consumer: Consumer[Any, Any] | GroupConsumer[Any, Any]) -> None:
         """Keep a consumer until it is closed. A program may drop one that still reads, and is in its group."""
@@ -486,9 +545,14 @@ class Client:
             flush = (producer.close(timeout_s=CANCELLED_FLUSH_S) for producer in producers)
             failures += await asyncio.gather(*flush, return_exceptions=True)
         finally:
+            await self._key_calls.close()
             await self.cluster.close()
         for failure in filter(None, failures):
             raise failure
+
+
+def _codec_in(cluster: Cluster, what: Any, flag: str) -> AnyCodec | None:
+    return what.bound(cluster, flag) if isinstance(what, NeedsCluster) else codec_for(what, flag)
 
 
 def _check_needs_no_group(options: Iterable[str]) -> None:

@@ -66,6 +66,21 @@ class Fenced(OttlaError):
     code = "OTTLA-INVALID-PRODUCER-EPOCH"
 
 
+class Conflict(OttlaError):
+    """The condition of a send did not hold, so nothing was stored. Read the key again, and decide anew.
+
+    ``offset`` is that of the key's newest record, or None if it has none.
+    """
+
+    code = "OTTLA-CONFLICT"
+
+    def __init__(self, topic: str, after: int | None, offset: int | None) -> None:
+        found = "no record" if offset is None else f"its newest record at offset {offset}"
+        expected = "to be new" if after is None else f"at offset {after}"
+        super().__init__(f"in {topic}, the key has {found}, but was expected {expected}.")
+        self.offset = offset
+
+
 class LockLost(OttlaError):
     """The lock of a job expired before its worker settled it. Another worker may have the job now."""
 

@@ -3,7 +3,7 @@
 import asyncio
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
@@ -15,11 +15,12 @@ from ottla.common.durations import Duration, seconds_from_zero
 
 from .cluster.metadata import Cluster
 from .cluster.tasks import despite_cancellation
-from .errors import BufferFull, DeliveryTimeout, OttlaError
+from .errors import BufferFull, ConfigError, DeliveryTimeout, OttlaError
 from .interrupts import hide_sdk_frames
+from .keys import NO_CONDITIONS, After, KeyCalls, conditional_batch
 from .metrics import ProducerCounters, ProducerMetrics
 from .produce.accumulator import Accumulator, DeliveryProgress, SharedResult
-from .produce.appender import Appender, PendingBatch
+from .produce.appender import Appender, PendingBatch, header_list
 from .produce.encoding import (
     EncodedColumns,
     HeadersLike,
@@ -174,8 +175,10 @@ class Producer(SendsColumns[K, V]):
         options: ProducerOptions,
         encoding: RecordEncoding | None = None,
         transaction: CurrentTransaction | None = None,
+        key_calls: KeyCalls | None = None,
     ) -> None:
         options.check()
+        self._key_calls = key_calls
         self._encoding = encoding if encoding != RecordEncoding() else None
         self._encode: Callable[..., Encoded] = (encoding or RecordEncoding()).encoder().encode
         self._tally = ProducerCounters(cluster.clock.monotonic())
@@ -318,12 +321,16 @@ class Producer(SendsColumns[K, V]):
         *,
         delay_s: Duration | None = None,
         deliver_at: datetime | None = None,
+        after: After | None = None,
     ) -> RecordMetadata:
         """Send one record and wait for its acknowledgement. If the buffer is full, wait for space first.
 
         A ``value`` of None is a tombstone. ``timestamp_ms`` is in milliseconds since 1970 and defaults to now. If the
         call is cancelled, the record may still be sent. With ``delay_s`` or ``deliver_at``, no worker of a queue gets
         the record before that time; consumers do.
+
+        In a topic with ``key.index``, ``after`` is a condition: the offset of the key's newest record, or ``NEW`` if it
+        must have none. If that does not hold, nothing is stored, and Conflict is raised.
 
         Raises RecordTooLarge, TopicNotFound, DeliveryTimeout (the record may or may not be stored) or another
         OttlaError. Without a codec, raises TypeError for keys and values that are neither bytes nor None.
@@ -336,11 +343,49 @@ class Producer(SendsColumns[K, V]):
         """
         if delay_s is not None or deliver_at is not None:
             headers = with_delivery(headers, delay_s, deliver_at, self._cluster.clock)
+        if after is not None:
+            record = self._encode(topic, value, key, headers, partition, timestamp_ms)
+            return (await self._send_if([record], after))[0]
         if self._encoding is not None:
             topic, value, key, headers, partition, timestamp_ms = self._encode(
                 topic, value, key, headers, partition, timestamp_ms
             )
         return await self._acknowledged(self._appender.send, topic, value, key, headers, partition, timestamp_ms)
+
+    async def send_all(
+        self, topic: str, values: Iterable[V | None], key: K, *, after: After, headers: HeadersLike = None
+    ) -> list[RecordMetadata]:
+        """Send several records of one key under one condition, as ``send`` does. All are stored, or none.
+
+        They get consecutive offsets, and must fit into the topic's ``max.message.bytes`` together.
+        """
+        return await self._send_if(self._encoded_all(topic, values, key, headers), after)
+
+    def _encoded_all(self, topic: str, values: Iterable[V | None], key: K, headers: HeadersLike) -> list[Encoded]:
+        if isinstance(values, str | bytes | Mapping):  # its characters or fields would become records
+            raise TypeError(f"values is {type(values).__name__}, not a list.")
+        fields = header_list(headers)
+        return [self._encode(topic, value, key, fields, None, None) for value in values]
+
+    async def _send_if(self, records: list[Encoded], after: After) -> list[RecordMetadata]:
+        """Append records under a condition, once the records that were sent before them are acknowledged."""
+        if self._key_calls is None:
+            raise ConfigError(NO_CONDITIONS, hint="Send it with a producer.")
+        self._started()
+        if self._options.partitioner is not partition_for_key:
+            raise ConfigError("after needs the default partitioner.", hint="Leave partitioner out.")
+        batch = await conditional_batch(records, after, self._options.compression, self._clock.now_ms())
+        if self._held or self._tally.sent > self._tally.acknowledged + self._tally.failed:
+            await self._drain()
+        began_s = self._clock.monotonic()
+        stored = await self._key_calls.append(batch, self._options.delivery_timeout_s)
+        self._tally.sent += len(records)
+        self._tally.sent_bytes += batch.size
+        self._tally.stored(len(records), self._clock.monotonic() - began_s)
+        return [
+            RecordMetadata(batch.topic, stored.partition, stored.offset + index, stored.log_append_time_ms or time_ms)
+            for index, time_ms in enumerate(batch.records.timestamps())
+        ]
 
     async def _acknowledged(self, buffer: Callable[..., "asyncio.Future[T]"], *arguments: Any) -> T:
         """Call ``buffer`` as soon as there is space, and wait for its future."""

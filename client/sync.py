@@ -31,7 +31,7 @@ from ottla.common.randomness import RandomSource
 from . import client as _client
 from .blocking.consumer import Consumer, GroupConsumer
 from .blocking.producer import Producer, Transaction
-from .blocking.threads import CallbackThread, LoopThread
+from .blocking.threads import CallbackThread, LoopThread, blocking
 from .blocking.wrapper import BlockingWrapper
 from .client import KeyKind, ValueKind
 from .cluster.connect_options import DEFAULT_SERVERS
@@ -49,6 +49,7 @@ from .tables import require_arrow
 
 if TYPE_CHECKING:
     from . import (
+        NEW,
         AclDecision,
         AclEntry,
         AuthenticationFailed,
@@ -61,6 +62,7 @@ if TYPE_CHECKING:
         CommitFailed,
         CommitUnknown,
         ConfigError,
+        Conflict,
         ConnectFailed,
         ConnectionLost,
         ConsumerBusy,
@@ -336,6 +338,9 @@ class Client(BlockingWrapper):
             return Consumer(inner, self._background, worker, decode)
         return GroupConsumer(inner, self._background, worker, decode)
 
+    get = blocking(_client.Client.get)
+    history = blocking(_client.Client.history)
+
     def queue(
         self,
         topic: str | Iterable[str],
@@ -432,6 +437,7 @@ def _in_worker(assignor: Any, worker: CallbackThread) -> Any:
 
 
 __all__ = [
+    "NEW",
     "AclDecision",
     "AclEntry",
     "Admin",
@@ -446,6 +452,7 @@ __all__ = [
     "CommitFailed",
     "CommitUnknown",
     "ConfigError",
+    "Conflict",
     "ConnectFailed",
     "ConnectionLost",
     "Consumer",

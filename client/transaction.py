@@ -251,15 +251,17 @@ class Transaction(SendsColumns[K, V]):
         *,
         delay_s: Duration | None = None,
         deliver_at: datetime | None = None,
+        after: None = None,
     ) -> RecordMetadata:
         """Send one record in the transaction, and wait for its acknowledgement.
 
         The arguments are those of ``Producer.send``, and so are the errors of invalid ones. Raises TransactionAborted
-        if the record cannot be stored. After any error or cancellation the transaction can only be aborted.
+        if the record cannot be stored. After any error or cancellation the transaction can only be aborted. A
+        condition (``after``) raises ConfigError.
         """
         opened, producer = self._running()
         sending = producer.send(
-            topic, value, key, headers, partition, timestamp_ms, delay_s=delay_s, deliver_at=deliver_at
+            topic, value, key, headers, partition, timestamp_ms, delay_s=delay_s, deliver_at=deliver_at, after=after
         )
         return await self._await_part(opened, sending)
 

@@ -64,6 +64,9 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
     restore_backup: str = ""  # the backup that is, or was, restored into the topic
     mirror_writer: str = ""  # the only writer of a mirrored topic
 
+    key_index: bool = False
+    key_partitions: int = 0  # with a key index, the number of the topic's partitions, which decides where a key belongs
+
     confluent_key_schema_validation: bool = False  # every record names a registered schema
     confluent_key_subject_name_strategy: str = "io.confluent.kafka.serializers.subject.TopicNameStrategy"
     confluent_value_schema_validation: bool = False
@@ -104,7 +107,7 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
         """Whether the topic's settings refuse records that other topics accept."""
         has_limits = self.message_timestamp_before_max_ms < _FOREVER_MS
         has_limits |= self.max_decompressed_message_bytes < _RECORD_BYTES_MAX
-        return has_limits or self.compacts or self.checks_schemas
+        return has_limits or self.compacts or self.checks_schemas or self.key_partitions > 1
 
     @cached_property  # read for every produced batch
     def checks_schemas(self) -> bool:

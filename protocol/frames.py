@@ -16,6 +16,7 @@ import msgspec
 
 from ottla.log.model import Offset, TopicIdPartition, new_tuple
 
+from .keys import AppendIfRequest
 from .mirrors import MirrorAppendRequest
 from .requests import Request, Response
 
@@ -156,9 +157,9 @@ def split_batches(body: memoryview, sizes: Sequence[int]) -> list[memoryview]:
 
 def request_batches(request: Request, body: memoryview) -> list[memoryview]:
     """Return the batches of each partition of any request except Produce. Raises BadFrame unless they fit exactly."""
-    return split_batches(
-        body, [each.size for each in request.partitions] if isinstance(request, MirrorAppendRequest) else ()
-    )
+    if isinstance(request, MirrorAppendRequest | AppendIfRequest):
+        return split_batches(body, [each.size for each in request.partitions])
+    return split_batches(body, ())
 
 
 # --- compact fetch ----------------------------------------------------------------------------------------------------

@@ -31,6 +31,7 @@ from .error_codes import ErrorCode
 from .fetch import FetchRequest, FetchResponse, ReplicaFetchRequest
 from .groups import GroupRequest, GroupResponse
 from .jobs import JobRequest, JobResponse
+from .keys import KeyRequest, KeysResponse
 from .message import Message
 from .metadata import MetadataRequest, MetadataResponse
 from .mirrors import MirrorRequest, MirrorResponse
@@ -101,6 +102,7 @@ Request = (
     | ListTransactionsRequest
     | HangingRequest
     | JobRequest
+    | KeyRequest
     | SecurityRequest
     | SchemasRequest
     | BackupRequest
@@ -134,6 +136,7 @@ Response = (
     | ListTransactionsResponse
     | HangingResponse
     | JobResponse
+    | KeysResponse
     | SecurityResponse
     | SchemasResponse
     | BackupResponse

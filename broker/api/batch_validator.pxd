@@ -35,10 +35,10 @@ cdef class BatchValidator:
     cpdef admit(self, Replica replica, data, source, i64 now_ms)
     cdef bint _is_selected(self, Replica replica, RecordBatch batch, BatchRules rules, source, i64 now_ms)
     cdef _count(self, _Prepared prepared, Replica replica, source)
-    cdef _Prepared _prepare_on_loop(self, data, RecordBatch batch, BatchRules rules, i64 now_ms)
+    cdef _Prepared _prepare_on_loop(self, data, RecordBatch batch, BatchRules rules, partition, i64 now_ms)
 
     @cython.locals(batch=RecordBatch, ready=RecordBatch)
-    cdef _Prepared _prepare(self, data, BatchRules rules, i64 now_ms, i64 max_bytes)
+    cdef _Prepared _prepare(self, data, BatchRules rules, partition, i64 now_ms, i64 max_bytes)
 
 
 cdef RecordBatch _parsed(data)

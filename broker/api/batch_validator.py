@@ -1,8 +1,8 @@
 """Validates the records of produced batches, and encodes them as their topic demands, before they are appended.
 
 Every batch is validated if it must be recompressed, or if its topic has a rule for records: compaction needs keys, and
-some topics a schema or recent timestamps. The compiled form also validates every batch that is not compressed,
-since that costs little. RecordSampler selects among the other batches.
+some topics a schema, recent timestamps, or keys in the right partition. The compiled form also validates every batch
+that is not compressed, since that costs little. RecordSampler selects among the other batches.
 
 A large batch would block the event loop, so it is handled in an executor, one at a time for each partition. Later
 batches of the partition wait behind it, because a partition's batches are appended in the order in which they arrive.
@@ -22,13 +22,15 @@ from ottla.common.compiled import IS_COMPILED
 from ottla.common.scheduling import RunBlocking
 from ottla.log.batch.batch_format import CODEC_MASK, MAX_DECOMPRESSED_BYTES
 from ottla.log.batch.compression import Compression
+from ottla.log.batch.pieces import decoded_pieces
 from ottla.log.batch.rebuilding import recompressed
 from ottla.log.batch.records import RecordBatch
 from ottla.log.batch.validation import BatchRules, InvalidRecords, needs_validation, validate_records, validated_header
-from ottla.log.errors import CorruptBatch, DecompressionLimitExceeded, LogError
+from ottla.log.errors import CorruptBatch, DecompressionLimitExceeded, InvalidBatch, LogError
 from ottla.log.model import Buffer
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import MAX_FRAME_BYTES
+from ottla.protocol.key_hash import partitions_for_keys
 from ottla.raft.metadata.image import Operation, ResourceType
 
 from ..errors import ApiError
@@ -206,7 +208,7 @@ class BatchValidator:
         batch, rules = _parsed(data), replica.log.rules
         if batch is not None and not self._is_selected(replica, batch, rules, source, now_ms):
             return batch
-        prepared = self._prepare_on_loop(data, batch, rules, now_ms)
+        prepared = self._prepare_on_loop(data, batch, rules, replica.partition, now_ms)
         if prepared is None or not (prepared.schemas is None or self._schemas.knows(replica, prepared.schemas)):
             return None
         return self._count(prepared, replica, source)
@@ -256,24 +258,24 @@ class BatchValidator:
         parsed, now_ms = _parsed(batch), self._clock.now_ms()
         if not is_selected and parsed is not None and not self._is_selected(replica, parsed, rules, source, now_ms):
             return parsed
-        prepared = self._prepare_on_loop(batch, parsed, rules, now_ms)
+        prepared = self._prepare_on_loop(batch, parsed, rules, replica.partition, now_ms)
         if prepared is None:
-            prepared = await self._prepare_in_executor(batch, rules)
+            prepared = await self._prepare_in_executor(batch, rules, replica.partition)
         if prepared.schemas is not None and (refused := await self._schemas.check(replica, prepared.schemas)):
             return refused
         return self._count(prepared, replica, source)
 
-    async def _prepare_in_executor(self, batch: Buffer, rules: BatchRules) -> _Prepared:
+    async def _prepare_in_executor(self, batch: Buffer, rules: BatchRules, partition: int) -> _Prepared:
         """Each thread may decompress a few megabytes. More than that needs a reservation."""
         now_ms = self._clock.now_ms()
         if self._memory is None:
-            return await self._run_blocking(lambda: self._prepare_large(batch, rules, now_ms))
+            return await self._run_blocking(lambda: self._prepare_large(batch, rules, partition, now_ms))
         with suppress(DecompressionLimitExceeded):
             unreserved = max(len(batch), UNRESERVED_BYTES_MAX)
-            return await self._run_blocking(lambda: self._prepare(batch, rules, now_ms, unreserved))
+            return await self._run_blocking(lambda: self._prepare(batch, rules, partition, now_ms, unreserved))
         with self._memory.reservation("decompression") as reservation:
             await reservation.acquire(2 * max(RecordBatch.parse(batch).decompressed_bytes_max(), unreserved))
-            return await self._run_blocking(lambda: self._prepare_large(batch, rules, now_ms))
+            return await self._run_blocking(lambda: self._prepare_large(batch, rules, partition, now_ms))
 
     def _count(self, prepared: _Prepared, replica: Replica, source: BatchSource) -> RecordBatch | ApiError:
         outcome = prepared.outcome
@@ -285,7 +287,7 @@ class BatchValidator:
         return outcome
 
     def _prepare_on_loop(
-        self, data: Buffer, batch: RecordBatch | None, rules: BatchRules, now_ms: int
+        self, data: Buffer, batch: RecordBatch | None, rules: BatchRules, partition: int, now_ms: int
     ) -> _Prepared | None:
         """Return None if the records, or the decompressed ones, are too large for the event loop."""
         max_bytes = ON_LOOP_BYTES_MAX
@@ -295,18 +297,20 @@ class BatchValidator:
             if not (IS_COMPILED and is_only_walked and len(data) <= max_bytes):
                 return None
         try:
-            return self._prepare(data if batch is None else batch, rules, now_ms, max_bytes)
+            return self._prepare(data if batch is None else batch, rules, partition, now_ms, max_bytes)
         except DecompressionLimitExceeded:
             return None
 
-    def _prepare_large(self, batch: Buffer, rules: BatchRules, now_ms: int) -> _Prepared:
+    def _prepare_large(self, batch: Buffer, rules: BatchRules, partition: int, now_ms: int) -> _Prepared:
         try:
-            return self._prepare(batch, rules, now_ms, MAX_DECOMPRESSED_BYTES)
+            return self._prepare(batch, rules, partition, now_ms, MAX_DECOMPRESSED_BYTES)
         except DecompressionLimitExceeded:
             message = f"the records have more than {MAX_DECOMPRESSED_BYTES} bytes uncompressed; send smaller batches"
             return _Prepared(ApiError(ErrorCode.MESSAGE_TOO_LARGE, message), is_faulty=True)
 
-    def _prepare(self, data: Buffer | RecordBatch, rules: BatchRules, now_ms: int, max_bytes: int) -> _Prepared:
+    def _prepare(
+        self, data: Buffer | RecordBatch, rules: BatchRules, partition: int, now_ms: int, max_bytes: int
+    ) -> _Prepared:
         """Validate and encode a batch. Changes no state, so any thread may call it."""
         schemas, config = None, rules.config
         try:
@@ -315,6 +319,8 @@ class BatchValidator:
             return _Prepared(ApiError(ErrorCode.named(error.code), str(error)))
         try:
             stored = checked = validate_records(batch, rules, now_ms, max_bytes)
+            if rules.needs_more and config.key_partitions > 1:
+                _check_partition(batch, partition, config.key_partitions)
             if rules.needs_more and config.checks_schemas:
                 schemas = named_in(memoryview(stored), config)
             if rules.needs_more and (codec := _CODECS[config.compression_type]) is not None:
@@ -329,6 +335,19 @@ class BatchValidator:
             return _Prepared(ApiError(ErrorCode.MESSAGE_TOO_LARGE, message))
         ready = batch if stored is batch.buffer else RecordBatch.parse(stored)
         return _Prepared(ready, schemas, checked is not batch.buffer)
+
+
+def _check_partition(batch: RecordBatch, partition: int, partitions: int) -> None:
+    """Raise InvalidBatch if a key belongs to another partition, where a lookup would not find this record."""
+    for piece in decoded_pieces(batch):
+        homes = partitions_for_keys({key for key in piece.columns.keys if key is not None}, partitions)
+        if wrong := set(homes.values()) - {partition}:
+            raise InvalidBatch(
+                "INVALID_RECORD",
+                f"the topic has key.index, and a key in partition {partition} belongs to partition {min(wrong)}. "
+                "Name no partition, and use the partitioner of Kafka's Java client; in librdkafka: "
+                "partitioner=murmur2_random",
+            )
 
 
 def _parsed(data: Buffer) -> RecordBatch | None:

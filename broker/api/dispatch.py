@@ -32,6 +32,7 @@ from ottla.protocol.frames import request_batches
 from ottla.protocol.group_admin import FindCoordinatorRequest, FindCoordinatorResponse
 from ottla.protocol.groups import GroupRequest
 from ottla.protocol.jobs import JobRequest
+from ottla.protocol.keys import AppendIfRequest, ReadKeysRequest
 from ottla.protocol.metadata import MetadataRequest
 from ottla.protocol.mirrors import MirrorAppendRequest, MirrorRequest
 from ottla.protocol.nodes import (
@@ -74,6 +75,7 @@ from .feature_levels import FeatureLevelsApi
 from .fetch import Authorize, ConsumerReads, FetchOutput, LongPolls, fetch
 from .fetch_session import FetchSession
 from .groups import DelayedCommit, GroupsApi
+from .keys import KeysApi
 from .list_offsets import list_offsets_when_open
 from .log_directories import LogDirectoriesApi
 from .metadata import MetadataApi
@@ -112,6 +114,7 @@ class Api:
         groups: GroupsApi,
         transactions: TransactionsApi,
         jobs: ShareApi,
+        keys: KeysApi,
         backups: BackupApi,
         mirrors: MirrorApi,
         security: SecurityApi,
@@ -137,6 +140,7 @@ class Api:
         self.history: MetricsHistory  # the same
         self.client_metrics: ClientTelemetry | None = None  # until a client reports its own
         self._jobs = jobs
+        self._keys = keys
         self._backups = backups
         self._mirrors = mirrors
         self._security = security
@@ -159,6 +163,7 @@ class Api:
             batch_bytes_max=settings.frame_bytes_max,
             memory=memory,
         )
+        keys.validator = validator
         metrics.validated_batches = validator.counts
         self.produces = ProduceContext(manager, validator, metrics, TransactionVerifier(transactions.join))
         self.new_partitions = self.reads.new_partitions
@@ -222,6 +227,10 @@ class Api:
             return await self._metadata.metadata(request, packed=packed), []
         if isinstance(request, JobRequest):
             return await self._jobs.handle(request, self.memory.response_bytes_max())
+        if isinstance(request, ReadKeysRequest):
+            return await self._keys.read(request, self.memory.response_bytes_max()), []
+        if isinstance(request, AppendIfRequest):
+            return await self._keys.append(request, batches), []
         if isinstance(request, BackupRequest):
             return await self._backups.handle(request)
         if isinstance(request, MirrorRequest):

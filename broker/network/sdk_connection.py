@@ -48,6 +48,7 @@ from ottla.protocol.frames import (
 )
 from ottla.protocol.groups import GroupRequest
 from ottla.protocol.jobs import TakeJobsRequest
+from ottla.protocol.keys import AppendIfRequest, KeysResponse, ReadKeysRequest
 from ottla.protocol.produce import ACKS_NONE, ProduceRequest, ProduceResponse
 from ottla.protocol.requests import ErrorResponse, Request, Response
 from ottla.raft.metadata.image import CONSUME, MUTATIONS, PRODUCE, REQUESTS
@@ -83,6 +84,8 @@ PAUSE_S_MAX = 10.0
 _NAMES: Mapping[type, str] = {
     FetchRequest: CONSUME,
     TakeJobsRequest: CONSUME,
+    ReadKeysRequest: CONSUME,
+    AppendIfRequest: PRODUCE,
     CreateTopicRequest: MUTATIONS,
     DeleteTopicRequest: MUTATIONS,
     CreatePartitionsRequest: MUTATIONS,
@@ -125,7 +128,9 @@ class ClientQuota:
             response, parts = await work
         finally:
             self.use(REQUESTS, 100 * work.spent_s)
-        if name == CONSUME:
+        if isinstance(response, KeysResponse) and name is not None:
+            self.use(name, response.size)
+        elif name == CONSUME:
             self.use(CONSUME, sum(map(len, parts)))
         elif isinstance(response, TopicChanged):
             self.use(MUTATIONS, max(1, response.partitions))

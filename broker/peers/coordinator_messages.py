@@ -274,10 +274,14 @@ class FindTransactionsRequest(msgspec.Struct, frozen=True, tag="find"):
 
 
 class KnownTransaction(msgspec.Struct, frozen=True, array_like=True):
-    """A transaction that its coordinator knows. It is either still open, or committed."""
+    """A transaction that its coordinator knows. It is either still open, or committed.
+
+    An open one ``is_decided`` while only its markers are missing.
+    """
 
     transactional_id: str
     is_committed: bool
+    is_decided: bool = False
 
 
 class FindTransactionsResponse(msgspec.Struct, frozen=True, tag="found"):

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from ottla.log.config import LogConfig
 from ottla.log.model import BrokerId
 from ottla.protocol.features import TXN_CRC_LEVEL
+from ottla.protocol.keys import is_indexed
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.raft.metadata.config_rules import LONG_MAX, canonical, elements
 from ottla.raft.metadata.config_tables import (
@@ -69,6 +70,7 @@ def log_config(image: MetadataImage, topic: Topic, broker: BrokerId) -> LogConfi
         fields[field.replace(".", "_")] = (
             None if (limit := int(_topic_setting(image, topic, broker, field).value)) < 0 else limit
         )
+    fields["key_partitions"] = len(topic.partitions) if is_indexed(topic.configs) else 0
     config = LogConfig(**fields, has_txn_crcs=level_to_use(image) >= TXN_CRC_LEVEL)
     if _topic_setting(image, topic, broker, REMOTE_ENABLE).value != "true" or config.compacts:
         return config
@@ -89,7 +91,8 @@ def _topic_setting(image: MetadataImage, topic: Topic, broker: BrokerId, name: s
         return EffectiveConfig(str(image.min_insync(topic)), "default")
     if name == REMOTE_ENABLE and image.remote.store_id:
         is_compacted = "compact" in elements(_topic_setting(image, topic, broker, "cleanup.policy").value)
-        return EffectiveConfig("false" if is_compacted or topic.name in INTERNAL_TOPICS else "true", "default")
+        is_local = is_compacted or is_indexed(topic.configs) or topic.name in INTERNAL_TOPICS
+        return EffectiveConfig("false" if is_local else "true", "default")
     if name == "local.retention.ms" and default.source == "default" and image.remote.store_id:
         return EffectiveConfig(str(LOCAL_RETENTION_MS), "default")
     return default

@@ -53,6 +53,7 @@ from ottla.log.partition.leader_epochs import EpochStart
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.producer_snapshot import SnapshotEntry
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.keys import is_indexed
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.mirrors import STATE_PREFIX
 from ottla.protocol.produce import NO_REPLICA
@@ -207,6 +208,7 @@ class ReplicaManager:
         self.mirror_states: dict[Replica, None] = {}  # those of the partitions with the states of mirrors
         self.fetchers: Fetchers | None = None
         self.remote: RemoteLogs | None = None  # set before an image with a remote store is applied
+        self.on_configured: Callable[[Replica], None] = lambda replica: None
         self.on_offline: Callable[[], None] = lambda: None
         self.on_roles: Callable[[], None] = lambda: None  # called if roles were taken after ``apply_image`` returned
         # limits the bytes sent to throttled replicas
@@ -224,7 +226,7 @@ class ReplicaManager:
         self._applying: asyncio.Task[None] | None = None  # applies those
         self._new_leaderships: list[tuple[TopicPartition, Partition]] = []  # not logged yet
         self.run_blocking = run_blocking
-        self._configs: dict[tuple[frozenset[tuple[str, str]], bool, int], LogConfig] = {}  # by a topic's settings
+        self._configs: dict[tuple[frozenset[tuple[str, str]], bool, int, int], LogConfig] = {}  # by a topic's settings
         self._configs_under: object = None  # the broker configs on which that cache is based
         self.lag_s_max = lag_s_max
         self.on_bug: OnBug = lambda error: None
@@ -495,7 +497,8 @@ class ReplicaManager:
         if self._configs_under is not self.image.broker_configs or len(self._configs) > CONFIGS_KEPT:
             self._configs, self._configs_under = {}, self.image.broker_configs
         may_tier = bool(self.image.remote.store_id) and topic.name not in INTERNAL_TOPICS
-        settings = frozenset(topic.configs.items()), may_tier, level_to_use(self.image)
+        key_partitions = len(topic.partitions) if is_indexed(topic.configs) else 0
+        settings = frozenset(topic.configs.items()), may_tier, level_to_use(self.image), key_partitions
         config = self._configs.get(settings)
         if config is None:
             config = self._configs[settings] = log_config(self.image, topic, self.local)
@@ -519,6 +522,7 @@ class ReplicaManager:
 
     def _configure(self, replica: Replica, config: LogConfig) -> None:
         replica.log.config = config
+        self.on_configured(replica)
         if not replica.log.is_flush_policy_stored or replica.log.lacks_txn_crcs:
             self._group_sync.want(replica)
 

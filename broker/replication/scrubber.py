@@ -9,7 +9,7 @@ and new leaders, and the reads are spread over the whole interval.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from zlib import crc32
 
 import structlog
@@ -62,6 +62,7 @@ class Scrubber:
         self.scrubbed_bytes = 0
         self.suspicions = 0
         self.found = 0
+        self.also_scrub: Callable[[Replica], Awaitable[None]] | None = None  # checks the files derived from a log
         self._replicas = replicas
         self._fail = fail
         self._storage = storage
@@ -157,6 +158,8 @@ class Scrubber:
             if segment in replica.log.segments:
                 read_bytes += segment.size_bytes
                 await self._scrub_segment(replica, segment)
+        if self.also_scrub is not None and replica in self._replicas():
+            await self.also_scrub(replica)
         return read_bytes
 
     async def _scrub_segment(self, replica: Replica, segment: Segment) -> None:

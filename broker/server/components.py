@@ -13,6 +13,7 @@ from ottla.log.directory.manager import LogManager, restore_ballast
 from ottla.log.model import BrokerId
 from ottla.protocol.addresses import Address
 from ottla.protocol.admin import CreateTopicRequest
+from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import REPLACED_LOGS_LEVEL
 from ottla.protocol.message import AUDIT_TOPIC
 from ottla.protocol.nodes import DescribeNodeResponse
@@ -34,6 +35,7 @@ from ..api.controller_client import ControllerClient
 from ..api.dispatch import Api
 from ..api.feature_levels import FeatureLevelsApi
 from ..api.groups import GroupsApi
+from ..api.keys import KeysApi
 from ..api.list_offsets import list_offsets
 from ..api.log_directories import LogDirectoriesApi
 from ..api.metadata import MetadataApi
@@ -58,12 +60,13 @@ from ..http.group_metrics import (
 )
 from ..http.kafka_metrics import KafkaMetrics
 from ..http.sdk_handlers import Dial, LocalNode, Principal, SdkHandlers
+from ..keys.key_indexes import KeyIndexes
 from ..metrics.kafka_names import QuorumGauges
 from ..metrics.logs import LogLevel
 from ..metrics.node_metrics import Metrics
 from ..metrics.topic_traffic import MetricsHistory, is_user_topic
 from ..network.node_connections import InternalStreams
-from ..peers.controller_channel import LinkLost
+from ..peers.controller_channel import ControllerUnavailable, LinkLost
 from ..peers.coordinator_messages import (
     CoordinatorRequest,
     CoordinatorResponse,
@@ -129,6 +132,7 @@ def make_group_metrics(
 
 T = TypeVar("T")
 AUDIT_CONFIGS = {"retention.ms": str(30 * 86_400_000)}
+BARRIER_S = 1.0
 CLIENT_PING_S = 5.0
 """As the SDK's clients do, a node pings another one that is silent for so long."""
 
@@ -179,7 +183,10 @@ class Components(QuorumComponents):
         self.directory_balancer = DirectoryBalancer(
             self.manager, self.directory_moves, environment.storage, security_log.audit
         )
+        self.key_indexes = KeyIndexes(self.manager, environment.storage)
+        metrics.add_gauges(self.key_indexes)
         self.scrubber = self._make_scrubber()
+        self.scrubber.also_scrub = self.key_indexes.scrub
         self.scrub_steps = ScrubSteps(
             self.manager, self.scrubber, environment.storage, settings.log_cleaner_dedupe_buffer_size
         )
@@ -276,6 +283,14 @@ class Components(QuorumComponents):
             self._metrics,
             self._try_catch_up,
         )
+
+    async def _read_barrier(self) -> None:
+        """Apply all metadata that a majority has committed before the call. Raises ApiError."""
+        try:
+            await self.quorum.wait_applied(await self.channel.read_index(BARRIER_S), BARRIER_S)
+        except (ControllerUnavailable, TimeoutError):
+            problem = "the metadata quorum does not confirm that this node is still the leader"
+            raise ApiError(ErrorCode.REQUEST_TIMED_OUT, problem) from None
 
     async def _try_catch_up(self) -> None:
         if not self.readiness.is_isolated:  # or each request would wait in vain
@@ -472,10 +487,14 @@ class Components(QuorumComponents):
         self._make_coordinators(controller, topics, producer_ids, metrics)
         self._groups_api = self._make_groups_api(controller, topics)
         levels = self._make_levels(controller)
+        self.keys = KeysApi(
+            self.manager, self.key_indexes, self._read_barrier, self.transactions.api.hanging.is_decided
+        )
         return Api(
             groups=self._groups_api,
             transactions=self.transactions.api,
             jobs=self.queues.api,
+            keys=self.keys,
             security=self._make_security(controller),
             security_log=self._security_log,
             manager=self.manager,
@@ -689,6 +708,8 @@ class Components(QuorumComponents):
         await self.group_metrics.stop()
         await self.groups.stop()
         await self.queues.stop()
+        await self.keys.stop()
+        await self.key_indexes.stop()
         await self.schemas.stop()
         await self.transactions.stop()
         await self._coordinator_client.close()

@@ -11,6 +11,8 @@ from typing import Any, Generic, Self
 from ottla.common.durations import Duration
 
 from .. import producer as _producer, transaction as _transaction
+from ..errors import ConfigError
+from ..keys import NO_CONDITIONS, After
 from ..produce.appender import header_list
 from ..produce.encoding import HeadersLike, OutgoingColumns
 from ..produce.options import with_delivery
@@ -47,6 +49,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         *,
         delay_s: Duration | None = None,
         deliver_at: datetime | None = None,
+        after: After | None = None,
     ) -> RecordMetadata:
         """Send one record and wait for its acknowledgement. Raises as the asyncio version does.
 
@@ -60,7 +63,11 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         if delay_s is not None or deliver_at is not None:
             headers = with_delivery(headers, delay_s, deliver_at, inner._cluster.clock)
         record = inner._encode(topic, value, key, headers, partition, timestamp_ms)  # in this thread
-        return self._handover.send(record)
+        if after is None:
+            return self._handover.send(record)
+        if isinstance(inner, _transaction.Transaction):
+            raise ConfigError(NO_CONDITIONS, hint="Send it with a producer.")
+        return self._background.run(lambda: inner._send_if([record], after))[0]
 
     def send_nowait(
         self,
@@ -199,6 +206,14 @@ class Producer(BlockingSender[K, V]):
     def _before_exit(self) -> None:
         """Flush for a limited time. A producer at module level has no block whose end would do that."""
         self._handover.flush_at_exit()
+
+    def send_all(
+        self, topic: str, values: Iterable[V | None], key: K, *, after: After, headers: HeadersLike = None
+    ) -> list[RecordMetadata]:
+        """Send several records of one key under one condition. Raises as the asyncio version does."""
+        inner: _producer.Producer[K, V] = self._inner
+        records = inner._encoded_all(topic, values, key, headers)  # in this thread
+        return self._background.run(lambda: inner._send_if(records, after))
 
     start = blocking(_producer.Producer.start)
     close = blocking(_producer.Producer.close)

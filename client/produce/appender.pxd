@@ -2,6 +2,7 @@ cimport cython
 
 from ottla.log.batch.batch_builder cimport BatchBuilder
 from ottla.log.primitives cimport i64
+from ottla.protocol.key_hash cimport key_partition
 
 # What users give stays a Python object until it is checked: a typed argument would refuse subclasses, and raise other
 # errors. Limits are doubles, since an option may be a float.
@@ -11,9 +12,6 @@ cpdef tuple header_list(headers)
 cpdef i64 content_size(content, what) except -1
 cpdef i64 header_size(name, content) except -1
 
-@cython.locals(data=bytes, length=i64, whole=i64, at=i64, mask=i64, state=i64, word=i64)
-cpdef i64 key_hash(key) except -1
-cpdef key_partition(key, partition_count)
 cpdef _result(kind, topic, partition, base_offset, log_append_time_ms, list times, i64 index)
 
 cdef object _thread_id, _new_future

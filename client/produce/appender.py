@@ -25,6 +25,7 @@ from ottla.log.batch.batch_format import HEADER_SIZE, Header
 from ottla.log.batch.compression import Compression
 from ottla.log.model import ProducerIdAndEpoch, TopicIdPartition, new_tuple
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.key_hash import key_partition
 from ottla.protocol.metadata import TopicMetadata
 
 from ..errors import BufferFull, RequestFailed
@@ -113,37 +114,6 @@ def header_size(name: str, content: bytes | None) -> int:
     if not isinstance(name, str):
         raise TypeError(f"a header's name is {type(name).__name__}, not str.")
     return len(name if name.isascii() else name.encode()) + 16 + content_size(content, "header value")
-
-
-# --- the hash of a key ------------------------------------------------------------------------------------------------
-
-MASK = 0xFFFFFFFF
-MULTIPLIER = 0x5BD1E995
-SEED = 0x9747B28C
-
-
-def key_hash(key: bytes) -> int:
-    """Return the unsigned 32-bit murmur2 hash. Each product has at most 63 bits."""
-    data = key if type(key) is bytes else bytes(key[:])  # the slice refuses a number, of which bytes() makes zeros
-    length, mask, state = len(data), MASK, SEED
-    state ^= length & mask
-    whole = length & ~3
-    for at in range(0, whole, 4):
-        word = data[at + 3]
-        word = (word << 24 | data[at + 2] << 16 | data[at + 1] << 8 | data[at]) * MULTIPLIER & mask
-        word = (word ^ word >> 24) * MULTIPLIER & mask
-        state = (state * MULTIPLIER & mask) ^ word
-    if whole < length:
-        for at in range(whole, length):
-            state ^= data[at] << 8 * (at - whole)
-        state = state * MULTIPLIER & mask
-    state = (state ^ state >> 13) * MULTIPLIER & mask
-    return state ^ state >> 15
-
-
-def key_partition(key: bytes, partition_count: int) -> int:
-    """Do the work of ``partition_for_key``, which is public and therefore a Python function in both forms."""
-    return (key_hash(key) & 0x7FFFFFFF) % partition_count
 
 
 # --- batches ----------------------------------------------------------------------------------------------------------

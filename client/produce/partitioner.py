@@ -1,17 +1,9 @@
 """The default partitioner. It chooses the same partition for a key as the Java client; librdkafka does not."""
 
-import struct
-from collections import defaultdict
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
-from ottla.common.compiled import IS_COMPILED
-
-from .appender import MASK, MULTIPLIER, SEED, key_hash, key_partition
-
-LANE = b"\1\0\0\0\0\0\0\0"
-TOGETHER_MIN = 16
-"""Fewer keys of one length are hashed one by one."""
+from ottla.protocol.key_hash import key_hash, key_partition, partitions_for_keys as partitions_for_keys
 
 
 def murmur2(data: bytes) -> int:
@@ -23,50 +15,6 @@ def murmur2(data: bytes) -> int:
 def partition_for_key(key: bytes, partition_count: int) -> int:
     """Return the partition for records with this key. It changes if the topic's partition count does."""
     return key_partition(key, partition_count)
-
-
-def partitions_for_keys(keys: Collection[bytes], partition_count: int) -> dict[bytes, int]:
-    """Return what ``partition_for_key`` returns for each of these keys, in a tenth of the time if interpreted."""
-    by_size: defaultdict[int, list[bytes]] = defaultdict(list)
-    if len(set(map(len, keys))) == 1:
-        by_size[len(next(iter(keys)))] = list(keys)
-    else:
-        for key in keys:
-            by_size[len(key)].append(key)
-    found: dict[bytes, int] = {}
-    for size, some in by_size.items():
-        if not IS_COMPILED and size and len(some) >= TOGETHER_MIN:
-            found.update(zip(some, [number % partition_count for number in _positive_hashes(some, size)], strict=True))
-        else:
-            found.update((key, key_partition(key, partition_count)) for key in some)
-    return found
-
-
-def _positive_hashes(keys: Sequence[bytes], size: int) -> Sequence[int]:
-    """Return the murmur2 hash of each key without its sign. All keys have ``size`` bytes.
-
-    One large integer has a lane of 64 bits for each key, so that a multiplication by 32 bits stays within its lane.
-    """
-    data, ones = b"".join(keys), int.from_bytes(LANE * len(keys), "little")
-    mask = ones * MASK
-
-    def mixed(lanes: int, shift: int) -> int:
-        return lanes ^ lanes >> shift & ones * (MASK >> shift)
-
-    def word(begin: int, end: int) -> int:
-        lanes = bytearray(len(LANE) * len(keys))
-        for position in range(begin, end):
-            lanes[position - begin :: len(LANE)] = data[position::size]
-        return int.from_bytes(lanes, "little")
-
-    state, whole = ones * (SEED ^ size), size & ~3
-    for position in range(0, whole, 4):
-        part = mixed(word(position, position + 4) * MULTIPLIER & mask, 24) * MULTIPLIER & mask
-        state = (state * MULTIPLIER & mask) ^ part
-    if whole < size:
-        state = (state ^ word(whole, size)) * MULTIPLIER & mask
-    state = mixed(mixed(state, 13) * MULTIPLIER & mask, 15) & ones * (MASK >> 1)
-    return struct.unpack(f"<{len(keys)}Q", state.to_bytes(len(LANE) * len(keys), "little"))
 
 
 Partitioner = Callable[[bytes, int], int]

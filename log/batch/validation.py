@@ -42,7 +42,8 @@ class BatchRules:
         self.after_max_ms = config.message_timestamp_after_max_ms
         self.is_stamped = config.message_timestamp_type != "CreateTime"  # the leader's time replaces the producer's
         self.needs_keys = config.compacts
-        self.needs_more = config.checks_schemas or config.compression_type != "producer"  # than ``validate_records``
+        # The broker does more with a batch than ``validate_records``.
+        self.needs_more = config.checks_schemas or config.compression_type != "producer" or config.key_partitions > 1
 
 
 rules_of = lru_cache(maxsize=256)(BatchRules)

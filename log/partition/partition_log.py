@@ -568,6 +568,10 @@ class PartitionLog:
             result.base_offset, result.last_offset = first.base_offset, first.last_offset
         return result
 
+    def has_batch(self, batch: RecordBatch) -> bool:
+        """Return whether a batch is the retry of one that is stored. Raises the errors of sequences and epochs."""
+        return self._producers.check(batch, True, False, self._clock.now_ms()) is not None
+
     def note_refused(self, batch: RecordBatch) -> None:
         """See ``ProducerStateManager.note_refused``."""
         self._producers.note_refused(batch)

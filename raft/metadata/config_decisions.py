@@ -3,6 +3,8 @@
 from collections.abc import Mapping, Sequence
 
 from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL, REMOTE_STORAGE_LEVEL
+from ottla.protocol.keys import KEY_INDEX, is_indexed
+from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.mirrors import MIRROR_WRITER
 
 from .commands import AlterConfigs, AlterConfigs2, ConfigChange
@@ -99,6 +101,8 @@ def _alter_topic(image: MetadataImage, body: AlterConfigs | AlterConfigs2) -> De
     configs = altered(topic.configs, body.changes, tables_at(level).topic, "topic", replace=body.replace, level=level)
     if topic.mirror_writer and all(change.key != MIRROR_WRITER for change in body.changes):
         configs[MIRROR_WRITER] = topic.mirror_writer  # a tool that replaces all configs must not promote the topic
+    if is_indexed(configs) and topic.name in INTERNAL_TOPICS:
+        raise IllegalConfigs(f"topic config {KEY_INDEX} is not for internal topics")
     defaults = image.broker_configs.get(ALL_BROKERS, {})
     if level >= REMOTE_STORAGE_LEVEL and (reason := remote_configs_error(image, topic, configs)) is not None:
         raise IllegalConfigs(reason)

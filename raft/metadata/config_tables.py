@@ -9,6 +9,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 
 from ottla.protocol.features import at_level
+from ottla.protocol.keys import KEY_INDEX
 from ottla.protocol.mirrors import MIRROR_WRITER
 
 from ..peers.feature_levels import KNOWN
@@ -344,6 +345,7 @@ class _MirrorWriter(ConfigRule):
 _LEVEL_5 = _LEVEL_3.extended(
     topic={
         # name: rule
+        KEY_INDEX: _switch("index the records by key, for lookups and conditional appends"),
         MIRROR_WRITER: _MirrorWriter(
             "string", "", description="the mirror that writes the topic, which takes no other records"
         ),

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from ottla.log.model import LeaderEpoch, PartitionEpoch, TopicId
 from ottla.log.remote_pointer import RemotePointer
 from ottla.protocol.features import DETACHED_POINTERS_LEVEL
+from ottla.protocol.keys import KEY_INDEX, is_indexed
 from ottla.protocol.message import INTERNAL_TOPICS
 
 from .commands import (
@@ -188,7 +189,7 @@ def _is_compacted(image: MetadataImage, configs: Mapping[str, str]) -> bool:
 
 
 def _is_disabled(image: MetadataImage, configs: Mapping[str, str]) -> bool:
-    return configs.get(REMOTE_ENABLE) == "false" or _is_compacted(image, configs)
+    return configs.get(REMOTE_ENABLE) == "false" or _is_compacted(image, configs) or is_indexed(configs)
 
 
 def default_policy_error(image: MetadataImage, broker: str, configs: Mapping[str, str]) -> str | None:
@@ -212,6 +213,8 @@ def remote_configs_error(image: MetadataImage, topic: Topic | None, configs: Map
         return f"topic config {REMOTE_ENABLE} needs a remote store: start every node with --remote URL"
     if configs.get(REMOTE_ENABLE) == "true" and (is_compacted or (topic is not None and topic.name in INTERNAL_TOPICS)):
         return f"topic config {REMOTE_ENABLE} is not for compacted or internal topics"
+    if configs.get(REMOTE_ENABLE) == "true" and is_indexed(configs):
+        return f"topic config {REMOTE_ENABLE} is not for topics with {KEY_INDEX}, which covers only local records"
     pointers = {} if topic is None else image.remote.pointers.get(topic.topic_id, {})
     if not any(each.has_records or each.is_unverified for each in pointers.values()):
         return None
@@ -220,6 +223,8 @@ def remote_configs_error(image: MetadataImage, topic: Topic | None, configs: Map
             f"the topic has remote records. To keep them and stop uploads, set remote.log.copy.disable=true. To delete "
             f"them, set {DELETE_ON_DISABLE}=true together with {REMOTE_ENABLE}=false"
         )
+    if is_indexed(configs):
+        return f"{KEY_INDEX} covers only local records, and the topic has remote ones. Copy it into a new topic"
     if is_compacted and configs.get(REMOTE_ENABLE) != "false":
         return f"a topic with remote records cannot be compacted. Delete them first: {REMOTE_ENABLE}=false"
     return None

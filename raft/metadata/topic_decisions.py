@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch
 from ottla.protocol.features import LARGE_CLUSTERS_LEVEL
+from ottla.protocol.keys import KEY_INDEX, is_indexed
 from ottla.protocol.topic_names import MAX_TOPIC_NAME as MAX_TOPIC_NAME, topic_name_error as topic_name_error
 
 from .commands import (
@@ -163,7 +164,9 @@ def create_topic(context: DecisionContext, body: CreateTopic) -> Decision:
     if isinstance(replicas, PlacementTask):
         replicas = _placed(replicas, body)
     pinned = isinstance(body, CreateTopic4) and body.assignments is not None
-    topic = Topic(body.name, body.topic_id, _new_partitions(image, replicas, pinned=pinned), dict(configs))
+    # A history whose beginning is deleted is wrong.
+    kept = {"retention.bytes": "-1", "retention.ms": "-1"} if is_indexed(configs) else {}
+    topic = Topic(body.name, body.topic_id, _new_partitions(image, replicas, pinned=pinned), {**kept, **configs})
     return Decision([TopicCreated(topic)], _creation(topic, created=True))
 
 
@@ -198,6 +201,9 @@ def _growth_error(image: MetadataImage, index: ReplicaIndex, topic: Topic, body:
     present = len(topic.partitions)
     if body.new_count <= present:
         return refuse("INVALID_PARTITIONS", f"topic {topic.name!a} has {present} partitions, it can only grow")
+    if is_indexed(topic.configs):
+        problem = f"topic {topic.name!a} has {KEY_INDEX}, and its keys would move to other partitions"
+        return refuse("POLICY_VIOLATION", f"{problem}. Copy it into a new topic with more partitions")
     if (refusal := _too_many(index, body, body.new_count, body.new_count - present)) is not None:
         return refusal
     return None if _anyone_active(image) else _no_active_broker()

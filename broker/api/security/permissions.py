@@ -54,6 +54,7 @@ from ottla.protocol.group_admin import (
     FindCoordinatorRequest,
     ListGroupsRequest,
 )
+from ottla.protocol.keys import AppendIfRequest, ReadKeysRequest
 from ottla.protocol.metadata import MetadataRequest
 from ottla.protocol.nodes import DescribeNodeRequest, HistoryRequest, KafkaMetricsRequest
 from ottla.protocol.offsets import DeleteRecordsRequest, ListOffsetsRequest
@@ -208,7 +209,7 @@ _READ_TOPICS, _DESCRIBE_TOPICS = (
     PerName(operation, "topic", _each("partitions")) for operation in ("read", "describe")
 )
 _DESCRIBE_TOPICS_BY_ID = PerName("describe", "topic", _topics_by_id())
-_READ_QUEUE, _DESCRIBE_QUEUE = (
+_READ_TOPIC_ID, _DESCRIBE_TOPIC_ID = (
     PerName(operation, "topic", _topics_by_id("topic_id")) for operation in ("read", "describe")
 )
 _SUBSCRIBE = PerName("describe", "topic", _field("subscribed_topic_names"))
@@ -289,11 +290,14 @@ _ROWS: Mapping[type, SdkPermissions] = {
     DeleteShareOffsetsRequest: (_DELETE_GROUP, PerName("read", "topic", _field("topics"))),
     # queues
     jobs.OpenQueueRequest: (_READ_GROUP, PerName("read", "topic", _field("topics"))),
-    jobs.TakeJobsRequest: (_READ_GROUP, _READ_QUEUE),
-    jobs.SettleJobsRequest: (_READ_GROUP, _READ_QUEUE),
-    jobs.ReviveJobsRequest: (_READ_GROUP, _READ_QUEUE),
-    jobs.DescribeJobsRequest: (_DESCRIBE_GROUP, _DESCRIBE_QUEUE, Filtered("read", "topic", "keys", "topic")),
+    jobs.TakeJobsRequest: (_READ_GROUP, _READ_TOPIC_ID),
+    jobs.SettleJobsRequest: (_READ_GROUP, _READ_TOPIC_ID),
+    jobs.ReviveJobsRequest: (_READ_GROUP, _READ_TOPIC_ID),
+    jobs.DescribeJobsRequest: (_DESCRIBE_GROUP, _DESCRIBE_TOPIC_ID, Filtered("read", "topic", "keys", "topic")),
     jobs.StopWaitingRequest: (NoPermission(),),  # only the worker that waits knows the random number in it
+    # keys
+    ReadKeysRequest: (_READ_TOPIC_ID,),
+    AppendIfRequest: (PerName("write", "topic", _topics_by_id("topic_id")),),
     # transactions
     transactions.InitTransactionsRequest: (_WRITE_TRANSACTION,),
     transactions.AddToTransactionRequest: (
@@ -365,7 +369,7 @@ _CHANGES = frozenset(
         *(OffsetCommitRequest, LeaveGroupRequest, AlterShareOffsetsRequest),
         *(jobs.OpenQueueRequest, jobs.SettleJobsRequest, jobs.ReviveJobsRequest),
         *(BackupMadeRequest, RestoreLogRequest, RestorePointersRequest, RestoreQueueRequest, TakeOverRequest),
-        *(AdvancePointersRequest, PurgeRequest, ResumeRequest),
+        *(AppendIfRequest, AdvancePointersRequest, PurgeRequest, ResumeRequest),
         *(mirrors.AlterOriginsRequest, mirrors.MirrorAppendRequest, mirrors.TruncateMirroredRequest),
         *(mirrors.MirrorOffsetsRequest, mirrors.MirrorQueueRequest),
         *(kind for kind, row in PERMISSIONS.items() if any(getattr(need, "operation", "") in CHANGING for need in row)),

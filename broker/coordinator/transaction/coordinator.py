@@ -345,7 +345,7 @@ def _status_of(name: str, transaction: TransactionMetadata, request: OpenInParti
     is_open = transaction.state is TransactionState.ONGOING or transaction.state.is_decided
     if is_open and transaction.producer_id == request.producer_id:
         there = TopicPartition(request.topic, request.partition) in transaction.partitions
-        return KnownTransaction(name, is_committed=False) if there else None
+        return KnownTransaction(name, is_committed=False, is_decided=transaction.state.is_decided) if there else None
     # Only if each transaction has an epoch of its own, the last one is certainly the requested one.
     is_committed = transaction.state is TransactionState.COMPLETE_COMMIT and transaction.version == RAISES_EPOCH
     is_last = ProducerIdentity(request.producer_id, request.producer_epoch) == _identity_before(transaction)

@@ -133,6 +133,11 @@ class HangingTransactions:
             )
         return found
 
+    async def is_decided(self, replica: Replica, transaction: OpenTransaction) -> bool:
+        """Return whether an open transaction only lacks its marker. Raises ApiError."""
+        [known] = await self.known([OpenPartitionTransaction(replica, replica.leader_epoch, transaction)])
+        return known is not None and (known.is_decided or known.is_committed)
+
     async def known(self, transactions: Sequence[OpenPartitionTransaction]) -> list[KnownTransaction | None]:
         """Return what the coordinators know of each transaction; None if it is unknown to all.
 

@@ -1,0 +1,343 @@
+"""The requests about single keys: linearizable reads, and appends under a condition.
+
+A leader may have been replaced without knowing it, and the end of its log may never be committed. So before it reports
+what it has found, it waits for two things:
+
+* The record on which the result rests is committed.
+* The quorum confirms that it was still the leader at some time after the request arrived (Raft's ReadIndex).
+
+A successful append needs only the first, since its own commit proves the rest. A condition is checked and its batch is
+appended without an await in between. A retry is recognized in that same step, by the producer's sequence.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from ottla.common.scheduling import TurnLimit
+from ottla.log.batch.pieces import decoded_pieces
+from ottla.log.batch.records import RecordBatch
+from ottla.log.errors import LogError
+from ottla.log.model import Offset, TopicId
+from ottla.log.segment.key_runs import TOMBSTONE, IndexEntry
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.key_hash import key_partition
+from ottla.protocol.keys import (
+    KEY_INDEX,
+    AppendIfRequest,
+    ConditionalAppend,
+    KeyLookup,
+    KeyResult,
+    KeysResponse,
+    ReadKeysRequest,
+    is_indexed,
+)
+
+from ..errors import ApiError
+from ..keys.key_index import BATCH_COST, RECORDS_PER_TURN, KeyIndex
+from ..keys.key_indexes import KeyIndexes
+from ..keys.lookups import IsDecided, KeyFinder, size_of
+from ..replication.replica import Replica, check_epoch
+from ..replication.replica_manager import ReplicaManager
+from ..replication.replica_roles import PartitionLeader
+from ..resources.background_tasks import BackgroundTasks
+from .batch_validator import BatchSource, BatchValidator
+
+INDEX_WAIT_S, COMMIT_WAIT_S = 1.0, 3.0
+"""How long a request waits. Its other calls wait with it, so a client rather repeats the one that needs longer."""
+POLL_S_MAX = 30.0
+RESPONSE_BYTES_MAX = 4 << 20
+REFUSED_RETRIES_MAX = 10_000
+
+
+class ReadBarrier:
+    """Lets requests wait until this node has all metadata that was committed before they came.
+
+    ``catch_up`` does that once, and raises ApiError. All requests that arrive during one call share the next.
+    """
+
+    def __init__(self, catch_up: Callable[[], Awaitable[None]], tasks: BackgroundTasks) -> None:
+        self._catch_up = catch_up
+        self._tasks = tasks
+        self._waiting: list[asyncio.Future[ApiError | None]] = []
+        self._is_running = False
+
+    async def wait(self) -> None:
+        """Raises ApiError if the quorum does not respond."""
+        self._waiting.append(passed := asyncio.get_running_loop().create_future())
+        if not self._is_running:
+            self._is_running = True
+            self._tasks.begin(self._run(), "read-barrier")
+        if (refused := await passed) is not None:
+            raise ApiError(refused.error, str(refused))
+
+    async def _run(self) -> None:
+        while self._waiting:
+            waiting, self._waiting, outcome = self._waiting, [], None
+            try:
+                await self._catch_up()
+            except ApiError as refused:
+                outcome = refused
+            for each in waiting:
+                if not each.done():
+                    each.set_result(outcome)
+        self._is_running = False
+
+
+class _Commit:
+    """Waits until a high watermark has passed an offset, or the replica's role has changed."""
+
+    def __init__(self) -> None:
+        self.over: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+    def committed(self, replica: Replica) -> None:
+        self.over.set_result(None)
+
+    def lost(self, replica: Replica, error: ErrorCode) -> None:
+        self.over.set_result(None)
+
+
+class _Served(NamedTuple):
+    """A partition in the leader epoch in which a call has begun."""
+
+    replica: Replica
+    leader: PartitionLeader
+    index: KeyIndex
+
+
+class _Pending(NamedTuple):
+    """A result that holds once the records below ``end`` are committed."""
+
+    served: _Served
+    end: int
+    result: KeyResult
+    size: int = 0
+
+
+class KeysApi:
+    """The handler of these requests. ``validator`` is set once the API exists."""
+
+    def __init__(
+        self,
+        manager: ReplicaManager,
+        indexes: KeyIndexes,
+        catch_up: Callable[[], Awaitable[None]],
+        is_decided: IsDecided,
+    ) -> None:
+        self.validator: BatchValidator
+        self._manager = manager
+        self._clock = manager.clock
+        self._indexes = indexes
+        self._is_decided = is_decided
+        self._tasks = BackgroundTasks(lambda error: manager.on_bug(error))
+        self._barrier = ReadBarrier(catch_up, self._tasks)
+        self._turns = TurnLimit(RECORDS_PER_TURN)
+        # The producers whose retries were refused. A delayed earlier attempt must not be stored after that.
+        self._refused_retries: dict[int | None, None] = {}
+
+    async def stop(self) -> None:
+        """End its tasks."""
+        await self._tasks.stop()
+
+    # --- steps of both requests --------------------------------------------------------------------------------------
+
+    def _served(self, topic_id: TopicId, partition: int) -> _Served:
+        replica = self._manager.require(topic_id, partition)
+        leader, index, name = replica.require_leader(), self._indexes.of(replica), replica.name.topic
+        if index is None:
+            topic = self._manager.image.topic_by_id(topic_id)
+            if topic is None or is_indexed(topic.configs):
+                raise ApiError(ErrorCode.OFFSET_NOT_AVAILABLE, f"{replica.name} has no key index yet")
+            problem = f"the topic {name} has no key index. Add one: ottla topic set {name} {KEY_INDEX}=true"
+            raise ApiError(ErrorCode.INVALID_CONFIG, problem)
+        if replica.log.remote is not None:
+            raise ApiError(ErrorCode.POLICY_VIOLATION, f"{replica.name} has remote records, which no key index covers")
+        if replica.log.config.is_restoring:
+            raise ApiError(ErrorCode.OFFSET_NOT_AVAILABLE, f"{replica.name} is still being restored")
+        return _Served(replica, leader, index)
+
+    def _finder(self, served: _Served, key: bytes, until_s: float) -> KeyFinder:
+        replica = served.replica
+        if key_partition(key, replica.log.config.key_partitions) != replica.partition:  # the topic has grown before
+            raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"this key does not belong to {replica.name}")
+        return KeyFinder(served.index, key, self._is_decided, self._turns, until_s)
+
+    def _check(self, served: _Served) -> None:
+        """Raise ApiError unless the partition still has its leader and its index, and only its own keys."""
+        replica = served.replica
+        if replica.leader is not served.leader or not self._manager.is_current(replica, served.leader.leader_epoch):
+            raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has a new leader")
+        if (offset := served.index.misplaced) is not None:
+            raise ApiError(
+                ErrorCode.POLICY_VIOLATION,
+                f"the key at offset {offset} of {replica.name} belongs to another partition, so lookups would miss "
+                "such records. They were sent with another partitioner, or before partitions were added. Copy the "
+                "topic into a new one that has the index from its start",
+            )
+
+    def _refusal(self, topic_id: TopicId, partition: int, refused: ApiError) -> KeyResult:
+        return KeyResult(refused.error, str(refused), *self._manager.leader_of(topic_id, partition))
+
+    async def _outcome(
+        self, topic_id: TopicId, partition: int, work: Coroutine[Any, Any, _Pending]
+    ) -> _Pending | KeyResult:
+        try:
+            return await work
+        except ApiError as refused:
+            return self._refusal(topic_id, partition, refused)
+
+    async def _response(self, outcomes: list[_Pending | KeyResult]) -> KeysResponse:
+        """Wait for the commits on which results rest."""
+        pending = [each for each in outcomes if isinstance(each, _Pending)]
+        ends: dict[_Served, int] = {}
+        for each in pending:
+            if each.end > each.served.leader.high_watermark and each.served.replica.leader is each.served.leader:
+                ends[each.served] = max(each.end, ends.get(each.served, 0))
+        commits = {served.replica: _Commit() for served in ends}
+        try:
+            for served, end in ends.items():
+                served.replica.when_committed(Offset(end), commits[served.replica])
+            if commits:
+                await asyncio.wait([each.over for each in commits.values()], timeout=COMMIT_WAIT_S)
+        finally:
+            for replica, commit in commits.items():
+                if not commit.over.done():
+                    replica.stop_waiting(commit)
+        results = tuple(self._confirmed(each) if isinstance(each, _Pending) else each for each in outcomes)
+        return KeysResponse(results, sum(each.size for each in pending))
+
+    def _confirmed(self, pending: _Pending) -> KeyResult:
+        replica, leader, _ = pending.served
+        if replica.leader is not leader or not self._manager.is_current(replica, leader.leader_epoch):
+            refused = ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has a new leader")
+        elif leader.high_watermark < pending.end:
+            refused = ApiError(ErrorCode.REQUEST_TIMED_OUT, f"{replica.name} has not committed the key's last record")
+        else:
+            return pending.result
+        return self._refusal(replica.topic_id, replica.partition, refused)
+
+    # --- reads -------------------------------------------------------------------------------------------------------
+
+    async def read(self, request: ReadKeysRequest, bytes_max: int) -> KeysResponse:
+        """Handle lookups. Raises ApiError."""
+        await self._barrier.wait()
+        if request.max_wait_ms and len(request.lookups) == 1 and request.lookups[0].start is None:
+            polled = self._poll(request.topic_id, request.lookups[0], min(POLL_S_MAX, request.max_wait_ms / 1000))
+            return await self._response([await self._outcome(request.topic_id, request.lookups[0].partition, polled)])
+        until_s, left = self._clock.monotonic() + INDEX_WAIT_S, min(bytes_max, RESPONSE_BYTES_MAX)
+        outcomes = []
+        for lookup in request.lookups:
+            work = self._look_up(request.topic_id, lookup, until_s, left)
+            outcomes.append(found := await self._outcome(request.topic_id, lookup.partition, work))
+            left -= found.size if isinstance(found, _Pending) else 0
+        return await self._response(outcomes)
+
+    async def _look_up(self, topic_id: TopicId, lookup: KeyLookup, until_s: float, bytes_max: int) -> _Pending:
+        if bytes_max <= 0:
+            raise ApiError(ErrorCode.REQUEST_TIMED_OUT, "the response is full")
+        served, result, size = self._served(topic_id, lookup.partition), KeyResult(), 0
+        if lookup.key is None:
+            await served.index.reach(served.replica.log.log_end_offset, until_s)
+        elif lookup.start is not None:
+            page = await self._finder(served, lookup.key, until_s).history(lookup.start, lookup.limit, bytes_max)
+            result, size = KeyResult(records=tuple(page.records), offset=page.next_offset), page.size
+        elif (newest := await self._finder(served, lookup.key, until_s).newest()) is not None:
+            result, size = KeyResult(records=(newest,)), size_of(newest)
+        self._check(served)
+        return _Pending(served, result.records[-1].offset + 1 if result.records else 0, result, size)
+
+    async def _poll(self, topic_id: TopicId, lookup: KeyLookup, wait_s: float) -> _Pending:
+        """Repeat a lookup whenever its key may have changed, until it has a value."""
+        served, end_s = self._served(topic_id, lookup.partition), self._clock.monotonic() + wait_s
+        with served.index.watching(lookup.key or b"") as changed:
+            while True:
+                changed.clear()
+                found = await self._look_up(topic_id, lookup, self._clock.monotonic() + INDEX_WAIT_S, 1)
+                left_s = end_s - self._clock.monotonic()
+                if (
+                    left_s <= 0
+                    or found.served != served
+                    or any(each.value is not None for each in found.result.records)
+                ):
+                    return found
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(left_s):
+                        await changed.wait()
+
+    # --- conditional appends -----------------------------------------------------------------------------------------
+
+    async def append(self, request: AppendIfRequest, batches: list[memoryview]) -> KeysResponse:
+        """Handle conditional appends, in their order. Raises ApiError."""
+        topic = self._manager.image.topic_by_id(request.topic_id)
+        if topic is None or not is_indexed(topic.configs):
+            await self._barrier.wait()  # the index may have been added a moment ago
+        until_s, outcomes = self._clock.monotonic() + INDEX_WAIT_S, []
+        for wanted, data in zip(request.partitions, batches, strict=True):
+            work = self._append(request.topic_id, wanted, data, until_s)
+            outcomes.append(await self._outcome(request.topic_id, wanted.partition, work))
+        conflicts = [at for at, each in enumerate(outcomes) if isinstance(each, _Pending) and each.result.is_conflict]
+        try:
+            if conflicts:
+                await self._barrier.wait()
+        except ApiError as refused:
+            for at in conflicts:
+                outcomes[at] = self._refusal(request.topic_id, request.partitions[at].partition, refused)
+        return await self._response(outcomes)
+
+    async def _append(self, topic_id: TopicId, wanted: ConditionalAppend, data: memoryview, until_s: float) -> _Pending:
+        await self._turns.admit(lambda: 2 * BATCH_COST)
+        served = self._served(topic_id, wanted.partition)
+        replica = served.replica
+        check_epoch(replica, wanted.leader_epoch)
+        batch, key = await self._validated(replica, data)
+        last = None if _is_stored(replica, batch) else await self._finder(served, key, until_s).last()
+        self._check(served)
+        is_refused = not _holds(wanted.after, last) or batch.producer_id in self._refused_retries
+        if is_refused and not _is_stored(replica, batch):  # another attempt may have been stored during that await
+            self._note_refused(wanted, batch)
+            conflict = KeyResult(offset=None if last is None else last.offset, is_conflict=True)
+            return _Pending(served, 0 if last is None else last.offset + 1, conflict)
+        stored = replica.append(batch, need_all=True, allow_unknown_producer=True)
+        replica.traffic.batches += 1
+        result = KeyResult(offset=stored.base_offset, log_append_time_ms=stored.log_append_time_ms)
+        return _Pending(served, stored.last_offset + 1, result, len(data))
+
+    def _note_refused(self, wanted: ConditionalAppend, batch: RecordBatch) -> None:
+        if wanted.is_retry:
+            self._refused_retries[batch.producer_id] = None
+            if len(self._refused_retries) > REFUSED_RETRIES_MAX:
+                del self._refused_retries[next(iter(self._refused_retries))]
+
+    async def _validated(self, replica: Replica, data: memoryview) -> tuple[RecordBatch, bytes]:
+        """Return a batch as it is stored, and its key."""
+        source = BatchSource()  # the first batch of a source is always validated
+        outcome = self.validator.admit(replica, data, source, self._clock.now_ms())
+        if outcome is None:
+            deferred: asyncio.Future[RecordBatch | ApiError] = asyncio.get_running_loop().create_future()
+            self.validator.defer(replica, data, source, deferred.set_result)
+            outcome = await asyncio.shield(deferred)
+        if isinstance(outcome, ApiError):
+            raise outcome
+        if outcome.is_transactional or outcome.producer_id is None or outcome.base_sequence is None:
+            raise ApiError(ErrorCode.INVALID_REQUEST, "a condition needs an idempotent producer without a transaction")
+        keys = set[bytes | None]()
+        for piece in decoded_pieces(outcome):
+            keys.update(piece.columns.keys)
+            if len(keys) > 1 or None in keys:
+                raise ApiError(ErrorCode.INVALID_RECORD, "the records under one condition need one and the same key")
+            await self._turns.admit(piece.columns.offsets.__len__)
+        return outcome, keys.pop() or b""
+
+
+def _holds(after: int | None, last: IndexEntry | None) -> bool:
+    if after is None:
+        return last is None or bool(last.flags & TOMBSTONE)
+    return last is not None and last.offset == after
+
+
+def _is_stored(replica: Replica, batch: RecordBatch) -> bool:
+    try:
+        return replica.log.has_batch(batch)
+    except LogError as error:
+        raise ApiError(ErrorCode.named(error.code), str(error)) from error

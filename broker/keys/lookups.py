@@ -1,0 +1,186 @@
+"""Finds the records of one key on a partition's leader: the candidates of the index, checked against the log.
+
+A candidate is *visible* if the log still has its record, and that is neither aborted nor part of an open transaction.
+A transaction counts as committed from the moment when its producer may have been told so, which is before its marker
+arrives here. So for an open one the coordinator is asked, and a lookup fails with a retriable error while only the
+marker is missing.
+
+Results may be above the high watermark. The caller waits for their commit, and confirms that this broker still leads.
+"""
+
+from bisect import bisect_left
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple
+
+from ottla.common.scheduling import TurnLimit
+from ottla.log.batch.pieces import Piece, decoded_pieces
+from ottla.log.batch.records import RecordBatch, whole_batches_in
+from ottla.log.errors import CorruptBatch, CorruptLog, LogError
+from ottla.log.model import Offset
+from ottla.log.partition.producer_state import OpenTransaction
+from ottla.log.segment.key_runs import TRANSACTIONAL, IndexEntry, digest_of
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.keys import HISTORY_PAGE_MAX, KeyRecord
+
+from ..errors import ApiError
+from ..replication.replica import Replica
+from .key_index import BATCH_COST, KeyIndex
+
+IsDecided = Callable[[Replica, OpenTransaction], Awaitable[bool]]
+"""Returns whether the coordinator has decided how a transaction ends. Raises ApiError."""
+
+
+class _Candidate(NamedTuple):
+    """A record that is not aborted, with its transaction if that is open."""
+
+    record: KeyRecord
+    transaction: OpenTransaction | None
+
+
+class HistoryPage(NamedTuple):
+    """Visible records of a key, their bytes, and the offset from which more may follow."""
+
+    records: list[KeyRecord]
+    size: int
+    next_offset: Offset | None
+
+
+def size_of(record: KeyRecord) -> int:
+    """Return about the bytes of a record in a response."""
+    return 32 + len(record.value or b"") + sum(len(name) + len(value or b"") for name, value in record.headers)
+
+
+class KeyFinder:
+    """The lookups of one key for one request, which wait until ``until_s`` at most. Methods raise ApiError."""
+
+    def __init__(self, index: KeyIndex, key: bytes, is_decided: IsDecided, turns: TurnLimit, until_s: float) -> None:
+        self._digest = digest_of(key)
+        self._index = index
+        self._replica = index.replica
+        self._key = key
+        self._is_decided = is_decided
+        self._turns = turns
+        self._until_s = until_s
+        self._decoded: tuple[RecordBatch, Piece] | None = None  # that of the last candidate
+
+    async def newest(self) -> KeyRecord | None:
+        """Return the newest visible record."""
+        below: int = self._replica.log.log_end_offset
+        while (entry := await self._index.before(self._digest, below, self._until_s)) is not None:
+            if (found := await self._candidate(entry)) is not None and not await self._is_invisible(found):
+                return found.record
+            below = entry.offset
+        return None
+
+    async def history(self, start: int, limit: int, bytes_max: int) -> HistoryPage:
+        """Return the first visible records from an offset on.
+
+        The records of an open transaction would appear between others. Whoever had read those would never get them, and
+        its next conditional append would ignore them. So no record is returned that follows one of these.
+        """
+        end, records, size, is_behind_open = self._replica.log.log_end_offset, list[KeyRecord](), 0, False
+        entries = await self._index.between(self._digest, range(start, end), HISTORY_PAGE_MAX, self._until_s)
+        for entry in entries:
+            if records and (len(records) >= limit or size >= bytes_max) and not is_behind_open:
+                return HistoryPage(records, size, entry.offset)
+            if (found := await self._candidate(entry)) is None:
+                continue
+            if await self._is_invisible(found):
+                is_behind_open = True
+            elif is_behind_open:
+                raise self._unsettled()
+            else:
+                records.append(found.record)
+                size += size_of(found.record)
+        if len(entries) < HISTORY_PAGE_MAX:
+            return HistoryPage(records, size, None)
+        if not is_behind_open:
+            return HistoryPage(records, size, Offset(entries[-1].offset + 1))
+        if (newest := await self.newest()) is not None and newest.offset > entries[-1].offset:
+            raise self._unsettled()
+        return HistoryPage(records, size, None)
+
+    async def last(self) -> IndexEntry | None:
+        """Return the entry that decides a condition. It holds until the caller's next await.
+
+        It is the last one of the whole log that is not aborted. While a transaction with the key is open, its outcome
+        could make each decision wrong, so this raises a retriable error.
+        """
+        own = self._replica.log
+        top = await self._index.before(self._digest, None, self._until_s)
+        if top is None or not (
+            top.flags & TRANSACTIONAL or top.offset < own.empty_batches_end or own.open_transactions()
+        ):
+            return top  # fast path: neither an abort nor compaction can have removed it
+        while True:
+            settled, checked = await self._settled(top), top
+            if (top := await self._index.before(self._digest, None, self._until_s)) == checked:
+                return settled
+
+    async def _settled(self, entry: IndexEntry | None) -> IndexEntry | None:
+        first_open = min((each.first_offset for each in self._replica.log.open_transactions()), default=None)
+        last = None
+        while entry is not None and (last is None or (first_open is not None and entry.offset >= first_open)):
+            if (last is None or entry.flags & TRANSACTIONAL) and (found := await self._candidate(entry)) is not None:
+                if found.transaction is not None:
+                    raise self._unsettled()
+                last = last or entry
+            entry = await self._index.before(self._digest, entry.offset, self._until_s)
+        return last
+
+    def _unsettled(self) -> ApiError:
+        problem = f"a transaction with this key is open in {self._replica.name}, and must end first"
+        return ApiError(ErrorCode.UNSTABLE_OFFSET_COMMIT, problem)
+
+    async def _is_invisible(self, found: _Candidate) -> bool:
+        if found.transaction is None:
+            return False
+        is_decided = await self._is_decided(self._replica, found.transaction)
+        still_open = {each.first_offset for each in self._replica.log.open_transactions()}
+        if is_decided or found.transaction.first_offset not in still_open:
+            raise self._unsettled()
+        return True
+
+    # --- reading the log ---------------------------------------------------------------------------------------------
+
+    async def _candidate(self, entry: IndexEntry) -> _Candidate | None:
+        """Return the record of an entry, or None if it is aborted or gone."""
+        await self._turns.admit()
+        try:
+            return await self._replica.loader.read(self._read, entry.offset)
+        except (CorruptBatch, CorruptLog) as error:
+            self._replica.on_suspicion(self._replica, entry.offset)
+            raise ApiError(ErrorCode.CORRUPT_MESSAGE, f"{self._replica.name} cannot be read: {error}") from error
+        except (LogError, OSError) as error:
+            raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, f"{self._replica.name} cannot be read: {error}") from error
+
+    def _read(self, offset: Offset) -> _Candidate | None:
+        own = self._replica.log
+        if offset < own.log_start_offset or (decoded := self._piece_with(offset)) is None:
+            return None
+        batch, (columns, _) = decoded
+        at = bisect_left(columns.offsets, offset)
+        if at == len(columns.offsets) or (columns.offsets[at], columns.keys[at]) != (offset, self._key):
+            return None
+        record = KeyRecord(offset, columns.timestamps[at], columns.values[at], tuple(columns.headers[at]))
+        if not batch.is_transactional:
+            return _Candidate(record, None)
+        for transaction in own.open_transactions():
+            if transaction.producer_id == batch.producer_id and transaction.first_offset <= offset:
+                return _Candidate(record, transaction)
+        aborted = own.aborted_transactions(offset, Offset(offset + 1))
+        return None if any(each.producer_id == batch.producer_id for each in aborted) else _Candidate(record, None)
+
+    def _piece_with(self, offset: Offset) -> tuple[RecordBatch, Piece] | None:
+        known, own = self._decoded, self._replica.log
+        # Compaction removes an aborted batch before it forgets the abort, so such a batch is read again.
+        if known is not None and not known[0].is_transactional and offset in known[1].columns.offsets:
+            return known
+        data = own.recent.read(offset, 1, own.log_end_offset) or own.read(offset, 1, own.log_end_offset)
+        batch = next(whole_batches_in(data), None)
+        if batch is None or batch.is_control or batch.base_offset > offset:
+            return None
+        batch.verify_crc()
+        self._turns.count(BATCH_COST + batch.record_count // 4)
+        self._decoded = next(((batch, each) for each in decoded_pieces(batch) if each.next_offset > offset), None)
+        return self._decoded

@@ -1,0 +1,409 @@
+"""Reads the records of single keys, and appends under a condition, in topics with ``key.index``.
+
+The calls that are made for one leader in one turn of the event loop share a request, and each is retried by itself.
+
+A conditional append is one idempotent batch. The leader may refuse it without using up its sequence, so a producer id
+has only one in flight. A client therefore keeps as many producer ids as it has had concurrent appends. After an attempt
+whose outcome is unknown, the id is not used for another append: that attempt may still arrive.
+"""
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from enum import Enum
+from itertools import repeat
+from typing import Any, Final, NamedTuple
+
+from ottla.common.durations import Duration, seconds_from_zero, seconds_of
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.batch.batch_format import SEQUENCE_COUNT
+from ottla.log.batch.compression import Compression
+from ottla.log.model import BrokerId, ProducerEpoch, ProducerId, TopicId
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.frames import MAX_FRAME_BYTES
+from ottla.protocol.key_hash import key_partition
+from ottla.protocol.keys import (
+    HISTORY_PAGE_MAX,
+    AppendIfRequest,
+    ConditionalAppend,
+    KeyLookup,
+    KeyResult,
+    KeysResponse,
+    ReadKeysRequest,
+)
+from ottla.protocol.message import PIECE
+from ottla.protocol.metadata import TopicMetadata
+from ottla.protocol.produce import InitProducerIdRequest, InitProducerIdResponse
+from ottla.protocol.requests import ErrorResponse
+
+from .cluster.backoff import backoff_s
+from .cluster.connection import ConnectionLost
+from .cluster.metadata import Cluster, Leader, is_unknown_request
+from .cluster.tasks import TaskSupervisor
+from .consume.reader import Decoding, decoded
+from .errors import ConfigError, Conflict, DeliveryTimeout, OttlaError, TopicNotFound, error_for
+from .produce.appender import content_size, encode_with, header_list
+from .records import ConsumerRecord, timestamp_error
+from .serializers import Unframed
+
+RESPONSE_TIMEOUT_S = 15.0
+"""A leader responds within a few seconds, unless a quota delays it by up to ten."""
+POLL_S, POLLS_MAX, POLL_PAUSE_S = 20.0, 500, 0.5
+"""A lookup waits at the leader for this long at a time. Further ones ask again after a pause, to leave streams free."""
+REQUEST_BYTES_MAX = 256 << 10
+_MAY_BE_STORED = frozenset(
+    code.stable_code
+    for code in (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.REQUEST_TIMED_OUT, ErrorCode.UNKNOWN_SERVER_ERROR)
+)
+
+
+class NewKey(Enum):
+    """The type of ``NEW``."""
+
+    NEW = "NEW"
+
+
+NEW: Final = NewKey.NEW
+"""The condition that a key has no record, or a tombstone as its newest one."""
+After = int | NewKey
+NO_CONDITIONS = "after is not for transactions: other records of the key could be appended before the commit."
+
+
+class ConditionalBatch(NamedTuple):
+    """The records of one key, with their size in bytes. An ``after`` of None stands for ``NEW``."""
+
+    topic: str
+    key: bytes
+    records: BatchBuilder
+    size: int
+    after: int | None
+
+
+async def conditional_batch(
+    records: Sequence[tuple[Any, ...]], after: object, compression: str, now_ms: int
+) -> ConditionalBatch:
+    """Check and collect encoded records, each with the arguments of ``send``. Raises ConfigError and TypeError."""
+    if after is not NEW and not (type(after) is int and 0 <= after < 1 << 63):
+        hint = "Give the offset of the key's newest record, or ottla.NEW if it must have none."
+        raise ConfigError(f"after is {after!r:.100}.", hint=hint)
+    builder, size, targets = BatchBuilder(Compression[compression.upper()]), 0, set()
+    for topic, value, key, headers, partition, timestamp_ms in records:
+        if key is None or partition is not None:
+            raise ConfigError("a record with after needs a key, which decides its partition.")
+        if timestamp_ms is not None and (reason := timestamp_error(timestamp_ms)):
+            raise error_for(ErrorCode.INVALID_TIMESTAMP, f"a timestamp is {timestamp_ms!r:.100}, {reason}.")
+        size += content_size(key, "key") + content_size(value, "value")
+        key, value = await _framed(key), await _framed(value)
+        builder.append(key, value, header_list(headers), timestamp_ms=now_ms if timestamp_ms is None else timestamp_ms)
+        targets.add((topic, key))
+    if len(targets) != 1:
+        raise ConfigError("one condition needs at least one record, and all with the same topic and key.")
+    if size > MAX_FRAME_BYTES // 2:
+        raise error_for(ErrorCode.MESSAGE_TOO_LARGE, f"the records have {size} bytes, which no request can carry")
+    return ConditionalBatch(*targets.pop(), builder, size, after if isinstance(after, int) else None)
+
+
+class _Destination(NamedTuple):
+    """What the calls in one request have in common. ``wait_ms`` is None for appends."""
+
+    broker: BrokerId
+    topic_id: TopicId
+    wait_ms: int | None
+
+
+@dataclass(slots=True)
+class _Request:
+    """The calls for one request."""
+
+    items: list[Any] = field(default_factory=list)
+    batches: list[bytes] = field(default_factory=list)
+    results: list["asyncio.Future[KeyResult | OttlaError]"] = field(default_factory=list)
+    size: int = 0
+
+    def resolve(self, results: Iterable[KeyResult | OttlaError]) -> None:
+        for outcome, result in zip(self.results, results, strict=False):
+            if not outcome.done():
+                outcome.set_result(result)
+
+    def end(self, task: "asyncio.Task[None]") -> None:
+        if task.cancelled() or task.exception() is not None:
+            self.resolve(repeat(ConnectionLost("the client was closed before the response.", retriable=False)))
+
+
+@dataclass(slots=True)
+class _Session:
+    """A producer id, with its next sequence in each partition."""
+
+    producer_id: ProducerId
+    epoch: ProducerEpoch
+    sequences: dict[tuple[TopicId, int], int] = field(default_factory=dict)
+
+
+@dataclass(slots=True)
+class _Write:
+    """A conditional append. ``sent_to`` is set while an attempt may be stored in that topic."""
+
+    batch: ConditionalBatch
+    session: _Session | None = None
+    sent_to: TopicId | None = None
+
+
+class Appended(NamedTuple):
+    """Where the first record of a conditional append is stored."""
+
+    partition: int
+    offset: int
+    log_append_time_ms: int | None
+
+
+class KeyCalls:
+    """The lookups and conditional appends of one client. Methods raise OttlaError."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._tasks = TaskSupervisor(lambda: None)
+        self._collecting: dict[_Destination, _Request] = {}
+        self._checked: dict[TopicId, set[int]] = {}  # the partitions that have only their own keys
+        self._checking: dict[TopicId, asyncio.Lock] = {}
+        self._sessions: list[_Session] = []  # those without an append in flight
+        self._polls = 0
+
+    async def close(self) -> None:
+        """Fail the calls in flight."""
+        await self._tasks.close()
+
+    # --- reads -------------------------------------------------------------------------------------------------------
+
+    async def get(
+        self, topic: str, key: object, decoding: Decoding, wait_s: Duration, timeout_s: Duration
+    ) -> ConsumerRecord[Any, Any] | None:
+        """Do the work of ``Client.get``."""
+        clock, encoded = self._cluster.clock, await _encoded_key(topic, key, decoding)
+        end_s, limit_s = clock.monotonic() + seconds_from_zero("wait_s", wait_s), seconds_of("timeout_s", timeout_s)
+        while True:
+            left_s = end_s - clock.monotonic()
+            wait_ms = int(min(left_s, POLL_S) * 1000) if left_s > 0 and self._polls < POLLS_MAX else 0
+            self._polls += bool(wait_ms)
+            try:
+                found, _ = await self._read(topic, encoded, None, 1, limit_s, wait_ms)
+            finally:
+                self._polls -= bool(wait_ms)
+            if found and found[0].value is not None:
+                return (await _decoded(found, decoding))[0]
+            if (left_s := end_s - clock.monotonic()) < 0.001:
+                return None
+            await asyncio.sleep(0 if wait_ms else min(left_s, POLL_PAUSE_S))
+
+    async def history(
+        self, topic: str, key: object, decoding: Decoding, start: int, limit: int | None, timeout_s: Duration
+    ) -> list[ConsumerRecord[Any, Any]]:
+        """Do the work of ``Client.history``."""
+        if type(start) is not int or not 0 <= start < 1 << 63:
+            raise ConfigError(f"start is {start!r:.100}.", hint="Give an offset.")
+        if limit is not None and (type(limit) is not int or limit < 1):
+            raise ConfigError(f"limit is {limit!r:.100}.", hint="Give a number of records from 1.")
+        encoded, limit_s = await _encoded_key(topic, key, decoding), seconds_of("timeout_s", timeout_s)
+        records: list[ConsumerRecord[Any, Any]] = []
+        offset: int | None = start
+        while offset is not None and (limit is None or len(records) < limit):
+            count = HISTORY_PAGE_MAX if limit is None else min(HISTORY_PAGE_MAX, limit - len(records))
+            page, offset = await self._read(topic, encoded, offset, count, limit_s)
+            records += await _decoded(page, decoding)
+        return records
+
+    async def _read(
+        self, name: str, key: bytes, start: int | None, limit: int, timeout_s: float, wait_ms: int = 0
+    ) -> tuple[list[ConsumerRecord[Any, Any]], int | None]:
+        retries = _Retries(self._cluster, name, timeout_s + wait_ms / 1000)
+        while True:
+            try:
+                topic, topic_id = await self._checked_topic(name)
+                partition = key_partition(key, len(topic.partitions))
+                result = await self._look_up(topic_id, KeyLookup(partition, key, start, limit), wait_ms)
+            except OttlaError as error:
+                await retries.pause(error)
+                wait_ms = 0
+                continue
+            return [
+                ConsumerRecord(name, partition, each.offset, each.timestamp_ms, key, each.value, each.headers)
+                for each in result.records
+            ], result.offset
+
+    async def _checked_topic(self, name: str) -> tuple[TopicMetadata, TopicId]:
+        """Return a topic once all its partitions have said that they have no key of another one.
+
+        Such a record would be missed. Leaders refuse new ones, so this is asked once for each topic.
+        """
+        topic = self._cluster.known_topic(name) or await self._cluster.topic(name)
+        assert topic.topic_id is not None
+        if len(topic.partitions) > 1:
+            checked = self._checked.setdefault(topic.topic_id, set())
+            if len(checked) < len(topic.partitions):
+                await self._check(topic.topic_id, set(range(len(topic.partitions))), checked)
+        return topic, topic.topic_id
+
+    async def _check(self, topic_id: TopicId, partitions: set[int], checked: set[int]) -> None:
+        async with self._checking.setdefault(topic_id, asyncio.Lock()):
+            numbers = sorted(partitions - checked)
+            calls = (self._look_up(topic_id, KeyLookup(number, None)) for number in numbers)
+            results = await asyncio.gather(*calls, return_exceptions=True)
+            checked.update(n for n, result in zip(numbers, results, strict=True) if isinstance(result, KeyResult))
+        if errors := [each for each in results if isinstance(each, BaseException)]:
+            raise min(errors, key=lambda error: getattr(error, "retriable", False))
+
+    # --- conditional appends -----------------------------------------------------------------------------------------
+
+    async def append(self, batch: ConditionalBatch, timeout_s: float) -> Appended:
+        """Append the records of one key under a condition. Raises Conflict, and DeliveryTimeout if it is unknown."""
+        retries, write = _Retries(self._cluster, batch.topic, timeout_s), _Write(batch)
+        try:
+            while True:
+                try:
+                    partition, result = await self._attempt(write)
+                    break
+                except OttlaError as error:
+                    await retries.pause(error)
+        except OttlaError as error:
+            if write.sent_to is not None:
+                raise DeliveryTimeout(f"it is unknown whether the records are stored: {error.args[0]}") from error
+            raise
+        finally:
+            if write.session is not None and write.sent_to is None:
+                self._sessions.append(write.session)
+        if result.is_conflict:
+            raise Conflict(batch.topic, batch.after, result.offset)
+        assert result.offset is not None
+        return Appended(partition, result.offset, result.log_append_time_ms)
+
+    async def _attempt(self, write: _Write) -> tuple[int, KeyResult]:
+        name, key, records, _, after = write.batch
+        topic, topic_id = await self._checked_topic(name)
+        if (earlier := write.sent_to) not in (None, topic_id):
+            raise TopicNotFound(f"the topic {name} was deleted.")
+        session = write.session or (self._sessions.pop() if self._sessions else await self._new_session())
+        partition, write.session = key_partition(key, len(topic.partitions)), session
+        leader, sequence = self._leader(topic_id, partition), session.sequences.get((topic_id, partition), 0)
+        batch = records.build(session.producer_id, session.epoch, sequence)
+        item = ConditionalAppend(partition, leader.epoch, len(batch), after, is_retry=earlier is not None)
+        write.sent_to = topic_id
+        try:
+            result = await self._call(_Destination(leader.broker, topic_id, None), item, batch)
+        except OttlaError as error:
+            if not isinstance(error, ConnectionLost) and error.code not in _MAY_BE_STORED:
+                write.sent_to = earlier
+            if error.code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER.stable_code and earlier is None:
+                write.session, error.retriable = None, True  # the partition has lost the session's last batch
+            raise
+        write.sent_to = earlier
+        if not result.is_conflict:
+            session.sequences[topic_id, partition] = (sequence + records.record_count) % SEQUENCE_COUNT
+        return partition, result
+
+    async def _new_session(self) -> _Session:
+        response, _ = await self._cluster.ask_any(InitProducerIdRequest(), timeout_s=RESPONSE_TIMEOUT_S)
+        if isinstance(response, ErrorResponse):
+            raise error_for(response.error, response.message)
+        assert isinstance(response, InitProducerIdResponse)
+        return _Session(response.producer_id, response.producer_epoch)
+
+    # --- requests ----------------------------------------------------------------------------------------------------
+
+    def _leader(self, topic_id: TopicId, partition: int) -> Leader:
+        if (leader := self._cluster.leader(topic_id, partition)) is None:
+            name = self._cluster.topic_name(topic_id)
+            raise error_for(ErrorCode.LEADER_NOT_AVAILABLE, f"{name}-{partition} has no leader")
+        return leader
+
+    async def _look_up(self, topic_id: TopicId, lookup: KeyLookup, wait_ms: int = 0) -> KeyResult:
+        return await self._call(
+            _Destination(self._leader(topic_id, lookup.partition).broker, topic_id, wait_ms), lookup
+        )
+
+    async def _call(
+        self, destination: _Destination, item: KeyLookup | ConditionalAppend, batch: bytes = b""
+    ) -> KeyResult:
+        """Make one attempt, in the request that the other calls of this turn use."""
+        size = len(item.key or b"") if isinstance(item, KeyLookup) else item.size
+        request = None if destination.wait_ms else self._collecting.get(destination)
+        if request is None or len(request.items) >= PIECE or request.size + size > REQUEST_BYTES_MAX:
+            request = self._collecting[destination] = _Request()
+            self._tasks.start("key-calls", self._send(destination, request), wakes=False).add_done_callback(request.end)
+        outcome: asyncio.Future[KeyResult | OttlaError] = self._cluster.check_loop().create_future()
+        request.items.append(item)
+        request.batches += [batch] if batch else []
+        request.results.append(outcome)
+        request.size += size
+        if isinstance(result := await outcome, OttlaError):
+            raise result
+        if result.error:
+            self._cluster.hint(destination.topic_id, item.partition, result.leader, result.leader_epoch)
+            raise _error_of(result.error, result.message)
+        return result
+
+    async def _send(self, destination: _Destination, request: _Request) -> None:
+        if self._collecting.get(destination) is request:
+            del self._collecting[destination]
+        try:
+            request.resolve(await self._exchange(destination, request))
+        except OttlaError as error:
+            if isinstance(error, ConnectionLost):
+                self._cluster.suspect(destination.broker)
+            request.resolve(repeat(error))
+
+    async def _exchange(self, destination: _Destination, request: _Request) -> Sequence[KeyResult]:
+        broker, topic_id, wait_ms = destination
+        items = tuple(request.items)
+        message = AppendIfRequest(topic_id, items) if wait_ms is None else ReadKeysRequest(topic_id, items, wait_ms)
+        connection = await self._cluster.connection(broker, "fetch" if wait_ms else "main")
+        timeout_s = RESPONSE_TIMEOUT_S + (wait_ms or 0) / 1000
+        response = (await connection.request(message, request.batches, timeout_s=timeout_s)).message
+        if isinstance(response, ErrorResponse):
+            if is_unknown_request(response):
+                raise error_for(ErrorCode.UNSUPPORTED_VERSION, "key indexes need nodes of release 0.4.0 or later")
+            raise _error_of(response.error, response.message)
+        if not isinstance(response, KeysResponse) or len(response.results) != len(items):
+            raise ConnectionLost("the broker's response does not match the request.")
+        return response.results
+
+
+class _Retries:
+    """The pauses between the attempts of one call."""
+
+    def __init__(self, cluster: Cluster, topic: str, timeout_s: float) -> None:
+        self._cluster = cluster
+        self._topic = topic
+        self._until_s = cluster.clock.monotonic() + timeout_s
+        self._attempt = 0
+
+    async def pause(self, error: OttlaError) -> None:
+        """Wait, and refresh the topic's metadata. Raises ``error`` if there is no further attempt."""
+        pause_s, self._attempt = backoff_s(self._attempt, self._cluster.rng), self._attempt + 1
+        if not error.retriable or self._cluster.clock.monotonic() + pause_s > self._until_s:
+            raise error
+        await asyncio.sleep(pause_s)
+        with suppress(OttlaError):
+            await self._cluster.refresh((self._topic,))
+
+
+def _error_of(code: ErrorCode, message: str) -> OttlaError:
+    error = error_for(code, message)
+    error.retriable = code.retriable  # also for an unknown topic id, which the next metadata explains
+    return error
+
+
+async def _encoded_key(topic: str, key: object, decoding: Decoding) -> bytes:
+    encoded = encode_with(decoding.key, key, "key", topic)
+    if not isinstance(encoded, bytes):
+        raise TypeError(f"key is {type(key).__name__}, not bytes.")
+    return await _framed(encoded) or b""
+
+
+async def _framed(content: bytes | None) -> bytes | None:
+    return None if content is None else await content.framed() if type(content) is Unframed else bytes(content)
+
+
+async def _decoded(records: list[ConsumerRecord[Any, Any]], decoding: Decoding) -> list[ConsumerRecord[Any, Any]]:
+    if records and decoding.learns:
+        await decoding.learn([records[0].key], [each.value for each in records], records[0].topic)
+    return [result for each in records if (result := decoded(decoding, each)) is not None]

@@ -1,0 +1,100 @@
+"""Requests about single keys of a topic with ``key.index``: read their records, and append under a condition.
+
+A request has the calls that a client has made for one leader at the same time. Each has a result of its own.
+"""
+
+from collections.abc import Mapping
+from typing import Annotated
+
+import msgspec
+
+from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId
+
+from .error_codes import ErrorCode
+from .message import FetchOffset, Int32, Many, Message
+
+KEY_INDEX = "key.index"
+HISTORY_PAGE_MAX = 1_000
+
+
+def is_indexed(configs: Mapping[str, str]) -> bool:
+    """Return whether a topic with these configs has a key index."""
+    return configs.get(KEY_INDEX) == "true"
+
+
+class KeyLookup(Message):
+    """Requests a key's newest record, or with ``start`` up to ``limit`` of its records from that offset on.
+
+    Without a ``key``, it only requests whether the partition's index can be used.
+    """
+
+    partition: Int32
+    key: bytes | None
+    start: FetchOffset | None = None
+    limit: Annotated[int, msgspec.Meta(ge=1, le=HISTORY_PAGE_MAX)] = 1
+
+
+class ReadKeysRequest(Message, tag="read_keys"):
+    """Read from partitions that the receiving broker leads. A single lookup may wait ``max_wait_ms`` for a value."""
+
+    topic_id: TopicId
+    lookups: Annotated[tuple[KeyLookup, ...], Many]
+    max_wait_ms: Int32 = 0
+
+
+class KeyRecord(Message):
+    """A committed record, without its key."""
+
+    offset: Offset
+    timestamp_ms: int
+    value: bytes | None
+    headers: tuple[tuple[str, bytes | None], ...]
+
+
+class KeyResult(Message):
+    """The result of a lookup or of a conditional append.
+
+    Errors: OFFSET_NOT_AVAILABLE (the index is not complete yet), UNSTABLE_OFFSET_COMMIT (a transaction has the key),
+    INVALID_CONFIG (the topic has no index), POLICY_VIOLATION (keys are in the wrong partition), and those of Produce.
+    """
+
+    error: ErrorCode = ErrorCode.NONE
+    message: str = ""
+    leader: BrokerId | None = None
+    leader_epoch: LeaderEpoch | None = None
+    records: tuple[KeyRecord, ...] = ()
+    offset: Offset | None = None
+    """Where a history may continue, the base offset of an append, or the key's newest offset in a conflict."""
+    is_conflict: bool = False
+    log_append_time_ms: int | None = None
+
+
+class KeysResponse(Message, tag="keys"):
+    """The results in the order of the request. ``size`` counts the bytes of their records, for quotas."""
+
+    results: tuple[KeyResult, ...]
+    size: int = 0
+
+
+class ConditionalAppend(Message):
+    """One batch of an idempotent producer, whose records all have the same key.
+
+    It is appended if that key's newest record has the offset ``after``. With None, the key must have no record, or a
+    tombstone as its newest one. ``is_retry`` means that an earlier attempt may still arrive.
+    """
+
+    partition: Int32
+    leader_epoch: LeaderEpoch
+    size: Int32
+    after: FetchOffset | None
+    is_retry: bool = False
+
+
+class AppendIfRequest(Message, tag="append_if"):
+    """Append the batches that follow the header, each under its condition. The response waits for their commit."""
+
+    topic_id: TopicId
+    partitions: Annotated[tuple[ConditionalAppend, ...], Many]
+
+
+KeyRequest = ReadKeysRequest | AppendIfRequest
