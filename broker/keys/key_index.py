@@ -159,6 +159,7 @@ class KeyIndex:
         self._unfinished: tuple[RecordBatch, Iterator[Piece]] | None = None  # the batch that contains ``end``
         self._seen = replica.log.cuts, replica.log.moves
         self._version = 0
+        self._step_left = 0  # the records that the current step may still decode
         self._work: dict[str, asyncio.Task[None]] = {}  # by its kind, of which a merge and a rebuild are one
         self._is_closed = False
 
@@ -278,7 +279,7 @@ class KeyIndex:
 
     async def reach(self, end: int | None, until_s: float) -> None:
         """Index the records below ``end``, or all. Does not yield if they are few and cached. Raises ApiError."""
-        clock, turns = self._context.clock, self._context.turns
+        clock, turns, is_admitted = self._context.clock, self._context.turns, False
         while True:
             if self._is_closed:
                 raise ApiError(ErrorCode.OFFSET_NOT_AVAILABLE, f"the key index of {self.replica.name} is closed")
@@ -293,9 +294,11 @@ class KeyIndex:
                 await asyncio.wait([self._begin("load", self._load)], timeout=left_s)
             elif self._tail_share() >= TAILS_MAX:
                 await asyncio.wait([self._begin("flush", self._flush)], timeout=left_s)
-            elif turns.is_reached:
-                await turns.admit()
+            elif turns.is_reached and not is_admitted:  # it stays reached in the turn in which a task is admitted
+                await turns.admit(lambda: 1 + BATCH_COST * max(0, self.replica.log.log_end_offset - self.end))
+                is_admitted = True
             else:
+                is_admitted = False
                 await self._read_on()
 
     def _follow_log(self) -> None:
@@ -347,7 +350,7 @@ class KeyIndex:
     def _step(self) -> None:
         """Index some records. Raises LogError, OSError and ReadPending."""
         self._follow_log()
-        own, turns = self.replica.log, self._context.turns
+        own, self._step_left = self.replica.log, RECORDS_PER_TURN
         if self._unfinished is not None:
             self._add_batch(*self._unfinished)
             return
@@ -359,20 +362,24 @@ class KeyIndex:
         for batch in whole_batches_in(data):
             batch.verify_crc()
             self._tail_log_bytes += batch.size_bytes
-            turns.count(BATCH_COST)
+            self._count(BATCH_COST)
             if batch.is_control:
                 self.end = batch.next_offset
                 self._wake(self._waiters)
             else:
                 self._add_batch(batch, decoded_pieces(batch))
-            if turns.is_reached:
+            if self._step_left <= 0:
                 return
+
+    def _count(self, records: int) -> None:
+        self._step_left -= records
+        self._context.turns.count(records)
 
     def _add_batch(self, batch: RecordBatch, pieces: Iterator[Piece]) -> None:
         self._unfinished = None
         for piece in pieces:
             self._add_piece(piece, TRANSACTIONAL if batch.is_transactional else 0)
-            if self._context.turns.is_reached and piece.next_offset < batch.next_offset:
+            if self._step_left <= 0 and piece.next_offset < batch.next_offset:
                 self._unfinished = batch, pieces
                 return
 
@@ -387,7 +394,7 @@ class KeyIndex:
         self._tail += b"".join([ENTRY.pack(*entry) for entry in entries])
         self.end = max(first, piece.next_offset)
         self._context.indexed_records += len(entries)
-        self._context.turns.count(1 + len(columns.offsets) + sum(map(len, columns.headers)))
+        self._count(1 + len(columns.offsets) + sum(map(len, columns.headers)))
         if (partitions := self.replica.log.config.key_partitions) > 1:
             self._note_misplaced(columns.keys, columns.offsets, partitions)
         if self._waiters:

@@ -1,6 +1,7 @@
 """The key index follows its log, and lookups and conditions hold through failovers, transactions and damage."""
 
 import asyncio
+import itertools
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -13,6 +14,7 @@ from ottla.broker.keys import key_index
 from ottla.broker.keys.key_index import KeyIndex, files_in
 from ottla.client import NEW, Conflict, OttlaError
 from ottla.client.client import connect
+from ottla.common.scheduling import TurnLimit
 from ottla.log.environment.storage import Storage
 
 from .absent_replicas import COMPACTED, Scene, parts, play, replica_on
@@ -219,6 +221,23 @@ def test_it_is_turned_on_and_off_for_an_existing_topic() -> None:
         assert not any(map(runs_on, scene.members))
 
     play(story, config={"segment.bytes": 2000})
+
+
+def test_a_backlog_of_many_turns_is_indexed() -> None:
+    async def story(scene: Scene) -> None:
+        await fill(scene, range(30))
+        admit, waits = TurnLimit.admit, itertools.count()
+
+        async def counted(limit: TurnLimit, *work: Any) -> None:
+            assert next(waits) < 5_000, "an index waits for turns without using them"
+            await admit(limit, *work)
+
+        with mock.patch.object(TurnLimit, "admit", counted):
+            await scene.client.admin.alter_topic_config("t", {"key.index": True})
+            assert await values(scene, "k1") == numbers(range(30))
+
+    with mock.patch.object(key_index, "RECORDS_PER_TURN", 15):
+        play(story, config={"segment.bytes": 2000})
 
 
 def flips_a_bit(storage: Storage, path: Path) -> None:
