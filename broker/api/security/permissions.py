@@ -155,6 +155,12 @@ def _of_topic(request: Any, image: MetadataImage) -> Iterable[str]:
     return (request.topic,) if request.topic else ()
 
 
+def _if_keys(request: Any, image: MetadataImage) -> Iterable[str | None]:
+    """A lookup without a key returns no record, and a client sends it also before its first conditional append."""
+    has_keys = any(lookup.key is not None for lookup in request.lookups)
+    return _topics_by_id("topic_id")(request, image) if has_keys else ()
+
+
 def _read_by_application(request: Any, image: MetadataImage) -> Iterable[str]:
     parts = () if request.topology is None else request.topology.subtopologies
     return {name for part in parts for name in part.source_topics}
@@ -296,7 +302,7 @@ _ROWS: Mapping[type, SdkPermissions] = {
     jobs.DescribeJobsRequest: (_DESCRIBE_GROUP, _DESCRIBE_TOPIC_ID, Filtered("read", "topic", "keys", "topic")),
     jobs.StopWaitingRequest: (NoPermission(),),  # only the worker that waits knows the random number in it
     # keys
-    ReadKeysRequest: (_READ_TOPIC_ID,),
+    ReadKeysRequest: (PerName("read", "topic", _if_keys), _DESCRIBE_TOPIC_ID),
     AppendIfRequest: (PerName("write", "topic", _topics_by_id("topic_id")),),
     # transactions
     transactions.InitTransactionsRequest: (_WRITE_TRANSACTION,),

@@ -17,6 +17,7 @@ from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchRequest
 from ottla.protocol.jobs import BlockingKey, DescribeJobsRequest, DescribeJobsResponse
+from ottla.protocol.keys import AppendIfRequest, KeyLookup, ReadKeysRequest
 from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMetadata
 from ottla.protocol.produce import ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
 from ottla.protocol.requests import ErrorResponse, Request
@@ -66,7 +67,8 @@ class Behind:
         return asyncio.run(self.handle(request))
 
     async def handle(self, request: Any) -> Any:
-        return (await self.checks.begin(request, memoryview(b"")))[0]
+        size = sum(each.size for each in request.partitions) if isinstance(request, AppendIfRequest) else 0
+        return (await self.checks.begin(request, memoryview(bytes(size))))[0]
 
 
 def test_every_request_has_a_row() -> None:
@@ -99,6 +101,15 @@ def test_without_an_entry_a_user_gets_nothing(request_type: type) -> None:
 def test_everybody_gets_through_in_mode_open(request_type: type) -> None:
     assert not Behind(mode="open").checks.apply
     assert not Behind(mode="trial").checks.apply
+
+
+def test_a_writer_may_check_a_key_index_but_read_no_key() -> None:
+    behind, check = Behind(entry("topic:orders", "write")), KeyLookup(0, None)
+    assert behind.ask(ReadKeysRequest("id-orders", (check, KeyLookup(0, b"")))).error in DENIED
+    assert behind.ask(ReadKeysRequest("id-secret", (check,))).error in DENIED
+    assert behind.asked == []
+    behind.ask(ReadKeysRequest("id-orders", (check,)))
+    assert len(behind.asked) == 1
 
 
 def test_an_unknown_id_is_not_looked_up() -> None:
