@@ -132,7 +132,7 @@ class Client:
         self._queues: weakref.WeakSet[Queue[Any, Any]] = weakref.WeakSet()
         self._consumers: set[Consumer[Any, Any] | GroupConsumer[Any, Any]] = set()
         self._transactional_ids = TransactionalIds(self.cluster)
-        self._key_calls = KeyCalls(cluster)
+        self.key_calls = KeyCalls(cluster)
         self._cached_codec = lru_cache(CODECS_MAX)(partial(_codec_in, cluster))
         self._another: Callable[[], Client] | None = None  # with the same arguments, for a forked process
         self._another_cluster: Callable[[], Cluster] | None = None  # for the thread that renews the locks of jobs
@@ -191,7 +191,7 @@ class Client:
         encoding = RecordEncoding(
             self._codec(key, "key"), self._codec(value, "value"), chosen_functions("interceptors", interceptors)
         )
-        created: Producer[K, V] = Producer(self.cluster, ProducerOptions(**options), encoding, None, self._key_calls)
+        created: Producer[K, V] = Producer(self.cluster, ProducerOptions(**options), encoding, None, self.key_calls)
         self._producers.add(created)
         return created
 
@@ -461,7 +461,7 @@ class Client:
             await client.admin.create_topic("results", config={"key.index": "true"})
             newest = await client.get("results", "job-17", value=dict)
         """
-        return await self._key_calls.get(topic, key, self._key_decoding(key, key_type, value), wait_s, timeout_s)
+        return await self.key_calls.get(topic, key, self._key_decoding(key, key_type, value), wait_s, timeout_s)
 
     async def history(
         self,
@@ -479,7 +479,7 @@ class Client:
         To read a long history in parts, give a ``limit``, and continue with ``start`` at the last offset plus one.
         """
         decoding = self._key_decoding(key, key_type, value)
-        return await self._key_calls.history(topic, key, decoding, start, limit, timeout_s)
+        return await self.key_calls.history(topic, key, decoding, start, limit, timeout_s)
 
     def _key_decoding(self, key: object, key_type: Any, value: Any) -> Decoding:
         if key is None:
@@ -545,7 +545,7 @@ class Client:
             flush = (producer.close(timeout_s=CANCELLED_FLUSH_S) for producer in producers)
             failures += await asyncio.gather(*flush, return_exceptions=True)
         finally:
-            await self._key_calls.close()
+            await self.key_calls.close()
             await self.cluster.close()
         for failure in filter(None, failures):
             raise failure

@@ -71,13 +71,17 @@ NO_CONDITIONS = "after is not for transactions: other records of the key could b
 
 
 class ConditionalBatch(NamedTuple):
-    """The records of one key, with their size in bytes. An ``after`` of None stands for ``NEW``."""
+    """The records of one key, with their size in bytes. An ``after`` of None stands for ``NEW``.
+
+    ``topic_id`` names the topic to which the offset belongs, if the caller knows it.
+    """
 
     topic: str
     key: bytes
     records: BatchBuilder
     size: int
     after: int | None
+    topic_id: TopicId | None = None
 
 
 async def conditional_batch(
@@ -101,7 +105,8 @@ async def conditional_batch(
         raise ConfigError("one condition needs at least one record, and all with the same topic and key.")
     if size > MAX_FRAME_BYTES // 2:
         raise error_for(ErrorCode.MESSAGE_TOO_LARGE, f"the records have {size} bytes, which no request can carry")
-    return ConditionalBatch(*targets.pop(), builder, size, after if isinstance(after, int) else None)
+    topic, key = targets.pop()
+    return ConditionalBatch(topic, key or b"", builder, size, after if isinstance(after, int) else None)
 
 
 class _Destination(NamedTuple):
@@ -208,9 +213,16 @@ class KeyCalls:
         offset: int | None = start
         while offset is not None and (limit is None or len(records) < limit):
             count = HISTORY_PAGE_MAX if limit is None else min(HISTORY_PAGE_MAX, limit - len(records))
-            page, offset = await self._read(topic, encoded, offset, count, limit_s)
-            records += await _decoded(page, decoding)
+            page, offset = await self.page(topic, encoded, decoding, offset, count, limit_s)
+            records += page
         return records
+
+    async def page(
+        self, topic: str, key: bytes, decoding: Decoding, start: int | None, limit: int, timeout_s: float
+    ) -> tuple[list[ConsumerRecord[Any, Any]], int | None]:
+        """Return the records of one response, and where the history continues. Without ``start``, only the newest."""
+        records, offset = await self._read(topic, key, start, limit, timeout_s)
+        return await _decoded(records, decoding), offset
 
     async def _read(
         self, name: str, key: bytes, start: int | None, limit: int, timeout_s: float, wait_ms: int = 0
@@ -277,9 +289,9 @@ class KeyCalls:
         return Appended(partition, result.offset, result.log_append_time_ms)
 
     async def _attempt(self, write: _Write) -> tuple[int, KeyResult]:
-        name, key, records, _, after = write.batch
+        name, key, records, _, after, expected_id = write.batch
         topic, topic_id = await self._checked_topic(name)
-        if (earlier := write.sent_to) not in (None, topic_id):
+        if (earlier := write.sent_to) not in (None, topic_id) or expected_id not in (None, topic_id):
             raise TopicNotFound(f"the topic {name} was deleted.")
         session = write.session or (self._sessions.pop() if self._sessions else await self._new_session())
         partition, write.session = key_partition(key, len(topic.partitions)), session

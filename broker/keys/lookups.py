@@ -88,7 +88,7 @@ class KeyFinder:
             if await self._is_invisible(found):
                 is_behind_open = True
             elif is_behind_open:
-                raise self._unsettled()
+                raise self._undecided()
             else:
                 records.append(found.record)
                 size += size_of(found.record)
@@ -97,7 +97,7 @@ class KeyFinder:
         if not is_behind_open:
             return HistoryPage(records, size, Offset(entries[-1].offset + 1))
         if (newest := await self.newest()) is not None and newest.offset > entries[-1].offset:
-            raise self._unsettled()
+            raise self._undecided()
         return HistoryPage(records, size, None)
 
     async def last(self) -> IndexEntry | None:
@@ -113,22 +113,22 @@ class KeyFinder:
         ):
             return top  # fast path: neither an abort nor compaction can have removed it
         while True:
-            settled, checked = await self._settled(top), top
+            last, checked = await self._last_decided(top), top
             if (top := await self._index.before(self._digest, None, self._until_s)) == checked:
-                return settled
+                return last
 
-    async def _settled(self, entry: IndexEntry | None) -> IndexEntry | None:
+    async def _last_decided(self, entry: IndexEntry | None) -> IndexEntry | None:
         first_open = min((each.first_offset for each in self._replica.log.open_transactions()), default=None)
         last = None
         while entry is not None and (last is None or (first_open is not None and entry.offset >= first_open)):
             if (last is None or entry.flags & TRANSACTIONAL) and (found := await self._candidate(entry)) is not None:
                 if found.transaction is not None:
-                    raise self._unsettled()
+                    raise self._undecided()
                 last = last or entry
             entry = await self._index.before(self._digest, entry.offset, self._until_s)
         return last
 
-    def _unsettled(self) -> ApiError:
+    def _undecided(self) -> ApiError:
         problem = f"a transaction with this key is open in {self._replica.name}, and must end first"
         return ApiError(ErrorCode.UNSTABLE_OFFSET_COMMIT, problem)
 
@@ -138,7 +138,7 @@ class KeyFinder:
         is_decided = await self._is_decided(self._replica, found.transaction)
         still_open = {each.first_offset for each in self._replica.log.open_transactions()}
         if is_decided or found.transaction.first_offset not in still_open:
-            raise self._unsettled()
+            raise self._undecided()
         return True
 
     # --- reading the log ---------------------------------------------------------------------------------------------
