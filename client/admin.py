@@ -1,6 +1,7 @@
 """The admin client: topics, configs, partitions, groups, nodes, users and permissions."""
 
 import asyncio
+import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -28,7 +29,14 @@ from ottla.protocol.requests import ErrorResponse, Request
 from ottla.protocol.scrub import PartitionScrub
 from ottla.protocol.transactions import HangingTransaction
 
-from .administration.configs import alter_configs, checked_configs, describe_configs, refusal, text_of
+from .administration.configs import (
+    alter_configs,
+    checked_configs,
+    describe_configs,
+    new_index_warning,
+    refusal,
+    text_of,
+)
 from .administration.delete_records import delete_records, start_of
 from .administration.group_admin import GroupAdmin
 from .administration.permissions import check_permission
@@ -71,6 +79,8 @@ from .consume.offsets import list_offsets, offsets_for_time
 from .consume.starts import Start
 from .errors import NotAuthorized, OttlaError, TopicExists, TopicNotFound, error_for
 from .produce.transactional_id import abort_abandoned
+
+log = logging.getLogger("ottla.client")
 
 TIMEOUT_S = 30.0
 OFFSETS_TIMEOUT_S = 3.0
@@ -234,9 +244,12 @@ class Admin(GroupAdmin, SecurityAdmin):
     async def alter_topic_config(self, name: str, config: Mapping[str, object], *, validate_only: bool = False) -> None:
         """Change configs of a topic. Either all changes apply or none. A value of None unsets a config.
 
+        It logs a warning if ``key.index`` is turned on while retention deletes records.
         Raises ConfigError, TopicNotFound, RequestFailed.
         """
         await alter_configs(self._cluster, topic=name, broker=None, changes=config, validate_only=validate_only)
+        if warning := await new_index_warning(self._cluster, name, config):
+            log.warning("Warning: %s", warning)
 
     async def alter_broker_config(
         self, broker: BrokerId | None, config: Mapping[str, object], *, validate_only: bool = False

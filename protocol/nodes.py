@@ -125,6 +125,7 @@ class DescribeNodeResponse(Message, tag="describe_node"):
     dropped: tuple[str, ...] = ()  # the same with committed records that a new leader lacked
     why_interpreted: str | None = None  # None: its data path is compiled, or the node runs inside another program
     installation_replaced: bool = False  # Ottla's files have changed since the node started
+    misplaced_keys: tuple[str, ...] = ()  # some indexed topics whose replicas have keys of other partitions
 
 
 # --- clients ----------------------------------------------------------------------------------------------------------

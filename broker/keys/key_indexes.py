@@ -88,6 +88,10 @@ class KeyIndexes:
             paths = await self._manager.run_blocking(partial(files_in, self._context.storage, replica.log.directory))
             self._context.remove([] if replica in self._indexes else paths)
 
+    def misplaced_topics(self) -> list[str]:
+        """Return the topics in which a replica has keys of other partitions."""
+        return sorted({each.replica.name.topic for each in self._indexes.values() if each.misplaced is not None})
+
     def gauges(self) -> Iterable[tuple[str, str, float]]:
         """Yield the gauges for `/metrics`."""
         indexes = self._indexes.values()

@@ -121,6 +121,7 @@ class NodeReporter:
             dropped=self._existing(components.truncation_guard.copies),
             why_interpreted=self._why_interpreted,
             installation_replaced=self._installation is not None and self._installation.is_replaced(),
+            misplaced_keys=tuple(components.key_indexes.misplaced_topics()[:100]),
         )
 
     def _existing(self, paths: Iterable[Path]) -> tuple[str, ...]:

@@ -16,6 +16,7 @@ from ottla.common.compiled import remedy_for
 from ottla.common.messages import counted, visible
 from ottla.protocol.features import RETIRE_NODE_LEVEL
 from ottla.protocol.jobs import BLOCKED_MAX
+from ottla.protocol.keys import is_indexed
 from ottla.protocol.message import INTERNAL_TOPICS, SHARE
 from ottla.protocol.mirrors import STATE_PREFIX, mirror_in
 from ottla.protocol.remote_storage import remote_problems
@@ -259,7 +260,29 @@ async def _applications(client: "Client", topics: "tuple[TopicMetadata, ...]") -
         *(DoctorFinding(WARNING if soon else ADVICE, what, then) for soon, what, then in queues),
         *await _connectors(client, own),
         *await _captured_tables(client, own),
+        *await _expiring_histories(client, own),
     ]
+
+
+async def _expiring_histories(client: "Client", topics: "tuple[TopicMetadata, ...]") -> list[DoctorFinding]:
+    """Report indexed topics whose retention deletes records. A limit that the topic sets itself may be intended."""
+    from ottla.client.administration.configs import history_loss
+
+    findings, unlimited = [], {RETENTION: "-1", "retention.bytes": "-1", RETENTION_GROUPS: ""}
+    for topic in topics:
+        if not is_indexed(topic.configs) or all(topic.configs.get(name, "") == unlimited[name] for name in unlimited):
+            continue
+        try:
+            values = {entry.name: entry.value for entry in await client.admin.topic_config(topic.name)}
+        except OttlaError as error:
+            what = f"The retention of {topic.name} was not examined: {visible(str(error.args[0])).rstrip('.')}."
+            findings.append(DoctorFinding(ADVICE, what, f"To see it: ottla topic show {topic.name}"))
+            continue
+        if loss := history_loss(topic.name, values):
+            inherited = values | {name: value for name, value in unlimited.items() if name in topic.configs}
+            is_chosen = topic.configs.get(RETENTION_GROUPS) or history_loss(topic.name, inherited) is None
+            findings.append(DoctorFinding(ADVICE if is_chosen else WARNING, visible(loss[0]), loss[1]))
+    return findings
 
 
 async def _hidden(client: "Client") -> list[DoctorFinding]:
@@ -714,6 +737,10 @@ def _min_insync(topic: "TopicMetadata", partition: "PartitionMetadata") -> int:
 
 def _topics(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[DoctorFinding]:
     yield from _few_copies(cluster, topics)
+    if misplaced := sorted({name for _, details in responses_of(cluster) for name in details.misplaced_keys}):
+        what = f"{_few_have(misplaced)} key.index and keys in the wrong partitions, so lookups are refused."
+        then = "Send the records by key to a new topic with key.index. Or: ottla topic set NAME key.index=false"
+        yield DoctorFinding(ERROR, what, then)
     risky = [topic for topic in topics if topic.partitions and _acknowledges_alone(topic)]
     for is_mirrored, remedy in (
         (False, "To change it: ottla topic set NAME min.insync.replicas=2"),

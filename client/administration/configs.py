@@ -16,6 +16,7 @@ from ottla.protocol.admin import (
     DescribeConfigsResponse,
 )
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.keys import KEY_INDEX
 from ottla.protocol.metadata import MetadataRequest
 from ottla.protocol.requests import ErrorResponse
 
@@ -68,6 +69,35 @@ async def alter_configs(
         if known is not None and not validate_only:
             # A produce request has no metadata index, so a leader could apply the old config to the next records.
             await wait_until_applied(cluster, {each.leader for each in known.partitions if each.leader is not None})
+
+
+def history_loss(topic: str, values: Mapping[str, str]) -> tuple[str, str] | None:
+    """Return a problem and its remedy if an indexed topic with these effective configs deletes old records."""
+    limits = [name for name in ("retention.ms", "retention.bytes") if not values[name].startswith("-")]
+    if not (limits := limits + ["retention.groups"] * bool(values.get("retention.groups"))):
+        return None
+    if "delete" not in values["cleanup.policy"]:
+        return None
+    found = " and ".join(f"{name}={values[name]}" for name in limits)
+    kept = " ".join(f"{name}={'' if name == 'retention.groups' else -1}" for name in limits)
+    return (
+        f"{topic} has {KEY_INDEX}, but deletes old records because of {found}. A history can lose its beginning, and "
+        "a key without records counts as new.",
+        f"To keep them: ottla topic set {topic} {kept}",
+    )
+
+
+async def new_index_warning(cluster: Cluster, topic: str, changes: Mapping[str, object]) -> str | None:
+    """Return a warning if these valid changes turn on the key index of a topic whose retention deletes records."""
+    given = {name: text_of(value).strip() for name, value in changes.items() if value is not None}
+    if given.get(KEY_INDEX, "").lower() != "true":
+        return None
+    try:
+        values = {entry.name: entry.value for entry in await describe_configs(cluster, topic=topic, broker=None)}
+    except OttlaError as error:  # the change is made, whatever becomes of the warning
+        return f"the retention of {topic} may delete the beginning of histories, and was not checked: {error}"
+    loss = history_loss(topic, values | given)  # a dry run has not applied them
+    return None if loss is None else " ".join(loss)
 
 
 async def wait_until_applied(cluster: Cluster, brokers: Iterable[BrokerId]) -> None:
